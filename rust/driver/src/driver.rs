@@ -25,7 +25,7 @@ use crate::clock::{monotonic_ns, ClusterClock, Steering};
 use crate::discovery::Discovery;
 use crate::error::DriverError;
 use crate::exact::{self, ExactLink};
-use crate::exports::FormerKeys;
+use crate::exports::Billing;
 use crate::limits::{ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
 use crate::monitor::Hosting;
 use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset};
@@ -312,13 +312,13 @@ impl DriverHandle {
         self.shared.deferrable.store(Arc::new(digests));
     }
 
-    /// Has the driver replicate and save the keys that leave a lookup.
+    /// Has the driver replicate and save the names of customers.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn set_former_keys(&self, keys: Box<dyn FormerKeys>) {
-        let shared = self.shared.former_keys.lock();
-        *shared.unwrap_or_else(std::sync::PoisonError::into_inner) = Some(keys);
+    pub fn set_billing(&self, billing: Box<dyn Billing>) {
+        let shared = self.shared.billing.lock();
+        *shared.unwrap_or_else(std::sync::PoisonError::into_inner) = Some(billing);
     }
 
     /// Adds to the JSON of a [`DriverSnapshot`] what that type has no field for.

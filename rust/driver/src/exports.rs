@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 
 use gabion_node::internal::{Source, Standing};
 use gabion_node::{Node, Now};
+use gabion_wire::internal::RELEASE_WITH_NAMES;
 use serde_json::{json, Value};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -42,15 +43,32 @@ pub struct StateLoss {
     pub unsaved_s: Option<RangeInclusive<u64>>,
 }
 
-/// The adapter's side of the keys that have left its lookups.
-pub trait FormerKeys: Send {
+/// What the driver knows at an exchange with [`Billing`].
+pub struct Circumstances {
+    /// The cluster's time.
+    pub cluster_ns: u64,
+    /// What the state file could not restore.
+    pub loss: StateLoss,
+    /// How many peers count without naming customers; `None` while counts are still arriving.
+    pub earlier_peers: Option<usize>,
+}
+
+/// The adapter's side of the names of customers, and of the gaps that members share.
+pub trait Billing: Send {
     /// Gives the node those that it lacks, and takes the others. `None` if nothing has changed.
-    fn exchange(
-        &mut self,
-        node: &mut Node,
-        now_ns: u64,
-        loss: &StateLoss,
-    ) -> Option<Vec<KnownKeys>>;
+    fn exchange(&mut self, node: &mut Node, now: &Circumstances) -> Option<Vec<KnownKeys>>;
+}
+
+/// See [`Circumstances::earlier_peers`].
+pub(crate) fn earlier_peers(node: &Node, now: Now) -> Option<usize> {
+    let mut count = 0;
+    for source in node.sources(now) {
+        if source.standing == Standing::CatchingUp {
+            return None;
+        }
+        count += usize::from(source.is_up && source.release < RELEASE_WITH_NAMES);
+    }
+    Some(count)
 }
 
 /// A peer that is up or listed, or has vanished.
@@ -115,24 +133,12 @@ impl Peer {
 #[derive(Default)]
 pub(crate) struct Exports {
     peers: BTreeMap<SocketAddr, Peer>,
-    former: Vec<KnownKeys>,
+    pub(crate) former: Vec<KnownKeys>,
     /// The last peer to be neither up nor listed any more, and the cluster time of its last frame.
     departed: Option<(SocketAddr, u64)>,
 }
 
 impl Exports {
-    pub(crate) fn exchange(
-        &mut self,
-        keys: &mut dyn FormerKeys,
-        node: &mut Node,
-        now: Now,
-        loss: &StateLoss,
-    ) {
-        if let Some(known) = keys.exchange(node, now.cluster_ns, loss) {
-            self.former = known;
-        }
-    }
-
     pub(crate) fn observe(&mut self, sources: impl Iterator<Item = Source>, now: Now) {
         let mut before = std::mem::take(&mut self.peers);
         for source in sources {

@@ -1,7 +1,9 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
+pub use gabion_node::internal::NameSource;
+
 pub use crate::bell::Bell;
-pub use crate::exports::{FormerKeys, KnownKeys, StateLoss};
+pub use crate::exports::{Billing, Circumstances, KnownKeys, StateLoss};
 pub use crate::monitor::{Hosting, Terms};
 pub use crate::resets::ResetListener;
 pub use crate::survey::{Gap, Reporter, Responder, Survey};

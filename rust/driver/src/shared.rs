@@ -8,7 +8,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use gabion_rule::attributes::Attributes;
 use serde_json::Value;
 
-use crate::exports::FormerKeys;
+use crate::exports::Billing;
 use crate::monitor::Hosting;
 use crate::orders::Registers;
 use crate::resets::ResetListener;
@@ -26,7 +26,7 @@ pub(crate) struct Shared {
     pub(crate) lookup_differences: ArcSwap<Value>,
     pub(crate) exports: ArcSwap<Value>,
     pub(crate) largest_limits: ArcSwap<Value>,
-    pub(crate) former_keys: Mutex<Option<Box<dyn FormerKeys>>>,
+    pub(crate) billing: Mutex<Option<Box<dyn Billing>>>,
     pub(crate) problem: ArcSwapOption<String>,
     pub(crate) reporter: ArcSwapOption<Reporter>,
     pub(crate) responder: ArcSwapOption<Responder>,
@@ -54,7 +54,7 @@ impl Shared {
             lookup_differences: ArcSwap::from_pointee(Value::Array(Vec::new())),
             exports: ArcSwap::default(),
             largest_limits: ArcSwap::default(),
-            former_keys: Mutex::default(),
+            billing: Mutex::default(),
             problem: ArcSwapOption::empty(),
             reporter: ArcSwapOption::empty(),
             responder: ArcSwapOption::empty(),

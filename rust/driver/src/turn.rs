@@ -169,7 +169,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             let until_ns = monotonic_ns() + FLUSH_MAX_NS;
             while self.pump_if_due(true) && monotonic_ns() < until_ns {}
         }
-        self.exchange_former_keys();
+        self.exchange_billing();
         self.node.share_stops();
         let now = self.now();
         if let Some(jobs) = self.state {

@@ -1,6 +1,7 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
 pub mod admin;
+pub mod billing;
 pub mod cost;
 pub mod deferrable;
 pub mod events;

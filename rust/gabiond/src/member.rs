@@ -136,6 +136,7 @@ impl Member {
         options.state_file = full.state.file;
         options.clock_ahead_ns = config.runtime.clock_ahead_ns;
         options.remedy = Some(engine::remedy);
+        options.hides_values = !config.observe.values_shown;
         let (mut setup, mut settings) = translate(&mut config, specs, process);
         settings.forward_auth = full.state.forward_auth;
         setup.exact_timeout = exact_timeout;

@@ -12,7 +12,6 @@ use gabion::driver::{monotonic_ns, DriverHandle};
 use gabion::internal::admin::KeyForm;
 use gabion::internal::deferrable::deferrable;
 use gabion::internal::events::Events;
-use gabion::internal::lookups::former_keys;
 use gabion::internal::masking::has_credential_variable;
 use gabion::metrics::Scrape;
 use gabion::rule::internal::network::Network;
@@ -154,6 +153,26 @@ impl Site {
         })
     }
 
+    /// Has a driver replicate and save the names of customers.
+    #[cfg(feature = "ngx-module")]
+    fn bill_through(&self, driver: &DriverHandle) -> Option<()> {
+        let hasher = self.hasher.as_ref()?;
+        let counters = crate::relay::Sink {
+            catalog: Arc::clone(&self.catalog),
+            hasher: hasher.clone(),
+            zones: self.zones.clone(),
+            worker: 0,
+            slots: None,
+        };
+        driver.set_billing(gabion::internal::billing::exchange(
+            &self.catalog.table,
+            (hasher, !self.settings.formatter.shows_values()),
+            Arc::clone(crate::events::EVENTS.get()?),
+            Box::new(move |sweep| sweep.over(&counters)),
+        ));
+        Some(())
+    }
+
     /// A function for the driver's worker to call regularly. It carries out the writes and surveys
     /// that workers have queued, and returns whether any is unfinished.
     pub fn executor(&self) -> impl FnMut(Option<&Arc<DriverHandle>>) -> bool + '_ {
@@ -172,10 +191,8 @@ impl Site {
             if let Some(driver) = driver {
                 if new.is_some() {
                     self.report_to(driver);
-                    if let Some(hasher) = &self.hasher {
-                        let events = crate::events::EVENTS.get().cloned();
-                        driver.set_former_keys(former_keys(&self.catalog.table, hasher, events));
-                    }
+                    #[cfg(feature = "ngx-module")]
+                    self.bill_through(driver);
                 }
                 while let Some((ticket, text)) = mailbox.receive(monotonic_ns()) {
                     running.push((ticket, self.answer(&text, Arc::clone(driver))));

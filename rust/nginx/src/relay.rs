@@ -145,9 +145,9 @@ impl Rules for Sink {
         &self.hasher
     }
 
-    /// A relayed key already has its generation.
-    fn generation(&self, _rule: RuleIdx) -> u32 {
-        0
+    fn generation(&self, rule: RuleIdx) -> u32 {
+        let (zone, index) = self.locate(rule);
+        self.zone(zone).map_or(0, |zone| zone.era(index.into()))
     }
 
     fn flag(&self, _flag: FlagIdx) -> Option<Share> {

@@ -6,5 +6,6 @@ pub use crate::node::reload::Settings;
 pub use crate::node::stops::STOPS;
 pub use crate::node::surveys::{CarriesSurveys, Respondent, SurveyArrival};
 pub use crate::ownership::waiting::{has_unfair_peer, waiters, Waiter};
+pub use crate::registers::NameSource;
 pub use crate::renumbering::Renumbering;
 pub use crate::replication::deferred::DEFERRAL_NS;

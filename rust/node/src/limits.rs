@@ -66,6 +66,8 @@ pub const UNPROVEN_REPLY_FACTOR: u64 = 3;
 pub const MAX_ERAS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
 pub const MAX_FLAGS: usize = 1_024;
+/// Registers of keys that have left a lookup that a member keeps for release 0.4. spec: use-12
+pub(crate) const MAX_FORMER_KEYS: usize = 65_536;
 /// Registers of lapses, coverage, versions and stops that a member keeps. spec: use-8
 pub(crate) const MAX_EXPORT_NOTES: usize = 16_384;
 /// Key resets (one per key and epoch) that a member keeps with the smallest cell budget, and as

@@ -15,6 +15,7 @@ pub(crate) mod exports;
 mod former;
 pub(crate) mod lookups;
 pub(crate) mod manual;
+mod names;
 pub(crate) mod parcels;
 mod publication;
 mod receive;

@@ -1,5 +1,5 @@
 //! Registers: the replicated reset generations (eras), flags and tombstones, the bans and
-//! exemptions that were given by hand, and the keys that have left a lookup.
+//! exemptions that were given by hand, the names of customers, and the keys that have left a lookup.
 //!
 //! Merging keeps the higher value, so the result does not depend on arrival order. A changed
 //! register moves to the end of a log with one entry per register, and each link sends the entries
@@ -9,13 +9,14 @@ use std::collections::BTreeMap;
 
 use gabion_rule::internal::manual::{Kind, Name as ManualName};
 use gabion_rule::{Key, Order, Share};
-use gabion_wire::internal::{write_former, FormerKey, ManualBytes, ManualEntry};
+use gabion_wire::internal::{write_former, write_names, FormerKey, ManualBytes, ManualEntry};
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{EraEntry, FlagEntry, FrameWriter, Tombstone};
 use thiserror::Error;
 
 mod former;
 mod manual;
+mod names;
 mod tombstones;
 
 use crate::denials::ban_of;
@@ -23,6 +24,8 @@ use crate::limits::{MAX_FLAGS, REGISTERS_PER_FRAME};
 use crate::Now;
 use former::FormerKeys;
 use manual::ByHand;
+use names::NameLog;
+pub use names::NameSource;
 use tombstones::Expiry;
 pub(crate) use tombstones::Tombstones;
 
@@ -39,13 +42,21 @@ pub(crate) struct Changes {
     tombstones: Vec<u8>,
     manual: ManualBytes,
     former: Vec<u8>,
+    /// Already sealed.
+    names: Vec<u8>,
 }
 
 impl Changes {
     pub(crate) const MAX_BYTES: usize = 3 * SECTION_HEAD_BYTES + FLAG_BYTES * REGISTERS_PER_FRAME;
 
     pub(crate) fn bytes(&self) -> usize {
-        let optional = [&self.manual.keys, &self.manual.later, &self.former].into_iter();
+        let optional = [
+            &self.manual.keys,
+            &self.manual.later,
+            &self.former,
+            &self.names,
+        ]
+        .into_iter();
         let optional = optional.filter(|section| !section.is_empty());
         let optional_bytes: usize = optional.map(|own| SECTION_HEAD_BYTES + own.len()).sum();
         3 * SECTION_HEAD_BYTES
@@ -64,6 +75,7 @@ impl Changes {
             && self.tombstones.is_empty()
             && self.manual.is_empty()
             && self.former.is_empty()
+            && self.names.is_empty()
     }
 
     /// Writes the sections, and returns whether all of them fitted.
@@ -73,6 +85,7 @@ impl Changes {
             && (self.tombstones.is_empty() || w.tombstones(&self.tombstones).is_ok())
             && self.manual.write(w).is_ok()
             && (self.former.is_empty() || write_former(w, &self.former).is_ok())
+            && (self.names.is_empty() || write_names(w, &self.names).is_ok())
     }
 }
 
@@ -144,6 +157,8 @@ pub(crate) struct Registers {
     tombstones: Tombstones,
     manual: ByHand,
     former: FormerKeys,
+    /// These take positions in the log too, but are not in `log`.
+    pub(crate) names: NameLog,
     /// The register whose latest change is at each position.
     log: BTreeMap<u64, Name>,
     head: u64,
@@ -160,6 +175,7 @@ impl Registers {
             tombstones: Tombstones::new(max),
             manual: ByHand::default(),
             former: FormerKeys::default(),
+            names: NameLog::default(),
             log: BTreeMap::new(),
             head: 0,
             head_before_bans: 0,
@@ -358,8 +374,20 @@ impl Registers {
         is_lacked: &dyn Fn(u64) -> bool,
     ) -> (Changes, u64) {
         let mut changes = Changes::default();
-        let mut end = self.head;
-        for (pos, name) in self.log.range(cursor + 1..).take(REGISTERS_PER_FRAME) {
+        let next = self.log.range(cursor + 1..).next();
+        let next_pos = next.map_or(u64::MAX, |(pos, _)| *pos);
+        let room = Changes::MAX_BYTES - changes.bytes() - SECTION_HEAD_BYTES;
+        if let Some((sealed, end)) = self.names.section(cursor, next_pos, room) {
+            changes.names = sealed;
+            return (changes, end);
+        }
+        let next_name = self.names.next_position(cursor).unwrap_or(u64::MAX);
+        let mut end = self.head.min(next_name - 1);
+        for (pos, name) in self
+            .log
+            .range(cursor + 1..next_name)
+            .take(REGISTERS_PER_FRAME)
+        {
             let most_bytes = match name {
                 Name::Manual(_) => SECTION_HEAD_BYTES + ManualEntry::MAX_BYTES,
                 Name::Former(_) => SECTION_HEAD_BYTES + FormerKey::MAX_BYTES,

@@ -1,9 +1,11 @@
-//! Selects the rules that apply to a request. Selection charges and counts nothing.
+//! Selects the rules that apply to a request. Selection charges and counts nothing, but it
+//! names the customer of a billed rule, since only it has the request's attributes.
 
 use std::cell::RefCell;
 use std::hint::cold_path;
 use std::net::IpAddr;
 
+use gabion_rule::internal::billed::name_customer;
 use gabion_rule::internal::lists::is_awaited_by;
 use gabion_rule::internal::normal_form::displaces;
 use gabion_rule::internal::own_limits::{self, is_deferred, OwnLimit};
@@ -428,6 +430,7 @@ impl Selected<'_> {
         cost: Cost,
         values: &(impl Values + ?Sized),
     ) {
+        name_customer(rules.table(), applies.rule, applies.key, values);
         if rules.table().is_rare(applies.rule) {
             cold_path();
             self.is_rare = true;

@@ -2,6 +2,7 @@
 
 pub mod amounts;
 pub mod attributes;
+pub mod billed;
 pub mod blocked_proxies;
 pub mod cost;
 pub mod dependencies;

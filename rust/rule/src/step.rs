@@ -5,7 +5,7 @@
 //! cache miss. A step holds only what an ordinary request needs, with every name resolved.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::attributes::{AttributeRef, Attributes, BoundAttributes, SourceNames};
 use crate::bindings::{Bindings, Bound, Operand, UNBOUND};
@@ -13,6 +13,7 @@ use crate::condition::Condition;
 use crate::control::{Flag, Switch};
 use crate::error::RuleError;
 use crate::extensions::Extensions;
+use crate::internal::billed::Billed;
 use crate::internal::lists::{followed, list_of, List};
 use crate::internal::own_limits::is_scaled;
 use crate::internal::queue::Queue;
@@ -56,6 +57,8 @@ pub(crate) struct Step {
     pub(crate) charge_flag: FlagIdx,
     /// The lookups that it depends on, if they follow a source.
     pub(crate) lists: Box<[Arc<List>]>,
+    /// Set by the member that runs the rule, if an export lists its usage.
+    pub(crate) billed: OnceLock<Box<Billed>>,
 }
 
 impl Step {
@@ -78,6 +81,7 @@ impl Step {
             flag: 0,
             charge_flag: 0,
             lists: lists_of(rule, attributes),
+            billed: OnceLock::new(),
         }
     }
 

@@ -27,6 +27,7 @@ pub mod internal;
 pub mod limits;
 mod lookups;
 mod manual;
+mod names;
 mod parcels;
 mod register;
 mod replay;

@@ -42,7 +42,9 @@ pub struct Status {
 }
 
 /// What this release sends as [`Status::release`].
-pub const RELEASE: u8 = 2;
+pub const RELEASE: u8 = 3;
+/// The first that names its customers when it counts them.
+pub const RELEASE_WITH_NAMES: u8 = 3;
 /// The first that takes envelopes. spec: wire-100
 pub const RELEASE_WITH_DETOURS: u8 = 2;
 /// The first whose owners serve tenants in turn. spec: que-13

@@ -29,6 +29,8 @@ const MANUAL: u8 = 5;
 const FORMER: u8 = 6;
 /// The bans and exemptions of clients, and the reasons.
 const LATER_MANUAL: u8 = 7;
+/// Sealed names of customers. There can be several such records.
+const NAMES: u8 = 8;
 const DEFAULT_SHARE: u8 = 255;
 
 /// Why a file is not used.
@@ -222,6 +224,7 @@ impl Batch {
 pub(super) struct Trailer {
     pub(super) manual: Vec<ManualEntry>,
     pub(super) former: Vec<FormerKey>,
+    pub(super) names: Vec<Vec<u8>>,
 }
 
 impl Trailer {
@@ -231,13 +234,15 @@ impl Trailer {
         input.read_to_end(&mut all)?;
         let mut trailer = Trailer::default();
         let mut records = all.split_last_chunk::<8>().map_or(&[][..], |(own, _)| own);
-        while let [tag @ (MANUAL | FORMER | LATER_MANUAL), rest @ ..] = records {
+        while let [tag @ (MANUAL | FORMER | LATER_MANUAL | NAMES), rest @ ..] = records {
             let mut rest = rest;
             let length = usize::try_from(read_u64(&mut rest)?).ok();
             let parts = length.and_then(|length| rest.split_at_checked(length));
             let (bytes, later) = parts.ok_or(Rejection::Corrupt)?;
             if *tag == FORMER {
                 trailer.former = FormerKey::decode_all(bytes).map_err(|_| Rejection::Corrupt)?;
+            } else if *tag == NAMES {
+                trailer.names.push(bytes.to_vec());
             } else {
                 let entries = ManualEntry::decode_all(bytes).map_err(|_| Rejection::Corrupt)?;
                 trailer.manual.extend(entries);
@@ -281,6 +286,7 @@ pub(super) struct Encoder<W> {
     pending: Vec<u8>,
     manual: ManualBytes,
     former: Vec<u8>,
+    pub(super) names: Vec<Vec<u8>>,
     checksum: SipHasher13,
 }
 
@@ -300,6 +306,7 @@ impl<W: Write> Encoder<W> {
             pending: fields.concat(),
             manual: ManualBytes::default(),
             former: Vec::new(),
+            names: Vec::new(),
             checksum: SipHasher13::new(),
         }
     }
@@ -363,8 +370,10 @@ impl<W: Write> Encoder<W> {
         self.record(END, &[], &[]);
         let ManualBytes { keys, later } = std::mem::take(&mut self.manual);
         let former = std::mem::take(&mut self.former);
-        // Release 0.3 reads only the first.
-        for (tag, bytes) in [(MANUAL, keys), (FORMER, former), (LATER_MANUAL, later)] {
+        let names = std::mem::take(&mut self.names).into_iter();
+        // Release 0.3 reads only the first, and release 0.4 stops at the names.
+        let earlier = [(MANUAL, keys), (FORMER, former), (LATER_MANUAL, later)].into_iter();
+        for (tag, bytes) in earlier.chain(names.map(|sealed| (NAMES, sealed))) {
             if !bytes.is_empty() {
                 self.record(tag, &[bytes.len() as u64], &bytes);
             }

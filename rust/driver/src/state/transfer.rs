@@ -53,6 +53,7 @@ pub(super) fn read(
     node.call(move |node, _| {
         node.merge_manual(trailer.manual);
         node.merge_former_keys(trailer.former);
+        node.load_names(trailer.names);
     })?;
     Ok((header, counts, live))
 }
@@ -93,5 +94,10 @@ pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Resu
     encoder.tombstones(&node.call(|node, _| node.file_tombstones())?);
     encoder.manual(&node.call(|node, _| Vec::from_iter(node.manual_since(0).cloned()))?);
     encoder.former(&node.call(|node, _| Vec::from_iter(node.former_keys().cloned()))?);
+    let (waiting, source) = node.call(|node, _| node.names_to_save())?;
+    encoder.names = waiting;
+    encoder
+        .names
+        .extend(source.map(|source| source.for_state_file()));
     encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
 }

@@ -42,6 +42,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             return;
         }
         while self.pump_if_due(true) && monotonic_ns() < until_ns {}
+        self.exchange_billing();
         let has_read_all = monotonic_ns() < until_ns && self.pump.has_read_table();
         if has_read_all && self.shared.is_last.load(Ordering::Relaxed) {
             self.node.hand_over_for_good(self.now());
@@ -78,6 +79,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     pub(super) async fn flush(&mut self, leave: Option<Input<'_>>) {
         self.receive();
         self.pump_if_due(true);
+        self.exchange_billing();
         let now = self.now();
         match leave {
             Some(leave) => self.node.handle(leave, now),

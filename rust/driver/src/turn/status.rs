@@ -10,6 +10,7 @@ use gabion_wire::Origin;
 
 use super::Loop;
 use crate::clock::difference_ns;
+use crate::exports::{earlier_peers, Circumstances};
 use crate::health::log_readiness;
 use crate::limits::{SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS};
 use crate::socket::Binder;
@@ -58,7 +59,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         shared.is_signed.store(node.is_signed(), Ordering::Relaxed);
     }
 
-    pub(super) fn exchange_former_keys(&mut self) {
+    pub(super) fn exchange_billing(&mut self) {
         let status = self
             .kept
             .state
@@ -68,21 +69,35 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         if status.is_some_and(|status| status.is_loading()) {
             return;
         }
-        let loss = status.map(|status| status.loss()).unwrap_or_default();
         let now = self.now();
-        let keys = self.shared.former_keys.lock();
-        if let Some(keys) = &mut *keys.unwrap_or_else(PoisonError::into_inner) {
-            self.exports
-                .exchange(&mut **keys, &mut self.node, now, &loss);
+        let circumstances = Circumstances {
+            cluster_ns: now.cluster_ns,
+            loss: status.map(|status| status.loss()).unwrap_or_default(),
+            earlier_peers: earlier_peers(&self.node, now).filter(|_| !self.is_loading()),
+        };
+        let mut billing = self
+            .shared
+            .billing
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let Some(billing) = &mut *billing else {
+            return;
+        };
+        if let Some(known) = billing.exchange(&mut self.node, &circumstances) {
+            self.exports.former = known;
         }
     }
 
-    fn publish_exports(&self) {
-        let is_loading = !self.pump.is_warm()
+    /// Whether the table still lacks counts that the node has, or is about to get.
+    fn is_loading(&self) -> bool {
+        !self.pump.is_warm()
             || self.connection() != Connection::Open
             || self.node.is_restoring()
-            || self.pump.has_totals_waiting();
-        let mut status = self.exports.json(is_loading);
+            || self.pump.has_totals_waiting()
+    }
+
+    fn publish_exports(&self) {
+        let mut status = self.exports.json(self.is_loading());
         status["unsettled_lookups"] = self.lookups.unsettled.iter().cloned().collect();
         self.shared.exports.store(Arc::new(status));
     }
@@ -99,7 +114,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         self.review_due_ns = mono_ns.saturating_add(interval_ns);
         self.check_health(mono_ns);
         self.compare_with_peers(mono_ns);
-        self.exchange_former_keys();
+        self.exchange_billing();
         self.node.share_stops();
         let now = self.now();
         self.exports.observe(self.node.sources(now), now);

@@ -6,8 +6,8 @@ use gabion_rule::internal::notify;
 use gabion_rule::internal::own_limits::is_deferred;
 use gabion_rule::{Pace, RuleIdx, RuleTable};
 
+use super::billing::billed_rules;
 use super::history::rule_id;
-use super::lookups::billed_rules;
 
 /// Their digests. Owners, shares, settlements, changes of plan, thresholds and exports all expect
 /// a hit to have arrived after a heartbeat, so rules with any of those are left out.

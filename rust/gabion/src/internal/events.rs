@@ -12,7 +12,7 @@ mod outbox;
 mod post;
 mod queue;
 mod requests;
-mod stages;
+pub(super) mod stages;
 #[cfg(test)]
 mod tests;
 mod watches;
@@ -44,8 +44,8 @@ pub use requests::{Decided, Name};
 use watches::Watches;
 pub use watches::{Look, Reader};
 
+use super::billing::{coverage, is_billed, Names};
 use super::history::{History, HISTORY_BYTES};
-use super::lookups::coverage;
 use crate::sync::lock;
 
 /// The longest that a member which stops waits for its receiver.
@@ -70,6 +70,7 @@ const MINUTE_NS: u64 = 60_000_000_000;
 /// Takes the events of a member. Dropping it ends its threads.
 pub struct Events {
     shared: Arc<Shared>,
+    names: Arc<Names>,
     watches_max: usize,
     logger: Mutex<Option<JoinHandle<()>>>,
     occurrences: Mutex<Occurrences>,
@@ -131,6 +132,7 @@ impl Events {
                 watches: Watches::default(),
                 is_closed: AtomicBool::new(false),
             }),
+            names: Arc::default(),
             watches_max,
             logger: Mutex::default(),
             occurrences: Mutex::default(),
@@ -155,10 +157,20 @@ impl Events {
         &self.shared.history
     }
 
+    /// The customers whom it has counted. A member with several processes must give this shared
+    /// memory before it forks.
+    pub fn names(&self) -> &Arc<Names> {
+        &self.names
+    }
+
     /// Prepares for the requests of a policy that is about to be active.
     pub fn configure(&self, rules: &RuleTable) {
         let shared = &self.shared;
         coverage::begin(rules, &shared.history.rules);
+        if is_billed(rules) {
+            // Without that memory, an export reports the names as lost.
+            let _ = self.names.allocate(RawMem::private);
+        }
         if any_notifies(rules) {
             shared.memory.allocate();
             shared.crossings.get_or_init(|| Queue::new(CROSSINGS_MAX));

@@ -23,7 +23,7 @@ use gabion_table::{Mem as _, RawMem};
 pub(crate) use journal::Journal;
 pub(crate) use ledger::{Deed, Kind, Ledger, Row, PAUSE_S};
 pub(crate) use networks::{Networks, Ranking};
-pub(crate) use rules::{left_out, Coverage, Joined, Lapse, Origin, RuleNotes, Unseen, ABSENT_STEP};
+pub(crate) use rules::{left_out, Coverage, Lapse, Origin, RuleNotes, ABSENT_STEP};
 
 use super::events::Name;
 use crate::pipeline::bans::BanState;

@@ -5,9 +5,7 @@
 //! turns them into the entries of one lookup, and checks those against one policy. A [`Follower`]
 //! keeps that lookup's entries until it has better ones. Each source has a thread.
 
-mod arrivals;
 mod copy;
-pub(super) mod coverage;
 mod directory;
 #[cfg(feature = "lookup-url")]
 pub(super) mod download;
@@ -17,20 +15,15 @@ mod follower;
 mod former;
 mod handoff;
 mod inheritance;
-mod lapses;
 mod log;
 mod once;
-mod pairs;
 mod poller;
 mod reader;
 mod report;
-mod returns;
-mod sharing;
 mod staleness;
 mod text;
 #[cfg(feature = "lookup-url")]
 mod trust;
-mod versions;
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -45,21 +38,18 @@ use gabion_rule::{Place, RuleTable};
 use serde_json_path::JsonPath;
 
 use super::events::Events;
-use super::heap;
+use super::{billing, heap};
 use crate::sync::lock;
 use feed::Feed;
 use follower::Follower;
 pub(crate) use follower::GRACE;
 use former::FormerFile;
-pub(crate) use former::{billed_rules, counts_by, set_clocks};
-pub use former::{compare_with_copies, newly_written};
 pub use handoff::{Handback, Handoff};
 pub use inheritance::inherit;
 pub(crate) use log::WITHOUT_COPY;
 pub use once::{load_once, problems, Loaded, Sources};
 use reader::Reader;
 pub use report::{failures, json, report_invalid_limit};
-pub use sharing::former_keys;
 use staleness::Staleness;
 
 /// How often a thread looks at its source and at the copies on disk.
@@ -92,7 +82,8 @@ pub struct Followers {
     /// One for each source. A message has its thread take the copies on disk.
     wakers: Vec<mpsc::SyncSender<()>>,
     staleness: Vec<Arc<Mutex<Staleness>>>,
-    _sharing: Option<mpsc::Sender<()>>,
+    /// Keeps the thread that has customers named in each period.
+    _naming: Option<mpsc::Sender<()>>,
 }
 
 impl Followers {
@@ -118,7 +109,7 @@ impl Followers {
             });
             let reader = Reader::new(rules, lookup);
             let spare = handoff.and_then(|handoff| handoff.spare_of(lookup.name));
-            let former = FormerFile::new(rules, lookup);
+            let former = events.and_then(|events| FormerFile::open(rules, lookup, events.names()));
             let mut follower =
                 Follower::open(lookup, reader, spare, former, occasion, events.cloned());
             follower.block_list = BlockList::of(rules, lookup.attribute);
@@ -140,14 +131,18 @@ impl Followers {
                 ),
             }
         }
-        let sharing = handoff.and_then(|_| share_former_values(rules));
+        if let (Some(events), Occasion::Start) = (events, occasion) {
+            for attribute in rules.attributes().attributes().iter() {
+                FormerFile::import(rules, attribute, events.names());
+            }
+        }
         drop(settled);
         let _ = all_settled.recv_timeout(patience);
         check_written_lists(rules);
         Followers {
             wakers,
             staleness,
-            _sharing: sharing,
+            _naming: events.and_then(|events| billing::start(rules, events.names())),
         }
     }
 
@@ -177,31 +172,6 @@ fn check_written_lists(rules: &RuleTable) {
     }
 }
 
-/// Of a member's processes, only the one that runs gossip learns from the state file and the peers
-/// which entries have left a policy's `values`. This thread passes them on to the others.
-fn share_former_values(rules: &RuleTable) -> Option<mpsc::Sender<()>> {
-    let attributes = rules.attributes().attributes().iter();
-    let mut files = Vec::from_iter(attributes.filter_map(|own| FormerFile::of_values(rules, own)));
-    if files.is_empty() {
-        return None;
-    }
-    let (stop, stopped) = mpsc::channel();
-    let thread = std::thread::Builder::new().name("gabion-lookup".to_owned());
-    files.iter_mut().for_each(FormerFile::sync);
-    let started = thread.spawn(move || {
-        while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
-            files.iter_mut().for_each(FormerFile::sync);
-        }
-    });
-    if let Err(error) = started {
-        tracing::error!(
-            event = "lookup_failed",
-            "exports may lack former keys, because a thread did not start: {error}",
-        );
-    }
-    Some(stop)
-}
-
 /// A source, with the lookups that read it.
 struct Group {
     feed: Feed,
@@ -223,11 +193,6 @@ impl Group {
             // A poll can take long, so what is at hand is read first.
             self.feed.look();
             self.read(&mut settled);
-            for follower in &mut self.followers {
-                if follower.notices_other_version() {
-                    self.feed.hurry();
-                }
-            }
             let need = self.followers.iter().map(Follower::need).max();
             let need = need.unwrap_or_default();
             if self.feed.is_poll_due(need) {

@@ -77,6 +77,7 @@ impl Inner {
         let (rules, setup) = loaded;
         let labels = Labels::default();
         options.remedy.get_or_insert(remedy);
+        options.hides_values = !samples.formatter.shows_values();
         let runtime = Runtime::start(options, setup, |resources| {
             Policy::new(rules, &labels, resources, None)
         })?;

@@ -79,6 +79,8 @@ pub struct Runtime<P> {
     state_path: Option<std::path::PathBuf>,
     has_predecessor: bool,
     lookup_patience: Duration,
+    /// See [`Options::hides_values`].
+    hides_values: bool,
     /// Locked for the whole of a reload.
     installed: Mutex<Installed>,
     reloads: Mutex<ReloadRecord>,

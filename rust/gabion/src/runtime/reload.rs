@@ -168,9 +168,10 @@ impl<P: Policy> Runtime<P> {
         installed.table_bytes = bytes;
         let policy = policy(self.resources(&table), &before);
         let rules = &policy.ruleset().rules;
-        lookups::inherit(rules, &before.ruleset().rules);
         let events = &self.registry.events;
         events.configure(rules);
+        events.names().set_clock(self.engine.clock.now_ns());
+        lookups::inherit(rules, &before.ruleset().rules, Some(events.names()));
         let patience = self.lookup_patience;
         installed.followers.hand_over();
         installed.followers =

@@ -21,6 +21,7 @@ use crate::cluster::{key_secret, Cluster, Host, STANDALONE};
 use crate::control::Registry;
 use crate::exact::{holds_grants, Timeout};
 use crate::in_flight::SlotMemory;
+use crate::internal::billing::{self, Sweeper};
 use crate::internal::deferrable::deferrable;
 use crate::internal::events::Reader;
 use crate::internal::lookups::{self, Followers, Occasion};
@@ -72,6 +73,11 @@ pub struct Options {
     pub clock_ahead_ns: u64,
     /// See [`Warnings::new`].
     pub remedy: Option<Remedy>,
+    /// Keeps the keys of customers out of gossip.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub hides_values: bool,
     /// How long a start or a reload waits for lookups, if not [`lookups::PATIENCE`].
     pub(crate) lookup_patience: Option<Duration>,
 }
@@ -127,9 +133,9 @@ impl<P: Policy> Runtime<P> {
         }));
         let rules = &policy.ruleset().rules;
         let lookup_patience = options.lookup_patience.unwrap_or(lookups::PATIENCE);
-        lookups::set_clocks(rules, clock.now_ns());
         let events = &registry.events;
         events.configure(rules);
+        events.names().set_clock(clock.now_ns());
         let followers =
             Followers::start(rules, Occasion::Start, lookup_patience, None, Some(events));
         let warnings = Warnings::new(options.remedy.unwrap_or(|_| None));
@@ -149,6 +155,7 @@ impl<P: Policy> Runtime<P> {
                 .map(|file| Persistence::new(file, secret, StateStatus::default(), is_alone)),
             has_predecessor: options.has_predecessor,
             lookup_patience,
+            hides_values: options.hides_values,
             installed: Mutex::new(Installed {
                 followers,
                 specs: setup.specs,
@@ -195,11 +202,11 @@ impl<P: Policy> Runtime<P> {
         };
         driver.set_deferrable(deferrable(&policy.ruleset().rules));
         driver.set_attributes(policy.ruleset().rules.attributes().attributes().clone());
-        let events = Some(Arc::clone(&policy.ruleset().events));
-        driver.set_former_keys(lookups::former_keys(
+        driver.set_billing(billing::exchange(
             &policy.ruleset().rules,
-            &self.hasher,
-            events,
+            (&self.hasher, self.hides_values),
+            Arc::clone(&policy.ruleset().events),
+            self.sweeper(),
         ));
         let mut names = BTreeSet::new();
         let mut in_flight = None;
@@ -225,6 +232,15 @@ impl<P: Policy> Runtime<P> {
             return Some(Arc::new(Lessor::new(&self.engine, None)));
         }
         None
+    }
+
+    fn sweeper(&self) -> Sweeper {
+        let engine = Arc::downgrade(&self.engine);
+        Box::new(move |sweep| {
+            if let Some(engine) = engine.upgrade() {
+                sweep.over(engine.policy().ruleset());
+            }
+        })
     }
 
     fn counter_reader(&self) -> Reader {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion::driver::monotonic_ns;
+use gabion::internal::billing::is_billed;
 use gabion::internal::events::{Event, Events, Reader, MEMORY_BYTES};
 use gabion::internal::history::{History, HISTORY_BYTES};
 use gabion::internal::reload_losses;
@@ -62,6 +63,9 @@ fn open(rules: &RuleTable) -> io::Result<()> {
         let history = History::new([header?, of_rules?, ledger?, journal?, networks?]);
         let events = Events::of_processes([always?, of_notify?], history)?;
         EVENTS.get_or_init(|| events.into());
+    }
+    if let (Some(events), true) = (events::get(), is_billed(rules)) {
+        events.names().allocate(map)?;
     }
     if Receiver::of(rules.attributes().attributes()).is_some() {
         let (sender, receiver) = UnixDatagram::pair()?;

@@ -1,11 +1,10 @@
 //! Has each worker follow its lookups, and passes their entries on in a reload.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use gabion::internal::lookups::{
-    compare_with_copies, inherit, newly_written, problems, Followers, Handback, Handoff, Occasion,
-    PATIENCE, PROXY_PATIENCE,
+    inherit, problems, Followers, Handback, Handoff, Occasion, PATIENCE, PROXY_PATIENCE,
 };
 use gabion::rule::RuleTable;
 
@@ -13,15 +12,10 @@ use super::conf::Ready;
 use super::cycle::Process;
 use super::log;
 
-/// A worker that starts later replaces one that has crashed, and would misdate a reload's changes.
-const FIRST_WORKERS_WITHIN: Duration = Duration::from_secs(60);
-
 /// What the master has prepared for the workers of the active configuration.
 struct Prepared {
     handoff: Handoff,
     handback: Handback,
-    /// The previous rules, if [`compare_with_copies`] needs them.
-    previous: Option<Arc<RuleTable>>,
     activated: Instant,
 }
 
@@ -42,7 +36,8 @@ pub(super) fn prepare(old: Option<&Ready>, new: Option<&Ready>) {
     let mut handback = Handback::default();
     if let (Some(old), Some(before)) = (old, before) {
         before.handoff.restore(&old.catalog.table);
-        inherit(rules, &old.catalog.table);
+        let names = crate::events::get().map(|events| &**events.names());
+        inherit(rules, &old.catalog.table, names);
         handback = before.handback;
     }
     let handback = handback.succeed(rules).unwrap_or_else(|error| {
@@ -56,11 +51,9 @@ pub(super) fn prepare(old: Option<&Ready>, new: Option<&Ready>) {
         log::say(log::ERROR, &text, "handoff_unavailable");
         Handoff::default()
     });
-    let previous = old.map(|old| Arc::clone(&old.catalog.table));
     *lock(&PREPARED) = Some(Prepared {
         handoff,
         handback,
-        previous: previous.filter(|old| newly_written(rules, old).next().is_some()),
         activated: Instant::now(),
     });
 }
@@ -76,12 +69,6 @@ pub(super) fn follow(ready: &Ready) {
     if let Some(handoff) = handoff {
         // This worker may replace one that has crashed.
         handoff.restore(rules);
-    }
-    let recent = prepared
-        .as_ref()
-        .filter(|own| own.activated.elapsed() < FIRST_WORKERS_WITHIN);
-    if let Some(previous) = recent.and_then(|own| own.previous.as_ref()) {
-        compare_with_copies(rules, previous);
     }
     let events = crate::events::EVENTS.get();
     let followers = match &*prepared {

@@ -54,14 +54,6 @@ impl Node {
         self.registers.former().revision
     }
 
-    /// When the latest key left for which there was no room; 0 for none.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn former_key_refused_s(&self) -> u64 {
-        self.registers.former().refused_s
-    }
-
     /// How often there was no room for one.
     ///
     /// Unstable.

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use gabion_wire::internal::{
-    read_former, read_lookups, read_manual, read_parcels, LookupDigest, Parcel,
+    read_former, read_lookups, read_manual, read_names, read_parcels, LookupDigest, Parcel,
 };
 use gabion_wire::{
     origin_weight, peek_header, Ack, Frame, Header, Origin, Section, Status, WireError,
@@ -157,6 +157,7 @@ impl Node {
         let parcels = read_parcels(frame);
         let manual = read_manual(frame);
         let former = read_former(frame);
+        let names = read_names(frame);
         let lookups = read_lookups(frame);
         self.cx.stats.sections_unknown += frame.unknown_sections() as u64
             - u64::from(status.is_some())
@@ -166,6 +167,7 @@ impl Node {
             - u64::from(parcels.is_some())
             - manual.iter().flatten().count() as u64
             - u64::from(former.is_some())
+            - u64::from(names.is_some())
             - u64::from(lookups.is_some());
         for parcel in parcels.into_iter().flatten() {
             match parcel {
@@ -181,6 +183,9 @@ impl Node {
         }
         if let Some(entries) = former {
             self.on_former(at, entries);
+        }
+        if let Some(sealed) = names {
+            self.registers.names.receive(sealed);
         }
         if let Some(status) = status {
             self.on_status(at, h, status, lookups.unwrap_or_default());

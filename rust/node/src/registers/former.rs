@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::internal::lists::FORMER_KEYS_MAX;
 use gabion_rule::Key;
 use gabion_wire::internal::FormerKey;
 
 use super::{Merged, Name, Registers};
-use crate::limits::MAX_EXPORT_NOTES;
+use crate::limits::{MAX_EXPORT_NOTES, MAX_FORMER_KEYS};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FormerKeys {
@@ -17,8 +16,6 @@ pub(crate) struct FormerKeys {
     notes: usize,
     /// Rises with every change.
     pub(crate) revision: u64,
-    /// When the latest key left for which there was no room.
-    pub(crate) refused_s: u64,
     /// How often there was no room for an entry.
     pub(crate) refusals: u64,
     /// Nothing expires before this.
@@ -39,7 +36,7 @@ impl FormerKeys {
         if is_note(entry) {
             self.notes < MAX_EXPORT_NOTES
         } else {
-            self.entries.len() - self.notes < FORMER_KEYS_MAX
+            self.entries.len() - self.notes < MAX_FORMER_KEYS
         }
     }
 }
@@ -67,7 +64,6 @@ impl Registers {
             Some((_, pos)) => Some(*pos),
             None if !former.has_room_for(&new) => {
                 former.refusals += 1;
-                former.refused_s = former.refused_s.max(new.left_s);
                 return Merged::Refused;
             }
             None => None,

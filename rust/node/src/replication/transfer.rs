@@ -41,8 +41,11 @@ impl Replication {
             let stream = &self.streams[link.id()];
             let lacks_tombstones =
                 registers.tombstones().has_any() && self.lacks_registers(link, registers.head());
+            let names_head = registers.names.head();
+            let lacks_names = names_head > 0 && self.lacks_registers(link, names_head);
             !stream.snapshot.is_running()
                 && !lacks_tombstones
+                && !lacks_names
                 && stream.oldest_unacked(link.tx().oldest_range()) >= self.catch_up.hand_over_head
         })
     }

@@ -12,6 +12,7 @@ use std::cmp::Reverse;
 use std::hint::cold_path;
 
 use gabion_admit::headers::Shown;
+use gabion_rule::internal::billed::may_be_billed;
 use gabion_rule::{Applies, Counted, Dropped, Mode, RuleIdx, RuleTable};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, Mem, Table};
@@ -52,7 +53,9 @@ impl Sole {
         location: (u16, RuleIdx),
         limit: Option<u32>,
     ) -> Option<Sole> {
-        let is_sole = table.value_hasher(rule).is_some() && !table.is_rare(rule);
+        let is_sole = table.value_hasher(rule).is_some()
+            && !table.is_rare(rule)
+            && !may_be_billed(table, rule);
         is_sole.then_some(Sole {
             rule,
             location,

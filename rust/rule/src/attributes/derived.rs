@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::glob::Glob;
-use super::list::{Former, List};
+use super::list::List;
 use super::networks::Networks;
 use super::notation::Subject;
 use super::scope::Hidden;
@@ -89,7 +89,6 @@ pub struct LookupTable {
     pairs: Arc<[(Box<str>, Box<str>)]>,
     /// Set if the lookup follows a source or has networks. Requests then read this instead.
     list: Option<Arc<List>>,
-    former: Arc<Former>,
 }
 
 impl LookupTable {
@@ -129,7 +128,6 @@ impl LookupTable {
         Ok(LookupTable {
             pairs: all.into(),
             list: None,
-            former: Arc::default(),
         })
     }
 
@@ -137,7 +135,6 @@ impl LookupTable {
         LookupTable {
             pairs: Arc::default(),
             list: Some(Arc::new(list)),
-            former: Arc::default(),
         }
     }
 
@@ -148,10 +145,6 @@ impl LookupTable {
 
     pub(crate) fn list(&self) -> Option<&Arc<List>> {
         self.list.as_ref()
-    }
-
-    pub(crate) fn former(&self) -> &Arc<Former> {
-        &self.former
     }
 
     /// Checks the lengths of a key and its value.
@@ -200,7 +193,6 @@ impl Attribute {
         let mut copy = self.clone();
         if let Derivation::Lookup { values, .. } = &mut copy.derivation {
             values.list = values.list().map(|list| Arc::new(list.as_declared()));
-            values.former = Arc::default();
         }
         copy
     }

@@ -3,7 +3,6 @@
 //! A request reads the current [`Snapshot`] without a lock. The follower replaces it whole.
 
 mod builder;
-mod former;
 mod snapshot;
 mod sought;
 mod source;
@@ -15,13 +14,13 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 
 pub use builder::{BadLine, Builder, BARE_VALUE};
-pub use former::{Dating, Departure, Departures, Former, ARRIVALS_MAX, FORMER_KEYS_MAX};
 pub use snapshot::{Bytes, Snapshot};
 use sought::SoughtKeys;
 pub use source::{Location, Remote, Source};
 
 use super::networks::Networks;
 use super::value::Found;
+use crate::internal::billed::forget_marks;
 use crate::internal::network::Network;
 
 /// One lookup's entries, and where they come from.
@@ -115,6 +114,10 @@ impl List {
     /// Activates other entries.
     pub fn replace(&self, snapshot: Arc<Snapshot>) {
         self.snapshot.store(Some(snapshot));
+        if !self.has_networks {
+            // A caller may have become a customer, or have another value now.
+            forget_marks();
+        }
     }
 
     /// Whether there have never been any entries.

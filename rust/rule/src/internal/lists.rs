@@ -4,9 +4,6 @@ use std::sync::Arc;
 
 use super::{dependencies, price, queue};
 pub use crate::attributes::list::{BadLine, Builder, Bytes, List, Snapshot, Status, BARE_VALUE};
-pub use crate::attributes::list::{
-    Dating, Departure, Departures, Former, ARRIVALS_MAX, FORMER_KEYS_MAX,
-};
 pub use crate::attributes::list::{Location, Remote, Source};
 use crate::attributes::{Attribute, Attributes, Derivation};
 use crate::rate::Rate;
@@ -22,12 +19,9 @@ pub fn list_of(attribute: &Attribute) -> Option<&Arc<List>> {
     }
 }
 
-/// The keys that have left a lookup of any kind.
-pub fn former_of(attribute: &Attribute) -> Option<&Arc<Former>> {
-    match &attribute.derivation {
-        Derivation::Lookup { values, .. } => Some(values.former()),
-        _ => None,
-    }
+/// Whether it is a lookup of any kind.
+pub fn is_lookup(attribute: &Attribute) -> bool {
+    matches!(attribute.derivation, Derivation::Lookup { .. })
 }
 
 /// A lookup that follows a source.

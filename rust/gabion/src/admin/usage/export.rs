@@ -21,7 +21,7 @@ use crate::admin::reply::{KeyUsage, UsagePage};
 use crate::admin::{Admin, Response};
 use crate::instance::Limit;
 use counters::{Candidate, Counter};
-use customers::{Customer, Customers};
+use customers::{Customer, Customers, Lookups};
 
 /// The most keys in one response, which bounds how long it holds an nginx worker.
 pub(super) const PAGE_KEYS: usize = 10_000;
@@ -63,6 +63,13 @@ fn value_of<'c>(
 }
 
 impl<'a, A: Admin> Meters<'a, A> {
+    fn lookups(&self) -> Lookups<'a> {
+        Lookups {
+            rules: self.admin.rules(),
+            names: self.admin.events().map(|events| &**events.names()),
+        }
+    }
+
     fn text_of(&self, limit: &Limit<'_, A::Mem>, counter: &Counter<'_>) -> Option<String> {
         let rules = self.admin.rules();
         let index = RuleIdx::try_from(limit.index).ok()?;
@@ -158,13 +165,17 @@ impl<'a, A: Admin> Meters<'a, A> {
         let mut gaps = self.gaps();
         gaps.of_lookup(
             customers.own.name,
-            &customers.own.former,
+            customers.own.former.withheld_s,
             since_s * SECOND_NS,
         );
         for rule in rules {
             gaps.of_rule(self.admin, &rule.limit);
             for column in &rule.columns {
-                gaps.of_lookup(column.name, &column.former, rule.since_s * SECOND_NS);
+                gaps.of_lookup(
+                    column.name,
+                    column.former.withheld_s,
+                    rule.since_s * SECOND_NS,
+                );
             }
             if rule.is_cut_short.get() {
                 gaps.of_many_changes(&rule.limit.name);
@@ -200,7 +211,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         let next = offset.saturating_add(PAGE_KEYS);
         let limits = self.limits(query)?;
         let selected = Vec::from_iter(limits.iter().filter_map(|limit| limit.rule));
-        let customers = Customers::of_rules(self.admin.rules(), &selected, name)?;
+        let customers = Customers::of_rules(self.lookups(), &selected, name)?;
         let limits = limits.into_iter();
         let rules = Vec::from_iter(limits.filter_map(|limit| self.candidate(limit, &customers)));
         let since_s = rules.iter().map(|rule| rule.since_s).min();

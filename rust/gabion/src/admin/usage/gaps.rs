@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use gabion_rule::attributes::Attribute;
 use gabion_rule::internal::dependencies;
-use gabion_rule::internal::lists::{list_of, Departure, Departures, Status};
+use gabion_rule::internal::lists::{list_of, Status};
 use gabion_rule::{RuleIdx, RuleTable};
 use gabion_table::internal::Loss;
 use gabion_table::Mem;
@@ -270,28 +270,28 @@ impl Gaps {
         self.add(GapReason::UnlistedKeys, None, message);
     }
 
-    /// Adds that of usage without a row, under a lookup that has changed unseen. Without a time,
-    /// that is not known yet. spec: use-11
-    pub(super) fn of_unseen_change(
-        &mut self,
-        rule: &str,
-        hits: u64,
-        lookup: &str,
-        unseen_s: Option<u64>,
-    ) {
+    /// Adds that of usage without a row, under a list that has changed with the upgrade from an
+    /// earlier release. spec: use-13
+    pub(super) fn of_unseen_change(&mut self, rule: &str, hits: u64, lookup: &str, unseen_s: u64) {
         if self.has(GapReason::Reset) || self.has(GapReason::UnlistedKeys) {
             return;
         }
-        let Some(unseen_s) = unseen_s else {
-            return self.add(GapReason::CatchingUp, None, LOADING.to_owned());
-        };
         let message = format!(
-            "until about {}, lookup {lookup} had a version that no member has compared with a \
-             later one. Rule {rule} has {hits} more hits, which may be of its keys. At a member \
-             that serves no requests, load that version and then the present one by reloads",
+            "until about {}, release 0.4 had a version of lookup {lookup} that no later release has \
+             loaded. Rule {rule} has {hits} more hits, which may be of its keys. At a member that \
+             serves no requests, load that version and then the present one by reloads",
             text_of(unseen_s.saturating_mul(SECOND_NS)).unwrap_or_default()
         );
         self.add(GapReason::UnlistedKeys, None, message);
+    }
+
+    /// Adds that of usage without a row, after some member has had no room for a name.
+    pub(super) fn of_lost_names(&mut self, rule: &str, hits: u64) {
+        let message = format!(
+            "a member had no room for the names of all its customers, and rule {rule} has {hits} \
+             more hits, which may be of customers who have left"
+        );
+        self.add(GapReason::FormerKeys, None, message);
     }
 
     /// Adds that of a key whose earlier counters were not all searched.
@@ -331,29 +331,19 @@ impl Gaps {
         }
     }
 
-    /// Adds those of a lookup whose keys are listed from `since_ns` on.
-    pub(super) fn of_lookup(&mut self, name: &str, former: &Departures, since_ns: u64) {
-        let gossip = &self.summary.gossip;
-        let shared = items(&gossip["exports"]["former_keys"]).find(|own| own["lookup"] == name);
-        let shared = shared.unwrap_or(&Value::Null);
-        let unnamed_s = former.get(&Departure::unnamed()).copied();
-        let unnamed_s = unnamed_s.max(shared["unnamed_unix_s"].as_u64());
-        let counted_s = shared["since_unix_s"].as_u64().unwrap_or(0);
-        let here = former.values().filter(|left_s| **left_s >= counted_s);
-        let is_behind = Some(here.count() as u64) < shared["count"].as_u64();
-        if unnamed_s.is_some_and(|left_s| left_s > 0 && left_s >= since_ns / SECOND_NS) {
+    /// Adds those of a lookup whose keys are listed from `since_ns` on. `withheld_s` is the last
+    /// second of a name whose text a peer has withheld.
+    pub(super) fn of_lookup(&mut self, name: &str, withheld_s: u64, since_ns: u64) {
+        let lookups = &self.summary.gossip["exports"]["former_keys"];
+        let departures = items(lookups).find(|lookup| lookup["lookup"] == name);
+        let departed_s = departures.and_then(|lookup| lookup["unnamed_unix_s"].as_u64());
+        if withheld_s.max(departed_s.unwrap_or(0)) >= (since_ns / SECOND_NS).max(1) {
             let message = format!(
-                "keys have left lookup {name} that this member cannot name; ask one that was \
-                 running then. Members with a counter secret share more keys, but setting one \
-                 resets all counts, so export both periods first"
+                "keys have left lookup {name} that this member cannot name; ask one that has \
+                 counted them, or was running when they left. Members with a counter secret share \
+                 more keys, but setting one resets all counts, so export both periods first"
             );
             self.add(GapReason::FormerKeys, None, message);
-        } else if is_behind {
-            let message = format!(
-                "this worker has yet to learn of keys that have left lookup {name}; if that \
-                 lasts, check that the workers can write its copy_dir"
-            );
-            self.add(GapReason::CatchingUp, None, message);
         }
         self.of_versions(name);
     }

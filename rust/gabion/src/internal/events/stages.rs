@@ -8,7 +8,7 @@
 const STARTS: [usize; 5] = [0, 1, 5, 21, 64];
 
 /// The buckets that can hold the entry with this hash, in a cache of `buckets`.
-pub(super) fn buckets_of(
+pub(crate) fn buckets_of(
     hash: u64,
     buckets: usize,
     is_full: impl Fn(usize) -> bool + Clone,

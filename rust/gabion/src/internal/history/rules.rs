@@ -30,14 +30,9 @@ const REPLACED_S: usize = 8;
 const RESUMED_S: usize = 9;
 const HAS_HAD_TENANT: usize = 10;
 const WITHOUT_TENANT: usize = 11;
-/// All ones while it is unknown.
 const UNSEEN_S: usize = 12;
-const CAN_COMPARE: usize = 13;
-const SEQUENCE: usize = 14;
-const DIGEST: usize = 15;
+const OVERLAP_S: usize = 13;
 const SLOT_WORDS: usize = 16;
-/// The slot of a rule has no digest.
-const OVERLAP_S: usize = DIGEST;
 /// The latest loss of any rule that has found no slot.
 const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
 
@@ -63,24 +58,6 @@ pub(crate) enum Origin {
     RuleChanged,
     /// A state file could not be loaded.
     StateLost,
-}
-
-/// The versions of a lookup that no member has compared with a later one. spec: use-11
-#[derive(Clone, Copy)]
-pub(crate) struct Unseen {
-    /// Whether this member would account for one of them by loading a later version.
-    pub(crate) can_compare: bool,
-    /// When any other was last in use; 0 for never.
-    pub(crate) other_s: u64,
-}
-
-/// A member's part in the cluster's sequence of a lookup's versions. spec: use-11
-#[derive(Clone, Copy)]
-pub(crate) struct Joined {
-    /// The inverted start of that sequence.
-    pub(crate) sequence: u64,
-    /// That of its own version.
-    pub(crate) digest: u64,
 }
 
 pub(crate) struct RuleNotes(pub(super) RawMem);
@@ -165,37 +142,16 @@ impl RuleNotes {
         }
     }
 
-    pub(crate) fn set_unseen(&self, lookup: &str, unseen: Option<Unseen>) {
+    pub(crate) fn set_unseen_s(&self, lookup: &str, unseen_s: u64) {
         if let Some(at) = self.claim(flag_name(lookup)) {
-            let other_s = unseen.map_or(u64::MAX, |unseen| unseen.other_s);
-            let can_compare = unseen.is_some_and(|unseen| unseen.can_compare);
-            self.0.swap(at + UNSEEN_S, other_s);
-            self.0.swap(at + CAN_COMPARE, can_compare.into());
+            self.0.swap(at + UNSEEN_S, unseen_s);
         }
     }
 
-    pub(crate) fn set_joined(&self, lookup: &str, joined: Option<Joined>) {
-        if let (Some(at), Some(joined)) = (self.claim(flag_name(lookup)), joined) {
-            self.0.swap(at + SEQUENCE, joined.sequence);
-            self.0.swap(at + DIGEST, joined.digest);
-        }
-    }
-
-    pub(crate) fn joined(&self, lookup: &str) -> Option<Joined> {
-        let sequence = self.get(flag_name(lookup), SEQUENCE);
-        let digest = self.get(flag_name(lookup), DIGEST);
-        (sequence != 0).then_some(Joined { sequence, digest })
-    }
-
-    pub(crate) fn can_compare(&self, lookup: &str) -> bool {
-        self.get(flag_name(lookup), CAN_COMPARE) != 0
-    }
-
-    /// When another version of a lookup, which nobody has compared, was last in use: 0 for never,
-    /// and `None` while the driver waits for its entries. spec: use-11
-    pub(crate) fn unseen_s(&self, lookup: &str) -> Option<u64> {
-        let unseen_s = self.get(flag_name(lookup), UNSEEN_S);
-        (unseen_s != u64::MAX).then_some(unseen_s)
+    /// When an earlier release last had a version of a lookup whose keys nobody has named; 0 for
+    /// never. spec: use-13
+    pub(crate) fn unseen_s(&self, lookup: &str) -> u64 {
+        self.get(flag_name(lookup), UNSEEN_S)
     }
 
     pub(super) fn add_delay(&self, rule: u64, ms: u64) {

@@ -89,13 +89,6 @@ impl Feed {
         }
     }
 
-    /// Has a URL polled ahead of its time.
-    pub(super) fn hurry(&mut self) {
-        if let Origin::Url(poller) = &mut self.origin {
-            poller.hurry();
-        }
-    }
-
     /// Whether this or another process is about to ask the server, or waits for it.
     pub(super) fn is_poll_due(&self, need: Need) -> bool {
         self.poller().is_some_and(|poller| poller.is_due(need))

@@ -73,8 +73,6 @@ pub(super) struct Follower {
     block_list_revision: u64,
     /// Its warning at that time.
     blocked_proxy: Option<String>,
-    /// Whether a later version was awaited at the last look.
-    could_compare: bool,
     /// Shared with whoever ends the following, since this thread may be held up by a poll.
     pub(super) staleness: Arc<Mutex<Staleness>>,
 }
@@ -95,7 +93,6 @@ impl Follower {
             block_list: None,
             block_list_revision: 0,
             blocked_proxy: None,
-            could_compare: false,
             staleness: Arc::new(Mutex::new(Staleness::new(lookup))),
             store: Store::new(lookup, reader.fingerprint()),
             reader,
@@ -111,8 +108,6 @@ impl Follower {
             awaits: occasion == Occasion::Start,
             retired: Vec::new(),
         };
-        follower.sync_former();
-        follower.set_has_old_copy(occasion == Occasion::Start);
         follower.take_from_disk();
         if follower.list.is_missing() {
             follower.log.awaited(occasion);
@@ -148,22 +143,6 @@ impl Follower {
         }
     }
 
-    fn sync_former(&mut self) {
-        if let Some(former) = &mut self.former {
-            former.sync();
-        }
-    }
-
-    /// spec: use-13
-    fn set_has_old_copy(&self, has_old_copy: bool) {
-        if let Some(file) = &self.former {
-            let former = &file.tracked.former;
-            former
-                .known_to_copy
-                .store(has_old_copy.then(|| former.all()));
-        }
-    }
-
     /// Whether entries on disk are at least as good as those that were inherited.
     fn prefers(&self, found: &Found, inherited_ms: u64) -> bool {
         let Some(inherited) = self.list.snapshot() else {
@@ -191,17 +170,6 @@ impl Follower {
         }
     }
 
-    /// Whether it has just learnt that a peer has a version that nobody has compared with its own.
-    /// In a rolling replacement only old members can, and they are about to stop. spec: use-11
-    pub(super) fn notices_other_version(&mut self) -> bool {
-        let Some(events) = &self.events else {
-            return false;
-        };
-        let can_compare = events.history().rules.can_compare(self.name());
-        let could_compare = std::mem::replace(&mut self.could_compare, can_compare);
-        can_compare && !could_compare
-    }
-
     /// Whether a start or a reload has nothing more to wait for.
     pub(super) fn is_settled(&self, feed: &Feed) -> bool {
         let is_current = feed.version().is_some_and(|version| self.has(version));
@@ -224,7 +192,6 @@ impl Follower {
             events.history().rules.note_miss(self.name(), 0);
         }
         self.adopt();
-        self.sync_former();
         if self.is_due(feed) {
             match self.store.lock() {
                 Lock::Acquired(lock) => self.refresh(feed, Ok(lock)),
@@ -256,9 +223,6 @@ impl Follower {
         } else {
             self.record.confirmed_ms.max(self.current_ms)
         };
-        if confirmed_ms >= self.started_ms || !is_early {
-            self.set_has_old_copy(false);
-        }
         if failure.is_some() || self.record.error.is_some() {
             lock(&self.staleness).go_on();
         } else if is_current && !feed.is_poll_due(self.need()) {
@@ -345,34 +309,12 @@ impl Follower {
             self.saved = Some(entries.digest());
             if !entries.is_partial() || !self.has_whole_list() {
                 entries.prefault();
-                // A process that found no copy had nothing to compare these with.
-                if record
-                    .as_ref()
-                    .is_none_or(|own| !self.is_among(&own.earlier))
-                {
-                    self.note_departures(&entries);
-                }
-                self.sync_former();
                 self.activate(entries);
             }
         }
         if let Some(record) = record {
             self.has_read |= record.attempted_ms >= self.started_ms;
             self.record = record;
-        }
-    }
-
-    /// Whether the active entries have one of these digests.
-    fn is_among(&self, digests: &[u64]) -> bool {
-        self.list
-            .snapshot()
-            .is_some_and(|own| digests.contains(&own.digest()))
-    }
-
-    /// Call it before the entries change, so that no export and no restart finds a key in neither.
-    fn note_departures(&self, entries: &Snapshot) {
-        if let (Some(former), Some(old)) = (&self.former, self.list.snapshot()) {
-            former.tracked.compare(&old, entries);
         }
     }
 
@@ -388,13 +330,8 @@ impl Follower {
 
     fn activate(&mut self, entries: Snapshot) {
         self.note_late_keys(&entries);
-        let is_polled = self
-            .list
-            .source
-            .as_ref()
-            .is_some_and(|own| own.every_ns().is_some());
-        if let (Some(former), Some(old), true) = (&self.former, self.list.snapshot(), is_polled) {
-            former.tracked.note_arrivals(&old, &entries);
+        if let (Some(former), Some(old)) = (&self.former, self.list.snapshot()) {
+            former.note_change(&old, &entries);
         }
         self.retired.extend(self.list.snapshot());
         self.list.replace(Arc::new(entries));
@@ -461,8 +398,6 @@ impl Follower {
         if let Some(before) = before {
             self.note_change(&before, &entries);
         }
-        self.note_departures(&entries);
-        self.sync_former();
         self.saved = None;
         self.activate(entries);
     }

@@ -6,11 +6,12 @@ use gabion_rule::attributes::Attribute;
 use gabion_rule::internal::lists::{entries_of, followed, list_of, Followed, Status};
 use gabion_rule::RuleTable;
 
-use super::{copy, former, unix_ms};
+use super::{copy, unix_ms};
+use crate::internal::billing::{Names, Tracked};
 
 /// Gives each lookup the entries that it had before a reload, whatever its source is now.
 /// spec: lkp-8
-pub fn inherit(rules: &RuleTable, before: &RuleTable) {
+pub fn inherit(rules: &RuleTable, before: &RuleTable, names: Option<&Names>) {
     for lookup in followed(rules.attributes().attributes()) {
         let Some(old) = predecessor(lookup, rules, before) else {
             continue;
@@ -32,12 +33,29 @@ pub fn inherit(rules: &RuleTable, before: &RuleTable) {
         lookup.list.replace(entries);
         lookup.list.set_status(status);
     }
-    former::inherit(rules, before);
+    if let Some(names) = names {
+        note_written_changes(rules, before, names);
+    }
+}
+
+/// Entries that are written in the policy have no follower, and change with the reload itself.
+fn note_written_changes(rules: &RuleTable, before: &RuleTable, names: &Names) {
+    let attributes = rules.attributes().attributes().iter();
+    for attribute in attributes.filter(|attribute| list_of(attribute).is_none()) {
+        let Some(tracked) = Tracked::of(rules, attribute) else {
+            continue;
+        };
+        for old in earlier_namesakes(attribute, rules, before) {
+            if let (Some(old), Some(new)) = (entries_of(old), tracked.entries()) {
+                names.note_change(&tracked, &old, &new);
+            }
+        }
+    }
 }
 
 /// The attributes of `before` that this one continues under their name, the closest first. There
 /// are several when domains that have differed come to agree. spec: attr-15
-pub(super) fn earlier_namesakes<'b>(
+fn earlier_namesakes<'b>(
     attribute: &Attribute,
     rules: &RuleTable,
     before: &'b RuleTable,

@@ -11,8 +11,6 @@ use super::unix_ms;
 
 /// The first pause after a failure, unless `every` is shorter.
 const RETRY_MS: u64 = 30_000;
-/// The least time between two early polls. A rolling replacement needs one for each new member.
-const HURRY_MS: u64 = 2_000;
 /// The same while a lookup has no entries, and the longest one then.
 const RETRY_MISSING_MS: u64 = 2_000;
 const RETRY_MISSING_MAX_MS: u64 = 300_000;
@@ -112,8 +110,6 @@ pub(super) struct Poller {
     has_just_polled: bool,
     /// This process's polls since its lookups last lacked nothing.
     retries: u32,
-    /// When it last learnt that a peer may have a later version.
-    hurried_ms: u64,
 }
 
 impl Poller {
@@ -142,7 +138,6 @@ impl Poller {
             has_answered: false,
             has_just_polled: false,
             retries: 0,
-            hurried_ms: 0,
         }
     }
 
@@ -197,22 +192,12 @@ impl Poller {
             0
         } else if self.record.failure.is_some() {
             backoff_ms(self.record.failures, every_ms, need)
-        } else if self.record.attempted_ms < self.hurried_ms {
-            0
         } else if need == Need::Nothing {
             every_ms
         } else {
             backoff_ms(self.retries, every_ms, need).min(every_ms)
         };
         !self.must_wait() && self.since_attempt_ms() >= pause_ms
-    }
-
-    /// Makes the next poll due now, unless the server fails or this has just been done.
-    pub(super) fn hurry(&mut self) {
-        let now_ms = unix_ms();
-        if now_ms.abs_diff(self.hurried_ms) >= HURRY_MS {
-            self.hurried_ms = now_ms;
-        }
     }
 
     /// Asks the server if that is due, unless another process does. Returns whether it has.
@@ -243,8 +228,6 @@ impl Poller {
         let result = get(&self.remote, self.record.etag.as_deref(), self.max_bytes);
         let record = &mut self.record;
         record.attempted_ms = unix_ms();
-        // Otherwise it would stay due after the clock has gone back.
-        self.hurried_ms = self.hurried_ms.min(record.attempted_ms);
         record.retry_after_ms = 0;
         self.has_asked = true;
         self.has_just_polled = true;

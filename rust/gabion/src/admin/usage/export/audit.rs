@@ -1,4 +1,4 @@
-//! Compares an export with all that the table has of its period. spec: use-10, use-11
+//! Compares an export with all that the table has of its period. spec: use-10, use-13
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,7 @@ use crate::admin::usage::period::Period;
 use crate::admin::usage::{limit_of, Meters, Quota};
 use crate::admin::Admin;
 use crate::instance::Limit;
+use crate::internal::billing::is_billed;
 
 impl<A: Admin> Meters<'_, A> {
     pub(super) fn audit(
@@ -25,28 +26,32 @@ impl<A: Admin> Meters<'_, A> {
             self.audit_invoice(rules, customers, gaps);
         }
         for rule in rules {
-            self.audit_unseen(rule, customers, gaps);
+            self.audit_unnamed(rule, customers, gaps);
         }
     }
 
-    /// After a change that nobody saw, any counter without a row may be a former customer's.
-    fn audit_unseen(&self, rule: &Candidate<'_, A>, customers: &Customers<'_>, gaps: &mut Gaps) {
+    /// If a name may be missing, any counter without a row may be a former customer's.
+    fn audit_unnamed(&self, rule: &Candidate<'_, A>, customers: &Customers<'_>, gaps: &mut Gaps) {
         let Some(events) = self.admin.events() else {
             return;
         };
+        let is_recent = |time_s: u64| time_s >= rule.since_s.max(1);
         let changed = std::iter::once(&customers.own)
             .chain(rule.columns.iter().copied())
             .map(|column| (column.name, events.history().rules.unseen_s(column.name)))
-            .find(|(_, unseen_s)| unseen_s.is_none_or(|at_s| at_s >= rule.since_s.max(1)));
-        let Some((lookup, unseen_s)) = changed else {
+            .find(|(_, unseen_s)| is_recent(*unseen_s));
+        let has_lost_names = is_recent(events.names().lost_s()) && is_billed(self.admin.rules());
+        if changed.is_none() && !has_lost_names {
             return;
-        };
+        }
         let mut known = self.all_keys_of(rule, customers);
         known.extend(self.stranger_of(rule, customers.from).map(|own| own.key));
         let unlisted = self.usage_except(&rule.limit, &known);
-        if !unlisted.is_empty() {
-            let hits = unlisted.into_iter().fold(0, u64::saturating_add);
-            gaps.of_unseen_change(&rule.limit.name, hits, lookup, unseen_s);
+        let hits = unlisted.into_iter().fold(0, u64::saturating_add);
+        match changed {
+            _ if hits == 0 => {}
+            Some((lookup, at_s)) => gaps.of_unseen_change(&rule.limit.name, hits, lookup, at_s),
+            None => gaps.of_lost_names(&rule.limit.name, hits),
         }
     }
 
@@ -141,7 +146,7 @@ impl<A: Admin> Meters<'_, A> {
         {
             return None;
         }
-        let customers = Customers::of(scope, &source.name).ok()?;
+        let customers = Customers::of(self.lookups(), scope, &source.name).ok()?;
         Some(self.all_keys_of(rule, &customers))
     }
 

@@ -10,7 +10,7 @@ use crate::admin::usage::period::SECOND_NS;
 use crate::admin::usage::Meters;
 use crate::admin::Admin;
 use crate::instance::Limit;
-use crate::internal::lookups::counts_by;
+use crate::internal::billing::counts_by;
 use crate::pipeline::Entry;
 
 /// Bounds the search for a key that has changed often in several lookups.

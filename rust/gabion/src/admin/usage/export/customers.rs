@@ -5,17 +5,23 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use gabion_rule::attributes::{Attribute, Derivation};
+use gabion_rule::attributes::Attribute;
 use gabion_rule::internal::attributes::Scope;
-use gabion_rule::internal::lists::{
-    entries_of, former_of, list_of, Departure, Departures, Snapshot,
-};
+use gabion_rule::internal::lists::{entries_of, is_lookup, list_of, Snapshot};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Rule, RuleTable};
 
 use crate::admin::commands::hint;
 use crate::admin::error::ErrorCode;
 use crate::admin::Response;
+use crate::internal::billing::{Entry, FormerEntries, Names, Tracked};
+
+/// Where the entries of a member's lookups are.
+#[derive(Clone, Copy)]
+pub(super) struct Lookups<'a> {
+    pub(super) rules: &'a RuleTable,
+    pub(super) names: Option<&'a Names>,
+}
 
 /// The present and former entries of a lookup at one moment.
 pub(super) struct Column<'a> {
@@ -23,35 +29,38 @@ pub(super) struct Column<'a> {
     /// The attribute whose values are its keys.
     pub(super) from: &'a str,
     entries: Option<Arc<Snapshot>>,
-    pub(super) former: Arc<Departures>,
+    pub(super) former: FormerEntries,
     /// Whether it has just the keys of the exported lookup.
     has_same_keys: OnceCell<bool>,
 }
 
 impl<'a> Column<'a> {
-    fn of(attribute: &'a Attribute) -> Self {
+    fn of(lookups: Lookups<'_>, attribute: &'a Attribute) -> Self {
+        let entries = entries_of(attribute);
+        let former = match (
+            lookups.names,
+            Tracked::of(lookups.rules, attribute),
+            &entries,
+        ) {
+            (Some(names), Some(tracked), Some(entries)) => names.former_entries(&tracked, entries),
+            _ => FormerEntries::default(),
+        };
         Column {
             name: &attribute.name,
             from: attribute.derivation.inputs().next().unwrap_or_default(),
             has_same_keys: OnceCell::new(),
-            entries: entries_of(attribute),
-            former: former_of(attribute)
-                .map(|own| own.all())
-                .unwrap_or_default(),
+            entries,
+            former,
         }
-    }
-
-    fn is_since(&self, departure: &Departure, left_s: u64, since_s: u64) -> bool {
-        left_s >= since_s && departure.witness(left_s, &self.former).is_none()
     }
 
     /// The values that a key has had since a time, the latest first.
     pub(super) fn values_of(&self, key: &[u8], since_s: u64) -> Vec<&[u8]> {
         let present = self.entries.as_ref().and_then(|entries| entries.get(key));
-        let earlier = self.former.range(Departure::new(key, b"")..);
-        let mut earlier = Vec::from_iter(earlier.take_while(|(own, _)| *own.key == *key));
-        earlier.retain(|(own, left_s)| self.is_since(own, **left_s, since_s));
-        earlier.sort_by_key(|(_, left_s)| Reverse(**left_s));
+        let earlier = self.former.all.range(Entry::new(key, b"")..);
+        let mut earlier = Vec::from_iter(earlier.take_while(|(entry, _)| *entry.key == *key));
+        earlier.retain(|(_, former)| former.last_s >= since_s);
+        earlier.sort_by_key(|(_, former)| Reverse(former.time_s));
         let mut values = Vec::from_iter(present);
         for (own, _) in earlier {
             if !values.contains(&&*own.value) {
@@ -63,18 +72,12 @@ impl<'a> Column<'a> {
 
     /// The keys that have left or changed since a time, and those that have one of these values.
     fn changed(&self, since_s: u64, values: &BTreeSet<&[u8]>) -> Vec<&[u8]> {
-        let mut keys = Vec::new();
-        for (departure, left_s) in &*self.former {
-            let present = self
-                .entries
-                .as_ref()
-                .and_then(|all| all.get(&departure.key));
-            let has_returned = present == Some(&departure.value);
-            let is_recent = self.is_since(departure, *left_s, since_s);
-            if is_recent && !has_returned && *departure != Departure::unnamed() {
-                keys.push(&*departure.key);
-            }
-        }
+        let recent = self
+            .former
+            .all
+            .iter()
+            .filter(|(_, former)| former.last_s >= since_s);
+        let mut keys = Vec::from_iter(recent.map(|(entry, _)| &*entry.key));
         if values.is_empty() {
             return keys;
         }
@@ -109,14 +112,15 @@ pub(super) struct Customers<'a> {
 impl<'a> Customers<'a> {
     /// The lookup that `name` means to all these rules. spec: attr-15
     pub(super) fn of_rules(
-        table: &'a RuleTable,
+        lookups: Lookups<'a>,
         rules: &[&Rule],
         name: &str,
     ) -> Result<Self, Response> {
+        let table = lookups.rules;
         let mut scopes = rules.iter().map(|rule| table.scope(rule));
         let first = scopes.find(|scope| scope.named(name).is_some());
         let first = first.unwrap_or(table.attributes().attributes().unscoped());
-        let customers = Customers::of(first, name)?;
+        let customers = Customers::of(lookups, first, name)?;
         for scope in scopes {
             let mut columns = customers.columns().filter_map(|own| scope.named(own.name));
             if let Some(other) = columns.find(|own| !first.has(own)) {
@@ -131,13 +135,13 @@ impl<'a> Customers<'a> {
         Ok(customers)
     }
 
-    pub(super) fn of(scope: Scope<'a>, name: &str) -> Result<Self, Response> {
+    pub(super) fn of(lookups: Lookups<'_>, scope: Scope<'a>, name: &str) -> Result<Self, Response> {
         let attribute = find_lookup(scope, name)?;
         if list_of(attribute).is_some_and(|list| list.has_networks) {
             let error = format!("the keys of lookup {name} are networks, which have no usage");
             return Err(Response::error(400, error));
         }
-        let own = Column::of(attribute);
+        let own = Column::of(lookups, attribute);
         let Some(entries) = own.entries.clone() else {
             let error = format!("lookup {name} has not been loaded");
             return Err(Response::error(503, error));
@@ -151,12 +155,12 @@ impl<'a> Customers<'a> {
         while let Some(from) = inputs.pop() {
             for other in scope.iter() {
                 let is_column = other.derivation.inputs().next() == Some(from)
-                    && former_of(other).is_some()
+                    && is_lookup(other)
                     && list_of(other).is_none_or(|list| !list.has_networks);
                 let is_known = others.iter().any(|own| own.name == other.name);
                 if is_column && other.name != name && !is_known {
                     inputs.push(&other.name);
-                    others.push(Column::of(other));
+                    others.push(Column::of(lookups, other));
                 }
             }
         }
@@ -215,7 +219,7 @@ impl<'a> Customers<'a> {
 
 fn find_lookup<'a>(scope: Scope<'a>, name: &str) -> Result<&'a Attribute, Response> {
     let all = scope.iter();
-    let all = Vec::from_iter(all.filter(|a| matches!(a.derivation, Derivation::Lookup { .. })));
+    let all = Vec::from_iter(all.filter(|attribute| is_lookup(attribute)));
     if let Some(found) = all.iter().find(|attribute| attribute.name == name) {
         return Ok(found);
     }

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use gabion_rule::{flag_name, Key, RuleTable};
 
-use super::former::Tracked;
 use super::pairs::{pair_of, Pairs, INTERRUPTED, LAPSES, VERSIONS};
-use super::unix_ms;
+use super::store::unix_ms;
+use super::tracked::Tracked;
 use crate::internal::history::{Origin, RuleNotes};
 
 /// Notes that the billed rules of a policy are counted from now on, unless they were before.
@@ -36,7 +36,7 @@ fn overlap_id(start: Key) -> Key {
 
 /// One exchange of the registers of a policy's rules.
 pub(super) struct Round<'a> {
-    pub(super) lookups: &'a [&'a Tracked],
+    pub(super) lookups: &'a [Tracked],
     pub(super) notes: &'a RuleNotes,
     pub(super) pairs: Pairs<'a>,
     pub(super) has_lost_state: bool,
@@ -73,12 +73,7 @@ impl Round<'_> {
         let rules = self.lookups.iter().flat_map(|own| &own.rules);
         let present = BTreeSet::from_iter(rules.copied().map(start_id));
         let others = self.lookups.iter().filter(|own| own.from != tracked.from);
-        let unrelated =
-            Vec::from_iter(
-                others
-                    .map(|own| name_of(own))
-                    .chain([INTERRUPTED, LAPSES, VERSIONS]),
-            );
+        let unrelated = Vec::from_iter(others.map(name_of).chain([INTERRUPTED, LAPSES, VERSIONS]));
         self.pairs
             .node
             .former_keys()

@@ -3,10 +3,11 @@
 
 use std::ops::RangeInclusive;
 
-use gabion_rule::Key;
+use gabion_rule::{flag_name, Key};
 
-use super::former::Tracked;
 use super::pairs::{pair_of, Pairs, LAPSES};
+use super::store::{Names, Word};
+use super::tracked::Tracked;
 use crate::internal::history::{History, Lapse, RuleNotes, SECOND_NS};
 
 /// Takes the place of the start of a lapse that has lost nothing.
@@ -70,7 +71,7 @@ impl Misses {
         tracked.is_later(self.last_s, self.told_s)
     }
 
-    pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, all: &[&Tracked], notes: &RuleNotes) {
+    pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, all: &[Tracked], notes: &RuleNotes) {
         let lapse = Lapse::WithoutList(&self.lookup);
         let is_due = all.iter().any(|tracked| self.is_due(tracked));
         if let (Some(first_s), true) = (self.first_s, is_due) {
@@ -110,4 +111,20 @@ pub(super) fn exchange_unsaved(
         }
     }
     publish(pairs, Lapse::Unsaved, &history.rules);
+}
+
+/// Shares the time at which some member last had no room for a name.
+pub(super) fn exchange_lost_names(pairs: &mut Pairs<'_>, lookups: &[Tracked], names: &Names) {
+    let id = Key::new(flag_name("lost names"), 0);
+    let (known_s, _) = pairs.get(id).unwrap_or_default();
+    let lost_s = names.lost_s();
+    if lookups
+        .iter()
+        .any(|lookup| lookup.is_later(lost_s, known_s))
+    {
+        let kept_s = lookups.iter().map(|lookup| lookup.kept_s).fold(0, u64::max);
+        pairs.raise(kept_s, LAPSES, id, (lost_s, lost_s));
+    } else if known_s > lost_s {
+        names.set(Word::LostS, known_s);
+    }
 }

@@ -1,0 +1,100 @@
+//! The part of the register log that has the names of customers. spec: use-8
+//!
+//! A member can have a name for each of its customers, so the node keeps no copy of them. Its log
+//! only says which *places* in the adapter's store have changed, and a frame gets what is there
+//! when it is sent. Names that arrive wait here until the adapter merges them.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
+
+use super::Registers;
+
+/// Bounds what waits for an adapter that never takes it.
+const RECEIVED_BYTES_MAX: usize = 1 << 24;
+
+/// The adapter's store of names.
+pub trait NameSource: Debug + Send + Sync + RefUnwindSafe {
+    /// Seals the names at the first few `places` into at most `room` bytes. Returns those, and how
+    /// many places it has used, which is at least one.
+    fn for_peers(&self, places: &mut dyn Iterator<Item = u32>, room: usize) -> (Vec<u8>, usize);
+
+    /// Seals all names, with the texts that peers must not get.
+    fn for_state_file(&self) -> Vec<u8>;
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Change {
+    position: u64,
+    place: u32,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NameLog {
+    pub(crate) source: Option<Arc<dyn NameSource>>,
+    /// In the order of their positions.
+    changes: Vec<Change>,
+    /// How many changes were left when those of the same place were last dropped.
+    distinct: usize,
+    /// Sealed names from peers and from the state file.
+    pub(crate) waiting: Vec<Vec<u8>>,
+    received_bytes: usize,
+}
+
+impl NameLog {
+    /// The position of the latest change; 0 before the first.
+    pub(crate) fn head(&self) -> u64 {
+        self.changes.last().map_or(0, |change| change.position)
+    }
+
+    fn after(&self, cursor: u64) -> &[Change] {
+        let first = self
+            .changes
+            .partition_point(|change| change.position <= cursor);
+        &self.changes[first..]
+    }
+
+    pub(super) fn next_position(&self, cursor: u64) -> Option<u64> {
+        Some(self.after(cursor).first()?.position)
+    }
+
+    /// A section with the next names between two positions, and the position of its last.
+    pub(super) fn section(&self, cursor: u64, before: u64, room: usize) -> Option<(Vec<u8>, u64)> {
+        let changes = self.after(cursor);
+        let due = changes.iter().take_while(|change| change.position < before);
+        let mut places = due.map(|change| change.place).peekable();
+        places.peek()?;
+        let (sealed, used) = self.source.as_ref()?.for_peers(&mut places, room);
+        Some((sealed, changes.get(used.checked_sub(1)?)?.position))
+    }
+
+    pub(crate) fn receive(&mut self, sealed: Vec<u8>) {
+        if self.source.is_some() || self.received_bytes < RECEIVED_BYTES_MAX {
+            self.received_bytes = self.received_bytes.saturating_add(sealed.len());
+            self.waiting.push(sealed);
+        }
+    }
+
+    /// Keeps only the latest change of each place, once half of the log may be outdated.
+    fn compact(&mut self) {
+        if self.changes.len() > 2 * self.distinct.max(1 << 13) {
+            let mut seen = BTreeSet::new();
+            self.changes.reverse();
+            self.changes.retain(|change| seen.insert(change.place));
+            self.changes.reverse();
+            self.distinct = self.changes.len();
+        }
+    }
+}
+
+impl Registers {
+    pub(crate) fn log_names(&mut self, places: &[u32]) {
+        for &place in places {
+            self.head += 1;
+            let position = self.head;
+            self.names.changes.push(Change { position, place });
+        }
+        self.names.compact();
+    }
+}
