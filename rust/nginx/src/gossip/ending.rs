@@ -40,6 +40,11 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                     }
                 });
             }
+            // In a graceful stop the leader has waited for the other workers. spec: use-15
+            #[cfg(feature = "ngx-module")]
+            if duty == Duty::Serve && crate::presence::Role::Running.has_other() == Some(false) {
+                running.driver.stop_counting();
+            }
         }
         self.resign(lead, running);
     }

@@ -24,6 +24,7 @@ mod draining;
 mod dry_run;
 mod events;
 mod exact;
+mod exports;
 mod failures;
 mod gossip;
 mod guide;
