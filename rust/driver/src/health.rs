@@ -164,8 +164,8 @@ impl Warnings {
         if self.former_keys.take_increase(refusals, now_ns).is_some() {
             tracing::warn!(
                 event = "registers_full",
-                "gossip: too many keys have left lookups to remember them all, so exports of this \
-                 period may be incomplete; limits are not affected (RegistersFull)"
+                "gossip: too many keys have left lookups to remember them all, so exports at a \
+                 member of release 0.4 may be incomplete; limits are not affected (RegistersFull)"
             );
         }
     }

@@ -1,7 +1,7 @@
 //! Exports of usage: the previous period, customers who have left, and what an export lacks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::process::Output;
+use std::process::{Command, Output};
 
 use gabion_testkit::internal::{ShiftedClock, Webhook};
 
@@ -9,9 +9,10 @@ use crate::common::*;
 
 mod changes;
 mod lapses;
+mod names;
 mod parts;
 mod stops;
-mod versions;
+mod upgrades;
 
 /// 2040-03-01T00:00:00Z, after a February of 29 days.
 const MARCH_S: u64 = 2_214_172_800;
@@ -53,7 +54,10 @@ fn start(home: &Scratch, clock: &Clock, settings: &str) -> Member {
 }
 
 fn launch(home: &Scratch, clock: &Clock, config: &str) -> Member {
-    let mut command = gabiond();
+    launch_program(gabiond(), home, clock, config)
+}
+
+fn launch_program(mut command: Command, home: &Scratch, clock: &Clock, config: &str) -> Member {
     command.arg(home.file("gabiond.yaml", &format!("{PORTS}{config}")));
     command.env_remove(clock_shift().0);
     clock.shifted.apply(&mut command);
@@ -75,9 +79,13 @@ impl Pod {
     }
 
     fn launch(home: Scratch, clock: &Clock, config: &str) -> Pod {
+        Pod::launch_program(gabiond(), home, clock, config)
+    }
+
+    fn launch_program(command: Command, home: Scratch, clock: &Clock, config: &str) -> Pod {
         let peers = home.file("peers", "").display().to_string();
         let config = format!("{GOSSIP}discovery: {{file: '{peers}'}}\n{config}");
-        let member = launch(&home, clock, &config);
+        let member = launch_program(command, &home, clock, &config);
         Pod { member, home }
     }
 

@@ -39,7 +39,7 @@ impl Node {
     /// Unstable.
     #[doc(hidden)]
     pub fn take_names(&mut self) -> Vec<Vec<u8>> {
-        std::mem::take(&mut self.registers.names.waiting)
+        self.registers.names.take()
     }
 
     /// What a state file must keep: the sealed names that nobody has taken, and the store.

@@ -70,10 +70,15 @@ impl NameLog {
     }
 
     pub(crate) fn receive(&mut self, sealed: Vec<u8>) {
-        if self.source.is_some() || self.received_bytes < RECEIVED_BYTES_MAX {
-            self.received_bytes = self.received_bytes.saturating_add(sealed.len());
+        if self.received_bytes < RECEIVED_BYTES_MAX {
+            self.received_bytes += sealed.len();
             self.waiting.push(sealed);
         }
+    }
+
+    pub(crate) fn take(&mut self) -> Vec<Vec<u8>> {
+        self.received_bytes = 0;
+        std::mem::take(&mut self.waiting)
     }
 
     /// Keeps only the latest change of each place, once half of the log may be outdated.

@@ -14,6 +14,7 @@ mod deferral;
 mod detours;
 mod grants_model;
 mod links;
+mod names;
 mod ordinals;
 mod recalls;
 mod repair;

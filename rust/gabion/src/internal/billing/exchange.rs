@@ -8,6 +8,7 @@ use gabion_driver::internal::{Billing, Circumstances, KnownKeys};
 use gabion_node::Node;
 use gabion_rule::internal::lists::list_of;
 use gabion_rule::{KeyHasher, RuleTable};
+use gabion_table::RawMem;
 
 use super::lapses::{exchange_lost_names, exchange_unsaved, Misses};
 use super::pairs::Pairs;
@@ -69,16 +70,20 @@ pub fn exchange(
 impl Billing for Exchange {
     fn exchange(&mut self, node: &mut Node, now: &Circumstances) -> Option<Vec<KnownKeys>> {
         let sealer = Arc::clone(&self.sealer);
-        if sealer.lookups.is_empty() {
-            // The node keeps the names of a state file for a later policy that bills again.
-            return Some(Vec::new());
+        let received = node.take_names();
+        if !received.is_empty() {
+            // A member that bills nothing still keeps them, since its next policy may.
+            let _ = sealer.names.allocate(RawMem::private);
         }
         sealer.names.set_clock(now.cluster_ns);
-        let is_new_node = node.set_name_source(Arc::clone(&sealer) as _);
-        for sealed in node.take_names() {
+        for sealed in received {
             sealer.merge(&sealed);
         }
-        let known = self.review_if_due(node, now);
+        let is_new_node = node.set_name_source(Arc::clone(&sealer) as _);
+        let known = match sealer.lookups[..] {
+            [] => Some(Vec::new()),
+            _ => self.review_if_due(node, now),
+        };
         let changes = sealer.names.get(Word::Changes);
         if std::mem::replace(&mut self.changes, changes) != changes || is_new_node {
             node.publish_names(&sealer.names.take_changes(is_new_node));

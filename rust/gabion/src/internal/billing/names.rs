@@ -109,7 +109,15 @@ impl Names {
             _ => UNCOUNTED_MAX,
         };
         let mut left = 0;
-        for text in texts(old).filter(|(key, value)| lookup.lacks(new, key, value)) {
+        for text @ (key, value) in texts(old) {
+            match new.get(key) {
+                Some(present) if present == value => continue,
+                Some(present) => self.carry_over(lookup, text, present),
+                None => {}
+            }
+            if !lookup.lacks(new, key, value) {
+                continue;
+            }
             left += 1;
             self.update(Id::of(lookup.id, text), Some(text), |known| {
                 match known.filter(|known| known.time_s > 0) {
@@ -121,6 +129,16 @@ impl Names {
             });
         }
         left > 0
+    }
+
+    /// Names the new value of a named entry, so that an export shows a customer's last plan.
+    fn carry_over(&self, lookup: &Tracked, old: Text<'_>, value: &[u8]) {
+        let named = self.stamp_of(Id::of(lookup.id, old));
+        if let Some(named) = named.filter(|named| named.time_s > 0) {
+            let text = (old.0, value);
+            let stamp = lookup.stamp(self.now_s().max(named.time_s + 1), false);
+            self.update(Id::of(lookup.id, text), Some(text), |_| Some(stamp));
+        }
     }
 
     /// The named entries of a lookup that are not among its present `entries`.

@@ -31,7 +31,7 @@ const ARENA: usize = INDEX + BUCKETS * WAYS;
 pub(super) enum Word {
     /// How many words of the arena are taken.
     Used,
-    /// Rises after a record has changed.
+    /// Takes a new value after a record has changed.
     Changes,
     /// Cluster time, in which periods end, minus the host's.
     ClockOffsetMs,
@@ -287,6 +287,11 @@ impl Names {
     /// When some member last had no room for a name; 0 for never.
     pub(crate) fn lost_s(&self) -> u64 {
         self.0.get().map_or(self.now_s(), |_| self.get(Word::LostS))
+    }
+
+    pub(super) fn stamp_of(&self, id: Id) -> Option<Stamp> {
+        let (_, word) = find(self.0.get()?, id, self.now_s())?;
+        Some(Stamp::from_word(word))
     }
 
     /// Merges the stamp that `next` gives for the one that is known. A known name gains its text

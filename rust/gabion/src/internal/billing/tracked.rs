@@ -1,11 +1,11 @@
 //! Finds the lookups under whose keys a rule counts what may be billed. spec: use-7
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use gabion_admit::internal::period::{Periods, DAY_NS};
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::lists::{entries_of, is_lookup, list_of, List, Snapshot};
+use gabion_rule::internal::lists::{entries_of, is_lookup, list_of, Snapshot};
 use gabion_rule::{flag_name, Rule, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
 
@@ -15,14 +15,7 @@ const HOUR_NS: u64 = DAY_NS / 24;
 /// Members notice one thing at slightly different times, and one report of it is enough.
 const SAME_TIME_S: u64 = 5;
 
-#[derive(Clone)]
-enum Entries {
-    Followed(Arc<List>),
-    Written(Option<Arc<Snapshot>>),
-}
-
 /// A lookup under whose keys some rule counts what may be billed.
-#[derive(Clone)]
 pub(crate) struct Tracked {
     pub(crate) name: String,
     /// The attribute whose values are its keys.
@@ -31,7 +24,9 @@ pub(crate) struct Tracked {
     pub(super) id: u64,
     /// The ids of the policy's other lookups.
     others: Vec<u64>,
-    entries: Entries,
+    attribute: Attribute,
+    /// The entries that are written in the policy, which take time to index.
+    written: OnceLock<Option<Arc<Snapshot>>>,
     /// For how long an export can need a name.
     pub(super) kept_s: u64,
     /// The periods that an export of it can be about.
@@ -139,10 +134,8 @@ impl Tracked {
             from: from.to_owned(),
             id,
             others: all.filter(|other| *other != id).collect(),
-            entries: match list_of(attribute) {
-                Some(list) => Entries::Followed(Arc::clone(list)),
-                None => Entries::Written(entries_of(attribute)),
-            },
+            attribute: attribute.clone(),
+            written: OnceLock::new(),
             // Two periods, which may be months of more than their mean length.
             kept_s: 2 * period_s + period_s / 8 + 60,
             periods: each_rule().filter_map(periods_of).collect(),
@@ -158,9 +151,12 @@ impl Tracked {
 
     /// Its present entries; `None` until its source has given any.
     pub(crate) fn entries(&self) -> Option<Arc<Snapshot>> {
-        match &self.entries {
-            Entries::Followed(list) => list.snapshot(),
-            Entries::Written(entries) => entries.clone(),
+        match list_of(&self.attribute) {
+            Some(list) => list.snapshot(),
+            None => self
+                .written
+                .get_or_init(|| entries_of(&self.attribute))
+                .clone(),
         }
     }
 
@@ -171,7 +167,7 @@ impl Tracked {
 
     /// Whether this member has replaced entries with this digest by later ones.
     pub(super) fn has_replaced(&self, digest: u64) -> bool {
-        matches!(&self.entries, Entries::Followed(list) if list.status().earlier.contains(&digest))
+        list_of(&self.attribute).is_some_and(|list| list.status().earlier.contains(&digest))
     }
 
     /// Whether the names under an id are this lookup's. That includes those of a lookup of the same

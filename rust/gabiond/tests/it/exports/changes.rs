@@ -51,9 +51,9 @@ fn a_month_whose_count_began_again_says_so_and_the_next_is_whole() {
     }
 }
 
-// spec: use-7, use-10
+// spec: use-7
 #[test]
-fn a_customer_who_has_left_outlasts_a_rename_and_is_missed_if_nobody_saw_it_leave() {
+fn a_customer_who_has_left_outlasts_a_rename_even_if_nobody_saw_it_leave() {
     let home = directory(&[("plans.csv", &list(&ALL))]);
     let before = POLICY
         .replace("plan:", "tier:")
@@ -66,10 +66,6 @@ fn a_customer_who_has_left_outlasts_a_rename_and_is_missed_if_nobody_saw_it_leav
     home.replace("plans.csv", &list(&["acme"]));
     let after = POLICY.replace("copy_dir: .", "copy_dir: new");
     on_day(&home, 31, &after, |member| {
-        let (reasons, errors) = gaps(member, &["--previous"]);
-        assert_eq!(reasons, ["unlisted_keys"]);
-        errors.assert_contains("80 more hits, in 1 of");
-        change_list(&home, member, &["acme", "globex"]);
         let expected = usage([("acme", 7), ("globex", 80), ("hooli", 9)]);
         assert_eq!(used(&complete(member, "previous")), expected);
     });
@@ -157,6 +153,30 @@ fn a_gap_outlasts_a_rollback_and_a_restart() {
             assert_eq!(used(&complete(member, "previous")), usage([("acme", 1)]));
         });
     }
+}
+
+// spec: use-10
+#[test]
+fn more_usage_than_a_key_without_an_entry_can_have_is_a_gap_until_it_is_listed() {
+    let home = directory(&[("plans.csv", &list(&["acme"]))]);
+    on_day(
+        &home,
+        2,
+        &POLICY.replace("rate: 3r/mo", "rate: 99r/mo"),
+        |member| {
+            member.hit("d user=acme*7 user=globex*80 user=stranger*3");
+        },
+    );
+    on_day(&home, 31, POLICY, |member| {
+        let (reasons, errors) = gaps(member, &["--previous"]);
+        assert_eq!(reasons, ["unlisted_keys"]);
+        errors.assert_contains("80 more hits, in 1 of");
+        change_list(&home, member, &["acme", "globex"]);
+        assert_eq!(
+            used(&complete(member, "previous")),
+            usage([("acme", 7), ("globex", 80)])
+        );
+    });
 }
 
 // spec: use-10

@@ -113,6 +113,5 @@ fn a_full_store_keeps_its_names_and_says_when_it_has_lost_one() {
     write(&names, "first", stamp(NOW_S + 2));
     assert_eq!(names.lost_s(), NOW_S + 1);
     let id = Id::of(7, (b"first", b"pro"));
-    let (_, word) = find(names.0.get().unwrap(), id, NOW_S).unwrap();
-    assert_eq!(Stamp::from_word(word).time_s, NOW_S + 2);
+    assert_eq!(names.stamp_of(id).unwrap().time_s, NOW_S + 2);
 }
