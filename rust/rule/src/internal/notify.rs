@@ -12,9 +12,6 @@ use crate::rule::Rule;
 pub struct Thresholds(u128);
 
 impl Thresholds {
-    /// The empty set.
-    pub const NONE: Thresholds = Thresholds(0);
-
     /// Those of a rule.
     #[inline]
     pub fn of(extensions: &Extensions) -> Thresholds {
