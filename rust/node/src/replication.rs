@@ -38,7 +38,7 @@ impl Replication {
     pub(crate) fn new(t: &Tunables) -> Self {
         Replication {
             log: DirtyLog::new(t.dirty_log_entries),
-            emit: Emitter::new(),
+            emit: Emitter::default(),
             deferred: Deferred::default(),
             catch_up: CatchUp::default(),
             streams: Vec::new(),

@@ -9,7 +9,7 @@ const EAGER_FRAME_NS: u64 = 100 * MS;
 /// The burst allowance for those frames.
 const EAGER_BURST_FRAMES: u64 = 32;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Emitter {
     /// Ids of the cells that wait for the next send round.
     pub(super) urgent: Vec<u32>,
@@ -31,19 +31,6 @@ pub(crate) struct Emitter {
 }
 
 impl Emitter {
-    pub(crate) fn new() -> Emitter {
-        Emitter {
-            urgent: Vec::new(),
-            cold: Vec::new(),
-            cold_since_ns: 0,
-            flush_ns: 0,
-            eager_ns: 0,
-            held_ns: None,
-            last_ns: None,
-            paced_ns: 0,
-        }
-    }
-
     /// Spends the allowance for one eager round. Cold rows join its frames.
     pub(super) fn take_eager_round(&mut self, peers: u64, now_ns: u64) -> bool {
         let allowed = self.eager_ns < now_ns + EAGER_BURST_FRAMES * EAGER_FRAME_NS;
