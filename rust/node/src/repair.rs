@@ -24,6 +24,7 @@ use crate::membership::Membership;
 use crate::repair::queue::{Repair, Repairs};
 use crate::repair::state::{Announcer, Job, Session, WholeBackoff, ALL};
 use crate::replication::Replication;
+use crate::store::low_half;
 use crate::store::origins::is_archive;
 
 #[derive(Default)]
@@ -153,7 +154,7 @@ impl Repairer {
             },
             parts_log2: bits,
             first,
-            sums: sums.into_iter().map(low_bits).collect(),
+            sums: sums.into_iter().map(low_half).collect(),
         })
     }
 
@@ -243,7 +244,7 @@ impl Repairer {
                 .partition_sums(shelf, origin, job.parts_log2, job.first, n);
             let differ = (job.first..).zip(mine.into_iter().zip(&job.sums));
             let mut parts: Vec<u32> = differ
-                .filter(|(_, (m, t))| low_bits(*m) != **t)
+                .filter(|(_, (m, t))| low_half(*m) != **t)
                 .map(|(p, _)| p)
                 .collect();
             parts.reverse();
@@ -312,11 +313,6 @@ impl Repairer {
             self.repairs.asked_for_full_list(now);
         }
     }
-}
-
-/// The low 32 bits of a sum, as requests carry them.
-fn low_bits(sum: u64) -> u32 {
-    crate::store::low_half(sum)
 }
 
 #[cfg(test)]

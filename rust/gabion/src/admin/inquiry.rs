@@ -110,7 +110,7 @@ impl<T> Replies<T> {
 
 /// The reply to a peer, in about `room` bytes; empty if the inquiry cannot be read. `private` has
 /// the names of the rules that peers must not learn of.
-pub(crate) fn respond(
+pub fn respond(
     admin: &impl Admin,
     hasher: &KeyHasher,
     private: &BTreeSet<String>,

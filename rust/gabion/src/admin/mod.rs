@@ -203,7 +203,7 @@ impl Request {
     }
 
     /// Its route, if it is a GET or a HEAD.
-    fn read_route(&self) -> Option<Route> {
+    pub(crate) fn read_route(&self) -> Option<Route> {
         match &*self.method {
             "GET" | "HEAD" => self.route(Method::Get),
             _ => None,
@@ -298,12 +298,6 @@ pub(crate) fn headers(request: &Request, response: &Response) -> Vec<(&'static s
         all.extend(console::headers());
     }
     all
-}
-
-pub(crate) fn is_slow(request: &Request) -> bool {
-    request
-        .read_route()
-        .is_some_and(|route| route.spec().is_slow)
 }
 
 pub(crate) fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {

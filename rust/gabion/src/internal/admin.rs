@@ -1,9 +1,6 @@
 //! The parts of the admin API that only Gabion's own adapters call.
 
-use std::collections::BTreeSet;
-
 use base64::prelude::{Engine as _, BASE64_STANDARD};
-use gabion_rule::KeyHasher;
 use serde_json::Value;
 
 use super::survey::{Asked, Survey};
@@ -12,6 +9,7 @@ use crate::instance::Instance;
 
 pub use crate::admin::clients::CONFIRM_HINT;
 pub use crate::admin::error::ErrorCode;
+pub use crate::admin::inquiry::respond;
 pub use crate::admin::query::{QUERY_HEADER, QUERY_IN_HEADER};
 pub use crate::admin::reader::{is_private_host, Reader, OWN_HOST_HEADER};
 pub use crate::admin::routes::{Method, Route, RouteSpec, ROUTES};
@@ -39,21 +37,11 @@ pub fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
     admin::question(admin, request)
 }
 
-/// The reply to a peer's inquiry, in about `room` bytes. `private` has the names of the rules that
-/// peers must not learn of.
-pub fn respond(
-    admin: &impl Admin,
-    hasher: &KeyHasher,
-    private: &BTreeSet<String>,
-    inquiry: &[u8],
-    room: usize,
-) -> Vec<u8> {
-    admin::inquiry::respond(admin, hasher, private, inquiry, room)
-}
-
 /// Whether answering a request can mean a wait for the peers, or a scan of the table.
 pub fn is_slow(request: &Request) -> bool {
-    admin::is_slow(request)
+    request
+        .read_route()
+        .is_some_and(|route| route.spec().is_slow)
 }
 
 /// As [`admin::read`], with the peers' answers to the [`question`].
