@@ -2,11 +2,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Converts an IPv4-mapped address, as a dual-stack socket reports it, to plain IPv4.
-pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
-    SocketAddr::new(addr.ip().to_canonical(), addr.port())
-}
-
 /// Where a socket bound to `addr` is reached on this host.
 pub(crate) fn on_this_host(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {

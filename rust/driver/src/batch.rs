@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
+use gabion_node::internal::canonical;
 use gabion_wire::MAX_FRAME_BYTES;
 use quinn_udp::RecvMeta;
 
-use crate::address::canonical;
 use crate::limits::RECEIVE_BUFFER_BYTES;
 
 /// Frames per system call.

@@ -6,4 +6,5 @@ pub use crate::bell::Bell;
 pub use crate::exports::{Billing, Circumstances, KnownKeys, StateLoss};
 pub use crate::monitor::{Hosting, Terms};
 pub use crate::resets::ResetListener;
+pub use crate::state::store::with_suffix;
 pub use crate::survey::{Gap, Reporter, Responder, Survey};

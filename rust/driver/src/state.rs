@@ -8,7 +8,7 @@ mod access;
 mod format;
 mod handoff;
 mod status;
-mod store;
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 mod transfer;

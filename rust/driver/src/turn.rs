@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 use gabion_discovery::SelfAddress;
+use gabion_node::internal::canonical;
 use gabion_node::{Effect, Input, Node, Now};
 use gabion_pipeline::internal::idle::Rest;
 use gabion_pipeline::wake::PollSchedule;
@@ -21,7 +22,7 @@ use gabion_pump::internal::Connection;
 use gabion_pump::{Counters, Pump};
 use tokio::sync::watch;
 
-use crate::address::{canonical, on_this_host};
+use crate::address::on_this_host;
 use crate::batch::{Batch, Inbox};
 use crate::blueprint::Blueprint;
 use crate::changes::Changes;

@@ -3,6 +3,7 @@
 //! The gossip worker publishes its status this way. Neither side blocks. A checksum detects text
 //! that was overwritten during a read or left half-written by a killed worker.
 
+use gabion::sampling::text::{fnv1a, FNV_START};
 use gabion::table::Mem;
 
 /// Read attempts before reporting [`Posted::Torn`].
@@ -102,9 +103,7 @@ impl Board {
 
 /// FNV-1a, which is enough to detect torn reads: all writers are trusted.
 fn checksum(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
+    fnv1a(FNV_START, bytes)
 }
 
 #[cfg(test)]

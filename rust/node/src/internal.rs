@@ -1,5 +1,6 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
+pub use crate::membership::address::canonical;
 pub use crate::node::exports::{Source, Standing, LOSS_MARK};
 pub use crate::node::parcels::{Arrival, Peer};
 pub use crate::node::reload::Settings;

@@ -21,7 +21,8 @@ pub(super) fn candidates(path: &Path) -> [PathBuf; 3] {
     ["", ".recovery", ".recovery2"].map(|suffix| with_suffix(&path, suffix))
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+/// Appends `suffix` to the last component of `path`.
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()

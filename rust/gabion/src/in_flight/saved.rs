@@ -3,23 +3,18 @@
 //! A file is named after the state file, with `.leases-` and 16 hexadecimal digits appended.
 //! Whoever removes it owns its leases, so they are taken once even while two processes overlap.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use gabion_driver::internal::with_suffix;
 use gabion_driver::random_node_id;
 use gabion_wire::internal::Parcel;
 
 const MAGIC: &[u8] = b"gabion leases 1\n";
 const INFIX: &str = ".leases-";
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = OsString::from(path);
-    name.push(suffix);
-    name.into()
-}
 
 /// Returns whether the parcels were saved, and logs why if not.
 pub(crate) fn write(state_file: &Path, parcels: &[Parcel]) -> bool {

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// Converts an IPv4-mapped IPv6 address to IPv4.
-pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
+/// Converts an IPv4-mapped address, as a dual-stack socket reports it, to plain IPv4.
+pub fn canonical(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
