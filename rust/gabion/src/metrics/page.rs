@@ -4,7 +4,8 @@ use std::fmt;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
-    prometheus_text, text, DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, NoLabelSet,
+    prometheus_text, text, DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, EncodeLabelSet,
+    NoLabelSet,
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
@@ -37,29 +38,22 @@ impl Page<'_, '_> {
         help: &str,
         all: impl IntoIterator<Item = (L, u64)>,
     ) -> fmt::Result {
+        self.counters_of(name, help, all)
+    }
+
+    /// As [`Page::counters`], for any type of number.
+    pub(crate) fn counters_of<L: EncodeLabelSet, V: EncodeCounterValue>(
+        &mut self,
+        name: &str,
+        help: &str,
+        all: impl IntoIterator<Item = (L, V)>,
+    ) -> fmt::Result {
         let mut family = self
             .encoder
             .encode_descriptor(name, help, None, MetricType::Counter)?;
         for (labels, count) in all {
             let mut series = family.encode_family(&labels)?;
             series.encode_counter::<NoLabelSet, _, f64>(&count, None)?;
-        }
-        Ok(())
-    }
-
-    /// Writes a family of counters of seconds.
-    pub(crate) fn time_counters<L: EncodeLabelSet>(
-        &mut self,
-        name: &str,
-        help: &str,
-        all: impl IntoIterator<Item = (L, f64)>,
-    ) -> fmt::Result {
-        let mut family = self
-            .encoder
-            .encode_descriptor(name, help, None, MetricType::Counter)?;
-        for (labels, seconds) in all {
-            let mut series = family.encode_family(&labels)?;
-            series.encode_counter::<NoLabelSet, _, f64>(&seconds, None)?;
         }
         Ok(())
     }

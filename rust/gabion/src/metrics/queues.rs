@@ -42,7 +42,7 @@ pub(super) fn write(all: &[(Labels<'_>, &Queues)], page: &mut Page<'_, '_>) -> f
     });
     let help = "Requests that found no free slot or no quota, by what became of them";
     page.counters("gabion_rule_queue_requests", help, outcomes)?;
-    page.time_counters(
+    page.counters_of(
         "gabion_rule_queue_wait_seconds",
         "The time that those requests waited",
         all.iter()
