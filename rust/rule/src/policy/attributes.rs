@@ -26,8 +26,7 @@ pub(super) fn read_attributes(map: &mut MapReader<'_, '_>, problems: &Problems) 
         return Attributes::default();
     };
     let Some(entries) = node.as_map() else {
-        let message = format!("expected a mapping of attributes, found {}", node.kind());
-        problems.at(node.pos, &path, message);
+        problems.expected(node, &path, "a mapping of attributes");
         return Attributes::default();
     };
     let mut read: Vec<(Pos, Attribute)> = Vec::with_capacity(entries.len());

@@ -49,8 +49,7 @@ pub(super) fn read_flags(map: &mut MapReader<'_, '_>, problems: &Problems) -> Ve
         return Vec::new();
     };
     let Some(entries) = node.as_map() else {
-        let message = format!("expected a mapping of flags, found {}", node.kind());
-        problems.at(node.pos, &path, message);
+        problems.expected(node, &path, "a mapping of flags");
         return Vec::new();
     };
     if entries.len() > MAX_FLAGS {

@@ -139,8 +139,7 @@ fn read_values(
     let path = map.path_of("values");
     let node = map.node("values")?;
     let Some(entries) = node.as_map() else {
-        let message = format!("expected a mapping of values, found {}", node.kind());
-        problems.at(node.pos, &path, message);
+        problems.expected(node, &path, "a mapping of values");
         return None;
     };
     let mut pairs = Vec::with_capacity(entries.len());
@@ -197,8 +196,7 @@ fn snapshot_of(pairs: &[(&str, &str)]) -> Result<Snapshot, BadLine> {
 fn read_pair<'e>(entry: &'e Entry, path: &str, problems: &Problems) -> Option<(&'e str, &'e str)> {
     let path = || format!("{path}.{}", shorten(&entry.key));
     let Some(value) = entry.value.as_text() else {
-        let message = format!("expected a single value, found {}", entry.value.kind());
-        problems.at(entry.value.pos, &path(), message);
+        problems.expected(&entry.value, &path(), "a single value");
         return None;
     };
     match LookupTable::check_pair(&entry.key, value) {

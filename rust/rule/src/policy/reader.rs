@@ -57,6 +57,12 @@ impl Problems {
         );
     }
 
+    /// Reports that `node` is not of the `wanted` kind.
+    pub(super) fn expected(&self, node: &Node, key: &str, wanted: &str) {
+        let message = format!("expected {wanted}, found {}", node.kind());
+        self.at(node.pos, key, message);
+    }
+
     /// Adds an error that was found elsewhere.
     pub fn add(&self, error: PolicyError) {
         self.report(error.place, &error.key, error.message, error.suggestion);
@@ -196,10 +202,8 @@ impl<'d, 'p> MapReader<'d, 'p> {
     pub fn text(&mut self, key: &'static str) -> Option<&'d str> {
         let node = self.node(key)?;
         if node.as_text().is_none() {
-            self.problem(
-                key,
-                format!("expected a single value, found {}", node.kind()),
-            );
+            let path = self.path_of(key);
+            self.problems.expected(node, &path, "a single value");
         }
         node.as_text()
     }
@@ -295,7 +299,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
     pub fn list(&mut self, key: &'static str) -> Option<&'d [Node]> {
         let node = self.node(key)?;
         if node.as_list().is_none() {
-            self.problem(key, format!("expected a list, found {}", node.kind()));
+            self.problems.expected(node, &self.path_of(key), "a list");
         }
         node.as_list()
     }
@@ -313,8 +317,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
                 Some(text) => texts.push(text),
                 None => {
                     let path = format!("{}[{index}]", self.path_of(key));
-                    let message = format!("expected a single value, found {}", item.kind());
-                    self.problems.at(item.pos, &path, message);
+                    self.problems.expected(item, &path, "a single value");
                 }
             }
         }

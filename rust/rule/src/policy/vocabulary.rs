@@ -76,8 +76,7 @@ fn read_test(
     let mut patterns = Vec::new();
     for (path, node) in one_or_more(value, path) {
         let Some(text) = node.as_text() else {
-            let message = format!("expected a pattern, found {}", node.kind());
-            problems.at(node.pos, &path, message);
+            problems.expected(node, &path, "a pattern");
             continue;
         };
         match Glob::parse_for(setting, Subject::of(entry.key.as_bytes()), text) {
@@ -164,22 +163,14 @@ fn read_listed_tiers(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option
                         "a tier's value is empty; the rule's own rate applies to such requests",
                     ),
                     Some(rate) => rates.push((entry.key.clone().into_bytes(), rate.to_owned())),
-                    None => problems.at(
-                        entry.value.pos,
-                        &format!("{path}.{}", shorten(&entry.key)),
-                        format!("expected a rate, found {}", entry.value.kind()),
-                    ),
+                    None => {
+                        let path = format!("{path}.{}", shorten(&entry.key));
+                        problems.expected(&entry.value, &path, "a rate");
+                    }
                 }
             }
         }
-        Some((node, None)) => problems.at(
-            node.pos,
-            &path,
-            format!(
-                "expected a mapping of values to rates, found {}",
-                node.kind()
-            ),
-        ),
+        Some((node, None)) => problems.expected(node, &path, "a mapping of values to rates"),
         None => tiers.problem("rates", "this key is required: a rate for each value"),
     }
     tiers.finish();
@@ -208,8 +199,7 @@ pub(super) fn read_charge(
     let listed = charge.node("status");
     for (path, node) in listed.map_or_else(Vec::new, |node| one_or_more(node, &path)) {
         let Some(text) = node.as_text() else {
-            let message = format!("expected a status like 401 or 5*, found {}", node.kind());
-            problems.at(node.pos, &path, message);
+            problems.expected(node, &path, "a status like 401 or 5*");
             continue;
         };
         match Glob::parse_for("status", Subject::Status, text) {
@@ -317,16 +307,14 @@ pub(super) fn read_denial(map: &mut MapReader<'_, '_>, problems: &Problems) -> O
         return denial;
     };
     let Some(entries) = headers.as_map() else {
-        let message = format!("expected a mapping of headers, found {}", headers.kind());
-        problems.at(headers.pos, &path, message);
+        problems.expected(headers, &path, "a mapping of headers");
         return denial;
     };
     let mut with_headers = denial.unwrap_or_default();
     for entry in entries {
         let path = format!("{path}.{}", shorten(&entry.key));
         let Some(value) = entry.value.as_text() else {
-            let message = format!("expected a value, found {}", entry.value.kind());
-            problems.at(entry.value.pos, &path, message);
+            problems.expected(&entry.value, &path, "a value");
             continue;
         };
         if let Err(error) = with_headers.add_header(&entry.key, value) {
