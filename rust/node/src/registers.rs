@@ -1,5 +1,6 @@
 //! Registers: the replicated reset generations (eras), flags and tombstones, the bans and
-//! exemptions that were given by hand, the names of customers, and the keys that have left a lookup.
+//! exemptions that were given by hand, the names of customers, and the keys that have left a
+//! lookup.
 //!
 //! Merging keeps the higher value, so the result does not depend on arrival order. A changed
 //! register moves to the end of a log with one entry per register, and each link sends the entries

@@ -12,7 +12,9 @@ use crate::LocalError;
 fn random_name() -> String {
     const LETTERS: &[u8; 16] = b"bcdfghjkmnpqvwxz";
     let random = RandomState::new().hash_one(std::process::id());
-    let letters = (0..12).map(|digit| LETTERS[(random >> (4 * digit)) as usize % 16]);
+    let letters = random.to_le_bytes().map(|byte| [byte >> 4, byte % 16]);
+    let letters = letters.into_iter().flatten().take(12);
+    let letters = letters.map(|digit| LETTERS[usize::from(digit)]);
     letters.map(char::from).collect()
 }
 

@@ -277,9 +277,9 @@ impl Gaps {
             return;
         }
         let message = format!(
-            "until about {}, release 0.4 had a version of lookup {lookup} that no later release has \
-             loaded. Rule {rule} has {hits} more hits, which may be of its keys. At a member that \
-             serves no requests, load that version and then the present one by reloads",
+            "until about {}, release 0.4 had a version of lookup {lookup} that no later release \
+             has loaded. Rule {rule} has {hits} more hits, which may be of its keys. At a member \
+             that serves no requests, load that version and then the present one by reloads",
             text_of(unseen_s.saturating_mul(SECOND_NS)).unwrap_or_default()
         );
         self.add(GapReason::UnlistedKeys, None, message);

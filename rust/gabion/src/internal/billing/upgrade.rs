@@ -49,7 +49,7 @@ impl Versions<'_> {
         (state == UNSEEN).then_some(used_s)
     }
 
-    /// Whether a sweep here would close the gap, since this member has the version that it is about.
+    /// Whether a sweep here would close the gap, since this member has that very version.
     pub(super) fn has_unseen(&self) -> bool {
         self.own_ids().iter().any(|id| self.unseen_s(*id).is_some())
     }

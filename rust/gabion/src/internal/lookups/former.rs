@@ -44,7 +44,7 @@ impl FormerFile {
         Some(Self::loaded(tracked, names, directory, name_of(lookup)))
     }
 
-    /// Loads the file that nginx of release 0.4 has kept for entries that are written in the policy.
+    /// Loads the file that nginx of release 0.4 has kept for the `values` of a policy.
     pub(super) fn import(rules: &RuleTable, lookup: &Attribute, names: &Arc<Names>) -> Option<()> {
         let name = name_in_policy(lookup).filter(|_| list_of(lookup).is_none())?;
         Self::loaded(

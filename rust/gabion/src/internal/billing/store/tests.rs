@@ -1,3 +1,5 @@
+//! The store of names under concurrent writers, expiry and a lack of room.
+
 use std::collections::BTreeMap;
 
 use super::*;
