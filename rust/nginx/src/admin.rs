@@ -10,6 +10,7 @@ use gabion::admin::commands::{Controller, Store};
 use gabion::admin::{self, Admin, Descriptor, Request, Response};
 use gabion::driver::{monotonic_ns, DriverHandle};
 use gabion::internal::admin::KeyForm;
+use gabion::internal::billing;
 use gabion::internal::deferrable::deferrable;
 use gabion::internal::events::Events;
 use gabion::internal::masking::has_credential_variable;
@@ -20,6 +21,7 @@ use gabion::table::{Mem, RawMem};
 use serde_json::{json, Value};
 
 use crate::catalog::{Bound, Catalog};
+use crate::events::EVENTS;
 use crate::mailbox::{Mailbox, Ticket};
 use crate::report::{Member, View};
 use crate::settings::Settings;
@@ -153,26 +155,6 @@ impl Site {
         })
     }
 
-    /// Has a driver replicate and save the names of customers.
-    #[cfg(feature = "ngx-module")]
-    fn bill_through(&self, driver: &DriverHandle) -> Option<()> {
-        let hasher = self.hasher.as_ref()?;
-        let counters = crate::relay::Sink {
-            catalog: Arc::clone(&self.catalog),
-            hasher: hasher.clone(),
-            zones: self.zones.clone(),
-            worker: 0,
-            slots: None,
-        };
-        driver.set_billing(gabion::internal::billing::exchange(
-            &self.catalog.table,
-            (hasher, !self.settings.formatter.shows_values()),
-            Arc::clone(crate::events::EVENTS.get()?),
-            Box::new(move |sweep| sweep.over(&counters)),
-        ));
-        Some(())
-    }
-
     /// A function for the driver's worker to call regularly. It carries out the writes and surveys
     /// that workers have queued, and returns whether any is unfinished.
     pub fn executor(&self) -> impl FnMut(Option<&Arc<DriverHandle>>) -> bool + '_ {
@@ -191,8 +173,11 @@ impl Site {
             if let Some(driver) = driver {
                 if new.is_some() {
                     self.report_to(driver);
-                    #[cfg(feature = "ngx-module")]
-                    self.bill_through(driver);
+                    if let (Some(hasher), Some(events)) = (&self.hasher, EVENTS.get().cloned()) {
+                        let hides_values = !self.settings.formatter.shows_values();
+                        let rules = &self.catalog.table;
+                        driver.set_billing(billing::exchange(rules, hasher, hides_values, events));
+                    }
                 }
                 while let Some((ticket, text)) = mailbox.receive(monotonic_ns()) {
                     running.push((ticket, self.answer(&text, Arc::clone(driver))));

@@ -168,6 +168,10 @@ impl<P: Policy> Runtime<P> {
             was_ready: false.into(),
             draining: false.into(),
         };
+        runtime
+            .events()
+            .names()
+            .set_sweeper(Some(runtime.sweeper()));
         let mut installed = lock(&runtime.installed);
         if let (Some(cluster), Some(counters)) = (setup.cluster, counters) {
             installed.link = Some(runtime.start_driver(cluster, &installed.specs, counters)?);
@@ -204,9 +208,9 @@ impl<P: Policy> Runtime<P> {
         driver.set_attributes(policy.ruleset().rules.attributes().attributes().clone());
         driver.set_billing(billing::exchange(
             &policy.ruleset().rules,
-            (&self.hasher, self.hides_values),
+            &self.hasher,
+            self.hides_values,
             Arc::clone(&policy.ruleset().events),
-            self.sweeper(),
         ));
         let mut names = BTreeSet::new();
         let mut in_flight = None;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion::driver::monotonic_ns;
-use gabion::internal::billing::is_billed;
+use gabion::internal::billing::{is_billed, Sweeper};
 use gabion::internal::events::{Event, Events, Reader, MEMORY_BYTES};
 use gabion::internal::history::{History, HISTORY_BYTES};
 use gabion::internal::reload_losses;
@@ -83,6 +83,7 @@ pub(super) fn activated(old: Option<&Ready>, ready: Option<&Ready>) {
         // In a single process, the zones are about to be unmapped.
         if let Some(events) = events::get() {
             events.look_again(None, 0);
+            events.names().set_sweeper(None);
         }
         return;
     };
@@ -139,6 +140,13 @@ pub(super) fn start(ready: &Ready) {
     events.note_worker(worker(), ACTIVATED_NS.get());
     let relayed = RELAY.with_borrow(|relay| relay.as_ref()?.receiver.try_clone().ok());
     events.look_again(counter_reader(ready), ready.settings.tunables.heartbeat_ns);
+    let sweeper =
+        upkeep::sink(ready).map(|sink| -> Sweeper { Box::new(move |sweep| sweep.over(&sink)) });
+    events.names().set_sweeper(sweeper);
+    if ready.is_reload && worker() == 0 {
+        // The master has compared the old values with the new, but it reads no counters.
+        events.names().sweep_values(&ready.catalog.table);
+    }
     without_signals(|| {
         events.configure(&ready.catalog.table);
         if let Some(socket) = relayed {

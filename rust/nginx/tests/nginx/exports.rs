@@ -116,3 +116,16 @@ fn the_customers_of_every_worker_reach_a_peer_whose_list_lacks_them() {
         Vec::from_iter(names.iter().map(|name| json!([name, "removed", 1])))
     );
 }
+
+// spec: use-11
+#[test]
+fn calls_from_before_a_signup_by_a_reload_keep_their_row() {
+    let [member, _peer] = pair(POLICY);
+    assert_eq!(member.nginx.statuses("/gif?k=bob", 2), [200; 2]);
+    for policy in [&POLICY.replace("ann: pro", "ann: pro, bob: pro"), POLICY] {
+        member.nginx.folder.write("policy.yaml", policy);
+        member.nginx.reload(&member.http);
+    }
+    let row = &member.complete_export()["usage"][1];
+    assert_eq!(json!([row["key"], row["used"]]), json!(["bob", 2]));
+}

@@ -14,7 +14,6 @@ use super::lapses::{exchange_lost_names, exchange_unsaved, Misses};
 use super::pairs::Pairs;
 use super::sealing::Sealer;
 use super::store::Word;
-use super::sweep::{Sweep, Sweeper};
 use super::tracked::Tracked;
 use super::upgrade::Versions;
 use super::{coverage, departures};
@@ -26,7 +25,6 @@ const REVIEW_S: u64 = 60;
 
 struct Exchange {
     sealer: Arc<Sealer>,
-    sweeper: Sweeper,
     events: Arc<Events>,
     /// Of every list, since a price can come from one that is not exported.
     misses: Vec<Misses>,
@@ -43,9 +41,9 @@ struct Exchange {
 /// of gossip.
 pub fn exchange(
     rules: &RuleTable,
-    (hasher, hides_values): (&KeyHasher, bool),
+    hasher: &KeyHasher,
+    hides_values: bool,
     events: Arc<Events>,
-    sweeper: Sweeper,
 ) -> Box<dyn Billing> {
     let attributes = rules.attributes().attributes().iter();
     let lists = attributes.filter(|attribute| list_of(attribute).is_some());
@@ -57,7 +55,6 @@ pub fn exchange(
     };
     Box::new(Exchange {
         sealer: sealer.into(),
-        sweeper,
         events,
         misses: lists.map(|list| Misses::of(&list.name)).collect(),
         changes: 0,
@@ -122,10 +119,9 @@ impl Exchange {
         if names.get(Word::Swept) == occasion && !self.loaded().any(closes_gap) {
             return false;
         }
-        let now_ns = now.cluster_ns;
-        (self.sweeper)(Sweep { names, now_ns });
         names.set(Word::Swept, occasion);
         for (lookup, digest) in self.loaded() {
+            names.sweep_all(lookup);
             let pairs = Pairs { node, now_s };
             Versions {
                 pairs,

@@ -62,7 +62,7 @@ impl Tracked {
     }
 
     /// A name stands for the rest of its round, unless a member saw the entry leave.
-    fn former(&self, stamp: Stamp) -> Former {
+    pub(super) fn former(&self, stamp: Stamp) -> Former {
         let time_s = stamp.time_s;
         let last_s = if stamp.has_left {
             time_s
@@ -99,6 +99,17 @@ impl Names {
         if old.digest() == new.digest() || new.is_partial() {
             return false;
         }
+        // A new customer may have called before the list had it, and may never call again.
+        let arrived = texts(new).filter(|(key, _)| old.get(key).is_none());
+        let is_unnamed = |text: &Text<'_>| {
+            self.stamp_of(Id::of(lookup.id, *text))
+                .is_none_or(|known| known.time_s == 0)
+        };
+        let gone = texts(old).filter(|(key, _)| new.get(key).is_none());
+        self.sweep(
+            lookup,
+            &Vec::from_iter(arrived.chain(gone.filter(is_unnamed))),
+        );
         let now_s = self.now_s();
         let uncounted = Stamp {
             until_s: now_s + UNCOUNTED_KEPT_S,

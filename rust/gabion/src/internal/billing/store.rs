@@ -9,12 +9,13 @@
 
 use std::fmt;
 use std::hash::Hasher as _;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 use std::time::SystemTime;
 
 use gabion_table::{Mem as _, RawMem};
 use siphasher::sip::SipHasher13;
 
+use super::sweep::Sweeper;
 use crate::internal::events::stages::buckets_of;
 
 /// The size of the store, for about 1.3 million names. Pages that are never touched cost nothing.
@@ -231,7 +232,10 @@ impl Record<'_> {
 
 /// The names of a member. It has no memory until a policy bills.
 #[derive(Default)]
-pub struct Names(OnceLock<RawMem>);
+pub struct Names {
+    memory: OnceLock<RawMem>,
+    pub(super) sweeper: Mutex<Option<Sweeper>>,
+}
 
 /// Keys can be credentials, so they are left out.
 impl fmt::Debug for Names {
@@ -251,19 +255,21 @@ impl Names {
     /// # Errors
     /// That of `map`.
     pub fn allocate<E>(&self, map: impl FnOnce(usize) -> Result<RawMem, E>) -> Result<(), E> {
-        if self.0.get().is_none() {
+        if self.memory.get().is_none() {
             let memory = map(NAMES_BYTES)?;
-            self.0.get_or_init(|| memory);
+            self.memory.get_or_init(|| memory);
         }
         Ok(())
     }
 
     pub(super) fn get(&self, word: Word) -> u64 {
-        self.0.get().map_or(0, |memory| memory.load(word as usize))
+        self.memory
+            .get()
+            .map_or(0, |memory| memory.load(word as usize))
     }
 
     pub(super) fn set(&self, word: Word, value: u64) {
-        if let Some(memory) = self.0.get() {
+        if let Some(memory) = self.memory.get() {
             memory.swap(word as usize, value);
         }
     }
@@ -286,11 +292,13 @@ impl Names {
 
     /// When some member last had no room for a name; 0 for never.
     pub(crate) fn lost_s(&self) -> u64 {
-        self.0.get().map_or(self.now_s(), |_| self.get(Word::LostS))
+        self.memory
+            .get()
+            .map_or(self.now_s(), |_| self.get(Word::LostS))
     }
 
     pub(super) fn stamp_of(&self, id: Id) -> Option<Stamp> {
-        let (_, word) = find(self.0.get()?, id, self.now_s())?;
+        let (_, word) = find(self.memory.get()?, id, self.now_s())?;
         Some(Stamp::from_word(word))
     }
 
@@ -302,7 +310,7 @@ impl Names {
         text: Option<Text<'_>>,
         next: impl Fn(Option<Stamp>) -> Option<Stamp>,
     ) {
-        let Some(memory) = self.0.get() else {
+        let Some(memory) = self.memory.get() else {
             return;
         };
         let now_s = self.now_s();
@@ -333,7 +341,7 @@ impl Names {
         std::iter::from_fn(move || {
             while next < end {
                 let record = Record {
-                    memory: self.0.get()?,
+                    memory: self.memory.get()?,
                     place: next.try_into().ok()?,
                 };
                 let capacity = record.capacity();
@@ -357,7 +365,7 @@ impl Names {
     /// The name at a place that [`Names::take_changes`] has given, unless it has expired.
     pub(super) fn at<'b>(&self, place: u32, buffer: &'b mut Vec<u8>) -> Option<Name<'b>> {
         Record {
-            memory: self.0.get()?,
+            memory: self.memory.get()?,
             place,
         }
         .read(self.now_s(), buffer)

@@ -1,4 +1,5 @@
-//! Names the entries that were counted without a name, as an earlier release does. spec: use-11
+//! Names the entries that were counted without a name. An earlier release counts so, and so does
+//! any member until its list has a customer who has just signed up. spec: use-11
 
 use std::collections::BTreeSet;
 
@@ -11,14 +12,56 @@ use super::store::{Id, Names, Text};
 use super::tracked::{periods_of, Tracked};
 use crate::internal::history::SECOND_NS;
 use crate::pipeline::{Rules, Store};
+use crate::sync::lock;
 
 /// Calls [`Sweep::over`] with the active rules and their counters.
 pub type Sweeper = Box<dyn Fn(Sweep<'_>) + Send>;
 
-/// A sweep that is due.
+/// Entries of one lookup, whose usage is to be looked for.
 pub struct Sweep<'a> {
-    pub(super) names: &'a Names,
-    pub(super) now_ns: u64,
+    names: &'a Names,
+    lookup: u64,
+    texts: &'a [Text<'a>],
+}
+
+impl Names {
+    /// Gives sweeps in this process access to the counters, or takes that away.
+    pub fn set_sweeper(&self, sweeper: Option<Sweeper>) {
+        *lock(&self.sweeper) = sweeper;
+    }
+
+    /// Names each of these entries that has usage.
+    pub(super) fn sweep(&self, lookup: &Tracked, texts: &[Text<'_>]) {
+        if let (Some(sweeper), [_, ..]) = (&*lock(&self.sweeper), texts) {
+            let (names, lookup) = (self, lookup.id);
+            sweeper(Sweep {
+                names,
+                lookup,
+                texts,
+            });
+        }
+    }
+
+    /// The same for all entries of a lookup, and for those that have just left it.
+    pub(super) fn sweep_all(&self, lookup: &Tracked) {
+        let Some(entries) = lookup.entries() else {
+            return;
+        };
+        let mut uncounted = Vec::new();
+        self.each(|name| {
+            if let (Some((key, value)), 0) = (name.text, name.stamp.time_s) {
+                uncounted.extend(lookup.owns(name.id.lookup).then(|| Entry::new(key, value)));
+            }
+        });
+        let left = uncounted.iter().map(|entry| (&*entry.key, &*entry.value));
+        self.sweep(lookup, &Vec::from_iter(texts(&entries).chain(left)));
+    }
+
+    /// The same for the `values` of a policy, in a process that has not seen them change.
+    pub fn sweep_values(&self, rules: &gabion_rule::RuleTable) {
+        let written = Tracked::all(rules).filter(Tracked::is_written);
+        written.for_each(|lookup| self.sweep_all(&lookup));
+    }
 }
 
 fn counter_of(rules: &impl Rules, index: RuleIdx, lookup: &Tracked, text: Text<'_>) -> Option<Key> {
@@ -36,31 +79,20 @@ fn counter_of(rules: &impl Rules, index: RuleIdx, lookup: &Tracked, text: Text<'
 }
 
 impl Sweep<'_> {
-    /// Names each entry that has usage, if it is in a list or has just left one.
+    /// Looks in the counters of a member, whose rules may still be those from before a reload.
     pub fn over(self, member: &(impl Rules + Store)) {
-        for lookup in Tracked::all(member.table()) {
-            let Some(entries) = lookup.entries() else {
-                continue;
-            };
-            let mut uncounted = Vec::new();
-            self.names.each(|name| {
-                if let (Some((key, value)), 0) = (name.text, name.stamp.time_s) {
-                    uncounted.extend(lookup.owns(name.id.lookup).then(|| Entry::new(key, value)));
-                }
-            });
+        for lookup in Tracked::all(member.table()).filter(|lookup| lookup.id == self.lookup) {
             for &rule in &lookup.naming_rules {
-                let left = uncounted.iter().map(|entry| (&*entry.key, &*entry.value));
-                self.name_used(member, rule, &lookup, texts(&entries).chain(left));
+                self.name_used(member, rule, &lookup);
             }
         }
     }
 
-    fn name_used<'t>(
+    fn name_used(
         &self,
         member: &(impl Rules + Store),
         index: RuleIdx,
         lookup: &Tracked,
-        texts: impl Iterator<Item = Text<'t>>,
     ) -> Option<()> {
         let rule = member.table().rule(index)?;
         let (zone, at) = member.locate(index);
@@ -69,24 +101,33 @@ impl Sweep<'_> {
         let mut counted = BTreeSet::new();
         table.each_key(at, u64::MAX, |key| _ = counted.insert(key.a));
         counted.first()?;
-        let period = periods_of(rule).map(|periods| periods.span_ns(periods.at(self.now_ns)));
-        for text in texts {
-            let counter = counter_of(member, index, lookup, text);
-            let Some(counter) = counter.filter(|counter| counted.contains(&counter.a)) else {
-                continue;
-            };
-            let used = rows::used(&table.rows_at(at, self.now_ns), counter, rule.unit());
-            let time_ns = match &period {
-                Some(period) if used == 0 => period.start.saturating_sub(1),
-                _ => self.now_ns,
-            };
-            let time_s = time_ns / SECOND_NS;
-            self.names
-                .update(Id::of(lookup.id, text), Some(text), |known| {
-                    let is_named =
-                        known.is_some_and(|known| lookup.round_end_s(known.time_s) > time_s);
-                    (!is_named).then(|| lookup.stamp(time_s, false))
-                });
+        let now_ns = self.names.now_ms() * 1_000_000;
+        let period = periods_of(rule).map(|periods| periods.span_ns(periods.at(now_ns)));
+        // Before it had a value, a key may have had a counter of its own under a `fallback`.
+        let has_own_fallback = rule.descriptors.iter().any(|part| part.fallback.is_some())
+            && rule
+                .descriptors
+                .iter()
+                .any(|part| part.key == lookup.from.as_bytes());
+        for &text @ (key, value) in self.texts {
+            let values = [value]
+                .into_iter()
+                .chain(has_own_fallback.then_some(&[][..]));
+            let counters =
+                values.filter_map(|value| counter_of(member, index, lookup, (key, value)));
+            for counter in counters.filter(|counter| counted.contains(&counter.a)) {
+                let used = rows::used(&table.rows_at(at, now_ns), counter, rule.unit());
+                let time_s = match &period {
+                    Some(period) if used == 0 => period.start.saturating_sub(1) / SECOND_NS,
+                    _ => now_ns / SECOND_NS,
+                };
+                self.names
+                    .update(Id::of(lookup.id, text), Some(text), |known| {
+                        let is_named =
+                            known.is_some_and(|known| lookup.former(known).last_s >= time_s);
+                        (!is_named).then(|| lookup.stamp(time_s, false))
+                    });
+            }
         }
         Some(())
     }

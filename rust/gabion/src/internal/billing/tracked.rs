@@ -149,6 +149,11 @@ impl Tracked {
         Some(tracked)
     }
 
+    /// Whether its entries are written in the policy.
+    pub(super) fn is_written(&self) -> bool {
+        list_of(&self.attribute).is_none()
+    }
+
     /// Its present entries; `None` until its source has given any.
     pub(crate) fn entries(&self) -> Option<Arc<Snapshot>> {
         match list_of(&self.attribute) {

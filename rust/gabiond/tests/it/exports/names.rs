@@ -108,6 +108,29 @@ fn a_customer_who_has_left_has_its_last_plan_even_without_a_call_under_it() {
     });
 }
 
+// spec: use-11
+#[test]
+fn calls_from_before_a_signup_keep_their_row_however_the_customer_leaves() {
+    let rows = [("acme", 0), ("globex", 2), ("hooli", 3)];
+    let home = directory(&[("plans.csv", &list(&["acme"]))]);
+    let member = start(&home, &clock_at(MARCH_S + DAY_S), "");
+    member.hit("d user=globex*2 user=hooli*3 user=stranger*1");
+    change_list(&home, &member, &ALL);
+    change_list(&home, &member, &["acme"]);
+    assert_eq!(used(&complete(&member, "current")), usage(rows));
+    drop(member);
+
+    let home = directory(&[("plans.csv", &list(&["acme"]))]);
+    on_day(&home, 2, POLICY, |member| {
+        complete(member, "current");
+        member.hit("d user=globex*2 user=hooli*3 user=stranger*1");
+        change_list(&home, member, &ALL);
+    });
+    on_day(&home, 3, &inline("acme: pro"), |member| {
+        assert_eq!(used(&complete(member, "current")), usage(rows));
+    });
+}
+
 // spec: use-7
 #[test]
 fn a_purge_of_dormant_keys_is_no_gap() {
