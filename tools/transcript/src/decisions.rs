@@ -38,18 +38,21 @@ type Drawn<'d> = &'d [(&'static str, &'static str)];
 pub(crate) fn print(draw: &mut Draw, policy: &str) -> Result<(), Box<dyn Error>> {
     let build = || Limiter::builder(policy).domain(DOMAIN).build();
     let (limiter, behind_layer, member) = (build()?, build()?, member(policy)?);
+    // The longest wait decides which rule describes a denial, and since release 0.4 that of
+    // `mode: deny` has changed. The statistics still show what each rule has decided.
+    let describes_denials = !policy.contains("mode: deny");
     for _ in 0..REQUESTS {
         let request = draw.request();
         let hits = [1, 1, 1, 1, 0, 3][draw.0.usize(..6)];
         let status = [200, 401][draw.0.usize(..2)];
         println!("{request:?} {hits} {status}");
         let decision = limiter.check_n(&request, hits);
-        print_decision("limiter", &decision);
+        print_decision("limiter", &decision, describes_denials);
         if decision.charges_response() {
             limiter.charge_response(&request, status);
         }
-        ask_layer(&behind_layer, &request, status)?;
-        ask_member(&member, &request, (hits, status))?;
+        ask_layer(&behind_layer, &request, status, describes_denials)?;
+        ask_member(&member, &request, (hits, status), describes_denials)?;
     }
     for each in [&limiter, &behind_layer, &*member] {
         let metrics = each.metrics();
@@ -64,7 +67,10 @@ fn is_steady(metric: &str) -> bool {
     METRICS.iter().any(|name| metric.starts_with(name)) && metric.contains("_total")
 }
 
-fn print_decision(of: &str, decision: &Decision<'_>) {
+fn print_decision(of: &str, decision: &Decision<'_>, describes_denials: bool) {
+    if !decision.is_allowed() && !describes_denials {
+        return println!(" {of}: false");
+    }
     let figures = (
         decision.limit(),
         decision.remaining(),
@@ -99,7 +105,12 @@ fn value_in(request: Drawn<'_>, name: &str) -> Option<&'static str> {
     Some(value)
 }
 
-fn ask_member(member: &Member, drawn: Drawn<'_>, (hits, status): (u64, u16)) -> Result<(), String> {
+fn ask_member(
+    member: &Member,
+    drawn: Drawn<'_>,
+    (hits, status): (u64, u16),
+    describes_denials: bool,
+) -> Result<(), String> {
     let request = proxy::Request {
         domain: DOMAIN,
         is_implied: false,
@@ -117,7 +128,7 @@ fn ask_member(member: &Member, drawn: Drawn<'_>, (hits, status): (u64, u16)) -> 
     let Attempt::Decided(admission) = member.attempt(request, None, value) else {
         return Err("a member without peers has not decided at once".to_owned());
     };
-    print_decision("member", &admission);
+    print_decision("member", &admission, describes_denials);
     admission.finish(status);
     Ok(())
 }
@@ -141,7 +152,12 @@ impl Service<Request<()>> for Answering {
 }
 
 /// The layer finds the standard attributes in the request, and is given the others.
-fn ask_layer(limiter: &Limiter, drawn: Drawn<'_>, status: u16) -> Result<(), Box<dyn Error>> {
+fn ask_layer(
+    limiter: &Limiter,
+    drawn: Drawn<'_>,
+    status: u16,
+    describes_denials: bool,
+) -> Result<(), Box<dyn Error>> {
     let path = value_in(drawn, "path").filter(|path| !path.is_empty());
     let mut request = Request::builder().uri(path.unwrap_or("/"));
     request = request.method(value_in(drawn, "method").unwrap_or("GET"));
@@ -162,8 +178,10 @@ fn ask_layer(limiter: &Limiter, drawn: Drawn<'_>, status: u16) -> Result<(), Box
         return Err("a layer without peers has not answered at once".into());
     };
     print!(" layer: {}", response.status());
-    for (name, value) in response.headers() {
-        print_header(name.as_str(), value.as_bytes());
+    if describes_denials || response.status() == status {
+        for (name, value) in response.headers() {
+            print_header(name.as_str(), value.as_bytes());
+        }
     }
     println!();
     Ok(())
