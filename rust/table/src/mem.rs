@@ -63,6 +63,8 @@ pub trait Mem: Sync {
 
     /// The first way with a fingerprint, in the line of tags at `i`. Only its first `words` words
     /// are in use, and the others are 0.
+    ///
+    /// Unstable.
     #[doc(hidden)]
     #[inline(always)]
     fn first_tag(&self, i: usize, words: usize, fp_twice: u64) -> Option<usize> {

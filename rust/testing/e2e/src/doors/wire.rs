@@ -33,6 +33,9 @@ impl Connection {
     }
 
     /// Sends a POST with these headers and this body, and returns the response.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn post(
         &mut self,
         path: &str,
