@@ -12,6 +12,7 @@ use std::hash::Hasher as _;
 use std::sync::{Mutex, OnceLock};
 use std::time::SystemTime;
 
+use gabion_table::limits::HUGE_FROM_BYTES;
 use gabion_table::{Mem as _, RawMem};
 use siphasher::sip::SipHasher13;
 
@@ -19,7 +20,9 @@ use super::sweep::Sweeper;
 use crate::internal::events::stages::buckets_of;
 
 /// The size of the store, for about 1.3 million names. Pages that are never touched cost nothing.
-pub const NAMES_BYTES: usize = 128 << 20;
+pub const NAMES_BYTES: usize = 127 << 20;
+// A larger block would get huge pages, and its first name would make 4 MiB resident.
+const _: () = assert!(NAMES_BYTES < HUGE_FROM_BYTES);
 
 const WAYS: usize = 8;
 const BUCKETS: usize = 3 << 16;
