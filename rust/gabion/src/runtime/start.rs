@@ -101,6 +101,12 @@ pub struct Setup {
     pub exact_timeout: Timeout,
 }
 
+fn random_secret() -> Result<[u8; 16], Error> {
+    let mut random = [0; 16];
+    getrandom::fill(&mut random).map_err(|why| Error::Random(why.to_string()))?;
+    Ok(random)
+}
+
 impl<P: Policy> Runtime<P> {
     /// Starts a member. A gossip address that is in use is logged and retried.
     ///
@@ -119,8 +125,7 @@ impl<P: Policy> Runtime<P> {
         if let Some(counters) = &counters {
             counters.mark_started(clock.now_ns()); // spec: pace-7
         }
-        let mut random = [0; 16];
-        getrandom::fill(&mut random).map_err(|why| Error::Random(why.to_string()))?;
+        let random = random_secret()?;
         let secret = key_secret(options.shared_hasher, options.state_file.as_ref(), random);
         let hasher = secret.hasher();
         let registry = Arc::<Registry>::default();
@@ -168,10 +173,7 @@ impl<P: Policy> Runtime<P> {
             was_ready: false.into(),
             draining: false.into(),
         };
-        runtime
-            .events()
-            .names()
-            .set_sweeper(Some(runtime.sweeper()));
+        runtime.allow_sweeps();
         let mut installed = lock(&runtime.installed);
         if let (Some(cluster), Some(counters)) = (setup.cluster, counters) {
             installed.link = Some(runtime.start_driver(cluster, &installed.specs, counters)?);
@@ -238,13 +240,15 @@ impl<P: Policy> Runtime<P> {
         None
     }
 
-    fn sweeper(&self) -> Sweeper {
+    /// Lets the names of customers be checked against the active counters.
+    fn allow_sweeps(&self) {
         let engine = Arc::downgrade(&self.engine);
-        Box::new(move |sweep| {
+        let sweeper: Sweeper = Box::new(move |sweep| {
             if let Some(engine) = engine.upgrade() {
                 sweep.over(engine.policy().ruleset());
             }
-        })
+        });
+        self.events().names().set_sweeper(Some(sweeper));
     }
 
     fn counter_reader(&self) -> Reader {
