@@ -34,8 +34,8 @@ LONG_FN = "fn long() {\n" + "    work();\n" * 69 + "}\n"
 # (file, text to append or None to delete, words the violation must have)
 PLANTED = [
     ("rust/rule/src/lib.rs", LONG_FN, "`long` has 71 lines"),
-    ("rust/rule/src/lib.rs", "// line\n" * 600, "a file has 600 at most"),
-    ("tools/go", "true\n" * 600, "a file has 600 at most"),
+    ("rust/rule/src/lib.rs", "// line\n" * 1000, "a file has 1000 at most"),
+    ("tools/go", "true\n" * 1000, "a file has 1000 at most"),
     ("rust/rule/src/lib.rs", "// " + "x" * 98 + "\n", "101 columns"),
     ("rust/rule/src/lib.rs", "// x \n", "white space"),
     ("rust/testing/wasm/web/src/a.ts", "// " + "x" * 98 + "\n", "101 columns"),
@@ -51,6 +51,7 @@ PLANTED = [
     ("rust/rule/tests/a.rs", "fn case_12_works() {}\n", "a numbered test"),
     ("rust/rule/src/main.rs", "#[test]\nfn f() {}\n", "a test in main.rs"),
     ("rust/rule/src/main.rs", "//! Fine.\n", "no `#![forbid(unsafe_code)]`"),
+    ("rust/rule/src/new.rs", "//! Fine.\n// defines: abc-1\n", "[abc-1] is already at docs/spec"),
     ("docs/spec/abc.md", "- [abc-2] Again.\n", "[abc-2] is already at docs/spec/abc.md:4"),
     ("docs/spec/abc.md", "\nSee [abc-9].\n", "[abc-9] is in no docs/spec"),
     ("README.md", "see /wo" + "rk/main\n", "belongs to one machine"),

@@ -1,7 +1,7 @@
 //! Any input yields a named error, or a frame that re-encodes to the same bytes.
 #![no_main]
 
-use gabion_wire::{decode, peek_header, FrameWriter, Section, MAX_FRAME_BYTES, VERSION};
+use gabion_wire::{FrameWriter, MAX_FRAME_BYTES, Section, VERSION, decode, peek_header};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -8,7 +8,7 @@ mod format;
 
 use std::io::Cursor;
 
-use format::{verify, Batch, Encoder, Header};
+use format::{Batch, Encoder, Header, verify};
 use gabion_driver::Registers;
 use gabion_rule::KeyHasher;
 use libfuzzer_sys::fuzz_target;

@@ -40,7 +40,7 @@ rust_toolchain(
     name = "rust_toolchain",
     binary_ext = "",
     cargo = ":cargo",
-    default_edition = "2021",
+    default_edition = "2024",
     dylib_ext = ".so",
     exec_triple = "{triple}",
     rust_doc = ":rustdoc",

@@ -4,11 +4,11 @@
 //! of the rule's own clock. A hit is exactly 2^k ticks, so rates have no rounding error that could
 //! add up.
 
-use crate::divide::{clamp_u32, clamp_u64, low, Divisor};
-use crate::limits::{
-    FOLD_SLACK_NS, SLOTS_PER_EPOCH, SLOT_MIN_NS, SLOT_SHIFT_MAX, TICK_FINEST_SHIFT, TICK_SHIFT_MAX,
-};
 use crate::Reading;
+use crate::divide::{Divisor, clamp_u32, clamp_u64, low};
+use crate::limits::{
+    FOLD_SLACK_NS, SLOT_MIN_NS, SLOT_SHIFT_MAX, SLOTS_PER_EPOCH, TICK_FINEST_SHIFT, TICK_SHIFT_MAX,
+};
 
 /// A token bucket with precomputed constants.
 ///

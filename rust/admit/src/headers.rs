@@ -7,7 +7,7 @@ use arrayvec::ArrayVec;
 use gabion_rule::Rule;
 
 use crate::limits::{HEADER_BYTES_MAX, SECOND_NS};
-use crate::{retry_after_seconds, Reading};
+use crate::{Reading, retry_after_seconds};
 
 /// Which response headers are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,10 +16,15 @@ mod divide;
 pub mod exact;
 mod gcra;
 pub mod headers;
-pub mod internal;
 pub mod limits;
 mod pacing;
+/// Unstable.
+#[doc(hidden)]
+pub mod period;
 mod plan;
+/// Unstable.
+#[doc(hidden)]
+pub mod queue;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -28,5 +33,5 @@ mod window;
 pub use gcra::{GcraPlan, Refusal};
 pub use pacing::{Crowd, Pacing};
 pub use plan::Plan;
-pub use verdict::{retry_after_seconds, Outcome, Reading, Verdict};
+pub use verdict::{Outcome, Reading, Verdict, retry_after_seconds};
 pub use window::WindowPlan;

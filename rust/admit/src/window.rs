@@ -3,11 +3,11 @@
 //! Time is divided into *epochs*, each one bucket long. The table keeps a count per epoch, and a
 //! bucket is *closed* once its epoch has ended.
 
-use crate::divide::{clamp_u32, clamp_u64, Divisor};
+use crate::divide::{Divisor, clamp_u32, clamp_u64};
 use crate::limits::BUCKETS_MAX;
-use crate::{calendar, Pacing, Reading};
-use gabion_rule::limits::CALENDAR_MONTH_NS;
+use crate::{Pacing, Reading, calendar};
 use gabion_rule::Sliding;
+use gabion_rule::limits::CALENDAR_MONTH_NS;
 
 /// A window with precomputed constants. Counts are indexed by *age*: 0 is the current epoch, 1 the
 /// one before, and so on. Only ages 0..=`closed` count.

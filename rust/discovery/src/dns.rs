@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::error::{DiscoveryError, Report};
 use crate::listed::{PeerList, Source};
-use crate::resolve::{Resolve, Resolver, ERROR_KINDS};
-use crate::{stream, Health, PeerAddress, PeerDiscovery, PeerStream};
+use crate::resolve::{ERROR_KINDS, Resolve, Resolver};
+use crate::{Health, PeerAddress, PeerDiscovery, PeerStream, stream};
 
 /// Peers at every A and AAAA address of a name, such as a Kubernetes headless service. The system's
 /// resolver configuration and hosts file apply.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::error::{DiscoveryError, Report, ThrottledReporter};
 use crate::limits::{FILE_POLL_MS, FILE_SETTLE_MS, FILE_UNFINISHED_MS, MAX_FILE_BYTES};
 use crate::listed::{PeerList, Source};
-use crate::{canonical, stream, usable, Health, PeerAddress, PeerDiscovery, PeerStream, Resolver};
+use crate::{Health, PeerAddress, PeerDiscovery, PeerStream, Resolver, canonical, stream, usable};
 
 const BOM: &[u8] = "\u{feff}".as_bytes();
 

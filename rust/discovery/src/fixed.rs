@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::{canonical, stream, usable, Health, PeerDiscovery, PeerSet, PeerStream};
+use crate::{Health, PeerDiscovery, PeerSet, PeerStream, canonical, stream, usable};
 
 /// A list of addresses that never changes. With an empty list, the member runs alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use futures_util::future::FutureExt;
-use futures_util::stream::{self, select_all, SelectAll, StreamExt};
+use futures_util::stream::{self, SelectAll, StreamExt, select_all};
 
-use crate::error::{to_log, DiscoveryError, Report, ThrottledReporter};
+use crate::error::{DiscoveryError, Report, ThrottledReporter, to_log};
 use crate::limits::{MAX_NAMESPACES, MAX_PEERS, MAX_SERVICES};
-use crate::{canonical, Health, PeerDiscovery, PeerSet, PeerStream};
+use crate::{Health, PeerDiscovery, PeerSet, PeerStream, canonical};
 
 mod advice;
 mod cache;
@@ -28,7 +28,7 @@ mod tap;
 mod watch;
 
 use cache::{OwnAddresses, SliceCache};
-pub use names::{namespace, GossipPort, ServiceName};
+pub use names::{GossipPort, ServiceName, namespace};
 pub use place::Place;
 use retry::Jitter;
 use tap::WatchState;

@@ -3,21 +3,21 @@
 //! Each name is resolved on its own schedule, so one that fails does not affect the others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_core::stream::BoxStream;
-use tokio::sync::{mpsc, Semaphore};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep_until, Instant};
+use tokio::time::{Instant, sleep_until};
 
-use crate::error::{to_log, DiscoveryError, Report, ThrottledReporter};
+use crate::error::{DiscoveryError, Report, ThrottledReporter, to_log};
 use crate::limits::{DNS_FIRST_ANSWER_MS, MAX_CONCURRENT_RESOLUTIONS, MAX_PEERS};
-use crate::resolve::{watch, Resolution, Resolve, Resolver, ERROR_KINDS};
-use crate::{canonical, stream, usable, Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream};
+use crate::resolve::{ERROR_KINDS, Resolution, Resolve, Resolver, watch};
+use crate::{Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream, canonical, stream, usable};
 
 pub(crate) type PeerList = BTreeSet<PeerAddress>;
 

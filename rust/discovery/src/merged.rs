@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::task::Poll;
 
-use crate::error::{to_log, DiscoveryError, Report, ThrottledReporter};
+use crate::error::{DiscoveryError, Report, ThrottledReporter, to_log};
 use crate::limits::MAX_PEERS;
-use crate::{stream, Health, PeerDiscovery, PeerSet, PeerStream};
+use crate::{Health, PeerDiscovery, PeerSet, PeerStream, stream};
 
 /// The union of several sources. It is yielded as soon as any source has a set, and again whenever
 /// it changes. Peers beyond [`MAX_PEERS`] are dropped and reported.

@@ -5,9 +5,9 @@
 //! id.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::task::{ready, Poll};
+use std::task::{Poll, ready};
 
-use crate::{canonical, stream, usable, Health, PeerDiscovery, PeerSet, PeerStream};
+use crate::{Health, PeerDiscovery, PeerSet, PeerStream, canonical, stream, usable};
 
 /// The addresses under which peers reach this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,18 +76,20 @@ impl<D: PeerDiscovery + 'static> PeerDiscovery for WithoutSelf<D> {
         let WithoutSelf { source, me } = *self;
         let mut last: Option<PeerSet> = None;
         let mut sets = Box::new(source).peers();
-        stream::poll_fn(move |cx| loop {
-            let Some(set) = ready!(sets.as_mut().poll_next(cx)) else {
-                return Poll::Ready(None);
-            };
-            let others: PeerSet = set
-                .into_iter()
-                .map(canonical)
-                .filter(|addr| usable(addr) && !me.is_self(*addr))
-                .collect();
-            if last.as_ref() != Some(&others) {
-                last = Some(others.clone());
-                return Poll::Ready(Some(others));
+        stream::poll_fn(move |cx| {
+            loop {
+                let Some(set) = ready!(sets.as_mut().poll_next(cx)) else {
+                    return Poll::Ready(None);
+                };
+                let others: PeerSet = set
+                    .into_iter()
+                    .map(canonical)
+                    .filter(|addr| usable(addr) && !me.is_self(*addr))
+                    .collect();
+                if last.as_ref() != Some(&others) {
+                    last = Some(others.clone());
+                    return Poll::Ready(Some(others));
+                }
             }
         })
     }

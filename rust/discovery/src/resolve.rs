@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, Semaphore};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
 use crate::error::{DiscoveryError, ThrottledReporter};
@@ -20,7 +20,7 @@ use crate::limits::{
     DNS_MAX_REFRESH_MS, DNS_MAX_RETRY_MS, DNS_MIN_REFRESH_MS, DNS_MIN_RETRY_MS,
     DNS_NEGATIVE_GRACE_MS, DNS_RESOLVE_TIMEOUT_MS,
 };
-use crate::{canonical, usable, PeerAddress, PeerSet};
+use crate::{PeerAddress, PeerSet, canonical, usable};
 
 mod hickory;
 

@@ -107,9 +107,9 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::DriverStats;
     use crate::port::Port;
     use crate::socket::UdpBinder;
-    use crate::DriverStats;
 
     #[tokio::test]
     async fn bursts_of_any_size_arrive_whole_and_long_datagrams_are_cut() {
@@ -136,9 +136,11 @@ mod tests {
                 lengths.extend(ours.map(|(_, bytes)| bytes.len()));
             }
             lengths.sort_unstable();
-            assert!(lengths
-                .into_iter()
-                .eq((0..burst).map(|n| RECEIVE_BUFFER_BYTES.min(70 * n))));
+            assert!(
+                lengths
+                    .into_iter()
+                    .eq((0..burst).map(|n| RECEIVE_BUFFER_BYTES.min(70 * n)))
+            );
         }
     }
 

@@ -4,7 +4,7 @@ use std::io::{self, PipeReader, PipeWriter, Write as _};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use gabion_pipeline::internal::idle::Idle;
+use gabion_pipeline::idle::Idle;
 use tokio::net::unix::pipe::Receiver;
 
 use crate::clock::monotonic_ns;
@@ -62,7 +62,7 @@ impl Bell {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use gabion_pipeline::internal::idle::{Plan, Rest};
+    use gabion_pipeline::idle::{Plan, Rest};
     use gabion_pipeline::wake::PollSchedule;
 
     use super::*;

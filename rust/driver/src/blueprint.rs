@@ -12,7 +12,7 @@ use gabion_rule::Order;
 use gabion_table::SubSpec;
 use gabion_wire::KeyRing;
 
-use crate::clock::{monotonic_ns, ClusterClock};
+use crate::clock::{ClusterClock, monotonic_ns};
 use crate::entropy::Entropy;
 use crate::memory::size_pump;
 use crate::orders::StandingOrders;

@@ -4,7 +4,7 @@
 use gabion_node::Node;
 use gabion_pump::Counters;
 use gabion_rule::attributes::Attributes;
-use gabion_rule::internal::lists::revision;
+use gabion_rule::lists::revision;
 
 /// How often to look.
 const EVERY_NS: u64 = 20_000_000;

@@ -7,9 +7,9 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use gabion_node::limits::DECAY_MAX_PPM;
 use gabion_node::Now;
-use rustix::time::{clock_gettime, ClockId, Timespec};
+use gabion_node::limits::DECAY_MAX_PPM;
+use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::limits::SLEW_PPM;
 

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
-use std::sync::{mpsc, Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::bell::Bell;
 use crate::blueprint::{Blueprint, DriverConfig};
-use crate::clock::{monotonic_ns, ClusterClock, Steering};
+use crate::clock::{ClusterClock, Steering, monotonic_ns};
 use crate::discovery::Discovery;
 use crate::error::DriverError;
 use crate::exact::{self, ExactLink};
@@ -29,7 +29,7 @@ use crate::exports::Billing;
 use crate::limits::{ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
 use crate::monitor::Hosting;
 use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset};
-use crate::replace::{pair, Replacer};
+use crate::replace::{Replacer, pair};
 use crate::resets::ResetListener;
 use crate::shared::Shared;
 use crate::socket::{Binder, UdpBinder};

@@ -11,7 +11,7 @@ use gabion_node::ownership::{ExactStatus, PARKED_MAX};
 use gabion_node::{Node, Now};
 use gabion_pump::internal::{Instruction, Lessor};
 use gabion_pump::{Command, Counters, Grants, Pump};
-use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// How long after a command or a message the loop avoids blocking its thread.
 const ACTIVE_NS: u64 = 1_000_000_000;

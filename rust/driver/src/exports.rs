@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use gabion_node::internal::{Source, Standing};
 use gabion_node::{Node, Now};
 use gabion_wire::internal::RELEASE_WITH_NAMES;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const MS_NS: u64 = 1_000_000;

@@ -42,9 +42,9 @@ mod view;
 mod wake;
 
 pub use blueprint::DriverConfig;
-pub use clock::{monotonic_ns, wall_clock_ns, ClusterClock};
-pub use cluster::{node_id_from_seed, ClusterId};
-pub use driver::{spawn, spawn_persistent, spawn_replaceable, DriverHandle};
+pub use clock::{ClusterClock, monotonic_ns, wall_clock_ns};
+pub use cluster::{ClusterId, node_id_from_seed};
+pub use driver::{DriverHandle, spawn, spawn_persistent, spawn_replaceable};
 pub use entropy::{new_incarnation, random_incarnation, random_node_id};
 pub use error::{ClusterIdError, DriverError};
 #[doc(hidden)]

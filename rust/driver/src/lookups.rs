@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use gabion_node::Node;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::flag_name;
-use gabion_rule::internal::lists::{followed, Followed, Source};
+use gabion_rule::lists::{Followed, Source, followed};
 use gabion_wire::internal::LookupDigest;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::view::hex;
 

@@ -11,7 +11,7 @@ use crate::batch::{Datagram, Inbox};
 use crate::limits::{
     REBIND_MAX_NS, REBIND_MIN_NS, SEND_ERRORS_BEFORE_REBIND, STAND_IN_AFTER_NS, STAND_IN_LOOK_NS,
 };
-use crate::socket::{classify, Binder, ErrorScope, Link};
+use crate::socket::{Binder, ErrorScope, Link, classify};
 use crate::stats::DriverStats;
 
 /// The result of an attempt to bind.

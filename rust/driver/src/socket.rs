@@ -6,12 +6,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 
-use quinn_udp::{UdpSocketState, BATCH_SIZE};
+use quinn_udp::{BATCH_SIZE, UdpSocketState};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 
 use crate::address::for_family;
-use crate::batch::{Datagram, Inbox, BATCH_FRAMES};
+use crate::batch::{BATCH_FRAMES, Datagram, Inbox};
 use crate::limits::SOCKET_BUFFER_BYTES;
 
 /// The socket operations that the loop uses. Tests inject errors through it.
@@ -111,11 +111,7 @@ impl Link for UdpLink {
             }
             Ok(count)
         });
-        if count > 0 {
-            Ok(count)
-        } else {
-            result
-        }
+        if count > 0 { Ok(count) } else { result }
     }
 
     fn try_send(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
@@ -125,7 +121,7 @@ impl Link for UdpLink {
 
     #[cfg(target_os = "linux")]
     fn try_send_batch(&self, batch: &[Datagram]) -> io::Result<usize> {
-        use rustix::net::{sendmmsg, MMsgHdr, SendAncillaryBuffer, SendFlags, SocketAddrAny};
+        use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, SocketAddrAny, sendmmsg};
 
         if let [only] = batch {
             return self.try_send(only.bytes(), only.to).map(|()| 1);

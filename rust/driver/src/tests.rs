@@ -16,10 +16,10 @@ use tokio::sync::watch;
 
 use crate::blueprint::DriverConfig;
 use crate::clock::{difference_ns, monotonic_ns};
-use crate::driver::{spawn_with, DriverHandle};
+use crate::driver::{DriverHandle, spawn_with};
 use crate::replace::{Next, Replacer};
 use crate::socket::{Binder, Link, UdpBinder};
-use crate::{random_incarnation, random_node_id, ClusterClock, OrderError, StandingOrders};
+use crate::{ClusterClock, OrderError, StandingOrders, random_incarnation, random_node_id};
 
 mod reset;
 mod saves;

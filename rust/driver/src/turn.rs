@@ -10,13 +10,13 @@ mod status;
 mod wait;
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use gabion_discovery::SelfAddress;
 use gabion_node::internal::canonical;
 use gabion_node::{Effect, Input, Node, Now};
-use gabion_pipeline::internal::idle::Rest;
+use gabion_pipeline::idle::Rest;
 use gabion_pipeline::wake::PollSchedule;
 use gabion_pump::internal::Connection;
 use gabion_pump::{Counters, Pump};
@@ -26,12 +26,12 @@ use crate::address::on_this_host;
 use crate::batch::{Batch, Inbox};
 use crate::blueprint::Blueprint;
 use crate::changes::Changes;
-use crate::clock::{monotonic_ns, Steering};
+use crate::clock::{Steering, monotonic_ns};
 use crate::discovery::Discovery;
 use crate::entropy::Entropy;
 use crate::exact::Exact;
 use crate::exports::Exports;
-use crate::health::{log_note, log_peer, log_renewal, Warnings};
+use crate::health::{Warnings, log_note, log_peer, log_renewal};
 use crate::limits::{EFFECTS_PER_TURN, RECEIVES_PER_TURN, SENDS_PER_TURN};
 use crate::lookups::Comparison;
 use crate::monitor::Monitor;
@@ -41,7 +41,7 @@ use crate::replace::ReloadReceiver;
 use crate::resets::ResetCursor;
 use crate::shared::Shared;
 use crate::socket::Binder;
-use crate::state::{Jobs, PumpState, StateLink, FLUSH_MAX_NS};
+use crate::state::{FLUSH_MAX_NS, Jobs, PumpState, StateLink};
 use crate::stats::DriverStats;
 
 /// State that survives restarts of the loop.
@@ -216,11 +216,9 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let pump_busy = self.pump_if_due(received > 0 || has_job);
         self.reset_keys();
         let now = self.now();
-        if has_job {
-            if let Some(jobs) = &mut self.state {
-                let pump = PumpState::of(&**self.table, &self.pump, pump_busy);
-                jobs.run(&mut self.node, now, pump);
-            }
+        if has_job && let Some(jobs) = &mut self.state {
+            let pump = PumpState::of(&**self.table, &self.pump, pump_busy);
+            jobs.run(&mut self.node, now, pump);
         }
         self.recall_waiters_if_changed(now.mono_ns);
         let has_peer_set = connection == Connection::Open;
@@ -368,10 +366,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if was_retired && !self.node.is_retired() {
             log_renewal();
         }
-        if !turn.idle {
-            if let Some(jobs) = &mut self.state {
-                jobs.note_change();
-            }
+        if !turn.idle
+            && let Some(jobs) = &mut self.state
+        {
+            jobs.note_change();
         }
         self.schedule.end_poll(turn.next_turn_ns);
         for _ in 0..EFFECTS_PER_TURN {

@@ -3,7 +3,7 @@
 
 use gabion_discovery::HealthView;
 use gabion_node::{PeerView, RuleBound};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::stats::{DriverSnapshot, DriverStats};
 
@@ -34,7 +34,7 @@ fn named<'n>(counters: impl Iterator<Item = (&'n str, u64)>) -> Value {
 
 impl DriverStats {
     /// Every counter with its stable name.
-    pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> {
+    pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         [
             ("turns", self.turns),
             ("received", self.received),

@@ -1,11 +1,11 @@
 //! Wakes the driver's task, for example when an adapter has spent its [`Allowance`]. spec: pmp-8
 
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::OnceLock;
 use std::task::Poll;
 
-use gabion_pipeline::internal::idle::Idle;
+use gabion_pipeline::idle::Idle;
 use gabion_pipeline::wake::{Allowance, HitWeight};
 use tokio::sync::Notify;
 

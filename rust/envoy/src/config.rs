@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use gabion::config::{address, file_of, response_headers, unknown, When};
-use gabion::internal::http::Field;
+use gabion::config::{When, address, file_of, response_headers, unknown};
 use gabion::internal::RuleFiles;
-use gabion::rule::internal::on_off::is_off;
+use gabion::internal::http::Field;
+use gabion::rule::on_off::is_off;
 use gabion::rule::policy::yaml::{self, Node, Value};
 use gabion::rule::policy::{MapReader, PolicyError, Problems};
-use gabion::{proxy, Families};
+use gabion::{Families, proxy};
 
 use crate::admin::Admin;
 use crate::costs::{self, Costs, Prices};

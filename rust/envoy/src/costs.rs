@@ -7,10 +7,10 @@ use std::sync::Arc;
 use gabion::driver::monotonic_ns;
 use gabion::internal::cost;
 use gabion::internal::masking::masked_message;
-use gabion::rule::internal::amounts;
+use gabion::rule::Rule;
+use gabion::rule::amounts;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
-use gabion::rule::Rule;
 use gabion::runtime::Throttle;
 
 use crate::ffi::HostStream;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use gabion::internal::http::{is_grpc, Figures};
+use gabion::internal::http::{Figures, is_grpc};
 use gabion::proxy::Member;
 use gabion::{Decision, Families};
 

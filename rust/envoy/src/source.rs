@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use gabion::internal::http::{without_port, Field, Router};
-use gabion::rule::internal::on_off::is_off;
+use gabion::internal::http::{Field, Router, without_port};
+use gabion::rule::on_off::is_off;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
 

@@ -5,9 +5,9 @@ use std::future::Future;
 use std::hint::cold_path;
 use std::sync::Arc;
 
-use gabion::config::{When, FAMILIES};
+use gabion::config::{FAMILIES, When};
 use gabion::driver::monotonic_ns;
-use gabion::internal::http::{outcome, outcome_in_trailers, CLIENT_CLOSED, UNSERVED_STATUS_MIN};
+use gabion::internal::http::{CLIENT_CLOSED, UNSERVED_STATUS_MIN, outcome, outcome_in_trailers};
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
 use gabion::stats::Cause;
@@ -17,11 +17,11 @@ use tokio::sync::oneshot;
 use crate::background::{self, Task};
 use crate::body_room::BodyRoom;
 use crate::config::{Bindings, Route};
-use crate::costs::{self, number, Costs};
+use crate::costs::{self, Costs, number};
 use crate::ffi::{Headers, HostStream, Scheduler};
 use crate::members::{Filter, Gate};
-use crate::response::{rejection, LimitHeaders, Rejection};
-use crate::source::{standard, Source};
+use crate::response::{LimitHeaders, Rejection, rejection};
+use crate::source::{Source, standard};
 
 /// The namespace of the dynamic metadata.
 const METADATA: &str = "gabion";

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use axum::routing::get;
 use axum::Router;
+use axum::routing::get;
 use gabion::{Builder, Cluster, RateLimitLayer};
 
 #[tokio::main(flavor = "current_thread")]

@@ -8,8 +8,8 @@ use gabion_discovery::{
     DnsPeers, FilePeers, ListedPeers, MergedPeers, PeerAddress, PeerDiscovery, PeerSet,
 };
 use gabion_driver::{
-    new_incarnation, node_id_from_seed, random_node_id, ClusterClock, ClusterId, DriverConfig,
-    DriverError, DriverHandle, KeySecret, Persistence, Replacer, StandingOrders, StateFile,
+    ClusterClock, ClusterId, DriverConfig, DriverError, DriverHandle, KeySecret, Persistence,
+    Replacer, StandingOrders, StateFile, new_incarnation, node_id_from_seed, random_node_id,
 };
 use gabion_node::Tunables;
 use gabion_pump::Counters;

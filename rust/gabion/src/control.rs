@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use gabion_rule::{
-    applied, concerns, flag_name, limiter_name, FlagIdx, Order, Orders, RuleTable, Share,
+    FlagIdx, Order, Orders, RuleTable, Share, applied, concerns, flag_name, limiter_name,
 };
 
 use crate::internal::events::Events;

@@ -11,7 +11,7 @@ use crate::internal::events::{self, Event, Events, Kind, Name};
 use crate::internal::history::Occasion;
 use crate::internal::masking::Disclosure;
 use crate::pipeline::bans::BanState;
-use crate::pipeline::internal::clients::Client;
+use crate::pipeline::clients::Client;
 use crate::pipeline::{Finding, Rules};
 use crate::sampling::text::Text;
 use crate::throttle::Throttle;

@@ -13,9 +13,9 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 pub use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling, Timeout};
-use gabion_driver::{monotonic_ns, ExactLink};
-pub use gabion_pipeline::exact::{ending, endings, Names, Waited};
-use gabion_pipeline::internal::lifecycle::Ended;
+use gabion_driver::{ExactLink, monotonic_ns};
+pub use gabion_pipeline::exact::{Names, Waited, ending, endings};
+use gabion_pipeline::lifecycle::Ended;
 use gabion_pump::internal::Instruction;
 use gabion_pump::{Command, InFlight};
 use gabion_rule::{RuleIdx, RuleTable};

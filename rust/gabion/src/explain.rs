@@ -4,11 +4,11 @@ use std::collections::HashMap;
 
 use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::{Counted, Dropped, Matching, Miss, Mode, Rule, RuleIdx, RuleTable};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::admin::reply::{Answer, AppliedRule, ExplainedDescriptor, ExplainedRule, SkippedRule};
 use crate::pipeline::bans::BanState;
-use crate::pipeline::internal::standing_of;
+use crate::pipeline::standing_of;
 use crate::pipeline::{Descriptor, Entry, Finding, Summary};
 use crate::stats::Said;
 

@@ -12,13 +12,13 @@ pub(crate) mod saved;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use gabion_pipeline::internal::lifecycle::Lifecycle;
+use gabion_pipeline::lifecycle::Lifecycle;
 use gabion_rule::{Holds, Key, RuleIdx, RuleTable};
-use gabion_table::in_flight::{SlotTable, Slots as _};
 use gabion_table::RawMem;
+use gabion_table::in_flight::{SlotTable, Slots as _};
 #[cfg(feature = "exact")]
 pub use leases::LeaseId;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use self::flight::Flight;
 use crate::exact::Permit;

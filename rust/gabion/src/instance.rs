@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use gabion_driver::StateStatus;
 use gabion_node::RuleBound;
-use gabion_pipeline::internal::prices::Settlements;
+use gabion_pipeline::prices::Settlements;
 use gabion_rule::denied::Scope;
-use gabion_rule::internal::own_limits;
+use gabion_rule::own_limits;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{CounterIdentity, Mode, OverrideUnit, Pace, Rule, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;

@@ -7,14 +7,14 @@ mod headers;
 mod request;
 
 use std::fmt;
-use std::future::{ready, Future};
+use std::future::{Future, ready};
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::{Arc, Once};
 use std::task::{Context, Poll};
 
 use gabion_admit::headers::Families;
-use http::header::{HeaderValue, CONTENT_TYPE};
+use http::header::{CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use smallvec::SmallVec;
@@ -151,11 +151,11 @@ pub struct RateLimit<S, F, M = FromString> {
 impl<S, F, M, A, V, In, Out> Service<Request<In>> for RateLimit<S, F, M>
 where
     S: Service<
-        Request<In>,
-        Response = Response<Out>,
-        Future: Send + 'static,
-        Error: Send + 'static,
-    >,
+            Request<In>,
+            Response = Response<Out>,
+            Future: Send + 'static,
+            Error: Send + 'static,
+        >,
     F: Fn(&Parts) -> A,
     A: IntoIterator<Item = (&'static str, V)>,
     V: AsRef<[u8]>,

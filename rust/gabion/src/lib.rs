@@ -61,7 +61,7 @@ pub use gabion_pipeline::stats::RuleCounts;
 pub use gabion_rule::Denial;
 pub use gabion_wire::KeyRing;
 #[cfg(feature = "tower")]
-pub use layer::{peer_ip, AdminService, QueueTime, RateLimit, RateLimitLayer, ResponseBody};
+pub use layer::{AdminService, QueueTime, RateLimit, RateLimitLayer, ResponseBody, peer_ip};
 #[cfg(feature = "exact")]
 pub use limiter::{Admission, Guard};
 pub use limiter::{Builder, Decision, Limiter};

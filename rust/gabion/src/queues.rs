@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use gabion_pipeline::internal::lifecycle::{QueueOutcome, QueueTotals};
-use gabion_rule::internal::queue::{self, Queue};
+use gabion_pipeline::lifecycle::{QueueOutcome, QueueTotals};
+use gabion_rule::queue::{self, Queue};
 use gabion_rule::{RuleIdx, RuleTable};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::instance::{Instance, Limit};
 

@@ -3,14 +3,14 @@
 mod retained;
 
 use gabion_node::LimiterSpec;
-use gabion_rule::internal::queue::Queue;
 use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
+use gabion_rule::queue::Queue;
 use gabion_rule::{Extensions, Mode, Rule, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
 
 use crate::internal::masking::masked_rule;
 
-pub use retained::{counter_name, Retained};
+pub use retained::{Retained, counter_name};
 
 /// The rules of one counter table. All lists are in the table's order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,16 +6,16 @@ use gabion_driver::bound_json;
 use gabion_rule::{Overdraft, RuleIdx};
 use gabion_table::TableStats;
 use serde::ser::{Serialize, SerializeMap, Serializer};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::admin::reader::Reader;
-use crate::admin::reply::{merged, Bound, Counts, Decisions, RuleStatus, Status};
+use crate::admin::reply::{Bound, Counts, Decisions, RuleStatus, Status, merged};
 use crate::exact::report::Exactness;
 use crate::instance::{FlagState, Instance, Limit};
 use crate::internal::lookups;
 use crate::metrics::table_counters;
 use crate::queues;
-use crate::stats::{Cause, RuleCounts, Tally, LEFT_OUT};
+use crate::stats::{Cause, LEFT_OUT, RuleCounts, Tally};
 
 /// A JSON array whose items are built one at a time, so that only its text is held in memory.
 pub(crate) struct Streamed<I>(pub(crate) I);

@@ -24,7 +24,7 @@ use gabion_server::encode::Encode as _;
 use gabion_server::engine::Engine;
 use gabion_server::observe::Observer;
 use gabion_server::policy::{Policy, PolicyParts};
-use gabion_server::protocol::{descriptor, request, RateLimitRequest};
+use gabion_server::protocol::{RateLimitRequest, descriptor, request};
 use prost::Message as _;
 
 const KEYS: [&str; 10] = [

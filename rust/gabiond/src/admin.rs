@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use axum::Router;
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, State};
 use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use axum::routing::any;
 use axum::serve::IncomingStream;
-use axum::Router;
 use gabion::admin::{Descriptor, Response};
 use gabion::instance::{self, Instance};
 use gabion::internal::admin::serve_checked;

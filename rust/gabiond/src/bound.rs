@@ -2,7 +2,7 @@
 
 use gabion::node::bound_at_rest_hits;
 use gabion::rule::{Pace, Rule};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// The bound for a rule that `members` share: with all of them connected, and in the worst case.
 // spec: bnd-2, bnd-3, bnd-10

@@ -7,10 +7,10 @@
 
 use std::sync::Arc;
 
-use gabion::driver::{monotonic_ns, ClusterClock, HitWeight};
-use gabion::internal::unmatched::{note_absent, Sender};
-use gabion::pipeline::internal::lifecycle::Decided;
-use gabion::pipeline::internal::run::Progress;
+use gabion::driver::{ClusterClock, HitWeight, monotonic_ns};
+use gabion::internal::unmatched::{Sender, note_absent};
+use gabion::pipeline::lifecycle::Decided;
+use gabion::pipeline::run::Progress;
 use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
 use gabion::rule::{Dropped, Mode, RuleIdx};
 use gabion::runtime::{self, Throttle, Warnings};
@@ -18,7 +18,7 @@ use gabion::runtime::{self, Throttle, Warnings};
 use crate::answer::too_large;
 use crate::limits::DESCRIPTORS_MAX;
 use crate::observe::{
-    decision_log_enabled, Observer, OwnWords, Seen, Take, Values, Verdict, Watch,
+    Observer, OwnWords, Seen, Take, Values, Verdict, Watch, decision_log_enabled,
 };
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
@@ -33,7 +33,7 @@ mod overdraft;
 mod report;
 mod returns;
 
-use gather::{bytes_of, counted_by, keys_and_values, Call};
+use gather::{Call, bytes_of, counted_by, keys_and_values};
 pub(crate) use open::Open;
 pub(crate) use returns::{gives_back, lease_of, time_until};
 

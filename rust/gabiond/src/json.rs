@@ -12,18 +12,18 @@ use std::sync::{Arc, OnceLock};
 
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, FromRequest as _, Request, State as Shared};
-use axum::http::{header, HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
-use crate::engine::{lease_of, Engine, Port};
+use crate::engine::{Engine, Port, lease_of};
 use crate::http_port::Refusals;
 use crate::member::{Member, State};
 use crate::net::OpenCalls;
-use crate::protocol::{envoy_descriptors, Code, RateLimitRequest, RateLimitResponse};
+use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, envoy_descriptors};
 use crate::service::Service;
 use crate::tally::Cause;
 pub(crate) use connection::serve;

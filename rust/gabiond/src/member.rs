@@ -17,7 +17,7 @@ use gabion::table::TableError;
 use serde::Serialize;
 use thiserror::Error;
 
-use crate::config::{self, startup_settings, Bind, Config, Discovery, FullConfig, Gossip, Observe};
+use crate::config::{self, Bind, Config, Discovery, FullConfig, Gossip, Observe, startup_settings};
 use crate::engine::{self, Engine};
 use crate::guard::Guard;
 use crate::memory::Memory;

@@ -3,7 +3,7 @@
 use gabion::admin::commands::Controller;
 use gabion::driver::DriverHandle;
 use gabion::node::Reach;
-use gabion::rule::{flag_name, Share};
+use gabion::rule::{Share, flag_name};
 
 pub use gabion::admin::commands::{CommandError as OrderFailure, Reset};
 pub use gabion::control::{Registry as Known, Switches as Board};

@@ -6,8 +6,8 @@ use gabion::admit::Plan;
 use gabion::node::LimiterSpec;
 use gabion::rule::{OverrideUnit, RuleIdx, RuleTable};
 use gabion::specs::TableSpecs;
-use gabion::table::limits::OPEN_LIMIT;
 use gabion::table::SubSpec;
+use gabion::table::limits::OPEN_LIMIT;
 
 use crate::protocol::{RateLimitOverride, RateLimitUnit};
 use crate::storage::Storage;

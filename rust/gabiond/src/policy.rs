@@ -10,13 +10,13 @@ use gabion::rule::{CounterIdentity, KeyHasher, Overdraft, OverrideUnit, RuleIdx,
 use gabion::runtime::{self, Resources, Ruleset};
 use gabion::stats::RuleStats;
 
+use crate::Counters;
 use crate::config::{Answers, ForwardAuth, Storage};
 use crate::observe::{Counted, Values};
 use crate::overrides;
 use crate::reference::{Active, Process, Reference};
 use crate::shown::Shown;
 use crate::tally::{RuleCounts, RuleTally};
-use crate::Counters;
 
 /// What a [`Policy`] is made from.
 #[derive(Debug)]

@@ -8,16 +8,16 @@ mod generated {
 
 pub use generated::envoy::config::core::v3::HeaderValue;
 pub use generated::envoy::extensions::common::ratelimit::v3::{
-    rate_limit_descriptor::{Entry, RateLimitOverride},
     RateLimitDescriptor,
+    rate_limit_descriptor::{Entry, RateLimitOverride},
 };
-pub use generated::envoy::r#type::v3::RateLimitUnit;
 pub use generated::envoy::service::ratelimit::v3::{
-    rate_limit_response::{rate_limit::Unit, Code, DescriptorStatus, RateLimit},
+    RateLimitRequest, RateLimitResponse,
+    rate_limit_response::{Code, DescriptorStatus, RateLimit, rate_limit::Unit},
     rate_limit_service_client::RateLimitServiceClient,
     rate_limit_service_server::{RateLimitService, RateLimitServiceServer},
-    RateLimitRequest, RateLimitResponse,
 };
+pub use generated::envoy::r#type::v3::RateLimitUnit;
 
 /// The service's fully qualified name, which health checks also use.
 pub const SERVICE_NAME: &str = "envoy.service.ratelimit.v3.RateLimitService";

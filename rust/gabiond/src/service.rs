@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::mem::take;
 use std::ops::ControlFlow;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use crate::abandonment::Abandonment;
 use crate::answer::uniform;
-use crate::engine::{gives_back, time_until, Engine, Open};
+use crate::engine::{Engine, Open, gives_back, time_until};
 use crate::grpc::deadline;
 use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, RateLimitService};
 use crate::tally::Cause;

@@ -1,7 +1,7 @@
 //! The `/snapshot` page, and gabiond's own fields in it.
 
 use gabion::runtime::View;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::member::Member;
 use crate::net;

@@ -4,11 +4,11 @@ use gabion::rule::RuleTable;
 use gabion::specs::TableSpecs;
 use gabion::table::TableError;
 
+use crate::Counters;
 use crate::config::{Config, Gossip, Storage};
 use crate::memory::Memory;
 use crate::overrides;
 use crate::reference::Process;
-use crate::Counters;
 
 /// A configuration that is known to fit. `check`, start-up and reload all begin with one, so they
 /// accept the same configurations. Making it allocates no table.

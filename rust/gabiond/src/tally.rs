@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use gabion::rule::Dropped;
 use gabion::runtime::{Gate, Throttle};
 pub use gabion::stats::{
-    is_near, Cause, Count, RuleCounts, Said, Tally, LEFT_OUT, NEAR_LIMIT_PERCENT,
+    Cause, Count, LEFT_OUT, NEAR_LIMIT_PERCENT, RuleCounts, Said, Tally, is_near,
 };
 use gabion::stats::{Counter, RuleStats};
 

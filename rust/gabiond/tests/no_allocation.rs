@@ -5,9 +5,9 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::Arc;
 
-use gabion::driver::{monotonic_ns, ClusterClock};
+use gabion::driver::{ClusterClock, monotonic_ns};
 use gabion::rule::policy::parse_limits;
-use gabion::rule::{limiter_name, KeyHasher, Order, RuleTable};
+use gabion::rule::{KeyHasher, Order, RuleTable, limiter_name};
 use gabion::table::{SubSpec, Table};
 use gabion_server::config::{Answers, Observe, Storage, When};
 use gabion_server::engine::Engine;
@@ -16,8 +16,8 @@ use gabion_server::orders::Known;
 use gabion_server::overrides;
 use gabion_server::policy::{Policy, PolicyParts};
 use gabion_server::protocol::{
-    descriptor, request, Code, RateLimitDescriptor, RateLimitOverride, RateLimitRequest,
-    RateLimitUnit,
+    Code, RateLimitDescriptor, RateLimitOverride, RateLimitRequest, RateLimitUnit, descriptor,
+    request,
 };
 
 thread_local! {

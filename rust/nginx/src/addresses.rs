@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::rule::internal::network::Network;
+use gabion::rule::network::Network;
 
 use crate::words::variables;
 

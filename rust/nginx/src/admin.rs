@@ -8,17 +8,17 @@ use std::task::{Context, Poll, Waker};
 
 use gabion::admin::commands::{Controller, Store};
 use gabion::admin::{self, Admin, Descriptor, Request, Response};
-use gabion::driver::{monotonic_ns, DriverHandle};
+use gabion::driver::{DriverHandle, monotonic_ns};
 use gabion::internal::admin::KeyForm;
 use gabion::internal::billing;
 use gabion::internal::deferrable::deferrable;
 use gabion::internal::events::Events;
 use gabion::internal::masking::has_credential_variable;
 use gabion::metrics::Scrape;
-use gabion::rule::internal::network::Network;
+use gabion::rule::network::Network;
 use gabion::rule::{KeyHasher, Order, RuleIdx};
 use gabion::table::{Mem, RawMem};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::catalog::{Bound, Catalog};
 use crate::events::EVENTS;

@@ -1,10 +1,10 @@
 //! `gabion_after_access`: which limits wait until a request is authenticated.
 
-use gabion::rule::policy::yaml::nearest;
 use gabion::rule::Place;
+use gabion::rule::policy::yaml::nearest;
 
 use crate::catalog::Catalog;
-use crate::error::{did_you_mean, ConfError};
+use crate::error::{ConfError, did_you_mean};
 
 pub(crate) const DIRECTIVE: &str = "gabion_after_access";
 

@@ -9,7 +9,7 @@ use gabion::rule::{Applies, Counted, Dropped, Key, Mode};
 use gabion::table::{Mem, Table};
 
 use crate::limits::RULES_PER_REQUEST_MAX;
-use crate::zone::{Stat, STATS};
+use crate::zone::{STATS, Stat};
 
 /// The outcome of a request, as shown by `$gabion_status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! The gossip worker publishes its status this way. Neither side blocks. A checksum detects text
 //! that was overwritten during a read or left half-written by a killed worker.
 
-use gabion::sampling::text::{fnv1a, FNV_START};
+use gabion::sampling::text::{FNV_START, fnv1a};
 use gabion::table::Mem;
 
 /// Read attempts before reporting [`Posted::Torn`].

@@ -151,7 +151,7 @@ fn is_json_scalar(value: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     /// Renders a template in which every variable has this value.
     fn render(template: &str, format: Format, value: &[u8]) -> String {

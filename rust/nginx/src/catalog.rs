@@ -10,10 +10,10 @@ use std::sync::Arc;
 use gabion::admit::headers::RuleText;
 use gabion::internal::masking::masked_rule;
 use gabion::node::LimiterSpec;
-use gabion::rule::internal::price;
-use gabion::rule::internal::queue;
 use gabion::rule::policy::declared;
 use gabion::rule::policy::yaml::nearest;
+use gabion::rule::price;
+use gabion::rule::queue;
 use gabion::rule::{
     CounterIdentity, Extensions, KeyHasher, Matching, Mode, Pace, Rule, RuleTable, Switch,
     ValuePattern,
@@ -21,20 +21,20 @@ use gabion::rule::{
 use gabion::specs::TableSpecs;
 use gabion::table::SubSpec;
 
-use crate::error::{did_you_mean, joined, ConfError};
+use crate::error::{ConfError, did_you_mean, joined};
 use crate::limits::RULES_MAX;
-use crate::orders::{switches, Names};
+use crate::orders::{Names, switches};
 use crate::settings::Settings;
 use crate::words::template::is_in_name;
-use crate::words::{Binding, RuleWords, DOMAIN_DEFAULT};
+use crate::words::{Binding, DOMAIN_DEFAULT, RuleWords};
 
 mod memory;
 mod sources;
 
 pub(crate) use memory::memory_name;
-pub use sources::SourceText;
 #[cfg(feature = "ngx-module")]
 pub(crate) use sources::REMOTE_ADDRESS;
+pub use sources::SourceText;
 
 const DIRECTIVE: &str = "gabion_limit_rule";
 
@@ -545,10 +545,10 @@ fn bind_rule(
             ConfError::new(DIRECTIVE, format!("zone={name}"), why)
         })?,
     };
-    if let Some(words) = words {
-        if let Some(switch) = switch(words, settings)? {
-            rule.switch = Some(switch);
-        }
+    if let Some(words) = words
+        && let Some(switch) = switch(words, settings)?
+    {
+        rule.switch = Some(switch);
     }
     Ok(Bound {
         identity: rule.identity(),

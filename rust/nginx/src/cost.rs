@@ -1,7 +1,7 @@
 //! The `cost=`, `reserve=` and `charge=` options of `gabion_limit_rule`.
 
 use gabion::internal::cost;
-use gabion::rule::internal::amounts;
+use gabion::rule::amounts;
 use gabion::rule::{Holds, Meter, Rule};
 
 use crate::error::ConfError;

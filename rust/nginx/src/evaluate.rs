@@ -7,10 +7,10 @@ use std::sync::{Arc, OnceLock};
 
 use gabion::internal::cost;
 use gabion::pipeline::bans::Ban;
-use gabion::pipeline::internal::clients::Client;
-use gabion::pipeline::internal::lifecycle;
+use gabion::pipeline::clients::Client;
+use gabion::pipeline::lifecycle;
 use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
-use gabion::rule::internal::program::Program;
+use gabion::rule::program::Program;
 use gabion::rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion::stats::{Cause, Counter};
 use gabion::table::denied::DeniedKeys;

@@ -3,11 +3,11 @@
 use std::convert::Infallible;
 
 use gabion::admin;
-use gabion::admit::headers::{full_headers, Families};
+use gabion::admit::headers::{Families, full_headers};
 use gabion::instance::Instance as _;
 use gabion::internal::explain::{self, Answer, Previewed, Skip};
 use gabion::pipeline::bans::Ban;
-use gabion::pipeline::internal::clients::{counts_by_address, Client};
+use gabion::pipeline::clients::{Client, counts_by_address};
 use gabion::pipeline::{Batch, Check, Descriptor, Entry, Rules, Store, Summary};
 use gabion::rule::{Context, FlagIdx, FlagStates, Key, KeyHasher, RuleIdx, RuleTable, Scan, Share};
 use gabion::table::denied::DeniedKeys;

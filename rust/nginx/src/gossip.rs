@@ -11,13 +11,13 @@ mod peers;
 mod renewal;
 mod stop;
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use gabion::cluster::{self, Cluster, Host};
 use gabion::driver::internal::Bell;
-use gabion::driver::{monotonic_ns, ClusterClock, DriverHandle};
+use gabion::driver::{ClusterClock, DriverHandle, monotonic_ns};
 use gabion::node::LimiterSpec;
 use gabion::specs::TableSpecs;
 use gabion::table::{Mem, SubSpec};
@@ -29,7 +29,7 @@ use crate::exact::server::{self, Server};
 use crate::health::hosting;
 use crate::lease::tick_of;
 use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS, POST_EVERY_MS, RETRY_AFTER_FAILURE_MS};
-use crate::orders::{standing, Names};
+use crate::orders::{Names, standing};
 use crate::settings::Settings;
 use crate::state;
 use crate::zone::Zone;
@@ -370,7 +370,7 @@ fn stop_driver<M: Mem>(running: &mut Option<Running<M>>) -> Option<Arc<DriverHan
 mod tests {
     use super::*;
     use crate::board::Posted;
-    use crate::zone::{words_before_table, Kept};
+    use crate::zone::{Kept, words_before_table};
     use futures_util::stream::StreamExt;
     use gabion::admit::Plan;
     use gabion::discovery::PeerSet;

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use arrayvec::{ArrayString, ArrayVec};
 use gabion::internal::admin::KeyForm;
 use gabion::pipeline::Entry;
-use gabion::rule::internal::network::Prefixes;
 use gabion::rule::limits::MAX_DESCRIPTOR_ENTRIES;
-use gabion::sampling::text::{unescape, Formatter, Text};
+use gabion::rule::network::Prefixes;
+use gabion::sampling::text::{Formatter, Text, unescape};
 use gabion::table::Mem;
 
 use crate::addresses::sole_variable;

@@ -6,7 +6,7 @@
 use gabion::admit::headers::Families;
 use gabion::rule::policy::yaml::nearest;
 
-use crate::error::{did_you_mean, ConfError};
+use crate::error::{ConfError, did_you_mean};
 use crate::limits::{REJECT_STATUS_DEFAULT, RULES_PER_REQUEST_MAX};
 
 /// Log level for a rejected request. A dry run logs one level lower.
@@ -98,7 +98,7 @@ impl Level {
             ("gabion_limit", _) => return self.limit(args),
             ("gabion_domain", ["off"]) => self.domain = Some(Domain::Off),
             ("gabion_domain", [""]) => {
-                return bad("", "a domain of the rules file is expected, or off")
+                return bad("", "a domain of the rules file is expected, or off");
             }
             ("gabion_domain", [name]) => self.domain = Some(Domain::Of((*name).to_owned())),
             ("gabion_headers", _) => self.headers = Some(families(self.headers, args)?),

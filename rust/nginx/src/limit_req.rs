@@ -7,7 +7,7 @@ use gabion::admit::{Outcome, Verdict};
 use gabion::rule::limits::{MAX_HITS_PER_SECOND, MAX_WINDOW_NS};
 
 use crate::error::ConfError;
-use crate::stock::{positive, Family, Limit, Zones};
+use crate::stock::{Family, Limit, Zones, positive};
 
 /// nginx keeps rates and excess in thousandths of a request.
 const MILLI: u64 = 1_000;

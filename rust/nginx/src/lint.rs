@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::rule::internal::shared_ban;
 use gabion::rule::Matching;
+use gabion::rule::shared_ban;
 
 use crate::catalog::{Bound, Catalog};
 use crate::settings::Settings;
@@ -26,7 +26,7 @@ mod redirects;
 pub(crate) mod timing;
 mod unapplied;
 
-use levels::{described, Level, Rules};
+use levels::{Level, Rules, described};
 use locations::{Compile, Locations};
 use outline::Directive;
 

@@ -10,11 +10,11 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::OnceLock;
 
-use gabion::pipeline::internal::lifecycle::Present;
-use gabion::rule::internal::own_limits::{self, OwnLimit};
-use gabion::rule::internal::queue::Queue;
-use gabion::rule::{flag_name, Mode, Rule, RuleIdx, RuleTable};
-use rustix::fs::{memfd_create, MemfdFlags};
+use gabion::pipeline::lifecycle::Present;
+use gabion::rule::own_limits::{self, OwnLimit};
+use gabion::rule::queue::Queue;
+use gabion::rule::{Mode, Rule, RuleIdx, RuleTable, flag_name};
+use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
 static FILE: OnceLock<File> = OnceLock::new();

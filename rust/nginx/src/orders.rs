@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion::driver::{Registers, StandingOrders};
-use gabion::rule::{applied, concerns, flag_name, Order, Orders, Rule, Share, Switch};
-use gabion::table::denied::DeniedKeys;
+use gabion::rule::{Order, Orders, Rule, Share, Switch, applied, concerns, flag_name};
 use gabion::table::Mem;
+use gabion::table::denied::DeniedKeys;
 use gabion::wire::EraEntry;
 
-use crate::zone::{Zone, FLAGS_OF_RULE};
+use crate::zone::{FLAGS_OF_RULE, Zone};
 
 /// The name of the total that counts the commands left there.
 const COMMANDS: u64 = u64::from_be_bytes(*b"commands");

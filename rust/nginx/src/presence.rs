@@ -7,8 +7,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::OnceLock;
 
-use rustix::fs::{fcntl_lock, memfd_create, FlockOperation, MemfdFlags};
-use rustix::process::{fcntl_getlk, FlockType};
+use rustix::fs::{FlockOperation, MemfdFlags, fcntl_lock, memfd_create};
+use rustix::process::{FlockType, fcntl_getlk};
 
 static FILES: OnceLock<[OwnedFd; 2]> = OnceLock::new();
 

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use gabion::metrics::{label, Format, Scrape, OTHERS};
+use gabion::metrics::{Format, OTHERS, Scrape, label};
 use gabion::table::Mem;
 
 use crate::limits::{PEER_SERIES_MAX, RULE_SERIES_MAX};

@@ -10,10 +10,10 @@ use std::sync::{Arc, OnceLock};
 
 use gabion::driver::monotonic_ns;
 use gabion::internal::events::Decided;
-use gabion::pipeline::internal::lifecycle::Catalog as _;
+use gabion::pipeline::lifecycle::Catalog as _;
 use gabion::pipeline::{Batch, Check, Rules, Store};
-use gabion::rule::internal::in_flight::Part;
-use gabion::rule::internal::own_limits::Plan;
+use gabion::rule::in_flight::Part;
+use gabion::rule::own_limits::Plan;
 use gabion::rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion::table::in_flight::{SlotTable, Slots};
 use gabion::table::{RawMem, Table};

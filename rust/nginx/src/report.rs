@@ -6,7 +6,7 @@ use gabion::driver::{memory_bound, unpacked};
 use gabion::exact::report as exact;
 use gabion::in_flight::Usage;
 use gabion::instance::{FlagState, Instance, RuleState, State, Summary};
-use gabion::internal::admin::{rule_status, Reader};
+use gabion::internal::admin::{Reader, rule_status};
 use gabion::internal::events::Events;
 use gabion::internal::lookups;
 use gabion::internal::masking::Disclosure;
@@ -17,12 +17,12 @@ use gabion::sampling::Samples;
 use gabion::stats::Cause;
 use gabion::status;
 use gabion::table::Mem;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::catalog::{Bound, Catalog};
 use crate::settings::Settings;
 use crate::shared::Shared;
-use crate::zone::{Zone, STATS};
+use crate::zone::{STATS, Zone};
 
 /// The fields of a rule that `gabion_status` takes from the admin API as they are.
 const RULE_FIELDS: [&str; 12] = [

@@ -2,8 +2,8 @@
 //!
 //! nginx replaces the URI then, and forgets an upstream's headers if there is another one.
 
-use gabion::rule::internal::price::{Kind, Price};
 use gabion::rule::RuleIdx;
+use gabion::rule::price::{Kind, Price};
 
 use crate::catalog::Catalog;
 use crate::cost::is_upstream_header;

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion::rule::KeyHasher;
-use gabion::specs::{counter_name, Retained, TableSpecs};
+use gabion::specs::{Retained, TableSpecs, counter_name};
 
-use crate::catalog::{memory_name, Catalog, ZonePlan};
-use crate::limits::{ZONES_MAX, ZONE_BYTES_MIN};
+use crate::catalog::{Catalog, ZonePlan, memory_name};
+use crate::limits::{ZONE_BYTES_MIN, ZONES_MAX};
 
 /// More than a rule's statistics and its smallest share of a table.
 const RULE_BYTES: u64 = 512;

@@ -21,23 +21,23 @@ use gabion::driver::{ClusterId, StateFile};
 use gabion::files::{self, AdminToken};
 use gabion::internal::masking::Disclosure;
 use gabion::rule::attributes::Attributes;
-use gabion::rule::internal::queue::Queue;
 use gabion::rule::policy::FlagSpec;
-use gabion::rule::{policy, KeyHasher, Place, Rule};
+use gabion::rule::queue::Queue;
+use gabion::rule::{KeyHasher, Place, Rule, policy};
 use gabion::sampling::text::Formatter;
-use gabion::settings::{Missing, Syntax, Tuning, SETTINGS};
+use gabion::settings::{Missing, SETTINGS, Syntax, Tuning};
 use gabion::wire::KeyRing;
 
 use crate::addresses::Addresses;
-use crate::error::{joined, ConfError};
+use crate::error::{ConfError, joined};
 use crate::limits::{
     DESCRIPTOR_BYTES_DEFAULT, DESCRIPTOR_BYTES_MAX, KEY_BYTES_DEFAULT, RULES_FILE_BYTES_MAX,
 };
 use crate::words::RuleWords;
 
 pub(crate) use exact::Exact;
-use kubernetes::is_kubernetes;
 pub use kubernetes::Kubernetes;
+use kubernetes::is_kubernetes;
 use values::{add, address, duration, number, one, peer, size_of, words};
 
 /// One `gabion_limit_zone`.
@@ -334,7 +334,7 @@ impl Settings {
                 self.rng_seed = Some(number(name, text, 0..=u64::MAX)?);
             }
             _ if text.is_empty() => {
-                return Err(bad("it is empty; leave it out for a random node id".into()))
+                return Err(bad("it is empty; leave it out for a random node id".into()));
             }
             _ => self.node_id_seed = Some(text.to_owned()),
         }

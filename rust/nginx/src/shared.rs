@@ -5,7 +5,7 @@ use std::time::Duration;
 use gabion::driver::monotonic_ns;
 use gabion::instance::ReloadRecord;
 use gabion::sampling::text::Formatter;
-use gabion::sampling::{KeySketches, Latency, Samples, EVERY_DEFAULT};
+use gabion::sampling::{EVERY_DEFAULT, KeySketches, Latency, Samples};
 use gabion::table::{Mem, RawMem};
 
 use crate::mailbox::Mailbox;

@@ -7,8 +7,8 @@ mod records;
 
 use std::sync::Arc;
 
-use gabion::table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots, Want};
 use gabion::table::RawMem;
+use gabion::table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots, Want};
 
 use records::Records;
 

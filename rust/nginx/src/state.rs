@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use gabion::driver::{KeySecret, Persistence, StateStatus, StatusWords};
 use gabion::table::Mem;
 
-use crate::settings::{shared_hasher, Settings};
-use crate::zone::{Zone, AT_STATE_STATUS};
+use crate::settings::{Settings, shared_hasher};
+use crate::zone::{AT_STATE_STATUS, Zone};
 
 impl<M: Mem + Send + Sync> StatusWords for Zone<M> {
     fn get(&self, index: usize) -> u64 {

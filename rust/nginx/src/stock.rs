@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::rule::internal::queue::{self, Queue};
 use gabion::rule::policy::yaml::nearest;
+use gabion::rule::queue::{self, Queue};
 use gabion::rule::{Extensions, Place};
 
-use crate::error::{did_you_mean, ConfError};
-use crate::level::{severity, Severity};
+use crate::error::{ConfError, did_you_mean};
+use crate::level::{Severity, severity};
 use crate::limit_req::{self, Rate};
 use crate::limits::{ZONE_BYTES_MAX, ZONE_BYTES_MIN};
 use crate::settings::{Settings, ZoneWords};

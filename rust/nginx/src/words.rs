@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 
 use gabion::rule::attributes::Attributes;
-use gabion::rule::options::{directive_options, Draft};
+use gabion::rule::options::{Draft, directive_options};
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{DescriptorSpec, Place, RuleSpec};
 
-use crate::error::{joined, ConfError};
+use crate::error::{ConfError, joined};
 use crate::limits::BINDINGS_MAX;
 
 pub(crate) mod template;
 
-use template::{is_in_name, Template};
+use template::{Template, is_in_name};
 
 const DIRECTIVE: &str = "gabion_limit_rule";
 /// Default domain of rules declared with `gabion_limit_rule`.
@@ -139,13 +139,12 @@ pub(crate) fn read_rule(
         let why = format!("more than {BINDINGS_MAX} bindings; join some in one template");
         return Err(invalid(name, why));
     }
-    if let Some(by) = given.get("queue_fair_by") {
-        if words.bindings.iter().any(|own| own.template == *by) {
-            let why =
-                "it is part of the rule's key, so each of its values has a limit and a queue \
+    if let Some(by) = given.get("queue_fair_by")
+        && words.bindings.iter().any(|own| own.template == *by)
+    {
+        let why = "it is part of the rule's key, so each of its values has a limit and a queue \
                        of its own; name what tells apart those who share one counter";
-            return Err(invalid(&format!("queue_fair_by={by}"), why));
-        }
+        return Err(invalid(&format!("queue_fair_by={by}"), why));
     }
     words.spec.descriptors = words.bindings.iter().map(descriptor).collect();
     words.spec = with_options(words.spec, &given, attributes).map_err(|why| invalid(name, why))?;
@@ -221,7 +220,7 @@ fn binding(word: &str) -> Result<Option<Binding>, ConfError> {
     let value = match value.strip_prefix('"').and_then(|v| v.strip_suffix('"')) {
         Some(inner) => inner,
         None if starts => {
-            return bad("the quote is not closed in this word; quote the whole: \"key:a b $c\"")
+            return bad("the quote is not closed in this word; quote the whole: \"key:a b $c\"");
         }
         None => value,
     };

@@ -9,7 +9,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use gabion::pipeline::internal::activity::LAST_MATCH;
+use gabion::pipeline::activity::LAST_MATCH;
 use gabion::rule::Orders;
 use gabion::stats::{Cause, Counter, RuleCounts, Tally};
 use gabion::table::{Mem, Table, TableStats};

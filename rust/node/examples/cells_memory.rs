@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use gabion_node::{Config, Input, LimiterSpec, Node, Now, Tunables};
 use gabion_rule::Key;
-use gabion_wire::{decode, FrameWriter, Header, Hello, Scope, Section, FLAG_INTRODUCTION};
+use gabion_wire::{FLAG_INTRODUCTION, FrameWriter, Header, Hello, Scope, Section, decode};
 
 const UNIX: u64 = 1_800_000_000_000_000_000;
 const DAY_NS: u64 = 86_400_000_000_000;

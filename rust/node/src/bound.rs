@@ -16,14 +16,14 @@ use crate::context::Context;
 use crate::flows::Flows;
 use crate::forwarding::Forwarding;
 use crate::limits::{MS, SECOND};
-use crate::membership::link::Link;
 use crate::membership::Membership;
+use crate::membership::link::Link;
+use crate::replication::Replication;
 use crate::replication::deferred::DEFERRAL_NS;
 use crate::replication::emit::{is_far_from_limit, share_hits};
-use crate::replication::Replication;
 use crate::slot::Slot;
-use crate::stalls::{Stalls, REST_TURN_NS};
-use crate::store::origins::{OriginIdx, NO_ORIGIN};
+use crate::stalls::{REST_TURN_NS, Stalls};
+use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
 /// A busy driver collects new hits within this time. It covers two turns of its loop, since the
 /// first may have included a short sleep.

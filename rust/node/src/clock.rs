@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 mod hosts;
 
 use crate::api::Now;
-use crate::limits::{Tunables, MS, SECOND};
+use crate::limits::{MS, SECOND, Tunables};
 use hosts::Hosts;
 
 /// Samples kept per peer.

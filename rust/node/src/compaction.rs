@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use gabion_wire::Origin;
 
-use crate::incarnation::{dated_incarnation, DATED};
+use crate::incarnation::{DATED, dated_incarnation};
 use crate::limits::SECOND;
 
 /// Fewer departed origins are not worth a pass over the store.
@@ -145,10 +145,12 @@ mod tests {
                 )
             };
             let eligible = compactor.review((1..=6).map(digest).collect(), has_peers, now_ns);
-            assert!(eligible
-                .iter()
-                .map(|origin| origin.incarnation)
-                .eq(1..=last));
+            assert!(
+                eligible
+                    .iter()
+                    .map(|origin| origin.incarnation)
+                    .eq(1..=last)
+            );
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::api::{Config, Effect, LimiterSpec, Note, Now};
 use crate::due::Due;
 use crate::key_limits::KeyLimits;
 use crate::limiters::Limiters;
-use crate::limits::{Tunables, FUTURE_EPOCHS_MAX};
+use crate::limits::{FUTURE_EPOCHS_MAX, Tunables};
 use crate::outbox::Outbox;
 use crate::slot::Slot;
 use crate::stats::NodeStats;

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::denied::{Dated, Denials, Scope, RECENT_MS};
 use gabion_rule::Key;
-use gabion_wire::{denials_bytes, KeyReset, Tombstone};
+use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
+use gabion_wire::{KeyReset, Tombstone, denials_bytes};
 
 use crate::frame::Plan;
 use crate::limits::MAX_DENIED_KEYS;
@@ -59,10 +59,10 @@ impl DenialLog {
         }
         let until_ms = banned_until_ms.max(denials.last_ms + RECENT_MS);
         self.log.insert(self.head, (denials, until_ms));
-        if self.log.len() > MAX_DENIED_KEYS {
-            if let Some((_, (oldest, _))) = self.log.pop_first() {
-                self.positions.remove(&(oldest.scope, oldest.key));
-            }
+        if self.log.len() > MAX_DENIED_KEYS
+            && let Some((_, (oldest, _))) = self.log.pop_first()
+        {
+            self.positions.remove(&(oldest.scope, oldest.key));
         }
     }
 

@@ -62,10 +62,10 @@ impl Due {
         while at < end {
             let block = at / BLOCK;
             let last = ((block + 1) * BLOCK).min(end);
-            if self.blocks[block] <= now_ns {
-                if let Some(found) = (at..last).find(|at| self.each[*at] <= now_ns) {
-                    return Some(found);
-                }
+            if self.blocks[block] <= now_ns
+                && let Some(found) = (at..last).find(|at| self.each[*at] <= now_ns)
+            {
+                return Some(found);
             }
             at = last;
         }

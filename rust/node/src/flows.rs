@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 
 use gabion_rule::RuleIdx;
 
-use crate::limits::{FLOWS_MAX, FLOW_SLOT_NS, MS};
+use crate::limits::{FLOW_SLOT_NS, FLOWS_MAX, MS};
 use crate::renumbering::Renumbering;
-use crate::store::origins::{OriginIdx, NO_ORIGIN};
+use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
 /// Slots per period. The maxima cover the current and the previous period.
 const SLOTS: u64 = 50;

@@ -14,8 +14,8 @@ use gabion_wire::FLAG_SPARSE;
 
 use crate::context::Context;
 use crate::frame::SpreadPlan;
-use crate::limits::{Fanout, AUTO_MEMBERS, MS, SECOND};
-use crate::membership::{set_for_link, LinkEvent, Membership};
+use crate::limits::{AUTO_MEMBERS, Fanout, MS, SECOND};
+use crate::membership::{LinkEvent, Membership, set_for_link};
 use crate::store::origins::OriginIdx;
 
 /// Most updates queued for a round. spec: dis-1
@@ -195,11 +195,7 @@ impl Forwarding {
 
     /// The header flags for sequenced frames.
     pub(crate) fn spread_flags(&self) -> u8 {
-        if self.active {
-            FLAG_SPARSE
-        } else {
-            0
-        }
+        if self.active { FLAG_SPARSE } else { 0 }
     }
 
     /// Queues an update for the next round. spec: dis-1

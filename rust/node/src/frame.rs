@@ -4,9 +4,9 @@
 //! size. The plan is then written, and yields what to resend if the frame is lost.
 
 use gabion_rule::denied::Denials;
-use gabion_wire::internal::{write_lookups, write_parcels, LookupDigest};
+use gabion_wire::internal::{LookupDigest, write_lookups, write_parcels};
 use gabion_wire::{
-    Digest, FrameWriter, LimitEntry, NotKept, Scope, Segment, Status, WriteError, MAX_FRAME_BYTES,
+    Digest, FrameWriter, LimitEntry, MAX_FRAME_BYTES, NotKept, Scope, Segment, Status, WriteError,
 };
 
 use crate::context::Context;

@@ -79,9 +79,11 @@ mod tests {
                 .clone()
                 .for_each(|i| set[usize::try_from(i).unwrap()] = true);
             ranges.insert(range);
-            assert!((0..)
-                .zip(set)
-                .all(|(i, held)| ranges.around(i).is_some() == held));
+            assert!(
+                (0..)
+                    .zip(set)
+                    .all(|(i, held)| ranges.around(i).is_some() == held)
+            );
             let runs = set.chunk_by(|a, b| a == b).filter(|run| run[0]);
             assert_eq!(ranges.iter().count(), runs.count());
         }

@@ -71,13 +71,13 @@ mod store;
 mod testing;
 
 pub use api::{Config, Count, Effect, Input, LimiterSpec, Note, Now, PeerView};
-pub use bound::{bound_at_rest_hits, Bounds, RuleBound};
+pub use bound::{Bounds, RuleBound, bound_at_rest_hits};
 pub use differences::Differences;
 pub use incarnation::dated_incarnation;
 pub use limits::{Fanout, Tunables};
 pub use membership::standing::Standing;
-pub use node::bases::Base;
 pub use node::Node;
+pub use node::bases::Base;
 pub use registers::{OrderError, Reach};
 pub use replication::catch_up::Progress;
 pub use replication::emit::share_hits;

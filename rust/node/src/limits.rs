@@ -78,7 +78,7 @@ pub(crate) const REGISTERS_PER_FRAME: usize = 24;
 /// The most bans and liftings of bans that a member stores. spec: ban-6
 pub(crate) const MAX_BANS: usize = 65_536;
 /// The same for those given by hand, and for exemptions. spec: ban-13
-pub(crate) const MAX_MANUAL: usize = 4 * gabion_rule::internal::manual::ACTIVE_MAX;
+pub(crate) const MAX_MANUAL: usize = 4 * gabion_rule::manual::ACTIVE_MAX;
 /// The keys whose own limits are remembered. spec: rep-26
 pub(crate) const KEY_LIMIT_SLOTS: usize = 16_384;
 /// How long a silent member of an earlier release is expected back. spec: rule-37

@@ -1,7 +1,7 @@
 //! Derives the node's capacities from one cell budget, and computes the most memory that they
 //! allow. spec: rep-14
 
-use crate::limits::{Tunables, FUTURE_EPOCHS_MAX, GRACE_EPOCHS, MAX_TOMBSTONES};
+use crate::limits::{FUTURE_EPOCHS_MAX, GRACE_EPOCHS, MAX_TOMBSTONES, Tunables};
 
 /// Per cell: the record (30), index slots at their lowest load (14), queued totals (8).
 const CELL_BYTES: u64 = 52;

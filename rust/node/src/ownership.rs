@@ -19,8 +19,8 @@ pub(crate) mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_admit::exact::{Claim, Counter, Ending, Hold, Ruling, Timeout};
 use gabion_admit::Verdict;
+use gabion_admit::exact::{Claim, Counter, Ending, Hold, Ruling, Timeout};
 use gabion_wire::Message;
 
 use asker::Asker;
@@ -28,8 +28,8 @@ pub use asker::PARKED_MAX;
 use gauges::Gauges;
 use ledger::Ledger;
 use queues::{Queuer, Queues};
-pub use roster::rank;
 use roster::Roster;
+pub use roster::rank;
 pub use status::{ExactStatus, Inexact, Owner, RuleStatus};
 
 /// What happened on the channel to a peer, which is named by its member id.

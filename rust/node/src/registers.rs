@@ -8,9 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::internal::manual::{Kind, Name as ManualName};
+use gabion_rule::manual::{Kind, Name as ManualName};
 use gabion_rule::{Key, Order, Share};
-use gabion_wire::internal::{write_former, write_names, FormerKey, ManualBytes, ManualEntry};
+use gabion_wire::internal::{FormerKey, ManualBytes, ManualEntry, write_former, write_names};
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{EraEntry, FlagEntry, FrameWriter, Tombstone};
 use thiserror::Error;
@@ -20,9 +20,9 @@ mod manual;
 mod names;
 mod tombstones;
 
+use crate::Now;
 use crate::denials::ban_of;
 use crate::limits::{MAX_FLAGS, REGISTERS_PER_FRAME};
-use crate::Now;
 use former::FormerKeys;
 use manual::ByHand;
 use names::NameLog;

@@ -18,7 +18,7 @@ mod timestamps;
 pub(crate) mod transfer;
 
 use crate::limits::Tunables;
-use crate::membership::{set_for_link, LinkEvent, Membership};
+use crate::membership::{LinkEvent, Membership, set_for_link};
 use crate::replication::catch_up::CatchUp;
 use crate::replication::deferred::Deferred;
 use crate::replication::emitter::Emitter;

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::limits::{Tunables, MS};
+use crate::limits::{MS, Tunables};
 
 /// An idle driver collects new hits within this time, nanoseconds. spec: pmp-8
 pub const REST_TURN_NS: u64 = 10 * MS;

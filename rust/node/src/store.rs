@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use gabion_rule::Key;
-use gabion_wire::{row_digest, Origin};
+use gabion_wire::{Origin, row_digest};
 use thiserror::Error;
 
 mod archive;
@@ -32,13 +32,13 @@ use crate::api::LimiterSpec;
 use crate::limits::Tunables;
 use crate::node::exports::LOSS_MARK;
 use crate::slot::Slot;
-use crate::store::origins::{OriginIdx, Origins, NO_ORIGIN};
+use crate::store::origins::{NO_ORIGIN, OriginIdx, Origins};
 use archive::{Retired, Role};
 use evict::{Claim, Resource};
 use index::{DroppedPages, Index};
 use pool::Pool;
-pub(crate) use records::{Cell, COLD, TOTAL_QUEUED, URGENT};
-use records::{Chunk, CHAIN_END, CHAIN_MASK};
+use records::{CHAIN_END, CHAIN_MASK, Chunk};
+pub(crate) use records::{COLD, Cell, TOTAL_QUEUED, URGENT};
 pub(crate) use shelf::{Backoff, OriginSum, Shelf};
 use usage::Usage;
 
@@ -493,10 +493,11 @@ impl Cells {
 
     /// Sum of all origins but this incarnation.
     pub(crate) fn remote_total(&self, id: u32) -> u64 {
-        if let Some(shelf) = self.shelf(self.cell(id).shelf) {
-            if shelf.overlaps_archive() && Slot::of(shelf.epoch).is_none() {
-                return self.compacted_total(shelf, id);
-            }
+        if let Some(shelf) = self.shelf(self.cell(id).shelf)
+            && shelf.overlaps_archive()
+            && Slot::of(shelf.epoch).is_none()
+        {
+            return self.compacted_total(shelf, id);
         }
         let mut total = 0u64;
         self.each_origin(id, &mut |_, count| total += u64::from(count));

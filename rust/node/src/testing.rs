@@ -7,7 +7,7 @@ use gabion_wire::{Header, Hello, MAX_FRAME_BYTES};
 
 use crate::api::{Config, LimiterSpec};
 use crate::context::Context;
-use crate::limits::{Tunables, SECOND};
+use crate::limits::{SECOND, Tunables};
 use crate::membership::Membership;
 
 /// A member whose links 0, 1, ... have completed their handshakes. Its events have not been polled.

@@ -7,7 +7,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use gabion_node::{Input, LimiterSpec, Tunables};
-use net::{config, hour, key, Net, MS, SECOND};
+use net::{MS, Net, SECOND, config, hour, key};
 
 static FREED: AtomicUsize = AtomicUsize::new(0);
 

@@ -15,13 +15,13 @@ use std::error::Error;
 use std::hint::black_box;
 use std::sync::Arc;
 
-use gabion_pipeline::internal::run::Progress;
+use gabion_pipeline::run::Progress;
 use gabion_pipeline::stats::RuleStats;
 use gabion_pipeline::{Batch, Check, Rules, Store};
 use gabion_rule::attributes::{Found, Resolver};
-use gabion_rule::internal::lists::{list_of, Builder};
-use gabion_rule::internal::program::Program;
+use gabion_rule::lists::{Builder, list_of};
 use gabion_rule::policy::parse_file;
+use gabion_rule::program::Program;
 use gabion_rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion_table::{RawMem, SubSpec, Table};
 

@@ -6,10 +6,10 @@
 use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::denied::Scope;
-use gabion_rule::internal::manual::Kind;
+use gabion_rule::manual::Kind;
 use gabion_rule::{Holds, Mode};
-use gabion_table::denied::{DeniedKeys, Struck};
 use gabion_table::Charge;
+use gabion_table::denied::{DeniedKeys, Struck};
 use smallvec::SmallVec;
 
 use super::metered::HELD_WAIT_NS;

@@ -18,7 +18,7 @@ use super::exact::overrule;
 use super::manual::LazyClient;
 use super::metered::{Action, Sight};
 use super::own_limit::Standing;
-use super::{scaled, waits, Batch, Check, Finding, Store, Summary};
+use super::{Batch, Check, Finding, Store, Summary, scaled, waits};
 
 impl Check {
     /// Whether it is denied because no counter can hold its hits.
@@ -287,7 +287,7 @@ fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -
 type Pass<'p> = dyn FnMut(&[Check], &mut [Charge]) -> bool + 'p;
 
 /// Equal for the checks whose hits are summed.
-pub(super) fn counter_of(check: &Check) -> impl Ord {
+pub(super) fn counter_of(check: &Check) -> impl Ord + use<> {
     let counted = check.counted as u8;
     (
         check.rule,

@@ -1,8 +1,8 @@
 //! A request given as a list of keys and values.
 
 use gabion_rule::attributes::{Found, Resolver, Source};
-use gabion_rule::internal::queue::Tenant;
-use gabion_rule::{without_query, Entries, Key, LogValues, Matching, RuleIdx, RuleTable};
+use gabion_rule::queue::Tenant;
+use gabion_rule::{Entries, Key, LogValues, Matching, RuleIdx, RuleTable, without_query};
 
 use super::Rules;
 

@@ -1,18 +1,18 @@
 //! The steps that `pace: exact` and peers' slots add to a decision. spec: exa-7, slt-6
 //!
-//! [`crate::internal::lifecycle`] puts them in order.
+//! [`crate::lifecycle`] puts them in order.
 
 use std::collections::BTreeMap;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
 use gabion_admit::{Outcome, Reading, Verdict};
-use gabion_rule::internal::own_limits::rows::{is_kin, Tally};
+use gabion_rule::own_limits::rows::{Tally, is_kin};
 use gabion_rule::{Counted, Holds, Key, Mode};
 use gabion_table::Charge;
 
 use super::bans::BanState;
 use super::finding::hits_with;
-use super::metered::{narrow, Sight, HELD_WAIT_NS};
+use super::metered::{HELD_WAIT_NS, Sight, narrow};
 use super::scaled::Plans;
 use super::stats::Said;
 use super::{Batch, Check, Finding, Store, Summary};

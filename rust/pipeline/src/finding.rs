@@ -7,12 +7,12 @@ use gabion_admit::{Outcome, Plan};
 use gabion_rule::{Counted, Mode};
 use gabion_table::{Charge, FailOpen};
 
+use super::Check;
 use super::bans::BanState;
 use super::charge::counter_of;
 use super::metered::narrow;
 use super::own_limit::Standing;
-use super::Check;
-use crate::stats::{is_near, Counter, Said};
+use crate::stats::{Counter, Said, is_near};
 
 /// The result of one check.
 #[derive(Clone, Copy, Debug)]
@@ -251,7 +251,7 @@ impl<'b> Summary<'b> {
 
     /// The result of each check.
     #[inline]
-    pub fn findings(&self) -> impl Iterator<Item = Finding<'b>> {
+    pub fn findings(&self) -> impl Iterator<Item = Finding<'b>> + use<'b> {
         self.checks
             .iter()
             .zip(self.charges)

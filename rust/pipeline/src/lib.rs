@@ -15,7 +15,7 @@
 #![forbid(unsafe_code)]
 
 use gabion_admit::exact::Ruling;
-use gabion_rule::internal::program::{KeyStates, KnownFlags};
+use gabion_rule::program::{KeyStates, KnownFlags};
 use gabion_rule::{
     Applies, Aside, Counted, FlagIdx, Holds, Key, KeyHasher, Meter, Mode, RuleError, RuleIdx,
     RuleTable, Share,
@@ -25,32 +25,61 @@ use gabion_table::in_flight::{Slot, Slots};
 use gabion_table::{Charge, Mem, Overdraft, Table};
 use smallvec::SmallVec;
 
+/// Unstable.
+#[doc(hidden)]
+pub mod activity;
 #[doc(hidden)]
 pub mod bans;
+/// Unstable.
+#[doc(hidden)]
+pub mod caller;
 mod charge;
+/// Unstable.
+#[doc(hidden)]
+pub mod clients;
 mod descriptor;
 #[doc(hidden)]
 pub mod exact;
 mod finding;
-pub mod internal;
+/// Unstable.
+#[doc(hidden)]
+pub mod idle;
+/// Unstable.
+#[doc(hidden)]
+pub mod leases;
+/// Unstable.
+#[doc(hidden)]
+pub mod lifecycle;
 mod manual;
 mod metered;
 mod own_limit;
 mod prepared;
+/// Unstable.
+#[doc(hidden)]
+pub mod prices;
 mod reference;
+/// Unstable.
+#[doc(hidden)]
+pub mod run;
 mod scaled;
 mod select;
 pub mod stats;
+/// Unstable.
+#[doc(hidden)]
+pub mod thresholds;
 mod waits;
 pub mod wake;
 
 use bans::{Ban, BanState};
+use clients::Client;
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};
-use internal::clients::Client;
-use internal::prices::PricedBy;
 use own_limit::Standing;
+/// Unstable.
+#[doc(hidden)]
+pub use own_limit::standing_of;
 pub use prepared::Prepared;
+use prices::PricedBy;
 pub use reference::{InOrder, ReferenceMode, ReferenceRule};
 pub use select::{Cost, Matched, Selector};
 

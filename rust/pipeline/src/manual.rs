@@ -1,14 +1,14 @@
 //! Applies the bans and exemptions that were given by hand. spec: ban-12, ban-17
 
-use gabion_rule::internal::manual::Kind;
+use gabion_rule::manual::Kind;
 use gabion_rule::{Holds, Mode};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Mem, Table};
 
 use super::bans::{BanState, MS_NS};
-use super::internal::clients::Client;
 use super::own_limit::Standing;
 use super::{Batch, Check, Store};
+use crate::clients::Client;
 
 /// Whether any of the keys needs [`Check::follow_manual`], which only a whole batch calls. The
 /// adapter looks at the client.

@@ -9,7 +9,7 @@ mod tallies;
 use gabion_admit::exact::Hold;
 use gabion_admit::limits::SECOND_NS;
 use gabion_admit::{Outcome, Reading, Verdict};
-use gabion_rule::internal::own_limits::rows::Tally;
+use gabion_rule::own_limits::rows::Tally;
 use gabion_rule::{Holds, Key, Mode};
 use gabion_table::in_flight::{InUse, Refusal, Slot, Want};
 use gabion_table::{Charge, FailOpen, Mem, Overdraft, Table};
@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use super::charge::{in_two_passes, peek};
 use super::finding::count_outcome;
 use super::manual::has_manual;
-use super::stats::{is_near, Counter};
+use super::stats::{Counter, is_near};
 use super::{Batch, Check, Store};
 
 /// The wait when requests in flight fill a limit, since nothing tells when one ends.
@@ -71,11 +71,7 @@ impl Check {
     /// The hits in one unit of its slots and reservations.
     #[inline]
     fn slot_unit(&self) -> u32 {
-        if self.is_fine() {
-            1
-        } else {
-            self.meter.unit
-        }
+        if self.is_fine() { 1 } else { self.meter.unit }
     }
 
     /// The key of those, unless it is counted in parts.

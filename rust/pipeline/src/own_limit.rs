@@ -14,13 +14,13 @@
 //! spec: pol-14, pol-24
 
 use gabion_admit::{Outcome, Reading, Verdict};
-use gabion_rule::internal::own_limits::OwnLimit;
+use gabion_rule::own_limits::OwnLimit;
 use gabion_rule::{Counted, Meter, Mode};
-use gabion_table::limits::OPEN_LIMIT;
 use gabion_table::Charge;
+use gabion_table::limits::OPEN_LIMIT;
 
-use super::bans::BanState;
 use super::Check;
+use super::bans::BanState;
 
 /// Whether a check's counter decides it, or something that overrides the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +120,7 @@ impl Check {
     }
 
     /// The one number from which a charge after the response rebuilds this limit: a token bucket's
-    /// scale, or a window's limit. [`gabion_rule::internal::own_limits::recall`] is the inverse.
+    /// scale, or a window's limit. [`gabion_rule::own_limits::recall`] is the inverse.
     pub(super) fn kept_limit(&self) -> Option<u32> {
         if self.scale > 0 {
             Some(self.scale)

@@ -2,15 +2,15 @@
 //! [`Batch::run`] instead.
 
 use gabion_admit::Reading;
-use gabion_rule::internal::{notify, price};
 use gabion_rule::{Applies, Counted, Key, Mode, Overdraft, RuleIdx, RuleTable, ValueHasher};
+use gabion_rule::{notify, price};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Mem, Table};
 
 use super::finding::count_outcome;
 use super::manual::has_manual;
 use super::{Batch, Check, Cost, Finding, Store, Summary};
-use crate::stats::{is_near, Counter};
+use crate::stats::{Counter, is_near};
 
 /// Enforced rules of one zone, each of which charges every request one hit, keyed by one value.
 /// It gives the results of a [`super::Batch`] without selecting the rules again.

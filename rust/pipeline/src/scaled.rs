@@ -10,7 +10,7 @@ use gabion_admit::{GcraPlan, Outcome, Reading};
 use gabion_table::Charge;
 use smallvec::SmallVec;
 
-use super::metered::{self, narrow, Action, HELD_WAIT_NS};
+use super::metered::{self, Action, HELD_WAIT_NS, narrow};
 use super::{Check, Store};
 pub use plans::Plans;
 

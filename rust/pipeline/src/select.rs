@@ -5,22 +5,22 @@ use std::cell::RefCell;
 use std::hint::cold_path;
 use std::net::IpAddr;
 
-use gabion_rule::internal::billed::name_customer;
-use gabion_rule::internal::lists::is_awaited_by;
-use gabion_rule::internal::normal_form::displaces;
-use gabion_rule::internal::own_limits::{self, is_deferred, OwnLimit};
-use gabion_rule::internal::program::{Environment, KeyStates, KnownFlags, Program};
-use gabion_rule::internal::{notify, price};
+use gabion_rule::billed::name_customer;
 use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
+use gabion_rule::lists::is_awaited_by;
+use gabion_rule::normal_form::displaces;
+use gabion_rule::own_limits::{self, OwnLimit, is_deferred};
+use gabion_rule::program::{Environment, KeyStates, KnownFlags, Program};
 use gabion_rule::{
     Applies, Aside, Dropped, Entries, FlagIdx, Key, KeyHasher, Meter, Mode, RuleIdx, RuleTable,
     Scan, Share, Values,
 };
+use gabion_rule::{notify, price};
 use gabion_table::Overdraft;
 use smallvec::SmallVec;
 
 use super::bans::BanState;
-use super::{Batch, Check, Descriptor, Rules, INLINE_CHECKS};
+use super::{Batch, Check, Descriptor, INLINE_CHECKS, Rules};
 
 /// What one descriptor of a request costs.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use gabion_rule::Dropped;
 use gabion_table::FailOpen;
 
-use crate::internal::activity::LAST_MATCH;
+use crate::activity::LAST_MATCH;
 
 /// Why a request failed open or was answered without a decision. The manual lists these by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -334,11 +334,7 @@ impl Tally {
     /// The count of requests with this outcome.
     #[inline]
     pub fn requests(&self, denied: bool) -> &Count {
-        if denied {
-            &self.denied
-        } else {
-            &self.allowed
-        }
+        if denied { &self.denied } else { &self.allowed }
     }
 
     /// Counts a cause `n` times.

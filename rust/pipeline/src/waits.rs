@@ -3,8 +3,8 @@
 //! A counter only knows when its own window ends. Under a rate per second, it would ask a client
 //! that is blocked for good to return every second.
 
-use gabion_admit::limits::SECOND_NS;
 use gabion_admit::Outcome;
+use gabion_admit::limits::SECOND_NS;
 use gabion_rule::Mode;
 use gabion_table::Charge;
 

@@ -23,7 +23,7 @@ use crate::bases::Bases;
 use crate::counters::Counters;
 use crate::limits::Tunables;
 use crate::phase::Phase;
-use crate::rates::{is_marker, Rates};
+use crate::rates::{Rates, is_marker};
 use crate::replay::Entry;
 use carried::Carried;
 use catch_up::CatchUp;
@@ -215,17 +215,15 @@ impl Buckets {
                 m.node.hurry_refund(rule, key, slot.epoch());
             }
         }
-        if raised {
-            if let Some(before) = refunded_debt {
-                self.add_to_refunded_debt(m, rule, key, before, new_hits);
-            }
+        if raised && let Some(before) = refunded_debt {
+            self.add_to_refunded_debt(m, rule, key, before, new_hits);
         }
         // Announced hits that the row lacks are from an earlier row, or precede a change of rate.
         let current = series.at(now_ns);
-        if !row.slots().any(|(at_ns, _)| series.at(at_ns) == current) {
-            if let Some((known, _)) = m.node.own_hits(rule, key, current) {
-                self.bases.set(rule, current.start_ns, key, known);
-            }
+        if !row.slots().any(|(at_ns, _)| series.at(at_ns) == current)
+            && let Some((known, _)) = m.node.own_hits(rule, key, current)
+        {
+            self.bases.set(rule, current.start_ns, key, known);
         }
         if rebased && m.table.has_refunds(rule) {
             // Without the base, a replay may have taken this row's refunds for announced.
@@ -248,10 +246,8 @@ impl Buckets {
             .iter()
             .flat_map(DirtyRow::slots)
             .any(|(at_ns, _)| slot.at(at_ns) == slot);
-        if !holds_own {
-            if let Some((known, _)) = m.node.own_hits(rule, key, slot) {
-                self.bases.set(rule, slot.start_ns, key, known);
-            }
+        if !holds_own && let Some((known, _)) = m.node.own_hits(rule, key, slot) {
+            self.bases.set(rule, slot.start_ns, key, known);
         }
         Some((slot.epoch(), self.bases.get(rule, slot.start_ns, key)))
     }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use gabion_admit::internal::period::Priority;
+use gabion_admit::period::Priority;
 use gabion_admit::{Crowd, Verdict};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 use gabion_table::denied::DeniedKeys;

@@ -11,9 +11,9 @@ mod releases;
 
 use std::collections::BTreeMap;
 
-use gabion_node::internal::{Arrival, Peer};
 use gabion_node::Node;
-use gabion_rule::internal::in_flight::{Report, Transfer};
+use gabion_node::internal::{Arrival, Peer};
+use gabion_rule::in_flight::{Report, Transfer};
 use gabion_wire::internal::{Answer, LeaseRole, Parcel, Release};
 
 use handover::Handover;
@@ -88,7 +88,7 @@ impl Round<'_> {
     }
 
     /// The peers that may have a lease, and take parcels.
-    fn lessors(&mut self) -> impl Iterator<Item = &Peer> {
+    fn lessors(&mut self) -> impl Iterator<Item = &Peer> + use<'_> {
         let peers = self.peers().iter();
         peers.filter(|peer| peer.role == Some(LeaseRole::Lessor))
     }
@@ -207,7 +207,7 @@ impl Courier {
                 return;
             }
             Parcel::Answer(lease, answer) => {
-                return self.releases.on_answer(from, lease, answer, round)
+                return self.releases.on_answer(from, lease, answer, round);
             }
         };
         round.node.send_parcel(from, &Parcel::Answer(lease, answer));

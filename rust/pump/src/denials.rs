@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use gabion_node::{Node, Now};
-use gabion_rule::denied::{Dated, Denials, Scope, RECENT_MS};
-use gabion_rule::internal::manual::Topic;
-use gabion_rule::internal::secret::UNSENT;
 use gabion_rule::Key;
+use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
+use gabion_rule::manual::Topic;
+use gabion_rule::secret::UNSENT;
 use gabion_table::denied::{DeniedKeys, Entry, Subject};
 use gabion_table::internal::manual_of;
 use gabion_wire::{KeyReset, Tombstone};

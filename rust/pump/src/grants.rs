@@ -11,17 +11,17 @@ use gabion_node::ownership::{Books, Event, ExactStatus, Ownership, Times};
 use gabion_node::{Node, Now};
 use gabion_rule::RuleIdx;
 use gabion_table::in_flight::Slot;
-use gabion_wire::internal::LeaseRole;
 use gabion_wire::Message;
+use gabion_wire::internal::LeaseRole;
 
 use self::requests::Instruction;
+use crate::Pump;
 use crate::buckets::Member;
 use crate::counters::Counters;
 use crate::courier::Courier;
 use crate::phase::Phase;
 use crate::pump::books::{Recent, TableBooks};
 use crate::slots::InFlight;
-use crate::Pump;
 
 /// How often peers are prompted to acknowledge the counts that a message waits for.
 const PROMPT_NS: u64 = 2_000_000;
@@ -149,10 +149,10 @@ impl Grants {
         }
         let messages = ownership.advance(books, times);
         books.expire();
-        if books.has_watched {
-            if let Some(slots) = &mut self.slots {
-                slots.note_activity(now.mono_ns);
-            }
+        if books.has_watched
+            && let Some(slots) = &mut self.slots
+        {
+            slots.note_activity(now.mono_ns);
         }
         if messages.iter().any(|out| out.after_counts) {
             books.checkpoint_all();

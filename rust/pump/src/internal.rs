@@ -2,5 +2,5 @@
 
 pub use crate::courier::{Fate, Lessor};
 pub use crate::grants::requests::Instruction;
-pub use crate::phase::{Connection, Phase, Readiness, READY_AT_LAST_NS, READY_WITHOUT_PEERS_NS};
+pub use crate::phase::{Connection, Phase, READY_AT_LAST_NS, READY_WITHOUT_PEERS_NS, Readiness};
 pub use crate::pump::reload::Reload;

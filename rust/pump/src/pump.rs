@@ -11,8 +11,8 @@ pub(crate) mod rest;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use gabion_admit::internal::period::{Periods, Priority};
 use gabion_admit::Plan;
+use gabion_admit::period::{Periods, Priority};
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_node::{Effect, Node, Now};
 use gabion_rule::{Key, RuleIdx};
@@ -73,7 +73,7 @@ pub struct PumpStats {
 
 impl PumpStats {
     /// Every counter with its stable name.
-    pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> {
+    pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         [
             ("rows_adopted", self.rows_adopted),
             ("bases_set", self.bases_set),

@@ -26,7 +26,7 @@ use gabion_rule::{Key, RuleIdx};
 
 use crate::buckets::Member;
 use crate::limits::MS;
-use crate::replay::{date_ns, Entry};
+use crate::replay::{Entry, date_ns};
 use crate::timeline::{Marker, Timeline};
 
 /// The first reserved key. Records of one slot merge, so a rate that returns within a slot takes

@@ -4,8 +4,8 @@
 //! ideal bucket that was charged with all of them, apart from what refills during the clock offset
 //! between members. spec: bkt-4, bkt-7
 
-use gabion_admit::limits::TICK_SHIFT_MAX;
 use gabion_admit::GcraPlan;
+use gabion_admit::limits::TICK_SHIFT_MAX;
 use gabion_node::{Record, Slot};
 
 /// Rate code 0 stands for `2^-RATE_BIAS` hits per nanosecond; each doubling has 32 codes.

@@ -6,7 +6,7 @@
 
 use gabion_node::{Record, Slot};
 
-use crate::replay::{date_ns, is_of, Entry, Period, Refill};
+use crate::replay::{Entry, Period, Refill, date_ns, is_of};
 
 /// When the rate of a slot began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use crate::condition::{Alternative, Condition};
 use crate::control::Switch;
 use crate::error::RuleError;
 use crate::extensions::Extensions;
-use crate::internal::price::{Kind, Price};
-use crate::internal::queue;
+use crate::price::{Kind, Price};
+use crate::queue;
 use crate::rule::{Matching, Rule};
 use crate::tier::Tiers;
 

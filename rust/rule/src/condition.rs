@@ -14,7 +14,7 @@ use crate::attributes::networks::Networks;
 use crate::attributes::value::{AttributeRef, Found, Values};
 use crate::bindings::Operand;
 use crate::error::RuleError;
-use crate::internal::normal_form::Kind;
+use crate::normal_form::Kind;
 
 /// A set of clauses that must all hold.
 // spec: pol-7
@@ -88,13 +88,13 @@ enum Matcher {
 
 impl Matcher {
     fn of(test: &Test) -> Matcher {
-        if let Test::Like(patterns) = test {
-            if let [pattern] = &**patterns {
-                match pattern.leading_text() {
-                    Some(text) if pattern.is_literal() => return Matcher::Exact(text.into()),
-                    Some(text) if pattern.is_prefix() => return Matcher::Prefix(text.into()),
-                    _ => {}
-                }
+        if let Test::Like(patterns) = test
+            && let [pattern] = &**patterns
+        {
+            match pattern.leading_text() {
+                Some(text) if pattern.is_literal() => return Matcher::Exact(text.into()),
+                Some(text) if pattern.is_prefix() => return Matcher::Prefix(text.into()),
+                _ => {}
             }
         }
         Matcher::Other(Box::new(test.clone()))

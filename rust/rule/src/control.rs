@@ -102,11 +102,7 @@ pub struct Switch {
 impl Switch {
     /// The configuration key.
     pub fn word(&self) -> &'static str {
-        if self.on {
-            "if_flag"
-        } else {
-            "unless_flag"
-        }
+        if self.on { "if_flag" } else { "unless_flag" }
     }
 }
 

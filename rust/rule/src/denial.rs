@@ -3,7 +3,7 @@
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::{
-    MAX_CONTENT_TYPE_BYTES, MAX_RAW_BODY_BYTES, MAX_RAW_HEADERS, MAX_RAW_HEADER_BYTES,
+    MAX_CONTENT_TYPE_BYTES, MAX_RAW_BODY_BYTES, MAX_RAW_HEADER_BYTES, MAX_RAW_HEADERS,
 };
 
 /// The body, headers or both that a rule sends when it denies a request.

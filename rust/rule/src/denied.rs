@@ -104,11 +104,7 @@ impl Dated {
 
     /// The time of the reset that a ban records; 0 if it is a real one.
     pub fn reset_ms(self) -> u64 {
-        if self.value() == 0 {
-            self.at_ms()
-        } else {
-            0
-        }
+        if self.value() == 0 { self.at_ms() } else { 0 }
     }
 
     /// Whether these strikes count towards a ban of `seconds`, given the key's latest `ban`.

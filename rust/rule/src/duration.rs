@@ -190,10 +190,12 @@ mod tests {
         ] {
             assert!(parse(text).is_err(), "{text:?}");
         }
-        assert!(parse("30")
-            .unwrap_err()
-            .to_string()
-            .contains("unit is missing"));
+        assert!(
+            parse("30")
+                .unwrap_err()
+                .to_string()
+                .contains("unit is missing")
+        );
     }
 
     #[test]

@@ -13,8 +13,7 @@ use crate::attributes::{AttributeRef, Found};
 use crate::bindings::STATUS;
 use crate::condition::Forms;
 use crate::control::{Share, Switch};
-use crate::internal::{lists, normal_form};
-use crate::key::{flag_key, Key, KeyHasher};
+use crate::key::{Key, KeyHasher, flag_key};
 use crate::program::Program;
 use crate::request::{Applies, Aside, Counted, Dropped, Entries, KeyEntries, Values};
 use crate::request_index::Scan;
@@ -22,6 +21,7 @@ use crate::rule::DescriptorPattern;
 use crate::step::{FlagIdx, Step};
 use crate::table::{RuleIdx, RuleTable};
 use crate::tier::BoundTiers;
+use crate::{lists, normal_form};
 
 /// What evaluation needs besides the request's attributes.
 pub trait Environment {

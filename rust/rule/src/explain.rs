@@ -256,7 +256,7 @@ impl RuleTable {
             Dropped::Absent | Dropped::Value => bindings
                 .and_then(|refs| failed_key(rule, &refs.keys, values))
                 .unwrap_or_else(|| "a value does not match".to_owned()),
-            Dropped::Unreadable if crate::internal::lists::is_awaited_by(self, index) => {
+            Dropped::Unreadable if crate::lists::is_awaited_by(self, index) => {
                 "a lookup that it needs has never been loaded".to_owned()
             }
             Dropped::Unreadable => "an attribute that it needs could not be read".to_owned(),

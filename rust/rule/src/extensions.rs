@@ -5,11 +5,11 @@
 //! [`crate::RuleTable::extensions`] finds them by index.
 
 use crate::error::RuleError;
-use crate::internal::notify::{self, Thresholds};
-use crate::internal::price::{self, Prices};
-use crate::internal::queue;
+use crate::notify::{self, Thresholds};
 use crate::overdraft::Overdraft;
 use crate::pace::Pace;
+use crate::price::{self, Prices};
+use crate::queue;
 use crate::rule::Rule;
 
 /// The options of one rule beyond the fields of [`Rule`].

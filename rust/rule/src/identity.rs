@@ -14,13 +14,13 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 
 use crate::attributes::{Attributes, Derivation, Glob};
 use crate::condition::{Clause, Test};
+use crate::dependencies;
 use crate::extensions::Extensions;
-use crate::internal::dependencies;
-use crate::internal::network::Prefixes;
-use crate::internal::own_limits::is_scaled;
-use crate::internal::price;
-use crate::internal::queue::{self, Queue};
+use crate::network::Prefixes;
 use crate::overdraft::Overdraft;
+use crate::own_limits::is_scaled;
+use crate::price;
+use crate::queue::{self, Queue};
 use crate::rule::{DescriptorPattern, Matching, Rule, ValuePattern};
 
 /// Version of the encoding below. A change starts new counters everywhere.

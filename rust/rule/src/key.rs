@@ -11,7 +11,7 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 
 use crate::canonical::Sorted;
 use crate::control::Share;
-use crate::identity::{flag_identity, CounterIdentity};
+use crate::identity::{CounterIdentity, flag_identity};
 use crate::override_unit::OverrideUnit;
 
 /// The 48 bits of one half of a key.

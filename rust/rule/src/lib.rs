@@ -15,46 +15,104 @@
 #![forbid(unsafe_code)]
 
 mod algorithm;
+/// Unstable.
+#[doc(hidden)]
+pub mod amounts;
 pub mod attributes;
 mod ban;
+/// Unstable.
+#[doc(hidden)]
+pub mod billed;
 mod bindings;
+/// Unstable.
+#[doc(hidden)]
+pub mod blocked_proxies;
 mod canonical;
 mod condition;
 mod conflicts;
 mod control;
+/// Unstable.
+#[doc(hidden)]
+pub mod cost;
 mod denial;
 #[doc(hidden)]
 pub mod denied;
+/// Unstable.
+#[doc(hidden)]
+pub mod dependencies;
 mod duration;
 mod error;
 mod evaluate;
 mod explain;
 mod extensions;
 mod identity;
+/// Unstable.
+#[doc(hidden)]
+pub mod in_flight;
 mod index;
-pub mod internal;
 mod key;
 mod key_states;
 pub mod limits;
+/// Unstable.
+#[doc(hidden)]
+pub mod lists;
 mod log_line;
 mod lookalikes;
+/// Unstable.
+#[doc(hidden)]
+pub mod manual;
 mod matches;
 mod meter;
+/// Unstable.
+#[doc(hidden)]
+pub mod network;
+/// Unstable.
+#[doc(hidden)]
+pub mod normal_form;
 mod notice;
+/// Unstable.
+#[doc(hidden)]
+pub mod notify;
+/// Unstable.
+#[doc(hidden)]
+pub mod on_off;
 pub mod options;
 mod overdraft;
 mod override_unit;
+/// Unstable.
+#[doc(hidden)]
+pub mod overrides;
+/// Unstable.
+#[doc(hidden)]
+pub mod own_limits;
 mod pace;
 pub mod policy;
 mod precedence;
-mod program;
+/// Unstable.
+#[doc(hidden)]
+pub mod price;
+/// Unstable.
+#[doc(hidden)]
+pub mod program;
+/// Unstable.
+#[doc(hidden)]
+pub mod queue;
 mod rate;
+/// Unstable.
+#[doc(hidden)]
+pub mod receiver;
 pub mod reference;
 pub mod registry;
 mod request;
 mod request_index;
 mod rule;
 mod scalar;
+/// Unstable.
+#[doc(hidden)]
+pub mod secret;
+/// Unstable.
+#[doc(hidden)]
+pub mod shared_ban;
 mod spec;
 mod step;
 mod table;
@@ -62,10 +120,10 @@ mod tier;
 
 pub use condition::{Alternative, Clause, Test};
 pub use control::{
-    applied, concerns, flag_name, limiter_name, Flag, Order, Orders, Share, ShareError, Switch,
+    Flag, Order, Orders, Share, ShareError, Switch, applied, concerns, flag_name, limiter_name,
 };
 pub use denial::Denial;
-pub use duration::{parse_duration_ns, DurationText};
+pub use duration::{DurationText, parse_duration_ns};
 pub use error::{Notice, NoticeKind, Place, RuleError};
 pub use explain::{Behind, Miss};
 pub use extensions::Extensions;
@@ -81,8 +139,8 @@ pub use override_unit::OverrideUnit;
 pub use pace::Pace;
 pub use rate::Rate;
 pub use request::{
-    without_query, Applies, Aside, Context, Counted, Dropped, Entries, FlagIdx, FlagStates,
-    KeyEntries, Values,
+    Applies, Aside, Context, Counted, Dropped, Entries, FlagIdx, FlagStates, KeyEntries, Values,
+    without_query,
 };
 pub use request_index::Scan;
 pub use rule::{

@@ -102,7 +102,7 @@ fn malformed(text: &str, why: String, hint: &'static str) -> RuleError {
 mod tests {
     use super::*;
     use crate::attributes::{Found, Resolver};
-    use crate::policy::{parse_limits, policy_to_yaml, Policy};
+    use crate::policy::{Policy, parse_limits, policy_to_yaml};
     use crate::request::Entries;
     use crate::table::RuleTable;
 

@@ -5,12 +5,12 @@
 
 use std::net::IpAddr;
 
-use crate::attributes::notation::{placeholder, status, Notation, Subject, METHODS};
+use crate::attributes::notation::{METHODS, Notation, Subject, placeholder, status};
 use crate::attributes::{Attributes, Derivation};
 use crate::bindings::STATUS;
 use crate::condition::Test;
+use crate::dependencies::derived;
 use crate::error::{Notice, NoticeKind};
-use crate::internal::dependencies::derived;
 use crate::rule::{Matching, Rule, ValuePattern};
 use crate::scalar::nearest;
 
@@ -349,10 +349,10 @@ fn expand(text: &str, open: char, separator: char, close: char) -> Option<Vec<St
 
 /// Splits a value that looks like a list written in one string.
 fn list(subject: Subject, text: &str) -> Option<Vec<String>> {
-    if subject == Subject::Path {
-        if let Some(paths) = expand(text, '{', ',', '}').filter(|all| all.len() > 1) {
-            return Some(paths);
-        }
+    if subject == Subject::Path
+        && let Some(paths) = expand(text, '{', ',', '}').filter(|all| all.len() > 1)
+    {
+        return Some(paths);
     }
     let is_strict = matches!(
         subject,
@@ -432,11 +432,11 @@ fn status_mistake(text: &str) -> Option<(&'static str, Suggestion)> {
 }
 
 fn path_mistake(text: &str, position: Position) -> Option<(&'static str, Suggestion)> {
-    if !text.starts_with('/') {
-        if let Some((_, rest)) = text.split_once("://") {
-            let path = rest.find('/').map_or("/*", |at| &rest[at..]);
-            return Some(("a URL", Suggestion::one(path)));
-        }
+    if !text.starts_with('/')
+        && let Some((_, rest)) = text.split_once("://")
+    {
+        let path = rest.find('/').map_or("/*", |at| &rest[at..]);
+        return Some(("a URL", Suggestion::one(path)));
     }
     // Envoy can label a descriptor with any word, and sends the query along with a real path.
     let is_pattern = position == Position::Pattern;

@@ -158,10 +158,10 @@ impl Rule {
 
     /// In hits, a limit of the rule or of one of its tiers that is given in [`Rule::unit`]s.
     pub fn limit_in_hits(&self, units: u32, unit: u32) -> u64 {
-        if unit > 1 {
-            if let Some(hits) = self.exact_hits(units) {
-                return hits;
-            }
+        if unit > 1
+            && let Some(hits) = self.exact_hits(units)
+        {
+            return hits;
         }
         u64::from(units) * u64::from(unit)
     }

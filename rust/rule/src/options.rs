@@ -4,16 +4,16 @@
 //! A new option takes a row here and a field in [`Extensions`].
 
 use crate::ban;
-use crate::duration::{parse_duration_ns, shorten, DurationText, IN_FLIGHT};
+use crate::duration::{DurationText, IN_FLIGHT, parse_duration_ns, shorten};
 use crate::error::{Notice, RuleError};
 use crate::extensions::Extensions;
-use crate::internal::notify::Thresholds;
-use crate::internal::price::{self, Kind, Price};
-use crate::internal::queue::{self, Queue};
 use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
+use crate::notify::Thresholds;
 use crate::overdraft::Overdraft;
 use crate::policy::print::{self, scalar};
-use crate::rate::{parse_ppm, Rate};
+use crate::price::{self, Kind, Price};
+use crate::queue::{self, Queue};
+use crate::rate::{Rate, parse_ppm};
 use crate::reference::{drop_native_notices, parse_metadata};
 use crate::rule::{Mode, Rule};
 use crate::scalar::parse_bool;

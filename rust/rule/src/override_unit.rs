@@ -2,7 +2,7 @@
 //!
 //! A unit's counter identity does not depend on the configuration, so all members agree on it.
 
-use crate::identity::{override_identity, CounterIdentity};
+use crate::identity::{CounterIdentity, override_identity};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const DAY_NS: u64 = 86_400 * SECOND_NS;

@@ -119,8 +119,8 @@ pub(crate) fn check_pace(
         return Some(RuleError::Conflict {
             first: "tiers",
             second: "pace",
-            why:
-                "a strict rule has one limit to divide; use pace=fast or exact, or a rule per tier",
+            why: "a strict rule has one limit to divide; use pace=fast or exact, \
+                  or a rule per tier",
         });
     }
     let limit = u64::from(algorithm?.limit());

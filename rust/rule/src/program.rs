@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use crate::evaluate::Environment;
 use crate::index::Shape;
+pub use crate::key_states::KeyStates;
 use crate::matches::RuleIdx;
+pub use crate::request::KnownFlags;
 use crate::request_index::DomainIndex;
 use crate::rule::{Matching, Mode, Rule};
 use crate::step::Steps;

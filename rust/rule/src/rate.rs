@@ -8,10 +8,10 @@ use std::str::FromStr;
 
 use arrayvec::ArrayString;
 
-use crate::duration::{parse_duration_ns, shorten, unit_ns, DurationText};
+use crate::duration::{DurationText, parse_duration_ns, shorten, unit_ns};
 use crate::error::RuleError;
 use crate::limits::{MAX_ERROR_BUDGET_PPM, MAX_RATE_DIGITS, MAX_WINDOW_NS, MIN_BUCKET_NS};
-use crate::scalar::{is_digits, Decimal};
+use crate::scalar::{Decimal, is_digits};
 
 /// Units of a rate with their length in nanoseconds.
 // spec: rule-1

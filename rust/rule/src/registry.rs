@@ -15,7 +15,7 @@ use crate::policy::document::Policy;
 use crate::policy::error::PolicyError;
 use crate::policy::reader::{MapReader, Problems};
 use crate::policy::toml;
-use crate::policy::yaml::{nearest, Node};
+use crate::policy::yaml::{Node, nearest};
 use crate::rule::{Matching, Mode, Rule};
 use crate::scalar::is_digits;
 use crate::spec::{DescriptorSpec, RuleSpec};
@@ -53,11 +53,11 @@ pub fn parse(file: &str, text: &str) -> Result<Policy, Vec<PolicyError>> {
     let root = toml::parse(file, text)?;
     let problems = Problems::new(file);
     let mut policy = None;
-    if let Some((node, path)) = block(&root, &problems) {
-        if let Some(mut map) = MapReader::new(node, path, &problems) {
-            policy = read(&mut map, text, &problems);
-            map.finish();
-        }
+    if let Some((node, path)) = block(&root, &problems)
+        && let Some(mut map) = MapReader::new(node, path, &problems)
+    {
+        policy = read(&mut map, text, &problems);
+        map.finish();
     }
     match policy {
         Some(policy) if problems.is_empty() => Ok(policy),

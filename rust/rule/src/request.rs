@@ -12,9 +12,9 @@ use smallvec::SmallVec;
 use crate::attributes::{AttributeRef, Found};
 use crate::control::Share;
 use crate::evaluate::Environment;
-use crate::internal::lists;
 use crate::key::{Key, KeyHasher};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_STANDING};
+use crate::lists;
 use crate::request_index::Scan;
 use crate::table::{RuleIdx, RuleTable};
 

@@ -11,9 +11,9 @@ use crate::attributes::value::Values;
 use crate::attributes::{AttributeRef, Found, Glob};
 use crate::condition::Test;
 use crate::index::Shape;
-use crate::internal::normal_form;
 use crate::limits::MAX_REQUEST_RULES;
-use crate::matches::{merge, RuleIdx};
+use crate::matches::{RuleIdx, merge};
+use crate::normal_form;
 use crate::rule::Rule;
 use crate::step::Step;
 

@@ -8,7 +8,7 @@ use std::fmt;
 
 pub use crate::algorithm::{Algorithm, Sliding};
 use crate::condition::{Alternative, Shown};
-use crate::control::{flag_name, limiter_name, Switch};
+use crate::control::{Switch, flag_name, limiter_name};
 use crate::denial::Denial;
 use crate::error::Place;
 use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
@@ -261,11 +261,7 @@ pub struct Rule {
 impl Rule {
     /// The configuration keyword for the rule's mode, which may be `quota`.
     pub fn mode_word(&self) -> &'static str {
-        if self.quota {
-            QUOTA
-        } else {
-            self.mode.word()
-        }
+        if self.quota { QUOTA } else { self.mode.word() }
     }
 
     /// The hashed names by which control commands address the rule: that of its limiter, for

@@ -10,9 +10,9 @@ use crate::duration::shorten;
 use crate::error::{Notice, NoticeKind, Place, RuleError};
 use crate::limits::{DEFAULT_ERROR_BUDGET_PPM, MAX_NAME_BYTES, MAX_REPLACED};
 use crate::log_line::LogLine;
-use crate::pace::{check_pace, pace_of, Pace};
+use crate::pace::{Pace, check_pace, pace_of};
 use crate::rate::parse_ppm;
-use crate::rule::{Fallback, Matching, Mode, Rule, Sliding, ValuePattern, QUOTA};
+use crate::rule::{Fallback, Matching, Mode, QUOTA, Rule, Sliding, ValuePattern};
 use crate::scalar::Decimal;
 use crate::tier::ChargeAfter;
 

@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use crate::attributes::{AttributeRef, Attributes, BoundAttributes, SourceNames};
+use crate::billed::Billed;
 use crate::bindings::{Bindings, Bound, Operand, UNBOUND};
 use crate::condition::Condition;
 use crate::control::{Flag, Switch};
 use crate::error::RuleError;
 use crate::extensions::Extensions;
-use crate::internal::billed::Billed;
-use crate::internal::lists::{followed, list_of, List};
-use crate::internal::own_limits::is_scaled;
-use crate::internal::queue::Queue;
-use crate::internal::{dependencies, notify, price};
+use crate::lists::{List, followed, list_of};
 use crate::meter::Meter;
 use crate::overdraft::Overdraft;
+use crate::own_limits::is_scaled;
+use crate::queue::Queue;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::tier::BoundTiers;
+use crate::{dependencies, notify, price};
 
 /// An index into [`crate::RuleTable::flags`].
 pub type FlagIdx = u16;
@@ -38,7 +38,7 @@ pub(crate) struct Step {
     pub(crate) has_charge: bool,
     /// Whether its key is a hash of its values as they are, with none shared or rewritten.
     pub(crate) hashes_values: bool,
-    /// See [`crate::internal::own_limits::is_deferred`].
+    /// See [`crate::own_limits::is_deferred`].
     pub(crate) defers_limit: bool,
     /// The attribute whose presence marks an evaluation after the response.
     pub(crate) status: AttributeRef,
@@ -87,10 +87,12 @@ impl Step {
 
     /// Adds the attributes that the rule reads.
     fn bind(&mut self, rule: &Rule, bound: Bound) {
-        if let ([part], [attribute]) = (&*rule.descriptors, &*bound.rest.keys) {
-            if part.value == ValuePattern::Any && part.fallback.is_none() && self.hashes_values {
-                self.sole_key = Some(Operand::new(&part.key, *attribute));
-            }
+        if let ([part], [attribute]) = (&*rule.descriptors, &*bound.rest.keys)
+            && part.value == ValuePattern::Any
+            && part.fallback.is_none()
+            && self.hashes_values
+        {
+            self.sole_key = Some(Operand::new(&part.key, *attribute));
         }
         if let Some(tiers) = &rule.tiers {
             let tiers = BoundTiers::new(tiers, bound.rest.tier, rule.algorithm.limit());

@@ -13,18 +13,18 @@ use crate::control::Flag;
 use crate::error::RuleError;
 use crate::extensions::Extensions;
 use crate::identity::{
-    digests_of, fingerprint_of, stable_identities, CounterIdentity, LimitDigest,
+    CounterIdentity, LimitDigest, digests_of, fingerprint_of, stable_identities,
 };
 use crate::index::Index;
-use crate::internal::own_limits::check_lookups;
-use crate::internal::queue::Queue;
 use crate::key::{Key, KeyHasher, ValueHasher};
 use crate::limits::MAX_MATCHED_RULES;
 use crate::log_line::LogValues;
-use crate::matches::{merge, MatchReport, Matches};
+use crate::matches::{MatchReport, Matches, merge};
 use crate::meter::{Holds, Meter};
-use crate::precedence::{covers, Replacing};
+use crate::own_limits::check_lookups;
+use crate::precedence::{Replacing, covers};
 use crate::program::Programs;
+use crate::queue::Queue;
 use crate::reference::{self, Forest};
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::step::{Step, Steps};

@@ -5,8 +5,8 @@
 
 use smallvec::SmallVec;
 
-use crate::attributes::glob::Glob;
 use crate::attributes::AttributeRef;
+use crate::attributes::glob::Glob;
 use crate::bindings::Operand;
 use crate::control::Switch;
 use crate::rate::Rate;

@@ -6,7 +6,7 @@ use std::cell::Cell;
 
 use gabion_rule::attributes::{AttributeRef, Found, Resolver};
 use gabion_rule::policy::parse_limits;
-use gabion_rule::reference::{read, Options, SourceFile};
+use gabion_rule::reference::{Options, SourceFile, read};
 use gabion_rule::{
     Aside, Context, DescriptorSpec, Entries, FlagStates, KeyHasher, Matches, Matching, Rule,
     RuleSpec, RuleTable, Scan,

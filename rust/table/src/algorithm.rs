@@ -5,11 +5,12 @@
 
 use std::ops::RangeInclusive;
 
+use crate::Table;
 use crate::carry::OldRow;
 use crate::charge::{Open, RowOp};
 use crate::dirty::Counts;
 use crate::front::Front;
-use crate::layout::{rows_for, Pool, Sub, LINE, NARROW_LIMIT, RING};
+use crate::layout::{LINE, NARROW_LIMIT, Pool, RING, Sub, rows_for};
 use crate::limits::{
     HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS, REMOTE_AHEAD_EPOCHS_GCRA_MAX, REMOTE_AHEAD_EPOCHS_MAX,
     REMOTE_GRACE_EPOCHS,
@@ -18,12 +19,11 @@ use crate::mem::Mem;
 use crate::row::ring_index;
 use crate::types::{DirtyRow, SubSpec};
 use crate::word::{
-    epoch_ahead, tagged, tagged_epoch, tagged_is_of, with_tat, HeadFormat, Spot, COMMON_GEN_MASK,
-    NARROW, WIDE,
+    COMMON_GEN_MASK, HeadFormat, NARROW, Spot, WIDE, epoch_ahead, tagged, tagged_epoch,
+    tagged_is_of, with_tat,
 };
 use crate::worth::Worth;
-use crate::Table;
-use gabion_admit::internal::period::{Periods, Priority};
+use gabion_admit::period::{Periods, Priority};
 use gabion_admit::{GcraPlan, Pacing, Plan, Verdict};
 use gabion_rule::RuleIdx;
 

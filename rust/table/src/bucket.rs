@@ -11,16 +11,16 @@
 
 mod plans;
 
+use crate::Table;
 use crate::evict::Claimant;
-use crate::layout::{Sub, HEAD, RING};
+use crate::layout::{HEAD, RING, Sub};
 use crate::mem::Mem;
 use crate::probe::Lookup;
 use crate::refund::Announced;
 use crate::word::{
-    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, Spot,
-    NARROW, TAT_MASK,
+    NARROW, Spot, TAT_MASK, epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of,
+    tat_ahead, with_tat,
 };
-use crate::Table;
 use gabion_admit::GcraPlan;
 use gabion_rule::{Key, RuleIdx};
 

@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use crate::Table;
 use crate::evict::Claimant;
-use crate::layout::{Sub, AT_REFUNDS};
+use crate::layout::{AT_REFUNDS, Sub};
 use crate::limits::CARRY_ROWS_PER_PAUSE;
 use crate::losses::Loss;
 use crate::mem::Mem;
@@ -23,9 +24,8 @@ use crate::probe::Lookup;
 use crate::stats::Stat;
 use crate::types::{FailOpen, SubSpec};
 use crate::word::{
-    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, Spot, TAT_MASK,
+    Spot, TAT_MASK, epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead,
 };
-use crate::Table;
 use gabion_admit::GcraPlan;
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 
@@ -323,7 +323,7 @@ impl<M: Mem> OldRow<M> {
 }
 
 /// What gives the hits in a token bucket's time slots their meaning; `None` for a window.
-fn slot_settings(sub: &Sub) -> Option<impl PartialEq> {
+fn slot_settings(sub: &Sub) -> Option<impl PartialEq + use<>> {
     let plan = sub.gcra()?;
     Some((plan.rate(), plan.tick_shift(), plan.epoch_ns()))
 }

@@ -2,8 +2,8 @@
 
 use gabion_rule::{Key, RuleIdx};
 
-use crate::mem::Mem;
 use crate::Table;
+use crate::mem::Mem;
 
 impl<M: Mem> Table<M> {
     /// Visits the keys that a rule has rows for, expired ones included, in evenly spread sets of at

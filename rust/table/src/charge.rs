@@ -4,15 +4,15 @@
 //!
 //! This is the general path for windows and token buckets; `fast` handles the common cases.
 
-use crate::layout::{Sub, HEAD, RING};
+use crate::Table;
+use crate::layout::{HEAD, RING, Sub};
 use crate::mem::{Fault, Mem};
-use crate::row::{ring_index, window_reading, View};
+use crate::row::{View, ring_index, window_reading};
 use crate::stats::Stat;
 use crate::word::{
-    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, HeadFormat,
-    Spot, TAT_MASK,
+    HeadFormat, Spot, TAT_MASK, epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of,
+    tat_ahead, with_tat,
 };
-use crate::Table;
 use gabion_admit::{GcraPlan, Verdict, WindowPlan};
 
 /// What to do to a row.

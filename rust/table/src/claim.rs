@@ -8,8 +8,9 @@
 //! and an incomplete one can be taken over after 2 s, so a claimer may die at any step.
 //! spec: adm-25
 
+use crate::Table;
 use crate::evict::{Choice, Claimant};
-use crate::layout::{Sub, HEAD, KEY_A, KEY_B, LINE, RING, TAG_LINE};
+use crate::layout::{HEAD, KEY_A, KEY_B, LINE, RING, Sub, TAG_LINE};
 use crate::limits::{CLAIM_ATTEMPTS_MAX, CLAIM_STALE_NS, STAMP_SHIFT};
 use crate::losses::Loss;
 use crate::mem::{Fault, Mem};
@@ -17,9 +18,8 @@ use crate::probe::Lookup;
 use crate::stats::Stat;
 use crate::types::FailOpen;
 use crate::word::{
-    sign_extend, tagged_is_of, with_tag_half, HeadFormat, Spot, State, TAT_BITS, TAT_MASK,
+    HeadFormat, Spot, State, TAT_BITS, TAT_MASK, sign_extend, tagged_is_of, with_tag_half,
 };
-use crate::Table;
 use gabion_rule::Key;
 
 /// The fingerprint of a tail line. Those of keys are odd.

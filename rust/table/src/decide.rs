@@ -8,17 +8,17 @@ use std::cmp::Reverse;
 use std::hint::cold_path;
 use std::slice;
 
+use crate::Table;
 use crate::charge::{Act, RowOp};
 use crate::evict::Claimant;
 use crate::fast::FEW;
-use crate::layout::{Sub, LINE, TAG_LINE};
+use crate::layout::{LINE, Sub, TAG_LINE};
 use crate::limits::{CHARGES_MAX, CLAIM_ATTEMPTS_MAX, NOW_MAX_NS};
 use crate::mem::{Fault, Mem};
 use crate::probe::{Lookup, Mix};
 use crate::stats::Stat;
 use crate::types::{Charge, Decision, FailOpen, Overdraft};
-use crate::word::{HeadFormat, Spot, NARROW};
-use crate::Table;
+use crate::word::{HeadFormat, NARROW, Spot};
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::{Key, Mode, RuleIdx};
 
@@ -109,7 +109,7 @@ impl<M: Mem> Table<M> {
             _ => {
                 return on_copy(charge, |copy| {
                     self.decide_many(slice::from_mut(copy), now_ns)
-                })
+                });
             }
         };
         let outcome = if sub.fast.is_some() && charge.limit.is_none() {

@@ -24,8 +24,8 @@ pub(crate) mod totals;
 
 use std::ops::Range;
 
-use gabion_rule::denied::{Dated, Denials, Scope, RECENT_MS, SEALED_BYTES_MAX};
 use gabion_rule::Key;
+use gabion_rule::denied::{Dated, Denials, RECENT_MS, SEALED_BYTES_MAX, Scope};
 
 pub use bans::Struck;
 

@@ -6,13 +6,13 @@
 //! row. Both use SeqCst, so if a worker finds the bit still set, the driver that clears it sees
 //! that worker's count. spec: adm-29
 
-use crate::layout::{Pool, Sub, AT_DRAIN, AT_SWEEP, HEAD, RING};
+use crate::Table;
+use crate::layout::{AT_DRAIN, AT_SWEEP, HEAD, Pool, RING, Sub};
 use crate::limits::{EXPORT_LOOKBACK_NS, LARGE_FROM_ROWS};
 use crate::mem::{Fault, Mem};
 use crate::pool::Row;
 use crate::types::DirtyRow;
-use crate::word::{epoch_ahead, index, tagged_count, tagged_epoch, tagged_is_of, HeadFormat, Spot};
-use crate::Table;
+use crate::word::{HeadFormat, Spot, epoch_ahead, index, tagged_count, tagged_epoch, tagged_is_of};
 use gabion_admit::WindowPlan;
 use gabion_rule::{Key, RuleIdx};
 
@@ -214,11 +214,13 @@ impl<M: Mem> Table<M> {
             let word = self.mem.load(base + sub.offset(i));
             let age = epoch_ahead(&self.mem, epoch, tagged_epoch(word));
             let counts = tagged_is_of(word, fmt.generation(spot.head)) && tagged_count(word) > 0;
-            if counts && age >= 1 && age <= lookback {
-                if let Some(entry) = closed.get_mut(n) {
-                    *entry = (epoch.wrapping_sub(age.unsigned_abs()), tagged_count(word));
-                    n += 1;
-                }
+            if counts
+                && age >= 1
+                && age <= lookback
+                && let Some(entry) = closed.get_mut(n)
+            {
+                *entry = (epoch.wrapping_sub(age.unsigned_abs()), tagged_count(word));
+                n += 1;
             }
         }
         let head = self.mem.load(base + HEAD);

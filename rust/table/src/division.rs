@@ -5,13 +5,13 @@
 //! rows until it passes the pool's rated load, and takes slight rows from the others to get there.
 //! Up to half of the pool, it takes any row from a rule that has more than half.
 
-use gabion_admit::internal::period::Priority;
+use gabion_admit::period::Priority;
 
+use crate::Table;
 use crate::layout::Sub;
 use crate::limits::{HOARDING_PERCENT, STARVED_RATIO};
 use crate::mem::Mem;
 use crate::worth::Worth;
-use crate::Table;
 
 /// A rule with at most this part of the pool loses no row to a larger one.
 const SPARED_DIVISOR: u64 = 8;
@@ -89,7 +89,7 @@ mod tests {
     use gabion_rule::RuleIdx;
 
     use crate::internal::Loss;
-    use crate::tests::{fixed, key, one, S, T0};
+    use crate::tests::{S, T0, fixed, key, one};
     use crate::{RawMem, Table};
 
     const DAY: u64 = 86_400 * S;

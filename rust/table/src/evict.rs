@@ -10,6 +10,7 @@
 
 use std::cmp::Reverse;
 
+use crate::Table;
 use crate::layout::Sub;
 use crate::limits::{
     CAPPED_ROWS_PER_SET, CAPPED_SAMPLE_ROWS, DOORKEEPER_SHARE, FIRST_SET_FILL_WAYS,
@@ -20,10 +21,9 @@ use crate::pool::{Occupant, Row};
 use crate::probe::Lookup;
 use crate::stats::Stat;
 use crate::types::FailOpen;
-use crate::word::{index, Spot};
-use crate::worth::{Worth, RANK_EXHAUSTED};
-use crate::Table;
-use gabion_admit::internal::period::DAY_NS;
+use crate::word::{Spot, index};
+use crate::worth::{RANK_EXHAUSTED, Worth};
+use gabion_admit::period::DAY_NS;
 use gabion_rule::Key;
 
 /// On whose behalf a row is claimed.
@@ -114,12 +114,12 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
         who: Claimant,
     ) -> Result<Choice<'_>, FailOpen> {
-        if sub.cap.is_some_and(|cap| self.held(sub) >= cap) {
-            if let Some(victim) = self.least_of_rule(sub, lookup, key, now_ns) {
-                self.permit(sub, lookup, victim.cost, who, now_ns)?;
-                if !self.evict(sub, victim.evictee, now_ns) {
-                    return Ok(Choice::Again);
-                }
+        if sub.cap.is_some_and(|cap| self.held(sub) >= cap)
+            && let Some(victim) = self.least_of_rule(sub, lookup, key, now_ns)
+        {
+            self.permit(sub, lookup, victim.cost, who, now_ns)?;
+            if !self.evict(sub, victim.evictee, now_ns) {
+                return Ok(Choice::Again);
             }
         }
         if self.fills_front(sub) {

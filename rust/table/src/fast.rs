@@ -5,19 +5,19 @@
 
 use std::hint::cold_path;
 
+use crate::Table;
 use crate::charge::Act;
 use crate::decide::{is_plausible, position};
-use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
+use crate::layout::{HEAD, LINE, NARROW_LIMIT, RING, Sub, TAG_LINE};
 use crate::limits::LARGE_FROM_ROWS;
 use crate::mem::{Fault, Mem};
 use crate::probe::{Lookup, Mix};
 use crate::stats::Stat;
 use crate::types::{Charge, Decision};
 use crate::word::{
-    tagged, tagged_count, tagged_epoch, tat_ahead, with_tat, HeadFormat, Spot, COMMON_GEN_MASK,
-    NARROW, TAT_MASK, WIDE,
+    COMMON_GEN_MASK, HeadFormat, NARROW, Spot, TAT_MASK, WIDE, tagged, tagged_count, tagged_epoch,
+    tat_ahead, with_tat,
 };
-use crate::Table;
 use gabion_admit::{GcraPlan, Outcome, Reading, Verdict, WindowPlan};
 use gabion_rule::{Key, Mode, RuleIdx};
 

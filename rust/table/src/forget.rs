@@ -3,12 +3,12 @@
 
 use gabion_rule::{Key, RuleIdx};
 
-use crate::layout::{Sub, AT_REBUILDS};
+use crate::Table;
+use crate::layout::{AT_REBUILDS, Sub};
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
 use crate::probe::Lookup;
 use crate::types::{DirtyRow, Forget};
-use crate::Table;
 
 impl<M: Mem> Table<M> {
     /// Frees a key's row; its next hit starts from 0. Remote counts return with their next update.
@@ -69,7 +69,7 @@ impl<M: Mem> Table<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{bucket, fixed, key, one, window, S, T0};
+    use crate::tests::{S, T0, bucket, fixed, key, one, window};
     use gabion_admit::Outcome;
     use gabion_rule::Sliding;
 

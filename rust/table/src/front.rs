@@ -10,11 +10,11 @@
 //! shared page resident, so the search of the other two sets would spend what the front saves.
 //! spec: adm-34
 
+use crate::Table;
 use crate::layout::{Layout, Sub, VERSION_WITH_FRONT};
 use crate::mem::Mem;
 use crate::probe::Lookup;
 use crate::stats::Stat;
-use crate::Table;
 
 /// One in this many sets is in the front. A larger front would overflow later, but few keys would
 /// touch more pages. Since it is a fixed share, a sample of evenly spread sets gives the front its

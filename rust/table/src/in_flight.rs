@@ -21,10 +21,10 @@ pub(crate) mod watch;
 
 use std::ops::Range;
 
+use crate::RawMem;
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
 use crate::word::index;
-use crate::RawMem;
 
 const AT_MEMBERS: usize = 0;
 const AT_ANY_URGENT: usize = 1;

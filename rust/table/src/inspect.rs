@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
+use crate::Table;
 use crate::layout::{
-    Pool, Sub, AT_DRAIN, AT_STATS, HEAD, HEADER_WORDS, KEY_A, KEY_B, REFS_A_WORD, RING, TAG_LINE,
+    AT_DRAIN, AT_STATS, HEAD, HEADER_WORDS, KEY_A, KEY_B, Pool, REFS_A_WORD, RING, Sub, TAG_LINE,
 };
 use crate::mem::Mem;
-use crate::word::{tagged_count, tagged_epoch, tagged_is_of, Spot, State, TAT_MASK};
-use crate::Table;
+use crate::word::{Spot, State, TAT_MASK, tagged_count, tagged_epoch, tagged_is_of};
 use gabion_rule::{Key, RuleIdx};
 
 /// The state of a row.

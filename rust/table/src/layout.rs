@@ -23,8 +23,8 @@ use crate::limits::{
 };
 use crate::mem::Mem;
 use crate::types::{SubSpec, TableError};
-use crate::word::{index, HeadFormat, KEY_MASK, NARROW};
-use gabion_admit::internal::period::Priority;
+use crate::word::{HeadFormat, KEY_MASK, NARROW, index};
+use gabion_admit::period::Priority;
 use gabion_admit::{GcraPlan, Plan, WindowPlan};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 
@@ -350,7 +350,7 @@ impl Layout {
                 return Err(TableError::OtherVersion {
                     found,
                     ours: VERSION,
-                })
+                });
             }
         };
         if mem.load(AT_DIGEST) != layout.digest {

@@ -7,13 +7,13 @@
 mod layout;
 mod totals;
 
+use crate::Table;
 use crate::charge::{Act, RowOp};
-use crate::layout::{Sub, AT_LEGACY, AT_REFUNDS};
+use crate::layout::{AT_LEGACY, AT_REFUNDS, Sub};
 use crate::mem::Mem;
 use crate::probe::Lookup;
 use crate::types::SubSpec;
-use crate::word::{tat_ahead, NARROW, TAT_MASK};
-use crate::Table;
+use crate::word::{NARROW, TAT_MASK, tat_ahead};
 use gabion_rule::{Key, RuleIdx};
 
 impl Sub {

@@ -64,7 +64,7 @@ mod word;
 mod worth;
 
 pub use bucket::Level;
-pub use carry::{carry, Carried};
+pub use carry::{Carried, carry};
 pub use inspect::{RowState, RowView};
 pub use layout::Geometry;
 pub use mem::{Fault, Mem};

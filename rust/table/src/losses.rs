@@ -10,12 +10,12 @@
 //! `epoch` is the latest with such a loss, and `before` is set if the one before had one too. The
 //! last word serves all rules that find no other, and holds the time of their latest loss.
 
-use gabion_admit::internal::period::{self, Periods};
+use gabion_admit::period::{self, Periods};
 use gabion_rule::RuleIdx;
 
-use crate::layout::{Sub, AT_LOSSES, HEADER_WORDS};
-use crate::mem::Mem;
 use crate::Table;
+use crate::layout::{AT_LOSSES, HEADER_WORDS, Sub};
+use crate::mem::Mem;
 
 const AT_OTHERS: usize = HEADER_WORDS - 1;
 const BEFORE: u64 = 1 << 45;
@@ -166,7 +166,7 @@ impl<M: Mem> Table<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{fixed, S, T0};
+    use crate::tests::{S, T0, fixed};
 
     #[test]
     fn a_loss_is_known_for_its_own_rule_and_period() {

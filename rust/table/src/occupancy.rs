@@ -2,11 +2,11 @@
 
 use gabion_rule::RuleIdx;
 
+use crate::Table;
 use crate::layout::Sub;
 use crate::mem::Mem;
 use crate::pool::Row;
 use crate::types::Occupancy;
-use crate::Table;
 
 impl<M: Mem> Table<M> {
     /// Counts a rule's unexpired rows in a sample of evenly spread sets: at most `rows_max` rows,
@@ -61,7 +61,7 @@ impl<M: Mem> Table<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{fixed, one, S, T0};
+    use crate::tests::{S, T0, fixed, one};
 
     #[test]
     fn a_rule_is_as_full_as_its_keys_that_still_count() {

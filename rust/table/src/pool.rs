@@ -1,10 +1,10 @@
 //! Identifies the row that occupies a slot of the pool, and counts each rule's rows. spec: adm-34
 
-use crate::layout::{Pool, Sub, HEAD, KEY_A, KEY_B, TAG_LINE};
+use crate::Table;
+use crate::layout::{HEAD, KEY_A, KEY_B, Pool, Sub, TAG_LINE};
 use crate::mem::{Fault, Mem};
 use crate::stats::Stat;
-use crate::word::{index, tag_half, Spot, State, COMMON_GEN_MASK, TAT_MASK};
-use crate::Table;
+use crate::word::{COMMON_GEN_MASK, Spot, State, TAT_MASK, index, tag_half};
 use gabion_rule::Key;
 
 /// A row with its rule and key.

@@ -5,12 +5,12 @@
 
 use gabion_rule::{Key, RuleIdx};
 
-use crate::layout::{Sub, AT_COMPLETE_SINCE, RING};
+use crate::Table;
+use crate::layout::{AT_COMPLETE_SINCE, RING, Sub};
 use crate::mem::Mem;
 use crate::row::{remote_index, ring_index};
 use crate::types::Forget;
-use crate::word::{epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, Spot};
-use crate::Table;
+use crate::word::{Spot, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of};
 
 impl<M: Mem> Table<M> {
     /// A key's local and remote count in the period before that of `now_ns`. It is 0 unless the
@@ -93,7 +93,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::tests::{fixed, key, one, S, T0};
+    use crate::tests::{S, T0, fixed, key, one};
 
     const MINUTE: u64 = 60 * S;
 

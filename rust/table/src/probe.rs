@@ -2,10 +2,10 @@
 //! [front](crate::front). Each set has a cache line of fingerprints (*tags*) that is searched
 //! before any row is read.
 
-use crate::layout::{Sub, HEAD, KEY_A, KEY_B, REFS_A_WORD, TAG_LINE};
-use crate::mem::Mem;
-use crate::word::{index, tag_hits, HeadFormat, Spot, FP_MASK};
 use crate::Table;
+use crate::layout::{HEAD, KEY_A, KEY_B, REFS_A_WORD, Sub, TAG_LINE};
+use crate::mem::Mem;
+use crate::word::{FP_MASK, HeadFormat, Spot, index, tag_hits};
 use gabion_rule::{Key, RuleIdx};
 
 /// A key's candidate sets and its fingerprint.
@@ -244,10 +244,10 @@ impl<M: Mem> Table<M> {
                 // Bits 31 and 63 flag the low and the high half; `>> 5` makes them 0 and 1.
                 let way = i * 2 + (hits.trailing_zeros() >> 5) as usize;
                 let slot = sub.pool.slot(set, way);
-                if slot != except {
-                    if let Some(head) = self.row_of(sub, fmt, slot, key) {
-                        return Some(Spot { slot, head });
-                    }
+                if slot != except
+                    && let Some(head) = self.row_of(sub, fmt, slot, key)
+                {
+                    return Some(Spot { slot, head });
                 }
                 hits &= hits - 1;
             }

@@ -7,11 +7,11 @@ pub(crate) mod mapped;
 mod tags;
 
 use self::allocation::Allocation;
-use crate::mem::Mem;
 use crate::TableError;
+use crate::mem::Mem;
 use std::ptr::NonNull;
-use std::sync::atomic::{fence, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 /// Atomic words in private or shared memory. A clone refers to the same memory, and private memory
 /// is freed with the last clone.
@@ -126,7 +126,7 @@ impl Mem for RawMem {
     fn prefetch(&self, i: usize) {
         #[cfg(target_arch = "x86_64")]
         {
-            use std::arch::x86_64::{_mm_prefetch, _MM_HINT_T0};
+            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
             let at = self.words.as_ptr().wrapping_add(i);
             // SAFETY: a prefetch never faults, whatever the address.
             unsafe { _mm_prefetch::<_MM_HINT_T0>(at.cast()) }

@@ -9,11 +9,11 @@ use gabion_admit::{GcraPlan, Outcome, Verdict, WindowPlan};
 use gabion_rule::{Key, Mode, RuleIdx};
 
 use crate::charge::{Act, RowOp};
-use crate::layout::{Sub, AT_REFUNDS, HEAD, NARROW_LIMIT};
+use crate::layout::{AT_REFUNDS, HEAD, NARROW_LIMIT, Sub};
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
 use crate::row::ByAge;
-use crate::word::{tat_ahead, with_tat, NARROW, TAT_MASK};
+use crate::word::{NARROW, TAT_MASK, tat_ahead, with_tat};
 use crate::{Charge, Table};
 
 /// How many hits of a key's row, in the slot of the given time, the driver's history includes.

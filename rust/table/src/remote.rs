@@ -4,15 +4,15 @@
 //! A replayed token bucket gets its debt from [`Table::merge_level`] instead. Totals for it come
 //! from members of release 0.1, and go to its twin (see `legacy`).
 
+use crate::Table;
 use crate::evict::Claimant;
-use crate::layout::{Sub, HEAD};
+use crate::layout::{HEAD, Sub};
 use crate::losses::Loss;
 use crate::mem::{Fault, Mem};
 use crate::probe::Lookup;
 use crate::row::remote_index;
 use crate::types::Publish;
-use crate::word::{epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, Spot};
-use crate::Table;
+use crate::word::{Spot, epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of};
 use gabion_rule::{Key, RuleIdx};
 
 /// When the hits behind an increase of a token bucket's total were admitted.

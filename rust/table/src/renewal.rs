@@ -2,9 +2,9 @@
 //! replicates its counts. A member takes a new one after peers have retired the old. The record is
 //! in the table, so that the next driver continues under the same incarnation. spec: rep-25
 
+use crate::Table;
 use crate::layout::{AT_INCARNATION, AT_RENEWED};
 use crate::mem::Mem;
-use crate::Table;
 
 /// The latest change of a member's incarnation; all zero when there was none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

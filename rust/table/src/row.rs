@@ -5,12 +5,12 @@
 
 use std::cmp::Ordering;
 
-use crate::layout::{Sub, HEAD, RING};
+use crate::Table;
+use crate::layout::{HEAD, RING, Sub};
 use crate::mem::{Fault, Mem};
 use crate::word::{
-    epoch_ahead, index, tagged, tagged_count, tagged_epoch, tagged_is_of, HeadFormat, Spot,
+    HeadFormat, Spot, epoch_ahead, index, tagged, tagged_count, tagged_epoch, tagged_is_of,
 };
-use crate::Table;
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{Reading, WindowPlan};
 use gabion_rule::Sliding;

@@ -2,15 +2,15 @@
 //! wraps. The caller must visit every row within a quarter of the wrap period (2^20 of the shortest
 //! buckets), even without gossip. spec: adm-22
 
+use crate::Table;
 use crate::algorithm::Rewound;
-use crate::layout::{Pool, Sub, HEAD, RING};
+use crate::layout::{HEAD, Pool, RING, Sub};
 use crate::limits::{CLAIM_ATTEMPTS_MAX, SCRUB_AGE_EPOCHS};
 use crate::mem::Mem;
 use crate::pool::Row;
 use crate::stats::Stat;
 use crate::types::DirtyRow;
-use crate::word::{epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, Spot, State};
-use crate::Table;
+use crate::word::{Spot, State, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of};
 use gabion_rule::{Key, RuleIdx};
 use std::ops::Range;
 

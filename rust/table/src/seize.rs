@@ -3,17 +3,17 @@
 //! The first line becomes pending, and then each further line becomes its tail. Before another
 //! row's tail line is taken, that row is ended, so no line ever serves two rows. spec: adm-34
 
+use crate::Table;
 use crate::claim::stamp;
 use crate::evict::{Cost, Evictee, Victim};
-use crate::layout::{Sub, HEAD};
+use crate::layout::{HEAD, Sub};
 use crate::limits::ROW_LINES_MAX;
 use crate::losses::Loss;
 use crate::mem::{Fault, Mem};
 use crate::pool::Row;
 use crate::stats::Stat;
-use crate::word::{sign_extend, HeadFormat, Spot, State, COMMON_GEN_MASK};
+use crate::word::{COMMON_GEN_MASK, HeadFormat, Spot, State, sign_extend};
 use crate::worth::Worth;
-use crate::Table;
 
 impl<M: Mem> Table<M> {
     /// Makes the chosen row pending in a new generation; `None` when it loses a race.

@@ -4,14 +4,14 @@
 //! row also stores its count at the start of the current time slice. The arithmetic is in
 //! `gabion_admit`.
 
+use crate::Table;
 use crate::charge::{Act, Gate, RowOp};
-use crate::layout::{Sub, AT_COMPLETE_SINCE, AT_MEMBERSHIP, HEAD};
+use crate::layout::{AT_COMPLETE_SINCE, AT_MEMBERSHIP, HEAD, Sub};
 use crate::limits::CLOCK_SLACK_NS;
 use crate::mem::Mem;
-use crate::row::{window_reading, View};
+use crate::row::{View, window_reading};
 use crate::stats::Stat;
-use crate::word::{tagged, tagged_count, tagged_epoch, tagged_is_of, HeadFormat, Spot, EPOCH_MASK};
-use crate::Table;
+use crate::word::{EPOCH_MASK, HeadFormat, Spot, tagged, tagged_count, tagged_epoch, tagged_is_of};
 use gabion_admit::{Crowd, Pacing, Verdict, WindowPlan};
 
 /// The gate that enforces a share, for one decision.

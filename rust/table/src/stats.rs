@@ -1,10 +1,10 @@
 //! The table's statistics, kept in header words that all processes share. An ordinary charge to an
 //! existing row updates none of them.
 
+use crate::Table;
 use crate::layout::AT_STATS;
 use crate::mem::Mem;
 use crate::types::TableStats;
-use crate::Table;
 
 /// A statistic. Its value is its offset among the header's statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

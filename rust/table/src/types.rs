@@ -2,7 +2,7 @@
 
 use crate::limits::OPEN_LIMIT;
 use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};
-use gabion_rule::internal::own_limits::counted_algorithm;
+use gabion_rule::own_limits::counted_algorithm;
 use gabion_rule::{CounterIdentity, Key, Mode, Rule, RuleIdx};
 
 /// The specification of one rule's counters.

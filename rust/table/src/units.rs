@@ -5,14 +5,14 @@ mod tallies;
 
 use gabion_rule::{Key, RuleIdx};
 
+use crate::Table;
 use crate::charge::{Act, RowOp};
 use crate::evict::Claimant;
 use crate::layout::Sub;
 use crate::mem::Mem;
 use crate::probe::Lookup;
 use crate::types::FailOpen;
-use crate::word::{tagged, tagged_count, Spot};
-use crate::Table;
+use crate::word::{Spot, tagged, tagged_count};
 
 #[doc(hidden)]
 impl<M: Mem> Table<M> {

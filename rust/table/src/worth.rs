@@ -4,13 +4,13 @@
 //! *Exhausted* rows, which have no quota left, rank above those, and exhausted rows with a recent
 //! denial highest. The lowest rank is evicted first. spec: adm-28
 
-use crate::layout::{Sub, REFS_A_WORD, RING};
+use crate::Table;
+use crate::layout::{REFS_A_WORD, RING, Sub};
 use crate::limits::OPEN_LIMIT;
 use crate::mem::Mem;
 use crate::word::{
-    epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, HeadFormat, Spot, TAT_MASK,
+    HeadFormat, Spot, TAT_MASK, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, tat_ahead,
 };
-use crate::Table;
 use gabion_admit::{GcraPlan, WindowPlan};
 
 /// The properties of a live row that decide its rank.

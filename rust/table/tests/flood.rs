@@ -2,7 +2,7 @@
 
 mod common;
 
-use common::{fixed, hit, key, sub, Random, SECOND_NS, START_NS};
+use common::{Random, SECOND_NS, START_NS, fixed, hit, key, sub};
 use gabion_table::{RawMem, Table};
 
 const TABLE_BYTES: usize = 16 << 20;

@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use common::{charge, fixed, key, strict, sub, Random, SECOND_NS, START_NS};
+use common::{Random, SECOND_NS, START_NS, charge, fixed, key, strict, sub};
 use gabion_admit::Outcome;
 use gabion_table::{RawMem, SubSpec, Table};
 use memmap2::MmapMut;

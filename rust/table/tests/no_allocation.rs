@@ -5,7 +5,7 @@ mod common;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use common::{bucket, charge, fixed, key, strict, sub, SECOND_NS, START_NS};
+use common::{SECOND_NS, START_NS, bucket, charge, fixed, key, strict, sub};
 use gabion_admit::Outcome;
 use gabion_table::Table;
 

@@ -5,7 +5,7 @@ mod common;
 
 use std::process::Command;
 
-use common::{charge, fixed, key, strict, sub, START_NS};
+use common::{START_NS, charge, fixed, key, strict, sub};
 use gabion_table::Table;
 
 const CHILD: &str = "GABION_TABLE_TRACED_CHILD";

@@ -7,8 +7,8 @@ use sha2::Sha256;
 use thiserror::Error;
 
 use crate::error::WireError;
-use crate::header::{peek_header, FLAG_INTRODUCTION};
-use crate::limits::{MAC_BYTES, MAX_KEYS, MAX_KEY_BYTES, MIN_KEY_BYTES, TRAILER_BYTES};
+use crate::header::{FLAG_INTRODUCTION, peek_header};
+use crate::limits::{MAC_BYTES, MAX_KEY_BYTES, MAX_KEYS, MIN_KEY_BYTES, TRAILER_BYTES};
 
 type HmacSha256 = Hmac<Sha256>;
 

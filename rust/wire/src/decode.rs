@@ -5,12 +5,12 @@ use gabion_rule::denied::Denials;
 
 use crate::denials::{self, DENIALS_KIND};
 use crate::error::WireError;
-use crate::grants::{Segment, GRANTS_KIND};
-use crate::header::{split_header, Header};
+use crate::grants::{GRANTS_KIND, Segment};
+use crate::header::{Header, split_header};
 use crate::limits::{MAX_SECTIONS_PER_FRAME, TRAILER_BYTES};
-use crate::section::{read_section, Section};
-use crate::status::{Status, STATUS_KIND};
-use crate::tombstone::{Tombstone, TOMBSTONES_KIND};
+use crate::section::{Section, read_section};
+use crate::status::{STATUS_KIND, Status};
+use crate::tombstone::{TOMBSTONES_KIND, Tombstone};
 use crate::varint::Cursor;
 
 /// A well-formed frame. Authentication and replay checks are separate; see the crate documentation.

@@ -7,7 +7,7 @@ use gabion_rule::denied::{Dated, Denials, Scope};
 
 use crate::error::{WireError, WriteError};
 use crate::limits::KEY_BYTES;
-use crate::varint::{varint_len, Cursor};
+use crate::varint::{Cursor, varint_len};
 use crate::writer::FrameWriter;
 
 pub(crate) const DENIALS_KIND: u8 = 19;
@@ -76,11 +76,11 @@ impl FrameWriter<'_> {
 
 #[cfg(test)]
 mod tests {
-    use gabion_rule::denied::SEALED_BYTES_MAX;
     use gabion_rule::Key;
+    use gabion_rule::denied::SEALED_BYTES_MAX;
 
     use super::*;
-    use crate::{Header, Section, MAX_FRAME_BYTES};
+    use crate::{Header, MAX_FRAME_BYTES, Section};
 
     #[test]
     fn denials_round_trip_and_truncated_ones_are_refused() {

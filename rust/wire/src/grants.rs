@@ -318,7 +318,7 @@ impl FrameWriter<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{decode, Header, MAX_FRAME_BYTES};
+    use crate::{Header, MAX_FRAME_BYTES, decode};
 
     #[test]
     fn every_message_round_trips_at_its_largest_and_truncated_ones_are_refused() {
@@ -356,8 +356,10 @@ mod tests {
             assert!((5..body.len()).all(|len| Segment::decode(&body[..len]).is_err()));
             assert!(kinds.insert(segment.messages[0]));
         }
-        assert!([0, 21, 28]
-            .iter()
-            .all(|tag| Segment::decode(&body(*tag)).is_err()));
+        assert!(
+            [0, 21, 28]
+                .iter()
+                .all(|tag| Segment::decode(&body(*tag)).is_err())
+        );
     }
 }

@@ -45,7 +45,7 @@ pub use body::{
     Ack, Digest, DigestRequest, EraIter, FlagIter, Heard, Hello, IdIter, LimitEntry, LimitsIter,
     NotKept, Origin, Row, Rows, RowsIter, Scope, SumIter,
 };
-pub use decode::{decode, Frame, Sections};
+pub use decode::{Frame, Sections, decode};
 #[doc(hidden)]
 pub use denials::denials_bytes;
 pub use digest::{origin_weight, partition_of, row_digest};
@@ -53,8 +53,8 @@ pub use error::{WireError, WriteError};
 #[doc(hidden)]
 pub use grants::{Message, Segment};
 pub use header::{
-    peek_header, Header, FLAG_INTRODUCTION, FLAG_SIGNED, FLAG_SPARSE, FLAG_WANT_ACK, VERSION,
-    VERSION_WITH_STATUS,
+    FLAG_INTRODUCTION, FLAG_SIGNED, FLAG_SPARSE, FLAG_WANT_ACK, Header, VERSION,
+    VERSION_WITH_STATUS, peek_header,
 };
 pub use limits::MAX_FRAME_BYTES;
 pub use register::{EraEntry, FlagEntry};

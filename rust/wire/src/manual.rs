@@ -1,8 +1,8 @@
 //! The sections of bans and exemptions that were given by hand. Older members skip them.
 //! spec: wire-97, wire-102
 
-use gabion_rule::denied::{Dated, Scope, SEALED_BYTES_MAX};
-use gabion_rule::internal::manual::{Kind, Manual, Topic};
+use gabion_rule::denied::{Dated, SEALED_BYTES_MAX, Scope};
+use gabion_rule::manual::{Kind, Manual, Topic};
 
 use crate::decode::Frame;
 use crate::error::{WireError, WriteError};

@@ -3,16 +3,16 @@
 //! Parcels are neither ordered nor sent again by the link. Their sender repeats them until it has
 //! an answer, so they do not depend on a session or a channel. Older members skip the section.
 
-use gabion_rule::internal::in_flight::{Part, Report, Transfer};
-use gabion_rule::internal::own_limits::Plan;
-use gabion_rule::internal::price::Amount;
 use gabion_rule::Key;
+use gabion_rule::in_flight::{Part, Report, Transfer};
+use gabion_rule::own_limits::Plan;
+use gabion_rule::price::Amount;
 
 use crate::decode::Frame;
-use crate::envelope::{Envelope, ENVELOPE_TAG};
+use crate::envelope::{ENVELOPE_TAG, Envelope};
 use crate::error::{WireError, WriteError};
 use crate::limits::MAX_FRAME_BYTES;
-use crate::survey::{Surveying, INQUIRY_TAG, QUESTION_TAG, REPLY_TAG, UNTRACKED_TAG};
+use crate::survey::{INQUIRY_TAG, QUESTION_TAG, REPLY_TAG, Surveying, UNTRACKED_TAG};
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
@@ -312,7 +312,7 @@ pub fn write_parcels(writer: &mut FrameWriter<'_>, body: &[u8]) -> Result<(), Wr
 mod tests {
     use super::*;
     use crate::limits::TRAILER_BYTES;
-    use crate::{decode, Header, Section};
+    use crate::{Header, Section, decode};
 
     #[test]
     fn parcels_round_trip_at_their_largest_and_truncated_ones_are_refused() {

@@ -1,8 +1,8 @@
 //! The kinds of section that a frame can carry, and the dispatch from a kind to its body's parser.
 
 use crate::body::{
-    read_eras, read_flags, read_heard, read_place, read_request, read_rows, Ack, Digest,
-    DigestRequest, EraIter, FlagIter, Heard, Hello, LimitsIter, NotKept, Rows,
+    Ack, Digest, DigestRequest, EraIter, FlagIter, Heard, Hello, LimitsIter, NotKept, Rows,
+    read_eras, read_flags, read_heard, read_place, read_request, read_rows,
 };
 use crate::error::WireError;
 use crate::spread::{Spread, WholeDigest};

@@ -49,7 +49,7 @@ pub struct WholeDigest {
 
 impl<'a> Spread<'a> {
     /// The origins, in index order. The first has index 1.
-    pub fn origins(&self) -> impl ExactSizeIterator<Item = Origin> + 'a {
+    pub fn origins(&self) -> impl ExactSizeIterator<Item = Origin> + 'a + use<'a> {
         self.origins.chunks_exact(ORIGIN_BYTES).map(|bytes| {
             let mut c = Cursor::new(bytes);
             // Neither read can fail, because the chunk has both words.
@@ -66,7 +66,7 @@ impl<'a> Spread<'a> {
     }
 
     /// All counts.
-    pub fn rows(&self) -> impl Iterator<Item = SpreadRow> + 'a {
+    pub fn rows(&self) -> impl Iterator<Item = SpreadRow> + 'a + use<'a> {
         self.keys().flat_map(|(key, counts)| {
             counts.map(move |(origin, count)| SpreadRow { key, origin, count })
         })

@@ -151,7 +151,7 @@ impl FrameWriter<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{decode, Header, Section};
+    use crate::{Header, Section, decode};
     use gabion_rule::Key;
 
     #[test]

@@ -209,7 +209,7 @@ impl FrameWriter<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{decode, Header, Section, MAX_FRAME_BYTES};
+    use crate::{Header, MAX_FRAME_BYTES, Section, decode};
 
     #[test]
     fn a_status_round_trips_and_is_an_unknown_section_to_other_readers() {

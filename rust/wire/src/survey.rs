@@ -4,7 +4,7 @@ use gabion_rule::Key;
 
 use crate::error::WireError;
 use crate::limits::KEY_BYTES;
-use crate::varint::{varint_len, Cursor, Sink};
+use crate::varint::{Cursor, Sink, varint_len};
 
 const BAD: WireError = WireError::BadSection;
 /// The bytes of keys in one part, which leaves room for the rest of a frame.

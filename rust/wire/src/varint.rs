@@ -4,8 +4,8 @@
 //! A varint has seven bits in each byte, the lowest first, and the top bit of a byte says that
 //! another follows. So 300, which is `0b10_0101100`, is `0xac 0x02`.
 
-use gabion_rule::denied::SEALED_BYTES_MAX;
 use gabion_rule::Key;
+use gabion_rule::denied::SEALED_BYTES_MAX;
 
 use crate::error::WireError;
 
@@ -181,11 +181,7 @@ impl<'b> Sink<'b> {
 
     /// The number of bytes written; `None` after an overflow.
     pub(crate) fn finish(self) -> Option<usize> {
-        if self.overflow {
-            None
-        } else {
-            Some(self.at)
-        }
+        if self.overflow { None } else { Some(self.at) }
     }
 }
 

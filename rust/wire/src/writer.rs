@@ -4,16 +4,16 @@
 use gabion_rule::Key;
 
 use crate::auth::Auth;
-use crate::body::{parts_fit, Ack, Digest, Heard, Hello, LimitEntry, NotKept, Origin, Scope};
+use crate::body::{Ack, Digest, Heard, Hello, LimitEntry, NotKept, Origin, Scope, parts_fit};
 use crate::error::WriteError;
 use crate::header::{
-    Header, FLAGS_OF_CALLER, FLAG_INTRODUCTION, FLAG_SIGNED, VERSION, VERSION_WITH_STATUS,
+    FLAG_INTRODUCTION, FLAG_SIGNED, FLAGS_OF_CALLER, Header, VERSION, VERSION_WITH_STATUS,
 };
 use crate::limits::{MAX_FRAME_BYTES, MAX_PLACE, MAX_SECTIONS_PER_FRAME, TRAILER_BYTES};
 use crate::register::{EraEntry, FlagEntry};
 use crate::section::{Section, SectionKind};
 use crate::spread::SpreadRow;
-use crate::varint::{varint_len, Sink};
+use crate::varint::{Sink, varint_len};
 
 /// Bytes before a body in the common case: kind, and a length below 128.
 const SECTION_HEAD_BYTES: usize = 2;

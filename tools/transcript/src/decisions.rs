@@ -3,20 +3,20 @@
 use std::borrow::Cow;
 use std::convert::Infallible;
 use std::error::Error;
-use std::future::{ready, Future, Ready};
+use std::future::{Future, Ready, ready};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use gabion::proxy::{self, Attempt, Config, Member};
-use gabion::rule::policy::{yaml, MapReader, Problems};
+use gabion::rule::policy::{MapReader, Problems, yaml};
 use gabion::{Decision, Families, Limiter, RateLimitLayer};
 use http::{Request, Response};
 use tower_layer::Layer;
 use tower_service::Service;
 
-use crate::draw::{Draw, DOMAIN};
+use crate::draw::{DOMAIN, Draw};
 
 const REQUESTS: usize = 120;
 /// The headers and the metrics that do not depend on the time.

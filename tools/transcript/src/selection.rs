@@ -7,7 +7,7 @@ use gabion::rule::attributes::{Found, Resolver};
 use gabion::rule::policy::parse_file;
 use gabion::rule::{FlagIdx, KeyHasher, RuleIdx, RuleTable, Scan, Share};
 
-use crate::draw::{Draw, DOMAIN};
+use crate::draw::{DOMAIN, Draw};
 
 const REQUESTS: usize = 40;
 

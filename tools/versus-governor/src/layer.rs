@@ -1,7 +1,7 @@
 //! Times what the tower layer adds to a service that does nothing.
 
 use std::convert::Infallible;
-use std::future::{ready, Future, Ready};
+use std::future::{Future, Ready, ready};
 use std::hint::black_box;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -13,7 +13,7 @@ use http::{Request, Response};
 use tower_layer::Layer;
 use tower_service::Service;
 
-use crate::{median, KEYS, ROUNDS};
+use crate::{KEYS, ROUNDS, median};
 
 struct Empty;
 

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use tokio::time::{timeout, Instant};
+use tokio::time::{Instant, timeout};
 
 use super::*;
-use crate::resolve::{Answer, Family, Resolving};
 use crate::PeerSet;
+use crate::resolve::{Answer, Family, Resolving};
 
 /// Returns its answers in order, repeating the last one, and records the time of each lookup.
 struct Script {
@@ -134,7 +134,9 @@ async fn failures_are_tried_again_in_seconds_and_keep_the_old_peers() {
     assert_eq!(run.next().await, ["10.0.0.2:7946"]);
     assert_eq!(
         run.pauses_ms(),
-        [1_000, 2_000, 4_000, 5_000, 5_000, 5_000, 1_000, 2_000, 4_000]
+        [
+            1_000, 2_000, 4_000, 5_000, 5_000, 5_000, 1_000, 2_000, 4_000
+        ]
     );
     let reports = run.reports.lock().unwrap();
     assert_eq!(reports.len(), 2, "once per outage: {reports:?}");

@@ -6,8 +6,8 @@ use futures_util::StreamExt;
 use tokio::time::timeout;
 
 use super::*;
-use crate::limits::MAX_PEERS;
 use crate::PeerSet;
+use crate::limits::MAX_PEERS;
 
 /// A temporary directory.
 struct Dir(tempfile::TempDir);

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use super::Watched;
 use super::names::{GossipPort, ServiceName};
 use super::slice::CachedSlice;
 use super::watch::Update;
-use super::Watched;
 use crate::error::DiscoveryError;
-use crate::{canonical, usable, PeerSet};
+use crate::{PeerSet, canonical, usable};
 
 /// This member's own addresses.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ impl OwnAddresses {
     }
 
     /// Orders a pod's addresses: the preferred family first, then the lowest.
-    fn rank(&self, addr: SocketAddr) -> impl Ord {
+    fn rank(&self, addr: SocketAddr) -> impl Ord + use<> {
         (addr.is_ipv6() != self.v6, addr)
     }
 }

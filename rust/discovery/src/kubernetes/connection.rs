@@ -2,7 +2,7 @@
 
 use kube::Client;
 
-use crate::error::{sanitize, DiscoveryError};
+use crate::error::{DiscoveryError, sanitize};
 
 /// An API client, with its default namespace and server.
 #[derive(Clone)]

@@ -11,8 +11,8 @@ use futures_util::future::{BoxFuture, FutureExt};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
-use super::connection::{access, Connection};
-use crate::error::{root_cause, DiscoveryError};
+use super::connection::{Connection, access};
+use crate::error::{DiscoveryError, root_cause};
 use crate::limits::KUBE_CONNECT_MS;
 
 /// Builds a client from these files, merged into one configuration.

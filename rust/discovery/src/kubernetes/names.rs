@@ -7,8 +7,7 @@ use std::str::FromStr;
 
 use crate::error::DiscoveryError;
 
-const LABEL: &str =
-    "use lower-case letters, digits and `-`, at most 63, with a letter or digit at \
+const LABEL: &str = "use lower-case letters, digits and `-`, at most 63, with a letter or digit at \
                      both ends";
 const PORT: &str = "write the name of the Service's port, such as gossip (at most 15 lower-case \
                     letters, digits and `-`), or its number, 1 to 65535";

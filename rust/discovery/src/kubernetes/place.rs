@@ -8,11 +8,11 @@ use std::path::PathBuf;
 
 use http::uri::Authority;
 
-use super::connection::{access, Connection};
+use super::connection::{Connection, access};
 use super::kubeconfig::{self, Connect};
 use super::names::is_label;
 use super::pod;
-use crate::error::{root_cause, DiscoveryError};
+use crate::error::{DiscoveryError, root_cause};
 
 /// Where a pod finds its service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

@@ -196,7 +196,7 @@ fn list(ports: &[Port]) -> Box<str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{json, Value};
+    use serde_json::{Value, json};
 
     fn cached(ports: Value, wanted: &str, named: bool) -> CachedSlice {
         let slice = json!({

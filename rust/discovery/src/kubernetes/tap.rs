@@ -14,17 +14,17 @@ use bytes::Bytes;
 use http::header::RETRY_AFTER;
 use http::{Request, Response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use kube::client::Body;
 use kube::Client;
+use kube::client::Body;
 use tokio::time::{Instant, Sleep};
 use tower_service::Service;
 
 use super::retry::Jitter;
+use crate::Health;
 use crate::limits::{
     KUBE_ANSWER_MS, KUBE_MAX_EVENT_BYTES, KUBE_MAX_LIST_BYTES, KUBE_MAX_RETRY_AFTER_MS,
     KUBE_SHORT_WATCH_MS, KUBE_SILENCE_MS,
 };
-use crate::Health;
 
 const SILENCE: Duration = Duration::from_millis(KUBE_SILENCE_MS);
 

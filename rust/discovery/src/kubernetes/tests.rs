@@ -8,7 +8,7 @@ use kube::Client;
 
 use super::connection::Connection;
 use super::*;
-use fake::{slice, Fake, InMemory};
+use fake::{Fake, InMemory, slice};
 
 mod fake;
 mod faults;

@@ -15,11 +15,11 @@ use tokio::time::Instant;
 
 use super::advice;
 use super::connection::Connection;
-use super::names::{within, GossipPort, ServiceName};
+use super::names::{GossipPort, ServiceName, within};
 use super::place::Place;
-use super::slice::{CachedSlice, Slice, SERVICE_LABEL};
+use super::slice::{CachedSlice, SERVICE_LABEL, Slice};
 use super::tap::{Tap, WatchState};
-use crate::error::{root_cause, sanitize, DiscoveryError, ThrottledReporter};
+use crate::error::{DiscoveryError, ThrottledReporter, root_cause, sanitize};
 use crate::limits::{KUBE_FAILURES_BEFORE_ANEW, KUBE_WATCH_S};
 
 /// How the API server is reached.

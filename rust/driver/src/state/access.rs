@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use gabion_node::{Node, Now};
 use gabion_pump::{Counters, Pump};
-use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::Persistence;
 use crate::clock::wall_clock_ns;

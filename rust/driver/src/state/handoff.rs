@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind::Interrupted, Seek as _};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use rustix::fs::{fcntl_lock, FlockOperation};
+use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::access::Access;
 use super::format::{Header, Rejection};

@@ -1,8 +1,8 @@
 //! Load progress and metrics of the state file, kept in 64-bit words so that nginx's processes can
 //! share them in a zone.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::exports::StateLoss;

@@ -6,8 +6,8 @@ use gabion_node::Count;
 use gabion_rule::{Key, KeyHasher};
 use gabion_wire::{EraEntry, FlagEntry, Origin};
 
-use super::format::{verify, Batch, Encoder, Header, Rejection};
-use super::{store, KeySecret};
+use super::format::{Batch, Encoder, Header, Rejection, verify};
+use super::{KeySecret, store};
 use crate::orders::Registers;
 
 const GOLDEN: &[u8] = include_bytes!("v1.golden");
@@ -99,9 +99,11 @@ fn a_shared_secret_identifies_the_file_and_is_not_stored() {
     let header =
         |secret, cluster| Header::new(&KeySecret::Shared(KeyHasher::new(secret)), cluster, 1);
     let ours = header(SECRET, 7);
-    assert!(!encode(&ours, &golden().1)
-        .windows(16)
-        .any(|bytes| bytes == SECRET));
+    assert!(
+        !encode(&ours, &golden().1)
+            .windows(16)
+            .any(|bytes| bytes == SECRET)
+    );
     assert_eq!(ours.secret(), None);
     assert!(
         header(SECRET, 0).check_owner(&ours).is_ok(),

@@ -8,7 +8,7 @@ use gabion_node::internal::STOPS;
 use gabion_wire::Tombstone;
 
 use super::access::Access;
-use super::format::{verify, Batch, Encoder, Header, Rejection, Trailer};
+use super::format::{Batch, Encoder, Header, Rejection, Trailer, verify};
 use crate::orders::Registers;
 
 /// Counts per job, which bounds how long the driver's loop is occupied.

@@ -5,7 +5,7 @@ use std::path::Path;
 use gabion_pump::Joined;
 
 use super::*;
-use crate::{spawn_persistent, KeySecret, Persistence, StateFile, StateStatus};
+use crate::{KeySecret, Persistence, StateFile, StateStatus, spawn_persistent};
 
 const SAVED_AT: &str = "gabion_state_file_saved_timestamp_seconds";
 

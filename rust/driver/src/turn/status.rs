@@ -4,13 +4,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use gabion_discovery::Health;
-use gabion_pump::internal::{Connection, Phase};
 use gabion_pump::Counters;
+use gabion_pump::internal::{Connection, Phase};
 use gabion_wire::Origin;
 
 use super::Loop;
 use crate::clock::difference_ns;
-use crate::exports::{earlier_peers, Circumstances};
+use crate::exports::{Circumstances, earlier_peers};
 use crate::health::log_readiness;
 use crate::limits::{SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS};
 use crate::socket::Binder;

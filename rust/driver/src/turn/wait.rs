@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use gabion_pipeline::internal::idle::Plan;
+use gabion_pipeline::idle::Plan;
 use gabion_pipeline::wake::Sleep;
 use gabion_pump::Counters;
 
@@ -29,12 +29,12 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             let pause = self.pause(sleep.until_ns, mono_ns);
             self.wait_for_event(pause, sleep.wakeable).await;
         }
-        if self.rest.is_resting() {
-            if let Some(idle) = self.shared.waker.idle() {
-                let mono_ns = monotonic_ns();
-                let late_ns = self.rest.end(idle, mono_ns).unwrap_or(0);
-                self.node.rested_until(mono_ns - late_ns);
-            }
+        if self.rest.is_resting()
+            && let Some(idle) = self.shared.waker.idle()
+        {
+            let mono_ns = monotonic_ns();
+            let late_ns = self.rest.end(idle, mono_ns).unwrap_or(0);
+            self.node.rested_until(mono_ns - late_ns);
         }
     }
 
@@ -60,10 +60,10 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// The length of the timer for a sleep until `until_ns`.
     fn pause(&self, until_ns: u64, mono_ns: u64) -> Duration {
         let mut due_ns = until_ns;
-        if let Some(retry_ns) = self.port.retry_at_ns() {
-            if !self.holds_gossip() {
-                due_ns = due_ns.min(retry_ns);
-            }
+        if let Some(retry_ns) = self.port.retry_at_ns()
+            && !self.holds_gossip()
+        {
+            due_ns = due_ns.min(retry_ns);
         }
         if let Some(survey_ns) = self.kept.commands.surveyor.deadline_ns() {
             due_ns = due_ns.min(survey_ns);

@@ -1,7 +1,7 @@
 //! Envoy's types and callbacks. The callbacks are looked up at run time, so that an Envoy which
 //! lacks one gets an explanation instead of the dynamic linker's error.
 
-use std::ffi::{c_void, CStr};
+use std::ffi::{CStr, c_void};
 use std::sync::OnceLock;
 
 /// The first release that has every required callback below.

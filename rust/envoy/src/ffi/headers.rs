@@ -9,8 +9,8 @@ use std::marker::PhantomData;
 use std::mem::MaybeUninit;
 use std::ptr::null_mut;
 
-use super::abi::{envoy, Buffer, Object};
-use super::host::{call, HostStream};
+use super::abi::{Buffer, Object, envoy};
+use super::host::{HostStream, call};
 
 /// Room for the headers that Envoy accepts by default, and for the headers that Envoy adds.
 const LISTED_MAX: usize = 112;

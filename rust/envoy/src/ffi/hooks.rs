@@ -6,7 +6,7 @@
 
 use std::ffi::c_char;
 use std::hint::cold_path;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr::{null, null_mut};
 
 use super::abi::{self, Buffer, Object};
@@ -77,7 +77,7 @@ unsafe fn on_stream<T>(
     result
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 extern "C" fn envoy_dynamic_module_on_program_init() -> *const c_char {
     if let Err(missing) = abi::resolve() {
         let least = abi::ENVOY_MIN;
@@ -100,7 +100,7 @@ extern "C" fn envoy_dynamic_module_on_program_init() -> *const c_char {
     }
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_new(
     host: Object,
     name: Buffer,
@@ -115,7 +115,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_new(
     configured(|| Filter::new(&host, &String::from_utf8_lossy(name), text))
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_scheduled(
     host: Object,
     filter: *const Filter,
@@ -124,13 +124,13 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_scheduled(
     caught(|| unsafe { (*filter).on_main_thread(&HostFilter::new(host)) });
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_destroy(filter: *mut Filter) {
     // SAFETY: as in the module's comment.
     unsafe { destroy(filter) }
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_per_route_config_new(
     _name: Buffer,
     text: Buffer,
@@ -139,7 +139,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_per_route_config_new(
     configured(|| Route::parse(unsafe { text.bytes() }))
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_per_route_config_destroy(
     route: *mut Route,
 ) {
@@ -147,13 +147,13 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_per_route_config_destro
     unsafe { destroy(route) }
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 extern "C" fn envoy_dynamic_module_on_http_filter_new(filter: *const Filter) -> *mut Bound {
     let stream = Stream::default();
     Box::into_raw(Box::new(Bound { stream, filter }))
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_request_headers(
     host: Object,
     stream: *const Bound,
@@ -173,7 +173,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_request_headers(
     }
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_scheduled(
     host: Object,
     stream: *const Bound,
@@ -190,7 +190,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_scheduled(
     }
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_headers(
     host: Object,
     stream: *const Bound,
@@ -200,7 +200,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_headers(
     CONTINUE
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_trailers(
     host: Object,
     stream: *const Bound,
@@ -214,7 +214,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_trailers(
     CONTINUE
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_stream_complete(
     host: Object,
     stream: *const Bound,
@@ -227,7 +227,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_stream_complete(
     };
 }
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_destroy(stream: *mut Bound) {
     // SAFETY: as in the module's comment.
     unsafe { destroy(stream) }
@@ -238,7 +238,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_destroy(stream: *mut Bo
 macro_rules! unused {
     ($($name:literal)*) => {$(
         const _: () = {
-            #[export_name = concat!("envoy_dynamic_module_on_http_filter_", $name)]
+            #[unsafe(export_name = concat!("envoy_dynamic_module_on_http_filter_", $name))]
             extern "C" fn hook() -> u32 {
                 CONTINUE
             }

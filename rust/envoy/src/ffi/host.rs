@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use tracing::Level;
 
-use super::abi::{envoy, Buffer, Object};
+use super::abi::{Buffer, Object, envoy};
 use super::headers::{Listing, Room};
 use crate::response::Rejection;
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use gabion::proxy::Member;
 
 use super::versions::{self, Transition};
-use super::{with_hosted, Entry, HOSTED};
+use super::{Entry, HOSTED, with_hosted};
 use crate::admin::Admin;
 use crate::{background, ffi, lock};
 
@@ -75,10 +75,8 @@ fn run() {
             } else {
                 pause = pause.min(CATCH_UP_POLL);
             }
-            if is_tick {
-                if let Some(scheduler) = &accepted[0].scheduler {
-                    scheduler.schedule();
-                }
+            if is_tick && let Some(scheduler) = &accepted[0].scheduler {
+                scheduler.schedule();
             }
         }
         thread::park_timeout(pause);

@@ -16,7 +16,7 @@ use gabion::rule::limits::MAX_DOCUMENT_BYTES;
 
 use super::Entry;
 use crate::config::Config;
-pub(super) use conflicts::{check, Arrival};
+pub(super) use conflicts::{Arrival, check};
 pub(super) use edits::source;
 pub(super) use transition::Transition;
 

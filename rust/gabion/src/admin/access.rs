@@ -40,8 +40,7 @@ impl Access<'_> {
         let setting = self.setting;
         // DNS rebinding lets a web page reach loopback, but under its own host name.
         if self.exposure == Exposure::Loopback && !host.is_none_or(is_local) {
-            let error =
-                "this server is on loopback and accepts only an IP address or `localhost`; \
+            let error = "this server is on loopback and accepts only an IP address or `localhost`; \
                          set the Host header accordingly";
             return Some(Response::coded(421, ErrorCode::ForeignHost, error));
         }

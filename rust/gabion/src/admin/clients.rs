@@ -4,17 +4,17 @@ use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
-use gabion_rule::internal::network::{hops_in, network_in, Network, Prefixes};
 use gabion_rule::KeyHasher;
+use gabion_rule::manual::{ACTIVE_MAX, Kind, Manual, Topic};
+use gabion_rule::network::{Network, Prefixes, hops_in, network_in};
 use gabion_table::denied::DeniedKeys;
 
 use super::commands::Controller;
 use super::concerns::Concerns;
-use super::decree::{reason_of, too_many, Decree, Noun};
+use super::decree::{Decree, Noun, reason_of, too_many};
 use super::effect::counts_while_exempt;
 use super::error::ErrorCode;
-use super::known::{id_text, Listed};
+use super::known::{Listed, id_text};
 use super::query::Query;
 use super::reader::Reader;
 use super::reply::{HeldClient, ListedClient, ManualChange};

@@ -3,7 +3,7 @@
 use gabion_driver::{DriverHandle, OrderError};
 use gabion_node::Reach;
 use gabion_rule::policy::yaml::nearest;
-use gabion_rule::{flag_name, limiter_name, Order, RuleTable, Share};
+use gabion_rule::{Order, RuleTable, Share, flag_name, limiter_name};
 use thiserror::Error;
 
 use crate::control::Registry;

@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 
 use gabion_driver::internal::Gap;
-use gabion_rule::internal::attributes::rival_client_addresses;
-use gabion_rule::internal::manual::Kind;
-use gabion_rule::internal::network::Network;
+use gabion_rule::attributes::given::rival_client_addresses;
+use gabion_rule::manual::Kind;
+use gabion_rule::network::Network;
 use gabion_rule::{Mode, RuleTable};
 use serde::{Deserialize, Serialize};
 
-use super::commands::Controller;
-use super::inquiry::{json_len, Inquiry, Replies, NO_KEYS};
 use super::Admin;
+use super::commands::Controller;
+use super::inquiry::{Inquiry, NO_KEYS, Replies, json_len};
 use crate::instance::Limit;
 use crate::internal::survey::unanswered;
 use crate::prose::listed;

@@ -1,15 +1,15 @@
 //! Why a command about a key may not hold at a peer: its rule differs there. spec: ban-22
 
-use gabion_rule::internal::manual::Kind;
+use gabion_rule::manual::Kind;
 use gabion_rule::{Mode, Rule};
 use gabion_table::Mem;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::console::health::peers_with_other_rules;
 use super::Admin;
+use super::console::health::peers_with_other_rules;
 use crate::instance::Limit;
-use crate::sampling::text::{fnv1a, FNV_START};
+use crate::sampling::text::{FNV_START, fnv1a};
 
 /// The rule of a command. Hashes keep it within a frame.
 #[derive(Serialize, Deserialize)]

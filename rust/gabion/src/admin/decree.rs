@@ -2,12 +2,12 @@
 
 use gabion_node::Reach;
 use gabion_rule::denied::Dated;
-use gabion_rule::internal::manual::{Kind, Manual, REASON_BYTES_MAX, SECONDS_MAX};
-use gabion_rule::{parse_duration_ns, DurationText, Key, KeyHasher};
+use gabion_rule::manual::{Kind, Manual, REASON_BYTES_MAX, SECONDS_MAX};
+use gabion_rule::{DurationText, Key, KeyHasher, parse_duration_ns};
 use gabion_table::denied::DeniedKeys;
 use gabion_wire::internal::RELEASE_WITH_CLIENTS;
 
-use super::commands::{reach_name, reach_text, Controller};
+use super::commands::{Controller, reach_name, reach_text};
 use super::error::ErrorCode;
 use super::query::Query;
 use super::reply::ManualChange;
@@ -47,8 +47,7 @@ impl Noun {
 }
 
 pub(super) fn too_many() -> Response {
-    let error =
-        "too many keys are banned or exempted by hand, so nothing was changed; put them in \
+    let error = "too many keys are banned or exempted by hand, so nothing was changed; put them in \
                  a lookup instead";
     Response::coded(409, ErrorCode::TooManyKeys, error)
 }

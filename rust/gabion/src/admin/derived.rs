@@ -1,12 +1,12 @@
 //! Follows the policy's derived attributes from a value that an operator has typed.
 
 use gabion_rule::attributes::Derivation;
-use gabion_rule::internal::lists::list_of;
-use gabion_rule::internal::network::Network;
+use gabion_rule::lists::list_of;
+use gabion_rule::network::Network;
 use gabion_rule::{Matching, Rule, RuleIdx, RuleTable};
 
-use super::target::{counted_by, Target};
 use super::Descriptor;
+use super::target::{Target, counted_by};
 
 /// The keys of a rule that lookups and captures give for `text`. spec: his-4
 pub(super) fn keys_from(rules: &RuleTable, rule: usize, text: &[u8]) -> Vec<Target<'static>> {

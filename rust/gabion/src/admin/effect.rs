@@ -1,13 +1,13 @@
 //! Says what a ban or an exemption of a key under a rule does to its requests. spec: ban-12, ban-20
 
-use gabion_rule::internal::attributes::{excludes, with_given};
+use gabion_rule::attributes::given::{excludes, with_given};
 use gabion_rule::{
     Aside, Context, Dropped, FlagIdx, FlagStates, Matching, Mode, Rule, RuleIdx, Scan,
 };
 use gabion_table::Mem;
 
 use super::known::id_in;
-use super::target::{borrowed, Counter};
+use super::target::{Counter, borrowed};
 use super::{Admin, Descriptor};
 use crate::instance::Limit;
 use crate::pipeline;

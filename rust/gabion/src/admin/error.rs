@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use super::reply::Failure;
 use super::Response;
+use super::reply::Failure;
 
 /// Why a request failed. The manual's admin API page describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

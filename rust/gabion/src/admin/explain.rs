@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use gabion_admit::Outcome;
-use gabion_rule::internal::own_limits::{self, OwnLimit};
+use gabion_rule::own_limits::{self, OwnLimit};
 use gabion_rule::{
     Applies, Counted, FlagIdx, Key, KeyHasher, Matching, Rule, RuleIdx, RuleTable, Share,
 };
@@ -14,23 +14,23 @@ use gabion_table::{Mem, Table};
 use serde::Deserialize as _;
 
 use super::derived::peer_of_client;
-use super::known::{ends_in_id, find, id, id_in, Known, Listed};
-use super::query::{parse_descriptor, parse_entry, Query};
+use super::known::{Known, Listed, ends_in_id, find, id, id_in};
+use super::query::{Query, parse_descriptor, parse_entry};
 use super::quota::limit_of_listed;
 use super::reader::Reader;
 use super::reply::{AppliedRule, Explained, ExplainedDescriptor, ExplainedRule, SkippedRule};
 use super::target::borrowed;
 use super::unmask::{is_masked, sought};
-use super::{clients, Admin, Request, Response};
+use super::{Admin, Request, Response, clients};
 use crate::denied::credential::credential_start;
 use crate::explain::Explanation;
 use crate::in_flight::Usage;
 use crate::instance::Limit;
 use crate::internal::masking::{
-    masked_clauses, masked_description, masked_rule, masked_text, MASK,
+    MASK, masked_clauses, masked_description, masked_rule, masked_text,
 };
 use crate::pipeline::bans::Ban;
-use crate::pipeline::internal::clients::Client;
+use crate::pipeline::clients::Client;
 use crate::pipeline::{Batch, Check, Descriptor, Rules, Store};
 
 /// The most descriptors that one request may have explained.

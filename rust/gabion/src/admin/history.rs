@@ -7,29 +7,29 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_driver::internal::Gap;
-use gabion_rule::internal::manual;
-use gabion_rule::internal::network::Network;
-use gabion_rule::internal::queue::Queue;
+use gabion_rule::manual;
+use gabion_rule::network::Network;
+use gabion_rule::queue::Queue;
 use gabion_rule::{Key, KeyHasher, RuleIdx};
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-pub(super) use recall::{recall, Recalled, Sought};
+pub(super) use recall::{Recalled, Sought, recall};
 
 use super::derived::keys_from;
-use super::inquiry::{hasher, Inquiry, Replies};
+use super::inquiry::{Inquiry, Replies, hasher};
 use super::known::Listed;
 use super::query::Query;
 use super::reader::Reader;
 use super::shared_key::generalised;
 use super::target::Target;
-use super::{clients, Admin, Request, Response};
+use super::{Admin, Request, Response, clients};
 use crate::instance::Limit;
-use crate::internal::history::{Kind, Row, DAY_S, PAUSE_S};
-use crate::internal::masking::{masked_key, MASK};
+use crate::internal::history::{DAY_S, Kind, PAUSE_S, Row};
+use crate::internal::masking::{MASK, masked_key};
 use crate::internal::survey::Survey;
 use crate::key_id::{id, id_in, id_text, unambiguous};
-use recall::{hash_of, text, time_s, Fields, ITEMS_MAX};
+use recall::{Fields, ITEMS_MAX, hash_of, text, time_s};
 
 const SHOWN: usize = 100;
 /// With these, each cut to its last digits, an inquiry fits one frame.

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 
 use gabion_driver::internal::Gap;
-use gabion_rule::denied::{Scope, RECENT_MS};
-use gabion_rule::internal::manual::Kind;
-use gabion_rule::internal::own_limits;
-use gabion_rule::internal::own_limits::rows::{self, Tally};
+use gabion_rule::denied::{RECENT_MS, Scope};
+use gabion_rule::manual::Kind;
+use gabion_rule::own_limits;
+use gabion_rule::own_limits::rows::{self, Tally};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Key, Rule};
 use gabion_table::Mem;
@@ -16,16 +16,16 @@ use super::inquiry::Replies;
 use super::known::{Known, Listed};
 use super::networks;
 use super::query::Query;
-use super::quota::{limit_of_listed, Quota};
+use super::quota::{Quota, limit_of_listed};
 use super::reader::Reader;
 use super::reply::{Coverage, KeyList, ListedKey, RuleKeys};
 use super::target::reference;
-use super::{clients, Admin, Request, Response};
+use super::{Admin, Request, Response, clients};
 use crate::in_flight::Usage;
 use crate::instance::{Instance, Limit};
 use crate::internal::masking::masked_limiter;
 use crate::internal::survey::{Question, Survey};
-use crate::pipeline::internal::lifecycle::Plans;
+use crate::pipeline::lifecycle::Plans;
 use crate::sampling::HALF_LIFE_S;
 use crate::status::{self, Streamed};
 

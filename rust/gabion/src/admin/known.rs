@@ -5,20 +5,20 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_rule::denied::Scope;
-use gabion_rule::internal::manual::{Kind, Manual, Topic};
+use gabion_rule::manual::{Kind, Manual, Topic};
 use gabion_rule::{Key, KeyHasher, Mode};
 use gabion_table::denied::Entry;
 use gabion_wire::internal::BusyKey;
 
+use super::Admin;
 use super::decree::reason_of;
 use super::reader::Reader;
 use super::shared_key::generalised;
-use super::Admin;
 use crate::denied::unseal;
 use crate::instance::{Instance, Limit};
 use crate::internal::masking::MASK;
 use crate::internal::survey::Survey;
-pub(crate) use crate::key_id::{ends_in_id, id, id_in, id_text, is_cut, Id};
+pub(crate) use crate::key_id::{Id, ends_in_id, id, id_in, id_text, is_cut};
 use crate::sampling::KEYS_PER_RULE;
 
 /// One key of a rule.

@@ -1,16 +1,16 @@
 //! The `ban` and `exempt` routes, for a key of a rule. spec: ban-12, ban-20
 
 use gabion_node::Reach;
-use gabion_rule::internal::lists::list_of;
-use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
-use gabion_rule::internal::network::network_in;
-use gabion_rule::internal::own_limits::OwnLimit;
+use gabion_rule::lists::list_of;
+use gabion_rule::manual::{ACTIVE_MAX, Kind, Manual, Topic};
+use gabion_rule::network::network_in;
+use gabion_rule::own_limits::OwnLimit;
 use gabion_table::Mem;
 
-use super::commands::{reach_name, Controller};
+use super::commands::{Controller, reach_name};
 use super::concerns::Concerns;
-use super::counterparts::{may_differ, Subject};
-use super::decree::{too_many, Decree, Noun};
+use super::counterparts::{Subject, may_differ};
+use super::decree::{Decree, Noun, too_many};
 use super::effect::counts_while_exempt;
 use super::error::ErrorCode;
 use super::inquiry::Inquiry;
@@ -20,8 +20,8 @@ use super::quota::limit_of;
 use super::reader::Reader;
 use super::reply::{ChangedCounter, ManualChange};
 use super::shared_key::{is_shared, pattern_of};
-use super::target::{borrowed, counted_by, has_manual, is_banned, is_counted, Counter, Target};
-use super::{clients, spelling, Admin, Request, Response};
+use super::target::{Counter, Target, borrowed, counted_by, has_manual, is_banned, is_counted};
+use super::{Admin, Request, Response, clients, spelling};
 use crate::denied::seal;
 
 const USAGE: &str = "POST /ban or /exempt?limiter=NAME&entry=KEY=VALUE&for=1h, with entry once \

@@ -32,14 +32,14 @@ mod unmask;
 mod usage;
 mod writes;
 
-use gabion_rule::internal::network::Network;
+use gabion_rule::network::Network;
 use gabion_rule::{KeyHasher, RuleIdx, RuleTable};
 use serde::Serialize;
 use serde_json::Value;
 
-pub use access::{Access, Exposure, CHALLENGE};
+pub use access::{Access, CHALLENGE, Exposure};
 pub use keys::KEYS_SHOWN;
-pub use query::{parse_descriptor, Descriptor};
+pub use query::{Descriptor, parse_descriptor};
 pub use routes::INDEX;
 pub use writes::write;
 
@@ -47,7 +47,7 @@ use crate::instance::{Instance, State};
 use crate::internal::heap;
 use crate::internal::survey::{Asked, Survey};
 use crate::metrics::{Format, Scrape};
-use crate::pipeline::internal::clients::ADDRESS_NAMES;
+use crate::pipeline::clients::ADDRESS_NAMES;
 use crate::status;
 use error::ErrorCode;
 use inquiry::{Inquiry, NO_KEYS};

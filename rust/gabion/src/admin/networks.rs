@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use gabion_driver::internal::Gap;
-use gabion_rule::internal::network::Network;
+use gabion_rule::network::Network;
 use serde::{Deserialize, Serialize};
 
+use super::Admin;
 use super::inquiry::{Replies, Report};
 use super::reader::Reader;
 use super::reply::Coverage;
-use super::Admin;
 use crate::internal::history::Ranking;
 
 const SHOWN: usize = 10;

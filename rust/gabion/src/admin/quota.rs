@@ -3,15 +3,15 @@
 //! A sample or a denial records the limit of its request, which a reload or a change of plan can
 //! outdate. So that record is used only if the rules and the key's text do not tell the limit.
 
-use gabion_rule::internal::attributes::with_given;
-use gabion_rule::internal::own_limits::{self, OwnLimit};
+use gabion_rule::attributes::given::with_given;
+use gabion_rule::own_limits::{self, OwnLimit};
 use gabion_rule::{Entries, Key, Matching, Mode, Rule, RuleIdx};
 use gabion_table::limits::OPEN_LIMIT;
 
+use super::Admin;
 use super::known::Known;
 use super::query::parse_descriptor;
 use super::target::{borrowed, decoded};
-use super::Admin;
 use crate::instance::Limit;
 use crate::pipeline::Entry;
 

@@ -7,7 +7,7 @@ use super::access::is_local;
 use super::known::id_text;
 use super::{Access, Admin, Request, Response};
 use crate::instance::{Instance, Limit};
-use crate::internal::masking::{masked_key, masked_limiter, masked_rule, Disclosure};
+use crate::internal::masking::{Disclosure, masked_key, masked_limiter, masked_rule};
 
 /// With this header, a request's host name counts as the member's own. Browsers let no page set a
 /// header that starts with `Sec-`.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Any reply whose status is not 200.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,17 +1,17 @@
 //! The `reset` route: clears the counters that a request means, and lifts their bans.
 
-use gabion_admit::internal::period::Periods;
-use gabion_rule::internal::manual::Kind;
-use gabion_table::internal::Loss;
+use gabion_admit::period::Periods;
+use gabion_rule::manual::Kind;
 use gabion_table::Forget;
+use gabion_table::internal::Loss;
 
-use super::commands::{reach_name, reach_text, CommandError, Controller};
+use super::commands::{CommandError, Controller, reach_name, reach_text};
 use super::decree::Decree;
 use super::known::Listed;
 use super::query::Query;
 use super::reply::{CounterReset, DomainReset, KeyReset, LimiterReset};
-use super::target::{has_manual, is_counted, Counter, Target};
-use super::{clients, Admin, Request, Response};
+use super::target::{Counter, Target, has_manual, is_counted};
+use super::{Admin, Request, Response, clients};
 use crate::instance::Limit;
 use crate::internal::events::{self, Event};
 use crate::internal::masking::masked_limiter;

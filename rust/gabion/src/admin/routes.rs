@@ -218,10 +218,11 @@ mod tests {
     fn each_route_has_its_row_and_is_found_by_its_path() {
         for (at, spec) in ROUTES.iter().enumerate() {
             assert_eq!(spec.route as usize, at);
-            assert!(spec
-                .help
-                .lines()
-                .all(|line| line[5..].starts_with(spec.path)));
+            assert!(
+                spec.help
+                    .lines()
+                    .all(|line| line[5..].starts_with(spec.path))
+            );
             let path = spec.path.replace("/flags/", "/flags/name");
             let expected = (!spec.needs_runtime).then_some(spec.route);
             assert_eq!(Route::find(spec.method, &path), expected);

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use gabion_rule::internal::lists::entries_of;
-use gabion_rule::internal::network::{Network, Prefixes};
 use gabion_rule::Matching;
+use gabion_rule::lists::entries_of;
+use gabion_rule::network::{Network, Prefixes};
 
 use super::known::id_in;
 use super::{Admin, Descriptor};

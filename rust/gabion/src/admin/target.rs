@@ -1,21 +1,21 @@
 //! Finds the counters that a command means by a limiter and a key's entries.
 
 use gabion_rule::attributes::Derivation;
-use gabion_rule::internal::attributes::{with_given, Scope};
-use gabion_rule::internal::manual::Kind;
+use gabion_rule::attributes::given::{Scope, with_given};
+use gabion_rule::manual::Kind;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Key, KeyHasher, Matching, OverrideUnit, Rule, RuleIdx, RuleTable, ValuePattern};
 use gabion_table::denied::Entry;
 use gabion_table::{Mem, Table};
 
-use super::addresses::{mapped_ipv4, respelt_ipv6, with_binary_addresses, IPV6_PREFIXES};
+use super::addresses::{IPV6_PREFIXES, mapped_ipv4, respelt_ipv6, with_binary_addresses};
 use super::error::ErrorCode;
-use super::known::{find, id_in, may_be_literal, Known, Listed};
-use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
+use super::known::{Known, Listed, find, id_in, may_be_literal};
+use super::query::{Descriptor, Query, parse_descriptor, parse_entry};
 use super::shared_key::{generalised, is_shared};
 use super::unmask::{identify, is_masked};
-use super::{spelling, Admin, Response};
-use crate::instance::{override_name, Limit};
+use super::{Admin, Response, spelling};
+use crate::instance::{Limit, override_name};
 use crate::internal::masking::masked_limiter;
 use crate::internal::overrides::Override;
 use crate::sampling::text::Formatter;
@@ -264,10 +264,11 @@ impl<'a> Target<'a> {
         let texts = entries.iter().map(|(k, v)| [&**k, &**v].join(&b'='));
         let text = Vec::from_iter(texts).join(&b',');
         // Logs join a key's entries with commas.
-        if entries.len() == 1 && parts.len() > 1 {
-            if let Ok(joined) = parse_descriptor(&text) {
-                return (joined, text);
-            }
+        if entries.len() == 1
+            && parts.len() > 1
+            && let Ok(joined) = parse_descriptor(&text)
+        {
+            return (joined, text);
         }
         (entries, text)
     }

@@ -3,10 +3,10 @@
 
 use gabion_rule::Key;
 
-use super::known::{id_in, Known, Listed};
+use super::Admin;
+use super::known::{Known, Listed, id_in};
 use super::reader::Reader;
 use super::target::reference;
-use super::Admin;
 use crate::instance::Limit;
 use crate::internal::masking::MASK;
 

@@ -7,18 +7,18 @@ mod period;
 
 use gabion_admit::Plan;
 use gabion_rule::attributes::Derivation;
-use gabion_rule::internal::lists::list_of;
-use gabion_rule::internal::manual::Kind;
-use gabion_rule::internal::own_limits::{self, rows, OwnLimit};
+use gabion_rule::lists::list_of;
+use gabion_rule::manual::Kind;
+use gabion_rule::own_limits::{self, OwnLimit, rows};
 use gabion_rule::{Key, Rule};
 
 use super::keys::{plans_of, used};
 use super::known::Listed;
 use super::query::Query;
-use super::quota::{limit_of, Quota};
+use super::quota::{Quota, limit_of};
 use super::reader::Reader;
 use super::reply::{KeyUsage, UsagePage};
-use super::target::{borrowed, counted_by, is_banned, Counter, Target};
+use super::target::{Counter, Target, borrowed, counted_by, is_banned};
 use super::{Admin, Request, Response};
 use crate::in_flight::Usage;
 use crate::instance::Limit;

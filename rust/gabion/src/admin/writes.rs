@@ -3,15 +3,15 @@
 
 use gabion_driver::{DriverHandle, OrderError};
 use gabion_node::Reach;
-use gabion_rule::internal::manual::Kind;
 use gabion_rule::Share;
+use gabion_rule::manual::Kind;
 
-use super::commands::{reach_name, reach_text, CommandError, Controller};
+use super::commands::{CommandError, Controller, reach_name, reach_text};
 use super::error::ErrorCode;
 use super::query::Query;
 use super::reply::FlagChange;
 use super::routes::{Method, Route};
-use super::{clients, manual, reset, Admin, Request, Response};
+use super::{Admin, Request, Response, clients, manual, reset};
 
 const FLAG: &str = "POST /flags/NAME?value=on, off, 25% or default";
 

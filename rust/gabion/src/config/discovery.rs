@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 #[cfg(feature = "kubernetes")]
-use gabion_discovery::kubernetes::{namespace, Place, Watched};
-#[cfg(feature = "kubernetes")]
 use gabion_discovery::KubernetesPeers;
 use gabion_discovery::PeerAddress;
+#[cfg(feature = "kubernetes")]
+use gabion_discovery::kubernetes::{Place, Watched, namespace};
 use gabion_rule::policy::MapReader;
 
 use super::address;

@@ -8,10 +8,10 @@ use gabion_rule::policy::MapReader;
 use gabion_wire::KeyRing;
 
 use super::discovery::peers;
-use super::{address, file_of, Discovery};
+use super::{Discovery, address, file_of};
 use crate::cluster::{Cluster, Peers, STANDALONE};
 use crate::files;
-use crate::settings::{Missing, Syntax, Tuning, SETTINGS};
+use crate::settings::{Missing, SETTINGS, Syntax, Tuning};
 
 /// Gossip settings.
 #[derive(Debug)]
@@ -151,10 +151,10 @@ pub fn tuning(map: &mut MapReader<'_, '_>, section: &str, notices: &mut Vec<Stri
         let Some(key) = setting.path.strip_prefix(section) else {
             continue;
         };
-        if let Some(text) = map.node(key).and_then(|node| node.as_text()) {
-            if setting.apply_keyword(text, &mut tuning) {
-                continue;
-            }
+        if let Some(text) = map.node(key).and_then(|node| node.as_text())
+            && setting.apply_keyword(text, &mut tuning)
+        {
+            continue;
         }
         let value = match setting.syntax {
             Syntax::Number => map.u64_in(key, setting.range.clone()),

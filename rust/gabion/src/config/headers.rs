@@ -1,9 +1,9 @@
 //! The setting `response_headers`.
 
 use gabion_admit::headers::Families;
-use gabion_rule::internal::on_off::is_off;
-use gabion_rule::policy::yaml::nearest;
+use gabion_rule::on_off::is_off;
 use gabion_rule::policy::MapReader;
+use gabion_rule::policy::yaml::nearest;
 
 /// Which responses carry headers or metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

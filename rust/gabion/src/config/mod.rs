@@ -10,13 +10,13 @@ mod rules_file;
 use std::net::SocketAddr;
 use std::path::Path;
 
-pub use discovery::{discovery, Discovery, Kubernetes};
+pub use discovery::{Discovery, Kubernetes, discovery};
 use gabion_driver::StateFile;
-use gabion_rule::internal::on_off::is_off;
-use gabion_rule::policy::MapReader;
 use gabion_rule::Rule;
-pub use gossip::{gossip, tuning, Gossip};
-pub use headers::{response_headers, unknown, When, FAMILIES};
+use gabion_rule::on_off::is_off;
+use gabion_rule::policy::MapReader;
+pub use gossip::{Gossip, gossip, tuning};
+pub use headers::{FAMILIES, When, response_headers, unknown};
 pub use rules_file::policy;
 #[cfg(feature = "exact")]
 pub(crate) use rules_file::{is_same_flag, policy_with};

@@ -5,15 +5,15 @@
 
 use std::path::{Path, PathBuf};
 
-use gabion_rule::internal::receiver::Receiver;
-use gabion_rule::limits::MAX_DOCUMENT_BYTES;
-use gabion_rule::policy::{parse_file, read_limits};
-use gabion_rule::policy::{FlagSpec, MapReader, Policy, PolicyError, Problems};
 use gabion_rule::Place;
+use gabion_rule::limits::MAX_DOCUMENT_BYTES;
+use gabion_rule::policy::{FlagSpec, MapReader, Policy, PolicyError, Problems};
+use gabion_rule::policy::{parse_file, read_limits};
+use gabion_rule::receiver::Receiver;
 
 use crate::files::{self, FileError};
-use crate::internal::lookups::check_paths;
 use crate::internal::RuleFiles;
+use crate::internal::lookups::check_paths;
 
 /// Reads the inline rules and `rules_file`, which is one path or a list. Relative paths start at
 /// `base`. Also returns every listed file, whether readable or not.

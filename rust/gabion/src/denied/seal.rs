@@ -4,7 +4,7 @@ use aes_gcm_siv::aead::AeadInPlace as _;
 use aes_gcm_siv::{Aes128GcmSiv, KeyInit as _};
 use arrayvec::ArrayVec;
 use gabion_rule::denied::SEALED_BYTES_MAX;
-use gabion_rule::internal::secret::{self, UNSENT};
+use gabion_rule::secret::{self, UNSENT};
 use gabion_rule::{CounterIdentity, Key, KeyHasher};
 use hkdf::Hkdf;
 use sha2::Sha256;

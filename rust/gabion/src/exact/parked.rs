@@ -2,19 +2,19 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use dashmap::DashMap;
-use gabion_admit::internal::queue::Queueing;
-use gabion_driver::{monotonic_ns, ExactLink};
+use gabion_admit::queue::Queueing;
+use gabion_driver::{ExactLink, monotonic_ns};
 use gabion_node::internal::Waiter;
-use gabion_pump::internal::Instruction;
 use gabion_pump::Command;
+use gabion_pump::internal::Instruction;
 use gabion_wire::internal::Release;
-use tokio::time::{timeout, Timeout};
+use tokio::time::{Timeout, timeout};
 
 use super::{Claim, Lapse, Owners, Permit, Ruling, Waited};
 
@@ -54,7 +54,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Parked {
-    pub(super) fn receiver(self: &Arc<Self>) -> impl Fn(u64, Vec<Ruling>) + Send + Sync {
+    pub(super) fn receiver(self: &Arc<Self>) -> impl Fn(u64, Vec<Ruling>) + Send + Sync + use<> {
         let parked = Arc::clone(self);
         move |ticket, rulings| {
             let Some(mut request) = parked.requests.get_mut(&ticket) else {
@@ -161,10 +161,10 @@ impl Owners {
             .iter()
             .map(|claim| (*claim, Ruling::Unasked))
             .collect();
-        if let Some(link) = self.link.get() {
-            if link.send(Command::Hold(permit.ticket, claims)) {
-                permit.link = Some(link.clone());
-            }
+        if let Some(link) = self.link.get()
+            && link.send(Command::Hold(permit.ticket, claims))
+        {
+            permit.link = Some(link.clone());
         }
         permit
     }

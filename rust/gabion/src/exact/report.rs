@@ -2,7 +2,7 @@
 
 use gabion_node::ownership::rank;
 use gabion_rule::{Key, RuleIdx};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 pub use super::snapshot::{decisions, json};
 use crate::instance::Instance;
@@ -33,7 +33,7 @@ impl<'e> Exactness<'e> {
         }
     }
 
-    fn owners(&self) -> impl Iterator<Item = &'e Value> {
+    fn owners(&self) -> impl Iterator<Item = &'e Value> + use<'e> {
         let all = self.exact["owners"].as_array().into_iter().flatten();
         let without = self.state()["without"].as_array();
         all.enumerate()

@@ -3,7 +3,7 @@
 use gabion_node::internal::{has_unfair_peer, waiters};
 use gabion_node::ownership::{ExactStatus, Owner};
 use gabion_pipeline::exact::Waited;
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 
 /// The `exact` object of the snapshot. `waited` is by [`Waited::index`].
 pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: u64) -> Value {

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use gabion_pipeline::internal::lifecycle::{
-    Decided, End, Estimate, Host, Lifecycle, Queued, Terms,
-};
+use gabion_pipeline::lifecycle::{Decided, End, Estimate, Host, Lifecycle, Queued, Terms};
 use gabion_table::in_flight::Slots;
 
 use crate::exact::{Claim, Owners, Permit};

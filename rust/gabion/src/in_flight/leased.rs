@@ -1,7 +1,7 @@
 //! What a lease keeps of its request. A member can have a million, so the common case is compact.
 
-use gabion_pipeline::internal::lifecycle::{Lifecycle, Single};
-use gabion_rule::internal::in_flight::Part;
+use gabion_pipeline::lifecycle::{Lifecycle, Single};
+use gabion_rule::in_flight::Part;
 
 use super::flight::Flight;
 

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
 use gabion_driver::monotonic_ns;
-use gabion_pipeline::internal::leases::LeaseBook;
-use gabion_rule::internal::in_flight::Report;
+use gabion_pipeline::leases::LeaseBook;
+use gabion_rule::in_flight::Report;
 
-use super::leased::Leased;
 use super::LEASE_RESULTS;
+use super::leased::Leased;
 use crate::sync::lock;
 use crate::throttle::Throttle;
 

@@ -94,7 +94,7 @@ fn read_and_remove(path: &Path) -> io::Result<Vec<Parcel>> {
 
 #[cfg(test)]
 mod tests {
-    use gabion_rule::internal::in_flight::{Report, Transfer};
+    use gabion_rule::in_flight::{Report, Transfer};
     use gabion_wire::internal::Release;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! The parts of the admin API that only Gabion's own adapters call.
 
-use base64::prelude::{Engine as _, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 
 use super::survey::{Asked, Survey};
@@ -11,8 +11,8 @@ pub use crate::admin::clients::CONFIRM_HINT;
 pub use crate::admin::error::ErrorCode;
 pub use crate::admin::inquiry::respond;
 pub use crate::admin::query::{QUERY_HEADER, QUERY_IN_HEADER};
-pub use crate::admin::reader::{is_private_host, Reader, OWN_HOST_HEADER};
-pub use crate::admin::routes::{Method, Route, RouteSpec, ROUTES};
+pub use crate::admin::reader::{OWN_HOST_HEADER, Reader, is_private_host};
+pub use crate::admin::routes::{Method, ROUTES, Route, RouteSpec};
 pub use crate::admin::spelling::KeyForm;
 #[cfg(feature = "tower")]
 pub use crate::runtime::serve::serve_checked;

@@ -21,20 +21,20 @@ mod tracked;
 mod upgrade;
 
 use std::collections::BTreeMap;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use gabion_rule::internal::billed::{self, Marks, Namer};
+use gabion_rule::billed::{self, Marks, Namer};
 use gabion_rule::{RuleIdx, RuleTable};
 
 pub(crate) use departures::Departure;
 pub use exchange::exchange;
 pub(crate) use names::{Entry, FormerEntries};
-pub use store::{Names, NAMES_BYTES};
+pub use store::{NAMES_BYTES, Names};
 pub use sweep::{Sweep, Sweeper};
 pub use tracked::is_billed;
-pub(crate) use tracked::{billed_rules, counts_by, Tracked};
+pub(crate) use tracked::{Tracked, billed_rules, counts_by};
 
 /// The timer looks at the wall clock this often, in case that has been set.
 const CLOCK_CHECK_MS: u64 = 60_000;

@@ -1,7 +1,7 @@
 //! Reads costs, and reports those that a request lacks.
 
 use gabion_driver::monotonic_ns;
-pub use gabion_rule::internal::cost::parse;
+pub use gabion_rule::cost::parse;
 use gabion_rule::{RuleIdx, RuleTable};
 
 use crate::throttle::Throttle;

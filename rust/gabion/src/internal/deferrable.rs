@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use gabion_rule::internal::notify;
-use gabion_rule::internal::own_limits::is_deferred;
+use gabion_rule::notify;
+use gabion_rule::own_limits::is_deferred;
 use gabion_rule::{Pace, RuleIdx, RuleTable};
 
 use super::billing::billed_rules;

@@ -26,16 +26,16 @@ use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use gabion_driver::internal::ResetListener;
-use gabion_rule::internal::notify;
-use gabion_rule::internal::receiver::Receiver;
+use gabion_rule::notify;
+use gabion_rule::receiver::Receiver;
 use gabion_rule::{Key, RuleIdx, RuleTable};
 use gabion_table::RawMem;
 
 pub(crate) use event::Kind;
 pub use event::{Event, TARGET};
 use handover::Handover;
-use memory::Memory;
 pub use memory::MEMORY_BYTES;
+use memory::Memory;
 pub(crate) use memory::{Count, Failure};
 use outbox::Outbox;
 use queue::Queue;
@@ -44,8 +44,8 @@ pub use requests::{Decided, Name};
 use watches::Watches;
 pub use watches::{Look, Reader};
 
-use super::billing::{coverage, is_billed, Names};
-use super::history::{History, HISTORY_BYTES};
+use super::billing::{Names, coverage, is_billed};
+use super::history::{HISTORY_BYTES, History};
 use crate::sync::lock;
 
 /// The longest that a member which stops waits for its receiver.
@@ -303,11 +303,12 @@ impl Events {
     pub fn retire(&self, configuration: u64) {
         let shared = &self.shared;
         let mut left = self.deliver(FLUSH_MAX);
-        if let Some(handover) = shared.handover.get() {
-            if left > 0 && shared.memory.latest_configuration() != configuration {
-                handover.offer(&shared.outbox, &shared.memory);
-                left = shared.outbox.flush(Instant::now());
-            }
+        if let Some(handover) = shared.handover.get()
+            && left > 0
+            && shared.memory.latest_configuration() != configuration
+        {
+            handover.offer(&shared.outbox, &shared.memory);
+            left = shared.outbox.flush(Instant::now());
         }
         Self::report_undelivered(left);
     }
@@ -395,10 +396,10 @@ impl Shared {
 
     /// Only the first call after a pause in events makes a system call.
     fn wake(&self) {
-        if self.is_resting.swap(false, Ordering::SeqCst) {
-            if let Some(logger) = self.logger.get() {
-                logger.unpark();
-            }
+        if self.is_resting.swap(false, Ordering::SeqCst)
+            && let Some(logger) = self.logger.get()
+        {
+            logger.unpark();
         }
     }
 

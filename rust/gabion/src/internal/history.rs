@@ -12,25 +12,25 @@ mod tenants;
 #[cfg(test)]
 mod tests;
 
-use std::alloc::{handle_alloc_error, Layout};
+use std::alloc::{Layout, handle_alloc_error};
 use std::time::SystemTime;
 
-use gabion_rule::internal::network::Network;
-use gabion_rule::internal::queue::Tenant;
+use gabion_rule::network::Network;
+use gabion_rule::queue::Tenant;
 use gabion_rule::{Counted, Key, RuleIdx, RuleTable};
 use gabion_table::{Mem as _, RawMem};
 
 pub(crate) use journal::Journal;
-pub(crate) use ledger::{Deed, Kind, Ledger, Row, PAUSE_S};
+pub(crate) use ledger::{Deed, Kind, Ledger, PAUSE_S, Row};
 pub(crate) use networks::{Networks, Ranking};
-pub(crate) use rules::{left_out, Coverage, Lapse, Origin, RuleNotes, ABSENT_STEP};
+pub(crate) use rules::{ABSENT_STEP, Coverage, Lapse, Origin, RuleNotes, left_out};
 
 use super::events::Name;
 use crate::pipeline::bans::BanState;
-use crate::pipeline::internal::caller::Caller;
+use crate::pipeline::caller::Caller;
 use crate::pipeline::{Check, Finding};
-use crate::sampling::text::{fnv1a, FNV_START};
 use crate::sampling::Samples;
+use crate::sampling::text::{FNV_START, fnv1a};
 
 /// For how long something is remembered after it has ended.
 pub(crate) const DAY_S: u64 = 86_400;

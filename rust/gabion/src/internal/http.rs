@@ -5,11 +5,11 @@ mod path;
 
 use std::borrow::Cow;
 
-use gabion_rule::internal::normal_form;
+use gabion_rule::normal_form;
 
 pub use crate::limiter::Figures;
-pub use gabion_rule::internal::normal_form::without_port;
-pub use needs::{descriptors, Needs};
+pub use gabion_rule::normal_form::without_port;
+pub use needs::{Needs, descriptors};
 pub use path::normalized as normalized_path;
 
 /// The status of a request whose client hung up, as nginx logs it.

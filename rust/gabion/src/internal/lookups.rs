@@ -30,10 +30,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use gabion_rule::attributes::Attributes;
-use gabion_rule::internal::blocked_proxies::BlockList;
-use gabion_rule::internal::lists::{followed, list_of, Followed};
-use gabion_rule::internal::receiver::Receiver;
+use gabion_rule::blocked_proxies::BlockList;
+use gabion_rule::lists::{Followed, followed, list_of};
 use gabion_rule::policy::PolicyError;
+use gabion_rule::receiver::Receiver;
 use gabion_rule::{Place, RuleTable};
 use serde_json_path::JsonPath;
 
@@ -47,7 +47,7 @@ use former::FormerFile;
 pub use handoff::{Handback, Handoff};
 pub use inheritance::inherit;
 pub(crate) use log::WITHOUT_COPY;
-pub use once::{load_once, problems, Loaded, Sources};
+pub use once::{Loaded, Sources, load_once, problems};
 use reader::Reader;
 pub use report::{failures, json, report_invalid_limit};
 use staleness::Staleness;
@@ -164,10 +164,10 @@ impl Followers {
 /// Warns about the block lists that are written in the policy, and so have no follower.
 fn check_written_lists(rules: &RuleTable) {
     for lookup in rules.attributes().attributes().iter() {
-        if list_of(lookup).is_some_and(|list| list.source.is_none()) {
-            if let Some(warning) = BlockList::of(rules, lookup).and_then(|list| list.warning()) {
-                log::blocks_proxy(&lookup.name, &warning);
-            }
+        if list_of(lookup).is_some_and(|list| list.source.is_none())
+            && let Some(warning) = BlockList::of(rules, lookup).and_then(|list| list.warning())
+        {
+            log::blocks_proxy(&lookup.name, &warning);
         }
     }
 }

@@ -18,9 +18,9 @@ pub use rules::{mask_generated_names, masked_limiter, masked_rule, random_litera
 use crate::denied::credential::{
     credential_start, has_random_word, is_credential_name, is_in_word, is_password, looks_random,
 };
-use crate::key_id::{id_in, Id};
+use crate::key_id::{Id, id_in};
 use crate::pipeline::Entry;
-use crate::sampling::text::{fnv1a, name, Formatter, Text, FNV_START, TEXT_BYTES};
+use crate::sampling::text::{FNV_START, Formatter, TEXT_BYTES, Text, fnv1a, name};
 
 /// What stands for a credential.
 pub const MASK: &str = "***";

@@ -1,6 +1,6 @@
 //! Chooses the counter of a limit override. spec: rule-37
 
-use gabion_rule::internal::overrides;
+use gabion_rule::overrides;
 use gabion_rule::{Key, KeyHasher, OverrideUnit, RuleIdx};
 use gabion_table::{Mem, Table};
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base64::prelude::{Engine as _, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use gabion_driver::internal::{Gap, Reporter};
 pub use gabion_driver::internal::{Responder, Survey};
-use gabion_rule::internal::secret::UNSENT;
 use gabion_rule::KeyHasher;
+use gabion_rule::secret::UNSENT;
 pub use gabion_wire::internal::Question;
 use gabion_wire::internal::{BusyKey, Parcel, Surveying};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::denied::seal;
 use crate::instance::Instance;
@@ -149,8 +149,8 @@ mod tests {
 
     use super::*;
     use crate::denied::unseal;
-    use crate::sampling::text::Text;
     use crate::sampling::KeySample;
+    use crate::sampling::text::Text;
 
     fn identity(rule: u8) -> CounterIdentity {
         CounterIdentity([rule; 16])

@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use gabion_driver::monotonic_ns;
-use gabion_rule::internal::dependencies;
+use gabion_rule::dependencies;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Matching, Mode, Rule, RuleIdx, RuleTable};
 
 use super::history::History;
-use crate::pipeline::internal::activity::UNMATCHED_MIN;
 use crate::pipeline::Entry;
+use crate::pipeline::activity::UNMATCHED_MIN;
 use crate::runtime::Policy;
-use crate::sampling::text::{fnv1a, Formatter, FNV_START};
+use crate::sampling::text::{FNV_START, Formatter, fnv1a};
 
 /// Each set of names is reported once in this time.
 const REPEAT_NS: u64 = 600_000_000_000;
@@ -209,10 +209,11 @@ pub fn note_absent(policy: &impl Policy, index: RuleIdx) {
         let history = ruleset.events.history();
         history.note_absent(&ruleset.rules, index, stats.last_match_s());
     }
-    if count == UNMATCHED_MIN && stats.last_match_s().is_none() {
-        if let Some(rule) = ruleset.rules.rule(index) {
-            let text = never_matched(rule);
-            tracing::warn!(event = "never_matched", rule = rule.name, "{text}");
-        }
+    if count == UNMATCHED_MIN
+        && stats.last_match_s().is_none()
+        && let Some(rule) = ruleset.rules.rule(index)
+    {
+        let text = never_matched(rule);
+        tracing::warn!(event = "never_matched", rule = rule.name, "{text}");
     }
 }

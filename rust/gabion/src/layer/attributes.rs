@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 
-use gabion_rule::internal::network::AddressText;
-use http::header::{HeaderName, HOST};
+use gabion_rule::network::AddressText;
+use http::header::{HOST, HeaderName};
 use http::request::Parts;
 use http::uri::{Authority, Uri};
 

@@ -8,14 +8,14 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
 use smallvec::SmallVec;
 
-use super::attributes::{Standard, FIELDS};
+use super::attributes::{FIELDS, Standard};
 use super::headers::HeaderList;
 use super::{Handler, ResponseBody};
 use crate::internal::http::outcome;
-use crate::limiter::admission::{owned_descriptor, OwnedRequest};
+use crate::limiter::admission::{OwnedRequest, owned_descriptor};
 use crate::limiter::{Admission, All, Attributes, Guard, Limiter, Open, Stay};
-use crate::pipeline::internal::lifecycle::Estimate;
 use crate::pipeline::Entry;
+use crate::pipeline::lifecycle::Estimate;
 
 /// The settings of a layer that do not depend on its types.
 #[derive(Clone)]
@@ -186,10 +186,8 @@ impl Admitted {
         response: Result<Response<B>, E>,
     ) -> Result<Response<B::Output>, E> {
         let mut is_held = self.guard.is_running();
-        if is_held {
-            if let Some(status) = status_of(&response) {
-                is_held = self.guard.respond(status);
-            }
+        if is_held && let Some(status) = status_of(&response) {
+            is_held = self.guard.respond(status);
         }
         let mut guard = if is_held {
             Some(self.guard)

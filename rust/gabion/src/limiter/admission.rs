@@ -6,15 +6,15 @@ use std::hint::cold_path;
 use std::ops::Deref;
 use std::time::Duration;
 
-use gabion_pipeline::internal::lifecycle::{Estimate, QueueOutcome, Queued};
+use gabion_pipeline::lifecycle::{Estimate, QueueOutcome, Queued};
 use smallvec::SmallVec;
 
 use super::amounts::{self, Amounts};
 use super::attributes::Attributes;
 use super::run::{Open, Prices, Stay};
-use super::{entries, Decision, Limiter};
+use super::{Decision, Limiter, entries};
 pub use guard::Guard;
-pub(crate) use guard::{owned_descriptor, OwnedRequest};
+pub(crate) use guard::{OwnedRequest, owned_descriptor};
 
 /// The result of [`Limiter::check_async`]. It dereferences to its [`Decision`].
 ///

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use gabion_pipeline::internal::caller::Caller;
+use gabion_pipeline::caller::Caller;
 use gabion_rule::{KeyEntries, RuleIdx};
 
 use crate::internal::unmatched::{Sender, Unmatched};

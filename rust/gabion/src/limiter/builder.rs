@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use gabion_driver::{DriverError, StateFile};
 
+use super::Limiter;
 use super::inner::Inner;
 use super::settings::{Settings, Source};
-use super::Limiter;
 use crate::cluster::{Cluster, STANDALONE};
 use crate::exact::Timeout;
 use crate::internal::masking::Disclosure;
 use crate::internal::unmatched::Sender;
 use crate::internal::watch::Watch;
 use crate::runtime::{Error, Options};
-use crate::sampling::{Samples, EVERY_DEFAULT};
+use crate::sampling::{EVERY_DEFAULT, Samples};
 
 /// The configuration of a [`Limiter`].
 #[must_use]
@@ -167,10 +167,10 @@ impl Builder {
             Sender::Program,
         )?);
         inner.runtime.respond_for(&inner);
-        if self.follows_file {
-            if let Some(watch) = self.watch {
-                inner.follow(watch).map_err(DriverError::Thread)?;
-            }
+        if self.follows_file
+            && let Some(watch) = self.watch
+        {
+            inner.follow(watch).map_err(DriverError::Thread)?;
         }
         Ok(Limiter(inner))
     }

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use gabion_admit::headers::{full_headers, Families, Shown};
+use gabion_admit::headers::{Families, Shown, full_headers};
 use gabion_rule::{Counted, Denial, Mode, RuleIdx};
 
 use super::policy::{Labels, Policy};

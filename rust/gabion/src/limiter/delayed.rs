@@ -1,7 +1,7 @@
 //! Delays a request before it queues or takes a slot, with one decision before and one after.
 //! spec: que-14
 
-use gabion_pipeline::internal::lifecycle::{delay_first, Estimate, First};
+use gabion_pipeline::lifecycle::{Estimate, First, delay_first};
 use gabion_rule::Key;
 
 use super::decision::{Decision, Earlier};

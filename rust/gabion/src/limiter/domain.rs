@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use gabion_rule::internal::program::Program;
 use gabion_rule::RuleTable;
+use gabion_rule::program::Program;
 
 use crate::internal::http::{Field, Needs};
 

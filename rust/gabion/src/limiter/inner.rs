@@ -2,7 +2,7 @@
 
 use std::hint::cold_path;
 use std::path::PathBuf;
-use std::sync::{mpsc, Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use gabion_rule::Rule;
@@ -22,8 +22,8 @@ use crate::internal::events::Event;
 use crate::internal::unmatched::Sender;
 use crate::metrics::Scrape;
 use crate::pipeline::Entry;
-use crate::runtime::{blocking, Adapter, Applied, Error, Options, Runtime, Throttle};
-use crate::sampling::{is_due, Samples};
+use crate::runtime::{Adapter, Applied, Error, Options, Runtime, Throttle, blocking};
+use crate::sampling::{Samples, is_due};
 use crate::stats::Cause;
 use crate::sync::lock;
 

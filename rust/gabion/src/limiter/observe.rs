@@ -3,12 +3,12 @@
 use gabion_rule::RuleTable;
 use gabion_table::RawMem;
 
-use super::policy::Policy;
 use super::Limiter;
+use super::policy::Policy;
 use crate::instance::{Instance, RuleState, Summary};
 use crate::internal::events::Events;
 use crate::metrics::Format;
-use crate::runtime::{rule_state, Adapter as _, View};
+use crate::runtime::{Adapter as _, View, rule_state};
 
 impl Limiter {
     /// The metrics that nginx and gabiond also export, in the Prometheus text format.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
-use gabion_admit::headers::RuleText;
 use gabion_admit::Plan;
-use gabion_pipeline::internal::run::Sole;
+use gabion_admit::headers::RuleText;
+use gabion_pipeline::run::Sole;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{Denial, Rule, RuleIdx, RuleTable};
 

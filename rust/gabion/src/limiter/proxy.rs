@@ -24,13 +24,13 @@ use super::inner::Inner;
 use super::run::Open;
 use super::settings::{Loader, Settings};
 use super::{Admission, Limiter};
+use crate::Families;
 use crate::internal::lookups::PROXY_PATIENCE;
 use crate::internal::unmatched::Sender;
 use crate::runtime::{Error, Options, Policy as _, Warnings};
-use crate::sampling::{Samples, EVERY_DEFAULT};
+use crate::sampling::{EVERY_DEFAULT, Samples};
 use crate::stats::{Cause, RuleCounts};
 use crate::sync::lock;
-use crate::Families;
 
 /// Reads a member's configuration, again for each reload.
 pub type Source = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;

@@ -1,6 +1,6 @@
 //! Tells the history of a request's client and of its delay.
 
-use gabion_pipeline::internal::caller::Caller;
+use gabion_pipeline::caller::Caller;
 use gabion_rule::Mode;
 
 use super::request::Request;
@@ -24,10 +24,10 @@ impl Request<'_> {
                 caller.follow_key(descriptor, rules, check.rule);
             }
         }
-        if let (Some(frame), true) = (self.frame, caller.is_unknown()) {
-            if let Some(address) = frame.client() {
-                caller.follow(address.into());
-            }
+        if let (Some(frame), true) = (self.frame, caller.is_unknown())
+            && let Some(address) = frame.client()
+        {
+            caller.follow(address.into());
         }
         caller.read(rules, self.client_descriptors());
         if let Some(frame) = self.frame {

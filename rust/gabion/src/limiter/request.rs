@@ -3,15 +3,13 @@
 use std::time::Instant;
 
 use gabion_admit::headers::Families;
-use gabion_pipeline::internal::clients::{
-    counts_by_address, counts_by_forwarded, forwarded_in_key, Client,
-};
-use gabion_pipeline::internal::lifecycle::{Catalog, Host};
-use gabion_rule::internal::queue::Tenant;
+use gabion_pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
+use gabion_pipeline::lifecycle::{Catalog, Host};
+use gabion_rule::queue::Tenant;
 use gabion_rule::{Dropped, Key, Matching, Rule, RuleIdx, RuleTable, Scan};
+use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
-use gabion_table::RawMem;
 use serde_json::Value;
 
 use super::attributes::{All, Attributes, Frame};
@@ -19,7 +17,7 @@ use super::clock::CpuCounter;
 use super::decision::Decision;
 use super::policy::{Labels, Policy};
 use super::run::SelectOne;
-use crate::internal::explain::{explain, Answer, Previewed, Skip};
+use crate::internal::explain::{Answer, Previewed, Skip, explain};
 use crate::internal::unmatched::Sender;
 use crate::pipeline::bans::Ban;
 use crate::pipeline::{

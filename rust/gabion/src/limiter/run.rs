@@ -3,8 +3,8 @@
 use std::hint::cold_path;
 
 use gabion_driver::HitWeight;
-use gabion_pipeline::internal::lifecycle::{Decided, End, Estimate};
-use gabion_pipeline::internal::run::{Charged, Progress};
+use gabion_pipeline::lifecycle::{Decided, End, Estimate};
+use gabion_pipeline::run::{Charged, Progress};
 use gabion_rule::{Dropped, Pace, RuleIdx};
 
 use super::clock::Stopwatch;
@@ -13,9 +13,9 @@ use super::delayed::Delayed;
 use super::policy::Policy;
 use super::request::{Reporter, Request};
 use super::workers::{OwnStats, Turn};
+use crate::internal::Flight;
 use crate::internal::unmatched::note_absent;
 use crate::internal::zero_hits::warn_if_slot_is_skipped;
-use crate::internal::Flight;
 use crate::pipeline::{Batch, Check, Finding, Matched, Selector, Store, Summary};
 use crate::runtime::{Engine, Ruleset};
 use crate::stats::Counter;
@@ -341,10 +341,10 @@ impl Request<'_> {
         let charged = batch.charge(self, now_ns);
         let (mut decision, decided) = self.report(turn, reporter, charged, weight);
         // A reload may have removed the rules that a resumed request has claims for.
-        if let Some(open) = open {
-            if may_wait || !is_first || decision.charges_response() {
-                self.conclude(&mut turn.worker.batch, open, decided, &mut decision);
-            }
+        if let Some(open) = open
+            && (may_wait || !is_first || decision.charges_response())
+        {
+            self.conclude(&mut turn.worker.batch, open, decided, &mut decision);
         }
         decision
     }
@@ -444,14 +444,14 @@ impl Request<'_> {
         let rules = &self.policy.ruleset.rules;
         let counters = &self.policy.ruleset.counters;
         let members = u32::from(counters.as_ref().map_or(0, |table| table.crowd().members));
-        if let Some(check) = batch.checks.iter().find(|check| takes_slot(check)) {
-            if by.local_checks.pass(now_ns) {
-                tracing::warn!(
-                    event = "slot_not_taken",
-                    rule = rules.rules()[usize::from(check.rule)].name,
-                    "a synchronous check holds no slot; use check_async"
-                );
-            }
+        if let Some(check) = batch.checks.iter().find(|check| takes_slot(check))
+            && by.local_checks.pass(now_ns)
+        {
+            tracing::warn!(
+                event = "slot_not_taken",
+                rule = rules.rules()[usize::from(check.rule)].name,
+                "a synchronous check holds no slot; use check_async"
+            );
         }
         for check in &batch.checks {
             if rules.exact_name(check.rule).is_none() || !engine.owners.is_asking() {

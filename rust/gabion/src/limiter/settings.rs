@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use gabion_driver::size_tunables;
 use gabion_node::Tunables;
-use gabion_rule::policy::{parse_file, Policy};
+use gabion_rule::policy::{Policy, parse_file};
 use gabion_rule::{Rule, RuleTable};
 
 use super::policy::Rules;

@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use gabion_driver::HitWeight;
 use gabion_rule::Key;
-use gabion_table::denied::DeniedKeys;
 use gabion_table::RawMem;
+use gabion_table::denied::DeniedKeys;
 
 use super::attributes::Attributes;
 use super::decision::Decision;
@@ -13,8 +13,8 @@ use super::inner::Inner;
 use super::request::Request;
 use super::run::count;
 use super::workers::Turn;
-use crate::pipeline::internal::clients::Client;
-use crate::pipeline::internal::run::{Charged, Progress, Sole};
+use crate::pipeline::clients::Client;
+use crate::pipeline::run::{Charged, Progress, Sole};
 use crate::pipeline::{Check, Entry, Rules as _, Store};
 use crate::runtime::{Counters, Ruleset};
 

@@ -6,8 +6,8 @@
 
 use std::cell::Cell;
 use std::hint::cold_path;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use gabion_rule::RuleIdx;
 use try_lock::{Locked, TryLock};

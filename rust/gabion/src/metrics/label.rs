@@ -1,6 +1,6 @@
 //! Shortens names so that label values have a bounded length.
 
-use crate::sampling::text::{fnv1a, FNV_START};
+use crate::sampling::text::{FNV_START, fnv1a};
 
 /// The maximum length of a label value, in bytes.
 pub const LABEL_BYTES: usize = 64;

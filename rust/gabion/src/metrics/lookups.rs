@@ -51,7 +51,7 @@ fn worst_of_each_name(lookups: &[Value]) -> Vec<&Value> {
     kept
 }
 
-fn severity(lookup: &Value) -> impl Ord {
+fn severity(lookup: &Value) -> impl Ord + use<> {
     (
         !is_loaded(lookup),
         lookup["error"].is_string(),

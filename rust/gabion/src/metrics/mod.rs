@@ -14,12 +14,12 @@ use gabion_table::TableStats;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-pub use label::{label, values_label, LABEL_BYTES};
+pub use label::{LABEL_BYTES, label, values_label};
 pub use page::Page;
-pub use rules::{RuleCounter, RULE_COUNTERS};
+pub use rules::{RULE_COUNTERS, RuleCounter};
 
 use crate::instance::{Instance, Limit, State, Summary};
-use crate::sampling::{Samples, BOUNDS_NS};
+use crate::sampling::{BOUNDS_NS, Samples};
 use crate::stats::Cause;
 
 /// The label value of the series shared by all rules that lack their own.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use gabion_pipeline::internal::lifecycle::{QueueOutcome, QueueTotals};
+use gabion_pipeline::lifecycle::{QueueOutcome, QueueTotals};
 
 use super::Page;
 use crate::queues::State;

@@ -4,18 +4,18 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use gabion_pipeline::internal::prices::Settlements;
+use gabion_pipeline::prices::Settlements;
 use gabion_rule::{Rate, Rule};
 use gabion_table::Mem;
 use serde_json::Value;
 
 use super::queues::Queues;
-use super::{label, seconds, Page, OTHERS};
+use super::{OTHERS, Page, label, seconds};
 use crate::admin::known::Listed;
-use crate::exact::{report::Exactness, Waited};
-use crate::in_flight::{Usage, LEASE_RESULTS};
-use crate::instance::{override_name, Instance, Limit, OVERRIDE_DOMAIN};
-use crate::stats::{RuleCounts, LEFT_OUT};
+use crate::exact::{Waited, report::Exactness};
+use crate::in_flight::{LEASE_RESULTS, Usage};
+use crate::instance::{Instance, Limit, OVERRIDE_DOMAIN, override_name};
+use crate::stats::{LEFT_OUT, RuleCounts};
 
 /// A counter's name, help text and accessor.
 pub type RuleCounter = (&'static str, &'static str, fn(&RuleCounts) -> u64);
@@ -168,14 +168,14 @@ pub(super) fn gather(
             *series.in_flight.get_or_insert(0) += held;
         }
         series.add_flights(instance, &limit);
-        if limit.may_ban(rules) {
-            if let Some(keys) = limit.denied_keys() {
-                let bans = series.bans.get_or_insert_default();
-                bans.keys += listed
-                    .get_or_init(|| Listed::of(instance))
-                    .banned(limit.scope());
-                bans.started += keys.bans_started(limit.counter_name);
-            }
+        if limit.may_ban(rules)
+            && let Some(keys) = limit.denied_keys()
+        {
+            let bans = series.bans.get_or_insert_default();
+            bans.keys += listed
+                .get_or_init(|| Listed::of(instance))
+                .banned(limit.scope());
+            bans.started += keys.bans_started(limit.counter_name);
         }
         series.conditional |= limit.rule.is_some_and(|rule| {
             rule.matching == gabion_rule::Matching::Request

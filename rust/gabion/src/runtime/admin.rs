@@ -5,11 +5,11 @@ use std::future::Future;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use gabion_driver::internal::Responder;
 use gabion_driver::DriverSnapshot;
+use gabion_driver::internal::Responder;
 use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion_table::RawMem;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::{Policy, Runtime};
 use crate::admin::inquiry::respond;

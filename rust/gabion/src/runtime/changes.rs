@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use gabion_rule::internal::dependencies::Comparison;
+use gabion_rule::dependencies::Comparison;
 use gabion_rule::options::differences;
 use gabion_rule::{Rule, RuleTable};
 

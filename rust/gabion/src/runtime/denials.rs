@@ -10,7 +10,7 @@ use gabion_rule::{Key, LogLine};
 use crate::internal::masking::{logged_key, masked_value};
 use crate::key_id::Id;
 use crate::pipeline::Entry;
-use crate::sampling::text::{name, Formatter, Text, TEXT_BYTES};
+use crate::sampling::text::{Formatter, TEXT_BYTES, Text, name};
 use crate::stats::Said;
 use crate::throttle::DENIALS_TARGET;
 

@@ -3,7 +3,7 @@
 //! When counters move to a new table, the last decision under the old policy ends before the first
 //! under the new one begins. If it takes too long, the overlap is counted.
 
-use std::sync::atomic::{fence, AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 

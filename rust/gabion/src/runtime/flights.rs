@@ -1,12 +1,12 @@
 //! Runs the steps of a request in flight under the active policy.
 
-use gabion_pipeline::internal::lifecycle::{Charging, Lifecycle};
-use gabion_rule::internal::in_flight::Report;
+use gabion_pipeline::lifecycle::{Charging, Lifecycle};
+use gabion_rule::in_flight::Report;
 
 use super::engine::Engine;
 use super::policy::Policy;
-use crate::in_flight::flight::Flight;
 use crate::in_flight::Held;
+use crate::in_flight::flight::Flight;
 use crate::pipeline::{Finding, Store as _};
 
 impl<P: Policy> Engine<P> {

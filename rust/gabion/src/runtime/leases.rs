@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use gabion_driver::monotonic_ns;
-use gabion_pipeline::internal::leases::{Custody, Lease};
-use gabion_rule::internal::in_flight::Report;
+use gabion_pipeline::leases::{Custody, Lease};
+use gabion_rule::in_flight::Report;
 use gabion_wire::internal::Release;
 
 use super::engine::Engine;
 use super::policy::Policy;
-use crate::in_flight::leases::{End, LeaseId};
 use crate::in_flight::Held;
+use crate::in_flight::leases::{End, LeaseId};
 use crate::pipeline::Store as _;
 use crate::stats::Cause;
 

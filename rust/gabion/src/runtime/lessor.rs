@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use gabion_driver::monotonic_ns;
-use gabion_pipeline::internal::leases::{charge_unmoved, Lease};
+use gabion_pipeline::leases::{Lease, charge_unmoved};
 use gabion_pump::internal::Fate;
-use gabion_rule::internal::in_flight::{Report, Transfer};
+use gabion_rule::in_flight::{Report, Transfer};
 use gabion_wire::internal::{Parcel, Release};
 
 use super::engine::Engine;

@@ -29,14 +29,14 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use gabion_driver::internal::{Reporter, Responder};
 use gabion_driver::{DriverHandle, Persistence, Replacer};
 use gabion_node::Tunables;
-use gabion_rule::{flag_name, KeyHasher};
+use gabion_rule::{KeyHasher, flag_name};
 use gabion_wire::KeyRing;
 
-pub(crate) use admin::{blocking, rule_state};
 pub use admin::{Adapter, View};
-pub use changes::{changes, Change, What};
-pub use denials::{OwnWords, Take, VerdictLine};
+pub(crate) use admin::{blocking, rule_state};
+pub use changes::{Change, What, changes};
 pub use denials::{CUSTOM_FIELDS, DECISIONS_TARGET};
+pub use denials::{OwnWords, Take, VerdictLine};
 pub(crate) use engine::Entered;
 pub use engine::{Engine, SWITCH_PATIENCE};
 pub use policy::{Counters, Policy, Resources, Ruleset};
@@ -44,10 +44,10 @@ pub use reload::{Applied, Counts, GOSSIP_PAUSE};
 #[cfg(feature = "tower")]
 pub use serve::serve;
 pub use start::{Error, Options, Setup};
-pub(crate) use warnings::describe as describe_cause;
 pub use warnings::Warnings;
+pub(crate) use warnings::describe as describe_cause;
 
-pub use crate::throttle::{Gate, Throttle, DENIALS_TARGET, LOG_WINDOW};
+pub use crate::throttle::{DENIALS_TARGET, Gate, LOG_WINDOW, Throttle};
 
 use crate::admin::commands::Controller;
 use crate::control::Registry;

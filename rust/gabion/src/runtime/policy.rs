@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use gabion_pipeline::internal::lifecycle::{Catalog, Host};
-use gabion_rule::internal::queue::Tenant;
+use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::policy::FlagSpec;
+use gabion_rule::queue::Tenant;
 use gabion_rule::{FlagIdx, Key, KeyHasher, OverrideUnit, RuleError, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;

@@ -5,11 +5,11 @@
 //! decision under the old policy, so no hit lands in a row that was already copied.
 
 use std::fmt;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use gabion_driver::{monotonic_ns, Next};
+use gabion_driver::{Next, monotonic_ns};
 use gabion_table::{Carried, Mem as _, SubSpec, Table, TableError};
 
 use super::changes::{changes, losses};
@@ -112,10 +112,10 @@ impl NextTable {
         let Some(old) = old else {
             return Ok(Self::Fresh(Some(Table::private(bytes, specs)?.into())));
         };
-        if old.mem().len() == bytes / 8 {
-            if let Ok(shared) = old.share(specs) {
-                return Ok(Self::Shared(shared.into()));
-            }
+        if old.mem().len() == bytes / 8
+            && let Ok(shared) = old.share(specs)
+        {
+            return Ok(Self::Shared(shared.into()));
         }
         let mut heir = Table::private(bytes, specs)?;
         heir.inherit(specs, old, &old_specs.table);

@@ -5,7 +5,7 @@ use crate::denied::Denial;
 use crate::internal::events::{Decided, Name};
 use crate::internal::history::History;
 use crate::pipeline::bans::BanState;
-use crate::pipeline::internal::clients::Client;
+use crate::pipeline::clients::Client;
 use crate::pipeline::{Entry, Finding};
 use crate::sampling::Samples;
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use super::admin::{blocking, Adapter, View};
-use crate::admin::reader::{is_private_host, Reader, OWN_HOST_HEADER};
+use super::admin::{Adapter, View, blocking};
+use crate::admin::reader::{OWN_HOST_HEADER, Reader, is_private_host};
 use crate::admin::routes::Route;
 use crate::admin::{self, Access, Request, Response};
-use crate::internal::survey::{unanswered, Survey};
+use crate::internal::survey::{Survey, unanswered};
 
 impl Request {
     /// The request with this head.

@@ -17,9 +17,9 @@ use gabion_table::{Table, TableError};
 use super::lessor::Lessor;
 use super::warnings::Remedy;
 use super::{Counters, Engine, Installed, Link, Policy, Resources, Runtime, Warnings};
-use crate::cluster::{key_secret, Cluster, Host, STANDALONE};
+use crate::cluster::{Cluster, Host, STANDALONE, key_secret};
 use crate::control::Registry;
-use crate::exact::{holds_grants, Timeout};
+use crate::exact::{Timeout, holds_grants};
 use crate::in_flight::SlotMemory;
 use crate::internal::billing::{self, Sweeper};
 use crate::internal::deferrable::deferrable;
@@ -192,15 +192,17 @@ impl<P: Policy> Runtime<P> {
         let mut queues = crate::queues::names(&policy.ruleset().rules);
         let counts_in_flight = has_leases || holds_grants(&policy.ruleset().rules);
         let is_needed = !self.is_alone || counts_in_flight || !queues.is_empty();
-        if is_needed && self.is_alone && installed.link.is_none() {
-            if let Some(counters) = policy.ruleset().counters.clone() {
-                match self.start_driver(Cluster::new(STANDALONE), &installed.specs, counters) {
-                    Ok(link) => installed.link = Some(link),
-                    Err(error) => tracing::error!(
-                        event = "gossip_start_failed",
-                        "requests in flight are not counted: {error}"
-                    ),
-                }
+        if is_needed
+            && self.is_alone
+            && installed.link.is_none()
+            && let Some(counters) = policy.ruleset().counters.clone()
+        {
+            match self.start_driver(Cluster::new(STANDALONE), &installed.specs, counters) {
+                Ok(link) => installed.link = Some(link),
+                Err(error) => tracing::error!(
+                    event = "gossip_start_failed",
+                    "requests in flight are not counted: {error}"
+                ),
             }
         }
         let Some(driver) = self.driver() else {

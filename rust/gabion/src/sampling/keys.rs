@@ -12,7 +12,7 @@ use gabion_rule::{CounterIdentity, Key};
 use gabion_table::{Mem, RawMem};
 use gabion_wire::internal::Question;
 
-use super::text::{Text, TEXT_BYTES};
+use super::text::{TEXT_BYTES, Text};
 
 /// Counts are halved this often, in seconds.
 pub const HALF_LIFE_S: u64 = 60;

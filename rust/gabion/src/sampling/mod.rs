@@ -12,8 +12,8 @@ use gabion_table::RawMem;
 use crate::pipeline::{Entry, Finding, Rules};
 use crate::stats::Said;
 
-pub use keys::{KeySample, KeySketches, KeyUse, TopKeys, HALF_LIFE_S, KEYS_PER_RULE, KEY_RULES};
-pub use latency::{Latency, BOUNDS_NS};
+pub use keys::{HALF_LIFE_S, KEY_RULES, KEYS_PER_RULE, KeySample, KeySketches, KeyUse, TopKeys};
+pub use latency::{BOUNDS_NS, Latency};
 pub use sampler::is_due;
 
 /// By default, one decision in this many is sampled.

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::{Pacing, Plan};
-use gabion_node::limits::RETENTION_NS;
 use gabion_node::LimiterSpec;
-use gabion_table::limits::RULES_MAX;
+use gabion_node::limits::RETENTION_NS;
 use gabion_table::SubSpec;
+use gabion_table::limits::RULES_MAX;
 
 use super::TableSpecs;
 
@@ -107,8 +107,8 @@ fn retention_ns(plan: &Plan) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use gabion_rule::policy::parse_limits;
     use gabion_rule::RuleTable;
+    use gabion_rule::policy::parse_limits;
 
     use super::*;
 

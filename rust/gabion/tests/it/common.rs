@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use gabion::{Cluster, Limiter};
-use gabion_testkit::wait::{until, PATIENCE};
+use gabion_testkit::wait::{PATIENCE, until};
 
 /// Members on loopback, each listing the earlier ones. `least` is the shortest exact timeout.
 pub(crate) fn start_members(policy: &str, members: usize, least: Duration) -> Vec<Limiter> {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use axum::routing::get;
-use axum::Router;
 use gabion::{Limiter, RateLimitLayer};
-use gabion_testkit::wait::{wait_for, PATIENCE};
+use gabion_testkit::wait::{PATIENCE, wait_for};
 use tokio::task::JoinSet;
 use tower_service::Service;
 

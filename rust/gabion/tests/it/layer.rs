@@ -1,14 +1,14 @@
 //! The `tower` layer around real routers and bodies.
 
 use std::convert::Infallible;
-use std::future::{pending, ready, Future, Ready};
+use std::future::{Future, Ready, pending, ready};
 use std::net::SocketAddr;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
+use axum::Router;
 use axum::extract::ConnectInfo;
 use axum::routing::get;
-use axum::Router;
 use bytes::Bytes;
 use gabion::{Limiter, RateLimitLayer};
 use http::{Request, Response};
@@ -103,10 +103,11 @@ async fn a_client_that_hangs_up_is_charged_as_status_499() {
             .route("/slow", get(pending::<()>));
         let mut app = app.layer(RateLimitLayer::new(limiter, |_| [("key", "k")]));
         let mut slow = Box::pin(app.call(request("/slow")));
-        assert!(slow
-            .as_mut()
-            .poll(&mut Context::from_waker(Waker::noop()))
-            .is_pending());
+        assert!(
+            slow.as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+                .is_pending()
+        );
         drop(slow);
         assert_eq!(status(&mut app, request("/")).await, expected, "{charge}");
     }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use axum::body::{to_bytes, Body};
+use axum::Router;
+use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use axum::routing::get;
-use axum::Router;
 use gabion::{Builder, Cluster, Limiter, RateLimitLayer};
-use gabion_testkit::wait::{until, wait_for, PATIENCE};
+use gabion_testkit::wait::{PATIENCE, until, wait_for};
 use tower_service::Service;
 
 fn builder(rules: &[&str]) -> Builder {
@@ -34,9 +34,11 @@ fn threads_share_one_exact_limit() {
     });
     assert_eq!(counts.iter().sum::<usize>(), 100);
     assert!(limiter.check_key("k").retry_after() > Some(Duration::from_secs(80_000)));
-    assert!(limiter
-        .metrics()
-        .contains("gabion_rule_denied_total{domain=\"d\",rule=\"a\"} 301\n"));
+    assert!(
+        limiter
+            .metrics()
+            .contains("gabion_rule_denied_total{domain=\"d\",rule=\"a\"} 301\n")
+    );
 }
 
 #[test]

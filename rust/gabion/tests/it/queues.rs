@@ -1,15 +1,15 @@
 //! Queues, and a cost for each rule, through the public API.
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, Response};
 use gabion::{Guard, Limiter, QueueTime, RateLimitLayer};
-use gabion_testkit::wait::{avoid_midnight, wait_for, PATIENCE};
 use gabion_testkit::AssertText as _;
+use gabion_testkit::wait::{PATIENCE, avoid_midnight, wait_for};
 use tokio::task::{JoinHandle, JoinSet};
 use tower_layer::Layer as _;
 use tower_service::Service as _;
@@ -164,11 +164,13 @@ async fn a_crowd_across_members_is_served_whole_and_never_exceeds_an_exact_limit
             at_once
         });
     }
-    assert!(requests
-        .join_all()
-        .await
-        .into_iter()
-        .all(|count| count <= 3));
+    assert!(
+        requests
+            .join_all()
+            .await
+            .into_iter()
+            .all(|count| count <= 3)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

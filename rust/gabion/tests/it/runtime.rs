@@ -1,12 +1,12 @@
 //! Reloads, rule options and the admin API. Rules are slow token buckets, so nothing refills.
 
 use std::io::{Read as _, Seek as _};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use gabion::{AdminService, Builder, Cluster, Limiter};
-use gabion_testkit::wait::{until, wait_for};
 use gabion_testkit::Scratch;
+use gabion_testkit::wait::{until, wait_for};
 use serde_json::Value;
 use tower_service::Service as _;
 

@@ -1,8 +1,8 @@
 //! The file watcher that every adapter uses, and a limiter that follows its file.
 
-use gabion::internal::watch::{Watch, EMPTY_POLLS};
 use gabion::Builder;
-use gabion_testkit::{wait, Scratch};
+use gabion::internal::watch::{EMPTY_POLLS, Watch};
+use gabion_testkit::{Scratch, wait};
 
 /// Polls until a change is reported, and returns the number of polls.
 fn polls_until_due(watch: &mut Watch) -> u32 {

@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use gabion::internal::events::receiver_problem;
-use gabion::internal::lookups::{load_once, Loaded, Sources};
-use gabion::internal::masking::{masked_rule, masked_value, Disclosure};
-use gabion::rule::policy::{policy_to_yaml, Policy};
+use gabion::internal::lookups::{Loaded, Sources, load_once};
+use gabion::internal::masking::{Disclosure, masked_rule, masked_value};
+use gabion::rule::policy::{Policy, policy_to_yaml};
 use gabion::rule::{Mode, RuleIdx, RuleTable};
 
-use super::{load, reference_process, ReferenceArgs};
-use crate::config::{startup_settings, Bind, Config, ForwardAuth, FullConfig, WARNING};
+use super::{ReferenceArgs, load, reference_process};
+use crate::config::{Bind, Config, ForwardAuth, FullConfig, WARNING, startup_settings};
 use crate::reference::Alias;
 use crate::reload::changes;
 use crate::specs::Prepared;

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use gabion::internal::admin::reply::Failure;
 use gabion::internal::admin::{
-    basic_authorization, OWN_HOST_HEADER, QUERY_HEADER, QUERY_IN_HEADER, TOKEN_HEADER,
+    OWN_HOST_HEADER, QUERY_HEADER, QUERY_IN_HEADER, TOKEN_HEADER, basic_authorization,
 };
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
-use percent_encoding::{percent_decode_str, utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::de::{Deserialize as _, DeserializeOwned};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};

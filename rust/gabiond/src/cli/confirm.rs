@@ -1,7 +1,7 @@
 //! Gives a person at a terminal time to decline a command. Scripts run under terminals too, as with
 //! `ssh -t`, so silence means consent. So does the end of input, which `script` passes on.
 
-use std::io::{stderr, stdin, IsTerminal as _, Write as _};
+use std::io::{IsTerminal as _, Write as _, stderr, stdin};
 use std::time::{Duration, Instant};
 
 const DELAY: Duration = Duration::from_secs(5);

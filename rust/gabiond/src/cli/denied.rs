@@ -5,13 +5,13 @@ mod day;
 use std::cmp::Reverse;
 use std::fmt::Write as _;
 
-use gabion::internal::admin::reply::{KeyList, ListedKey, RuleKeys};
 use gabion::internal::admin::Route;
+use gabion::internal::admin::reply::{KeyList, ListedKey, RuleKeys};
 
+use super::Member;
 use super::client::Query;
 use super::columns::{duration, or_dash};
 use super::manual::client_table;
-use super::Member;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Denied {

@@ -3,17 +3,17 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use gabion::internal::admin::reply::{
-    field, AppliedRule, Bound, Exactness, Explained, ExplainedRule, HeldClient, Owner,
-};
 use gabion::internal::admin::Route;
-use gabion::internal::lookups::{load_once, Sources};
+use gabion::internal::admin::reply::{
+    AppliedRule, Bound, Exactness, Explained, ExplainedRule, HeldClient, Owner, field,
+};
+use gabion::internal::lookups::{Sources, load_once};
 use gabion::rule::Rule;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::client::Query;
-use super::{load, Member, ReferenceArgs};
+use super::{Member, ReferenceArgs, load};
 use crate::bound;
 use crate::config::Gossip;
 use crate::engine::explain::{explain, parse_descriptor, request_costing};

@@ -3,15 +3,15 @@
 use std::fmt::Write as _;
 
 use gabion::internal::admin::reply::{KeyList, ListedClient, ListedKey, ManualChange};
-use gabion::internal::admin::{Route, CONFIRM_HINT};
-use gabion::rule::internal::network::Network;
+use gabion::internal::admin::{CONFIRM_HINT, Route};
+use gabion::rule::network::Network;
 use jiff::Timestamp;
 
+use super::Member;
 use super::client::Query;
 use super::columns::{duration, or_dash, table, table_of_used_columns};
 use super::confirm::is_confirmed;
 use super::denied::all_keys;
-use super::Member;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Manual {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use gabion::rule::policy::policy_to_yaml;
 use gabion::rule::reference::Options;
 
-use crate::config::{read_directory, Reading};
+use crate::config::{Reading, read_directory};
 
 /// Convert a directory of envoyproxy/ratelimit files to native YAML.
 #[derive(Debug, clap::Args)]

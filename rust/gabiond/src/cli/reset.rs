@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
-use gabion::internal::admin::reply::{KeyReset, LimiterReset};
 use gabion::internal::admin::Route;
+use gabion::internal::admin::reply::{KeyReset, LimiterReset};
 
 use super::client::Query;
-use super::{confirm, Member};
+use super::{Member, confirm};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Reset {

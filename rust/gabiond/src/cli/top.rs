@@ -8,15 +8,15 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use gabion::internal::admin::reply::{field, KeyList, NetworkList, Peer, RuleStatus, Status};
 use gabion::internal::admin::Route;
+use gabion::internal::admin::reply::{KeyList, NetworkList, Peer, RuleStatus, Status, field};
 use gabion::table::limits::OPEN_LIMIT;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::client::Query;
 use super::columns::{duration, or_dash};
-use super::{denied, Member};
+use super::{Member, denied};
 
 /// The most rules, and the most peers, on one page.
 const ROWS_MAX: usize = 20;

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use gabion::internal::admin::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
 use gabion::internal::admin::Route;
+use gabion::internal::admin::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
 use gabion::internal::usage_csv;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
+use super::Member;
 use super::client::Query;
 use super::columns::{duration, or_dash, table};
-use super::Member;
 
 /// How often a listing is tried while its lookup or its period changes under it.
 const ATTEMPTS: usize = 3;
@@ -91,13 +91,14 @@ impl Usage {
         let warnings = output.missing.iter();
         let warnings = warnings.map(|gap| format!("the usage is incomplete: {}", gap.message));
         let mut warnings = Vec::from_iter(warnings);
-        if let Some(since) = &output.counted_since {
-            if self.previous && warnings.is_empty() {
-                warnings.push(format!(
-                    "counting began at {since}; if members ran before that and lost their state \
+        if let Some(since) = &output.counted_since
+            && self.previous
+            && warnings.is_empty()
+        {
+            warnings.push(format!(
+                "counting began at {since}; if members ran before that and lost their state \
                      files, the earlier usage is missing"
-                ));
-            }
+            ));
         }
         Ok(Report {
             text: self.render(&output),

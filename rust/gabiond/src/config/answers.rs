@@ -1,7 +1,7 @@
 //! The settings `response_headers` and `dynamic_metadata`.
 
 use gabion::admit::headers::Families;
-use gabion::config::{response_headers, unknown, When, FAMILIES};
+use gabion::config::{FAMILIES, When, response_headers, unknown};
 use gabion::rule::policy::MapReader;
 
 /// What responses carry in addition to the verdict.

@@ -3,11 +3,11 @@
 //! Values are inserted into the parsed YAML tree, so they are validated like the file's own. An
 //! unknown variable is an error if it looks like a misspelt setting, and a notice otherwise.
 
-use gabion::rule::policy::yaml::{nearest, Entry, Node, Pos, Value};
-use gabion::rule::policy::PolicyError;
 use gabion::rule::Place;
+use gabion::rule::policy::PolicyError;
+use gabion::rule::policy::yaml::{Entry, Node, Pos, Value, nearest};
 
-use super::schema::{settings, variable, LISTS};
+use super::schema::{LISTS, settings, variable};
 
 /// gabiond's variables that do not correspond to a setting.
 const OTHERS: [&str; 3] = ["GABION_LOG", "GABION_MEMBER", "GABION_TOKEN_FILE"];

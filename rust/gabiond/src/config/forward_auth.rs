@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::http::{HeaderName, StatusCode};
 use bytes::Bytes;
 use gabion::config::unknown;
-use gabion::internal::http::{descriptors, Field, Needs};
+use gabion::internal::http::{Field, Needs, descriptors};
 use gabion::rule::attributes::{Attributes, Networks};
-use gabion::rule::internal::queue::Queue;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
+use gabion::rule::queue::Queue;
 use gabion::rule::{Mode, Rule, RuleTable};
 
-use super::{listen, Bind, Tls, WARNING};
+use super::{Bind, Tls, WARNING, listen};
 
 /// The statuses by which gabiond or a proxy says that there is no verdict.
 const NO_VERDICT: [u16; 5] = [403, 422, 500, 502, 504];

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use gabion::config::ADDRESS_ADVICE;
-use gabion::rule::internal::on_off::is_off;
-use gabion::rule::policy::yaml::Node;
+use gabion::rule::on_off::is_off;
 use gabion::rule::policy::MapReader;
+use gabion::rule::policy::yaml::Node;
 use gabion::settings::parse_address;
 use serde::{Serialize, Serializer};
 
@@ -231,19 +231,19 @@ fn times(map: &mut MapReader<'_, '_>, server: &mut Server) {
     if let Some(age) = time_or_off(map, "max_connection_age") {
         server.max_connection_age = age;
     }
-    if let (Some(idle), Some(every)) = (server.idle_timeout, server.keepalive_interval) {
-        if idle < every {
-            map.problem(
-                "idle_timeout",
-                format!(
-                    "{}s is less than keepalive_interval ({}s): healthy clients \
+    if let (Some(idle), Some(every)) = (server.idle_timeout, server.keepalive_interval)
+        && idle < every
+    {
+        map.problem(
+            "idle_timeout",
+            format!(
+                "{}s is less than keepalive_interval ({}s): healthy clients \
                      would be disconnected before the first ping. Raise it, or lower \
                      keepalive_interval",
-                    idle.as_secs_f64(),
-                    every.as_secs_f64()
-                ),
-            );
-        }
+                idle.as_secs_f64(),
+                every.as_secs_f64()
+            ),
+        );
     }
 }
 

@@ -6,11 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use gabion::rule::attributes::Attributes;
-use gabion::rule::policy::yaml;
-use gabion::rule::policy::FlagSpec;
-use gabion::rule::policy::{MapReader, Problems};
 use gabion::rule::RuleTable;
+use gabion::rule::attributes::Attributes;
+use gabion::rule::policy::FlagSpec;
+use gabion::rule::policy::yaml;
+use gabion::rule::policy::{MapReader, Problems};
 
 use crate::limits;
 
@@ -34,15 +34,15 @@ pub use crate::tls::Tls;
 pub use answers::Answers;
 pub(crate) use binds::ADMIN_BIND;
 pub use env::Variables;
-pub(crate) use error::lines;
 pub use error::ConfigError;
+pub(crate) use error::lines;
 pub(crate) use files::read_bounded;
 pub(crate) use forward_auth::ForwardAuth;
 pub use gabion::config::{Discovery, Gossip, Kubernetes, When};
-pub(crate) use gabion::files::without_bom;
 pub use gabion::files::AdminToken;
+pub(crate) use gabion::files::without_bom;
 pub use listen::{Bind, Server};
-pub use reference::{read_directory, Directory, Reading};
+pub use reference::{Directory, Reading, read_directory};
 pub(crate) use startup::startup_settings;
 pub use state::FullConfig;
 pub(crate) use state::StateSettings;

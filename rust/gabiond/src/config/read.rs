@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use gabion::config::{check_ordinal, discovery, file_of, gossip, ordinal};
 use gabion::files;
-use gabion::internal::masking::{mask_generated_names, Disclosure};
+use gabion::internal::masking::{Disclosure, mask_generated_names};
 use gabion::internal::member;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::policy::{MapReader, Policy, Problems};
@@ -20,10 +20,10 @@ use super::answers::answers;
 use super::binds::Binds;
 use super::state::{self, FullConfig, StateSettings};
 use super::{
-    forward_auth, listen, observe, reference, shortfalls, Bind, Config, Gossip, Runtime, Storage,
-    WARNING,
+    Bind, Config, Gossip, Runtime, Storage, WARNING, forward_auth, listen, observe, reference,
+    shortfalls,
 };
-use crate::options::{source_variable, Files};
+use crate::options::{Files, source_variable};
 use crate::{limits, overrides};
 
 const MS_NS: u64 = 1_000_000;

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use gabion::rule::Place;
 use gabion::rule::policy::{MapReader, Policy, PolicyError, Problems};
 use gabion::rule::reference::{self, Options, SourceFile};
-use gabion::rule::Place;
 
-use super::files::read_config;
 use super::ConfigError;
+use super::files::read_config;
 use crate::limits::{REFERENCE_DEPTH, REFERENCE_FILES};
 
 /// The suffixes of documentation, backups and temporary files.

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use gabion::rule::internal::in_flight::Transfer;
-use gabion::rule::internal::price::{Kind, Price};
+use gabion::rule::in_flight::Transfer;
+use gabion::rule::price::{Kind, Price};
 use gabion::rule::{Mode, Rule, RuleTable};
 
 use super::WARNING;

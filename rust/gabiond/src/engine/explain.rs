@@ -5,10 +5,10 @@ use gabion::pipeline::{Batch, Descriptor, Summary};
 use gabion::rule::{Rule, RuleIdx, RuleTable, Scan};
 use serde_json::Value;
 
-use super::gather::{keys_and_values, Call};
+use super::Engine;
+use super::gather::{Call, keys_and_values};
 use super::report::attributes_of;
 use super::returns::released_by;
-use super::Engine;
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};
 
 /// Returns the over-admission bound of the rule at an index, or null if it is unknown.

@@ -5,7 +5,7 @@ use gabion::pipeline::{Descriptor, Selector};
 use gabion::rule::{Dropped, RuleIdx};
 use gabion::runtime::{Ruleset, Warnings};
 
-use super::gather::{keys_and_values, Call};
+use super::gather::{Call, keys_and_values};
 
 impl Call<'_> {
     /// Shows the first descriptor to the rules with `match: request`, and the rest to the others.

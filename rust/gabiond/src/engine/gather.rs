@@ -4,27 +4,25 @@ use gabion::driver::ClusterClock;
 use gabion::internal::overrides::Override;
 use gabion::internal::unmatched::Unmatched;
 use gabion::pipeline::bans::Ban;
-use gabion::pipeline::internal::caller::Caller;
-use gabion::pipeline::internal::clients::{
-    counts_by_address, counts_by_forwarded, forwarded_in_key, Client,
-};
-use gabion::pipeline::internal::lifecycle::{Catalog, Host};
+use gabion::pipeline::caller::Caller;
+use gabion::pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
+use gabion::pipeline::lifecycle::{Catalog, Host};
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
-use gabion::rule::internal::queue::Tenant;
+use gabion::rule::queue::Tenant;
 use gabion::rule::{Applies, Counted, Dropped, Key, RuleIdx, Scan};
 use gabion::runtime::{Ruleset, Warnings};
+use gabion::table::RawMem;
 use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
-use gabion::table::RawMem;
 use smallvec::SmallVec;
 
 use super::returns::released_by;
-use super::{overdraft, Port};
+use super::{Port, overdraft};
 use crate::limits::ENTRIES_MAX;
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
 use crate::tally::Cause;
-use crate::{overrides, Counters};
+use crate::{Counters, overrides};
 
 /// One request under one policy.
 #[derive(Clone, Copy)]

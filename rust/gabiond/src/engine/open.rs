@@ -4,13 +4,11 @@ use std::mem::replace;
 
 use gabion::driver::monotonic_ns;
 use gabion::exact::Owners;
-use gabion::internal::zero_hits::warn_if_slot_is_skipped;
 use gabion::internal::Flight;
-use gabion::pipeline::internal::lifecycle::{
-    reports, Decided, End, Estimate, QueueOutcome, Queued,
-};
+use gabion::internal::zero_hits::warn_if_slot_is_skipped;
 use gabion::pipeline::Batch;
-use gabion::rule::internal::queue::Queue;
+use gabion::pipeline::lifecycle::{Decided, End, Estimate, QueueOutcome, Queued, reports};
+use gabion::rule::queue::Queue;
 use gabion::rule::{RuleTable, Scan};
 use gabion::runtime::Throttle;
 

@@ -9,7 +9,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use gabion::pipeline::Check;
-use gabion::rule::internal::price;
+use gabion::rule::price;
 use gabion::rule::{Mode, Overdraft as Setting};
 use gabion::table::Overdraft;
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use gabion::driver::monotonic_ns;
 use gabion::internal::http::UNSERVED_STATUS_MIN;
 use gabion::pipeline::{Descriptor, Entry, Rules};
-use gabion::rule::internal::in_flight::{Report, Transfer};
-use gabion::rule::internal::price::{self, Amount, Kind};
+use gabion::rule::in_flight::{Report, Transfer};
+use gabion::rule::price::{self, Amount, Kind};
 use gabion::rule::{RuleIdx, RuleTable};
 use gabion::runtime::Throttle;
 
@@ -136,10 +136,10 @@ fn share_commonest(
             *frequencies.entry(*hits).or_default() += 1;
         }
     }
-    if let Some((hits, count)) = frequencies.into_iter().max_by_key(|(_, count)| *count) {
-        if costs.len() - count <= Transfer::PARTS_MAX {
-            report.cost = Some(hits);
-        }
+    if let Some((hits, count)) = frequencies.into_iter().max_by_key(|(_, count)| *count)
+        && costs.len() - count <= Transfer::PARTS_MAX
+    {
+        report.cost = Some(hits);
     }
 }
 

@@ -9,7 +9,7 @@ use gabion::in_flight::{Held, LeaseId};
 use gabion::pipeline::{Batch, Finding};
 use prost_types::value::Kind;
 
-use super::{report, Engine, Port};
+use super::{Engine, Port, report};
 use crate::limits::{DESCRIPTORS_MAX, REFUND_WAITS_MS, SLOT_EXPIRY_NS};
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::{header, HeaderValue, Request, StatusCode};
+use axum::http::{HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use crate::config::ForwardAuth;
@@ -97,10 +97,10 @@ fn response(settings: &ForwardAuth, answer: RateLimitResponse) -> Response {
     if answer.overall_code() != Code::OverLimit {
         return headers.into_response();
     }
-    if headers.contains_key(header::RETRY_AFTER) {
-        if let Some(wait_ms) = retry_after_ms(&answer) {
-            headers.insert("retry-after-ms", wait_ms);
-        }
+    if headers.contains_key(header::RETRY_AFTER)
+        && let Some(wait_ms) = retry_after_ms(&answer)
+    {
+        headers.insert("retry-after-ms", wait_ms);
     }
     let plain = HeaderValue::from_static("text/plain");
     headers.entry(header::CONTENT_TYPE).or_insert(plain);

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use gabion::internal::http::{Field, Router};
-use gabion::pipeline::internal::clients::is_forwarded;
+use gabion::pipeline::clients::is_forwarded;
 
 use crate::config::ForwardAuth;
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};

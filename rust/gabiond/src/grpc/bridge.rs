@@ -1,6 +1,6 @@
 //! Runs a tonic service on an h2 stream.
 
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 
 use bytes::Bytes;
 use h2::server::SendResponse;

@@ -3,17 +3,17 @@
 use std::io::Read;
 use std::mem::take;
 use std::ops::ControlFlow;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
-use h2::server::SendResponse;
 use h2::RecvStream;
-use hyper::header::{HeaderName, HeaderValue, CONTENT_TYPE, USER_AGENT};
+use h2::server::SendResponse;
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT};
 use hyper::{HeaderMap, Request, Response};
 use prost::Message as _;
-use tonic::metadata::{MetadataMap, MetadataValue, GRPC_CONTENT_TYPE};
 use tonic::Status;
+use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap, MetadataValue};
 
 use super::deadline::TIMEOUT;
 use super::{Client, Server};

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::call::{self, Call};
 use super::metered::{Meter, Metered};
 use super::repoll::repoll_fn;
-use super::{bridge, Client, Server};
+use super::{Client, Server, bridge};
 use crate::limits::FAULTY_STREAMS;
 use crate::net::Visitor;
 

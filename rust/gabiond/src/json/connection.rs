@@ -57,9 +57,9 @@ async fn connection(
         }
     };
     let Err(error) = ended else { return };
-    if let Some(error) = error.downcast_ref::<hyper::Error>() {
-        if error.is_parse() {
-            endpoint.refusals.report_unparsed(error, peer);
-        }
+    if let Some(error) = error.downcast_ref::<hyper::Error>()
+        && error.is_parse()
+    {
+        endpoint.refusals.report_unparsed(error, peer);
     }
 }

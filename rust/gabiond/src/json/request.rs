@@ -8,8 +8,8 @@ use prost::Message as _;
 use prost_reflect::DynamicMessage;
 use serde::de::{Error as _, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::value::RawValue;
 use serde_json::Error;
+use serde_json::value::RawValue;
 
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
 

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rustix::process::{getrlimit, Resource};
-use rustix::time::{clock_gettime, ClockId};
+use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
 
 use gabion::metrics::Page;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use gabion::metrics::{label, values_label, Page, OTHERS, RULE_COUNTERS};
+use gabion::metrics::{OTHERS, Page, RULE_COUNTERS, label, values_label};
 
 use crate::member::Member;
 use crate::policy::Policy;

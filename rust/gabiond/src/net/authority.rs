@@ -178,11 +178,7 @@ impl Fields {
             _ => {
                 self.part = Part::NameIndex;
                 self.is_inserted = byte >= 0x40;
-                if self.is_inserted {
-                    0x3f
-                } else {
-                    0x0f
-                }
+                if self.is_inserted { 0x3f } else { 0x0f }
             }
         };
         self.huffman = byte >= 0x80;

@@ -34,7 +34,7 @@ impl Listener {
                     match socket2::Socket::new(Domain::for_address(*addr), Type::STREAM, None) {
                         // `[::]` means every address, also on a host without IPv6.
                         Err(_) if any_v6 => {
-                            return Self::bind(&Bind::Tcp(([0; 4], addr.port()).into()), mode)
+                            return Self::bind(&Bind::Tcp(([0; 4], addr.port()).into()), mode);
                         }
                         socket => socket?,
                     };

@@ -10,13 +10,13 @@ use gabion::admit::Reading;
 use gabion::driver::monotonic_ns;
 use gabion::internal::masking::Disclosure;
 use gabion::rule::{CounterIdentity, Key};
-use gabion::runtime::{VerdictLine, DECISIONS_TARGET};
+use gabion::runtime::{DECISIONS_TARGET, VerdictLine};
 use gabion::sampling::text::Formatter;
-use gabion::sampling::{is_due, KeySample, KeySketches, Samples};
+use gabion::sampling::{KeySample, KeySketches, Samples, is_due};
 use gabion::stats::Said;
 
 pub use gabion::runtime::{Gate, OwnWords, Take};
-pub use gabion::sampling::{KeyUse, Latency, TopKeys, BOUNDS_NS, HALF_LIFE_S};
+pub use gabion::sampling::{BOUNDS_NS, HALF_LIFE_S, KeyUse, Latency, TopKeys};
 pub use traces::{Call, Traces};
 
 use crate::config::Observe;
@@ -136,22 +136,22 @@ impl Observer {
     /// Records one verdict of a decision.
     #[inline]
     pub fn saw(&self, watch: &Watch, seen: &Seen<'_>) {
-        if watch.looks() {
-            if let Some(keys) = &self.samples.keys {
-                let sample = KeySample {
-                    identity: seen.identity,
-                    key: seen.key,
-                    generation: seen.era,
-                    hits: seen.hits,
-                    limit: seen.reading.limit,
-                    over: seen.said != Said::Allowed,
-                    weight: self.samples.every,
-                };
-                keys.record(&sample, monotonic_ns(), || {
-                    let (text, _hash) = self.formatter().entries(seen.entries.iter().copied());
-                    text
-                });
-            }
+        if watch.looks()
+            && let Some(keys) = &self.samples.keys
+        {
+            let sample = KeySample {
+                identity: seen.identity,
+                key: seen.key,
+                generation: seen.era,
+                hits: seen.hits,
+                limit: seen.reading.limit,
+                over: seen.said != Said::Allowed,
+                weight: self.samples.every,
+            };
+            keys.record(&sample, monotonic_ns(), || {
+                let (text, _hash) = self.formatter().entries(seen.entries.iter().copied());
+                text
+            });
         }
         if seen.said != Said::Allowed {
             self.denials

@@ -151,7 +151,7 @@ impl Values {
         self
     }
 
-    fn probe(&self, tag: u64) -> impl Iterator<Item = usize> {
+    fn probe(&self, tag: u64) -> impl Iterator<Item = usize> + use<> {
         let mask = self.slots.len() - 1;
         let start = (tag >> 1) as usize;
         (0..PROBES).map(move |step| start.wrapping_add(step) & mask)

@@ -14,8 +14,8 @@ use gabion::sampling::text::Formatter;
 use prost_types::Struct;
 use smallvec::SmallVec;
 
-use super::stats::{Series, Stats};
 use super::Process;
+use super::stats::{Series, Stats};
 use crate::metadata;
 use crate::protocol::{
     Code, DescriptorStatus, RateLimit, RateLimitDescriptor, RateLimitRequest, RateLimitResponse,

@@ -1,15 +1,15 @@
 //! Starts the reference service's debug port, Prometheus port and statsd client.
 
 use std::net::SocketAddr;
-use std::sync::{mpsc, Arc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use axum::http::{header, StatusCode, Uri};
 use axum::Router;
-use tokio::task::{spawn_blocking, JoinHandle};
+use axum::http::{StatusCode, Uri, header};
+use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::stats::{Stats, Totals};
 use super::TARGET;
+use super::stats::{Stats, Totals};
 use crate::member::Member;
 use crate::net::{Bounds, Gate};
 use crate::{config, limits};

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use axum::http::HeaderName;
 use bytes::Bytes;
 
-use super::env::{error, Env};
+use super::env::{Env, error};
 use super::prometheus::Prometheus;
 use super::stats::Stats;
 use super::statsd::Statsd;
 use crate::config::Variables;
 use crate::limits::{CONNECTION_TIME_MAX_NS, CONNECTION_TIME_MIN_NS};
-use crate::options::{Options, DEFAULT_ROOT};
+use crate::options::{DEFAULT_ROOT, Options};
 
 /// The settings from the environment, which cannot change while the process runs.
 #[derive(Debug, Default)]

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use super::env::{error, resolve, Env};
+use super::env::{Env, error, resolve};
 use super::mapper::{self, Labels, Mapping};
-use super::stats::{Stats, Totals, RESPONSE_TIME};
+use super::stats::{RESPONSE_TIME, Stats, Totals};
 
 const BUCKETS: &[f64] = &[
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
-use super::env::{error, Env};
+use super::env::{Env, error};
 use super::mapper::{self, Labels, Mapping};
-use super::stats::{Stats, Totals, RESPONSE_TIME};
+use super::stats::{RESPONSE_TIME, Stats, Totals};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const PACKET_BYTES: usize = 1_432;

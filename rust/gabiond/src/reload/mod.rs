@@ -5,13 +5,13 @@
 //! reload is requested explicitly.
 
 use std::path::PathBuf;
-use std::sync::{mpsc, Arc, Weak};
+use std::sync::{Arc, Weak, mpsc};
 use std::time::Instant;
 
 use gabion::internal::heap;
 use gabion::internal::watch::Watch;
-pub use gabion::runtime::{changes, Change, What};
 pub use gabion::runtime::{Applied, Counts};
+pub use gabion::runtime::{Change, What, changes};
 
 pub use crate::reload_queue::{Outcome, Reloads};
 

@@ -5,7 +5,7 @@
 use serde::Serialize;
 
 use super::log::nginx_variable;
-use super::policy::{scalar, OneRule, PRIVATE_PROXIES};
+use super::policy::{OneRule, PRIVATE_PROXIES, scalar};
 
 const ENFORCE: &str = "# This only counts. To deny requests, change dry_run to enforce.\n";
 const CHECK_HEADERS: &str = "# Check the header names. Clients can forge what you do not set.\n";
@@ -104,11 +104,7 @@ struct Advice<'r> {
 
 impl Advice<'_> {
     fn if_behind_proxy<'t>(&self, text: &'t str) -> &'t str {
-        if self.is_behind_proxy {
-            text
-        } else {
-            ""
-        }
+        if self.is_behind_proxy { text } else { "" }
     }
 
     /// A YAML mapping from attributes to `source(header)`, after `before`. Empty without headers.

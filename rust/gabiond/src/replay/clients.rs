@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::limits::RESIDENT_CLIENTS;
 use super::show::Time;
-use super::spool::{partition, Spool};
+use super::spool::{Spool, partition};
 
 /// One counter of a rule.
 #[derive(Default, Serialize)]

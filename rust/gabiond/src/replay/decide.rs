@@ -5,7 +5,7 @@
 
 use gabion::admit::{GcraPlan, Plan};
 use gabion::pipeline::bans::{Ban, BanState};
-use gabion::pipeline::internal::prices::late_cost;
+use gabion::pipeline::prices::late_cost;
 use gabion::pipeline::{Batch, Check, Descriptor, Entry, Store};
 use gabion::rule::{Counted, Dropped, Key, Mode, Rate, Rule, RuleIdx};
 use gabion::specs::TableSpecs;
@@ -17,10 +17,10 @@ use smallvec::SmallVec;
 
 use super::clients::{Client, Clients};
 use super::limits::SECOND_NS;
-use super::log::{unpack, Input};
+use super::log::{Input, unpack};
 use super::policy::Policy;
 use super::report::{Report, RuleReport};
-use super::show::{count, printable, Time};
+use super::show::{Time, count, printable};
 use super::table::GrowingTable;
 use crate::Counters;
 

@@ -1,8 +1,8 @@
 //! The report as one page with inline plots. It has no scripts and loads nothing.
 
 use super::report::{Report, RuleReport};
-use super::show::{count, number, share, Time};
-use super::text::{cells, COLUMNS};
+use super::show::{Time, count, number, share};
+use super::text::{COLUMNS, cells};
 
 pub(super) const DOCTYPE: &str = "<!DOCTYPE html>";
 const HEAD: &str = r#"<html lang="en"><meta charset="utf-8">

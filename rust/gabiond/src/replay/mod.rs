@@ -24,7 +24,7 @@ mod text;
 
 use balancers::Balancers;
 use decide::Decider;
-use log::{is_built_in, Attributes, Logs};
+use log::{Attributes, Logs, is_built_in};
 use policy::{OneRule, Policy};
 use progress::Progress;
 use report::Report;
@@ -114,10 +114,10 @@ fn duration_ns(text: &str) -> Result<u64, String> {
 fn check_page_path(path: &Path) -> Result<(), String> {
     let doctype = html::DOCTYPE.as_bytes();
     let mut start = Vec::new();
-    if path.is_file() {
-        if let Ok(file) = std::fs::File::open(path) {
-            let _ = file.take(doctype.len() as u64).read_to_end(&mut start);
-        }
+    if path.is_file()
+        && let Ok(file) = std::fs::File::open(path)
+    {
+        let _ = file.take(doctype.len() as u64).read_to_end(&mut start);
     }
     let directory = path.parent().filter(|parent| *parent != "");
     let problem = if !directory.is_none_or(Path::is_dir) {

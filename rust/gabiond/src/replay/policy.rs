@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use gabion::internal::lookups::{load_once, Sources};
+use gabion::internal::lookups::{Sources, load_once};
 use gabion::pipeline::Rules;
 use gabion::rule::attributes::{Attributes, Derivation};
-use gabion::rule::internal::own_limits;
-use gabion::rule::internal::price::{Kind, Price};
-use gabion::rule::internal::queue;
+use gabion::rule::own_limits;
 use gabion::rule::policy::parse_limits;
+use gabion::rule::price::{Kind, Price};
+use gabion::rule::queue;
 use gabion::rule::{FlagIdx, KeyHasher, Matching, Mode, Pace, Rule, RuleIdx, RuleTable, Share};
 use serde_json::json;
 
-use super::log::{is_address, is_forwarded, nginx_variable, ClientFrom};
-use crate::config::{lines, FullConfig, Variables, WARNING};
+use super::log::{ClientFrom, is_address, is_forwarded, nginx_variable};
+use crate::config::{FullConfig, Variables, WARNING, lines};
 
 /// The option of `client_address` that trusts the networks in which balancers usually are.
 pub(super) const PRIVATE_PROXIES: &str =
@@ -235,10 +235,9 @@ impl Policy {
             if let Derivation::ClientAddress {
                 trusted_proxies, ..
             } = &attribute.derivation
+                && !trusted_proxies.entries().is_empty()
             {
-                if !trusted_proxies.entries().is_empty() {
-                    return ClientFrom::Policy;
-                }
+                return ClientFrom::Policy;
             }
         }
         ClientFrom::Log

@@ -16,7 +16,7 @@ use super::decide::{bottomless, key_of};
 use super::limits::{SECOND_NS, SUGGESTED_BURST_S, SUGGESTED_HITS_PER_S};
 use super::policy::{OneRule, Policy};
 use super::progress::Progress;
-use super::spool::{partition, Spool};
+use super::spool::{Spool, partition};
 
 #[derive(Serialize)]
 pub(super) struct Suggestion {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use gabion::admit::Plan;
 use gabion::rule::RuleIdx;
 use gabion::table::limits::SCRUB_AGE_EPOCHS;
-use gabion::table::{carry, SubSpec};
+use gabion::table::{SubSpec, carry};
 
 use super::limits::TABLE_START_BYTES;
 use crate::Counters;

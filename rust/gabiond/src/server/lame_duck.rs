@@ -4,8 +4,8 @@
 //! member until its next poll, and each of those requests would fail open. Calls that wait in a
 //! queue need the port too, since the slots that they wait for are released through it.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;

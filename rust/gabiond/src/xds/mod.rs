@@ -8,8 +8,8 @@ mod settings;
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gabion::internal::events::Event;
@@ -139,11 +139,12 @@ impl Client<'_> {
         let update = files.clone().ok();
         // A reload that has succeeded since may have changed the settings that caused the error.
         let still_failing = self.member.reloads().last_refusal.is_some();
-        if let Some((rejected, error)) = &self.rejected {
-            if still_failing && *rejected == update {
-                tokio::time::sleep(REPEATED_NACK_DELAY).await;
-                return Err(files.err().unwrap_or_else(|| error.clone()));
-            }
+        if let Some((rejected, error)) = &self.rejected
+            && still_failing
+            && *rejected == update
+        {
+            tokio::time::sleep(REPEATED_NACK_DELAY).await;
+            return Err(files.err().unwrap_or_else(|| error.clone()));
         }
         let result = match files {
             Ok(files) => self.reload(files).await,

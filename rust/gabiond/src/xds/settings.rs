@@ -8,7 +8,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::protocol::Node;
 use crate::environment::{boolean, duration, host_name, invalid, parsed, text};
-use crate::tls::client::{parse_url, Remote};
+use crate::tls::client::{Remote, parse_url};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 

@@ -257,10 +257,12 @@ fn a_misspelt_variable_is_an_error_and_an_unknown_one_is_a_notice() {
         .to_string();
     error.assert_contains("did you mean GABION_GOSSIP_BIND?");
     let config = load_with(LIMITS, &[("GABION_SOMETHING_ELSE_ENTIRELY", "1")]).unwrap();
-    assert!(config
-        .notices
-        .concat()
-        .contains("GABION_SOMETHING_ELSE_ENTIRELY"));
+    assert!(
+        config
+            .notices
+            .concat()
+            .contains("GABION_SOMETHING_ELSE_ENTIRELY")
+    );
     let config = load_with(LIMITS, &[("GABION_PORT_8081_TCP_ADDR", "10.0.0.1")]).unwrap();
     assert!(!config.notices.concat().contains("GABION_PORT"));
 }

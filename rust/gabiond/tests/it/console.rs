@@ -1,7 +1,7 @@
 //! The cluster's busiest keys, and the data behind the console. The page is tested in a browser.
 
 use gabion_testkit::wait::avoid_midnight;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::common::*;
 

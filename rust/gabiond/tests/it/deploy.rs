@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::prometheus::{parse, Family};
+use crate::common::prometheus::{Family, parse};
 use crate::common::*;
 use gabion::rule::policy::yaml::{self, Node};
 

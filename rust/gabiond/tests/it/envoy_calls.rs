@@ -3,8 +3,8 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
-use flate2::write::{GzEncoder, ZlibEncoder};
 use flate2::Compression;
+use flate2::write::{GzEncoder, ZlibEncoder};
 use gabion_server::protocol::SERVICE_NAME;
 use h2::client::SendRequest;
 use prost::Message as _;
@@ -128,9 +128,11 @@ async fn any_number_of_oversized_messages_is_denied_to_either_client_on_one_conn
     for headers in [&[][..], &[GOOGLE]] {
         let calls = (0..1_100).map(|_| send(&client, SERVICE_NAME, headers, large.clone()));
         let answers = futures_util::future::join_all(calls).await;
-        assert!(answers
-            .into_iter()
-            .all(|a| a.unwrap().overall_code() == OVER));
+        assert!(
+            answers
+                .into_iter()
+                .all(|a| a.unwrap().overall_code() == OVER)
+        );
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use gabion_testkit::internal::{retry_after_stall, Webhook};
+use gabion_testkit::internal::{Webhook, retry_after_stall};
 use gabion_testkit::wait::avoid_midnight;
 
 use crate::common::*;

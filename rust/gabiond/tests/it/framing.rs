@@ -1,7 +1,7 @@
 //! gRPC framing on the `ShouldRateLimit` route, sent by a plain HTTP/2 client.
 
 use bytes::Bytes;
-use gabion_server::protocol::{descriptor, request, RateLimitResponse, SERVICE_NAME};
+use gabion_server::protocol::{RateLimitResponse, SERVICE_NAME, descriptor, request};
 use prost::Message as _;
 
 use crate::common::Member;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::common::*;
-use rcgen::{generate_simple_self_signed, CertifiedKey};
+use rcgen::{CertifiedKey, generate_simple_self_signed};
 
 /// Directories under `docs` whose pages are all run, except for those in `NOT_RUN`.
 const DIRECTORIES: [&str; 4] = ["guides", "reference", "operations", "design"];
@@ -253,7 +253,7 @@ impl World {
             }
             "keygen" => return self.runs(form, &[first.clone(), self.path("keys")]),
             "check" | "replay" | "import" | "licenses" | "completions" | "man" => {
-                return self.runs(form, &words)
+                return self.runs(form, &words);
             }
             _ => return self.serves(form, &words),
         }

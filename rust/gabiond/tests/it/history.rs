@@ -1,7 +1,7 @@
 //! What the console learns from peers: their health, their busiest networks and their last day.
 
 use gabion_testkit::wait::avoid_midnight;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::common::*;
 

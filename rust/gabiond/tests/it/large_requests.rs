@@ -107,9 +107,11 @@ async fn a_request_too_large_to_evaluate_is_denied_because_envoy_admits_on_error
         assert_eq!(answer.get_ref().overall_code(), Code::OverLimit);
     }
     assert_eq!(member.snapshot()["fail_open"]["too_large"], 2);
-    assert!(member
-        .log_line("too_large")
-        .contains("server.max_request_bytes"));
+    assert!(
+        member
+            .log_line("too_large")
+            .contains("server.max_request_bytes")
+    );
 }
 
 #[tokio::test]

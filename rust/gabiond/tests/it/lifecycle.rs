@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use crate::common::*;
 use gabion_server::protocol::SERVICE_NAME;
 use gabion_testkit::internal::retry_after_stall;
-use rustix::process::{getrlimit, setrlimit, Resource};
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
-use tonic_health::pb::HealthCheckRequest;
 
 const RULES: &str = "limits:\n- {name: ip, domain: edge, rate: 3r/d, descriptors: [{key: ip}]}\n";
 /// Timeouts beyond the deadline of any test: a process that waits for one fails the test.

@@ -45,7 +45,7 @@ fn systemd_is_notified_of_readiness_reloads_liveness_and_shutdown() {
 #[tokio::test]
 async fn systemd_and_grpc_health_report_ready_no_earlier_than_readyz() {
     use tonic_health::pb::health_check_response::ServingStatus;
-    use tonic_health::pb::{health_client::HealthClient, HealthCheckRequest};
+    use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
     let scratch = Scratch::new();
     let path = scratch.0.join("notify");
     let socket = tokio::net::UnixDatagram::bind(&path).unwrap();

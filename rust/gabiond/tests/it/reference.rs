@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use crate::common::*;
-use gabion_server::config::{read_directory, Reading};
+use gabion_server::config::{Reading, read_directory};
 
 const NATIVE: &str = r#"
 limits:

@@ -7,12 +7,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use gabion_server::protocol::{descriptor, request};
-use gabion_testkit::member::{launch, Ports};
+use gabion_testkit::member::{Ports, launch};
 use gabion_testkit::process::Process;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
-use crate::common::{client_of, ended_with, gabiond, http_get, http_post, Scratch};
+use crate::common::{Scratch, client_of, ended_with, gabiond, http_get, http_post};
 
 const LIMITS: &str = "
 domain: d

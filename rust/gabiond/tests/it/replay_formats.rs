@@ -1,12 +1,12 @@
 //! `gabiond replay`: the logs of proxies and cloud services, in the wrappers of container runtimes
 //! and syslog, and in zstd.
 
-use ruzstd::encoding::{compress_to_vec, CompressionLevel};
+use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use serde_json::json;
 
 use crate::common::*;
 use crate::replay::replay;
-use crate::replay_logs::{printed, run_on, LINE};
+use crate::replay_logs::{LINE, printed, run_on};
 
 /// Text before a line.
 const PREFIXES: [&str; 20] = [

@@ -1,7 +1,7 @@
 //! Slots and reservations in running members: ids, releases, expiry and cancelled calls.
 
 use futures_util::future::join_all;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::common::*;
 use crate::protocol::metadata;

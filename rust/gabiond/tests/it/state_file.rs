@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use crate::common::*;
-use rustix::process::{prlimit, Pid, Resource, Rlimit};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 const RULES: &str = "flags: {trial: {default: off}}\nlimits:\n\
     - {name: fixed, domain: d, rate: 100r/mo, descriptors: [{key: fixed}]}\n\
@@ -75,10 +75,12 @@ fn resets_and_flags_survive() {
     let disk = Scratch::new();
     let member = Member::start(&config(&disk, "1h"));
     hit(&member, 60);
-    assert!(!member
-        .post("/reset?limiter=fixed")
-        .to_string()
-        .contains("cluster"));
+    assert!(
+        !member
+            .post("/reset?limiter=fixed")
+            .to_string()
+            .contains("cluster")
+    );
     member.post("/flags/trial?value=on");
     let flag = member.get("/flags/trial");
     hit(&member, 5);

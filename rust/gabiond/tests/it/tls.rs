@@ -231,7 +231,7 @@ fn certificate_expiry_is_logged_in_advance() {
 
 /// `GET path` over TLS.
 fn get(addr: SocketAddr, authority: &Authority, path: &str) -> std::io::Result<String> {
-    use tokio_rustls::rustls::{self, pki_types, ClientConfig, ClientConnection, RootCertStore};
+    use tokio_rustls::rustls::{self, ClientConfig, ClientConnection, RootCertStore, pki_types};
     let mut roots = RootCertStore::empty();
     roots.add(authority.0.der().clone()).unwrap();
     #[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc

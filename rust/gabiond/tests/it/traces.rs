@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use crate::common::*;
-use crate::forward_auth::{describing, LISTEN};
+use crate::forward_auth::{LISTEN, describing};
 use gabion_testkit::raw::Connection;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,

@@ -233,10 +233,10 @@ fn a_connection_past_its_maximum_age_gets_goaway() {
 
 #[tokio::test]
 async fn reflection_names_the_services_and_shows_their_files() {
+    use tonic_reflection::pb::v1::ServerReflectionRequest;
     use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
     use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
     use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
-    use tonic_reflection::pb::v1::ServerReflectionRequest;
     let member = Member::start(RULES);
     let mut client = ServerReflectionClient::new(member.channel().await);
     let ask = |message| ServerReflectionRequest {
@@ -278,9 +278,9 @@ async fn reflection_names_the_services_and_shows_their_files() {
 
 #[tokio::test]
 async fn reflection_answers_older_clients_too_and_can_be_turned_off() {
+    use tonic_reflection::pb::v1alpha::ServerReflectionRequest;
     use tonic_reflection::pb::v1alpha::server_reflection_client::ServerReflectionClient;
     use tonic_reflection::pb::v1alpha::server_reflection_request::MessageRequest;
-    use tonic_reflection::pb::v1alpha::ServerReflectionRequest;
     let question = || {
         tokio_stream::iter([ServerReflectionRequest {
             host: String::new(),

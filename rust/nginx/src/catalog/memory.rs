@@ -1,7 +1,7 @@
 //! Names a zone's shared memory. A reload keeps the memory if the name stays, and else copies it.
 
 use gabion::admit::Pacing;
-use gabion::rule::internal::own_limits;
+use gabion::rule::own_limits;
 use gabion::rule::{CounterIdentity, KeyHasher, Rule, Tier};
 use gabion::table::SubSpec;
 

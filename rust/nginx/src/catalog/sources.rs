@@ -2,11 +2,11 @@
 //!
 //! The template comes from `gabion_bind`, a built-in default, or the variable of the same name.
 
-use gabion::rule::internal::lists::list_of;
+use gabion::rule::lists::list_of;
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{Matching, RuleTable};
 
-use crate::error::{did_you_mean, ConfError};
+use crate::error::{ConfError, did_you_mean};
 use crate::limits::BINDS_MAX;
 use crate::settings::Settings;
 use crate::words::template::is_in_name;

@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
-use gabion::admit::headers::Shown;
 use gabion::admit::Verdict;
+use gabion::admit::headers::Shown;
 use gabion::pipeline::bans::BanState;
-use gabion::pipeline::internal::lifecycle::Decided;
+use gabion::pipeline::lifecycle::Decided;
 use gabion::pipeline::{Batch, Check, Cost, Finding, Rules, Selector, Summary};
 use gabion::rule::{Applies, Counted, Dropped, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};

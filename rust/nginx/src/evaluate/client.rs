@@ -2,14 +2,14 @@
 
 use std::net::IpAddr;
 
-use gabion::pipeline::internal::caller::Caller;
-use gabion::pipeline::internal::clients::Client;
+use gabion::pipeline::caller::Caller;
+use gabion::pipeline::clients::Client;
 use gabion::pipeline::{Check, Summary};
-use gabion::rule::attributes::{Found, Resolver};
-use gabion::rule::internal::network::hops_in;
 use gabion::rule::RuleIdx;
-use gabion::table::denied::DeniedKeys;
+use gabion::rule::attributes::{Found, Resolver};
+use gabion::rule::network::hops_in;
 use gabion::table::RawMem;
+use gabion::table::denied::DeniedKeys;
 
 use super::{Evaluator, RequestContext, Variable};
 use crate::zone::Zone;
@@ -89,10 +89,10 @@ impl<R: RequestContext> Evaluator<'_, R> {
                 });
             }
         }
-        if caller.is_unknown() {
-            if let Some(address) = self.derived_address().or_else(|| self.request.address()) {
-                caller.follow(address.into());
-            }
+        if caller.is_unknown()
+            && let Some(address) = self.derived_address().or_else(|| self.request.address())
+        {
+            caller.follow(address.into());
         }
         self.request
             .each_forwarded_header(&mut |name, list| caller.compare_header(name, list));

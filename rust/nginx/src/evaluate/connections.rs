@@ -1,9 +1,9 @@
 //! Decides as nginx's `limit_conn` does.
 
-use gabion::pipeline::internal::clients::Client;
-use gabion::pipeline::internal::lifecycle::{self, Decided, First, Present};
+use gabion::pipeline::clients::Client;
+use gabion::pipeline::lifecycle::{self, Decided, First, Present};
 use gabion::pipeline::{Batch, Check, Cost, Selector, Store};
-use gabion::rule::internal::queue::{Queue, Tenant};
+use gabion::rule::queue::{Queue, Tenant};
 use gabion::rule::{Applies, Counted, Dropped, Key, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};
 use gabion::table::denied::DeniedKeys;

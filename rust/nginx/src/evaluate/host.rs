@@ -1,9 +1,9 @@
 //! What a request's life cycle needs of nginx: its tenant, and what reloads have changed.
 
-use gabion::pipeline::internal::lifecycle::{self, Catalog, Present};
 use gabion::pipeline::Check;
-use gabion::rule::internal::in_flight::Part;
-use gabion::rule::internal::queue::{self, Tenant};
+use gabion::pipeline::lifecycle::{self, Catalog, Present};
+use gabion::rule::in_flight::Part;
+use gabion::rule::queue::{self, Tenant};
 use gabion::rule::{Matching, RuleIdx};
 
 use super::{Evaluator, RequestContext, Variable};

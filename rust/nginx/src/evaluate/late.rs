@@ -1,10 +1,10 @@
 //! Charges a request once its status and its cost are known.
 
 use gabion::internal::cost;
-use gabion::pipeline::internal::lifecycle::{Charging, Lifecycle};
+use gabion::pipeline::lifecycle::{Charging, Lifecycle};
 use gabion::pipeline::{Check, Finding, Rules as _};
-use gabion::rule::internal::price::{self, Amount, Kind};
 use gabion::rule::RuleIdx;
+use gabion::rule::price::{self, Amount, Kind};
 use gabion::stats::Counter;
 
 use super::{Evaluator, RequestContext, Variable};

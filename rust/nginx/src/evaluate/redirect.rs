@@ -5,8 +5,8 @@ use std::iter;
 
 use arrayvec::ArrayVec;
 use gabion::admit::headers::Shown;
-use gabion::pipeline::internal::standing_of;
 use gabion::pipeline::Check;
+use gabion::pipeline::standing_of;
 use gabion::rule::{Matching, Mode, RuleIdx, RuleTable};
 use gabion::stats::Counter;
 

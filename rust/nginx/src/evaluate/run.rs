@@ -5,8 +5,8 @@ use std::hint::cold_path;
 use std::time::Instant;
 
 use gabion::admit::headers::Shown;
-use gabion::pipeline::internal::lifecycle::{self, First};
-use gabion::pipeline::internal::run::{Charged, Progress, Sole};
+use gabion::pipeline::lifecycle::{self, First};
+use gabion::pipeline::run::{Charged, Progress, Sole};
 use gabion::pipeline::{Batch, Finding, Selector, Summary};
 use gabion::rule::{Counted, Dropped, RuleIdx};
 use gabion::stats::Counter;
@@ -66,10 +66,10 @@ impl<R: RequestContext> Evaluator<'_, R> {
                 }
             },
         );
-        if let (Progress::Admitted(summary), Some(zone)) = (&progress, of_checks.get()) {
-            if zone.has_unreported_evictions() || zone.is_retired() {
-                self.report_losses(zone, summary.findings());
-            }
+        if let (Progress::Admitted(summary), Some(zone)) = (&progress, of_checks.get())
+            && (zone.has_unreported_evictions() || zone.is_retired())
+        {
+            self.report_losses(zone, summary.findings());
         }
         progress
     }
@@ -238,10 +238,10 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
         let now_ns = self.now_ns(batch);
         self.narrow_to(scope.pass, batch, &mut scratch.outcomes, now_ns)?;
-        if let Some(stage) = scope.flight {
-            if !self.request.begin(stage, batch, self, now_ns) {
-                return Err(Undecided::Parked);
-            }
+        if let Some(stage) = scope.flight
+            && !self.request.begin(stage, batch, self, now_ns)
+        {
+            return Err(Undecided::Parked);
         }
         let charged = self.charge(batch, now_ns);
         let (decided, of_flight) = self.report(charged, start, scratch);

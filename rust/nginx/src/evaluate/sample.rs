@@ -9,12 +9,12 @@ use gabion::driver::monotonic_ns;
 use gabion::internal::events::{Decided, Name};
 use gabion::internal::history::{History, Occasion};
 use gabion::internal::masking::Disclosure;
+use gabion::pipeline::activity::UNMATCHED_MIN;
 use gabion::pipeline::bans::BanState;
-use gabion::pipeline::internal::activity::UNMATCHED_MIN;
 use gabion::pipeline::{Finding, Rules as _, Summary};
 use gabion::rule::RuleIdx;
 use gabion::sampling::text::Text;
-use gabion::sampling::{is_due, KeySample};
+use gabion::sampling::{KeySample, is_due};
 use gabion::stats::Said;
 use gabion::table::RawMem;
 
@@ -128,11 +128,11 @@ impl<R: RequestContext> Evaluator<'_, R> {
         if count == UNMATCHED_MIN && zone.last_match_s(index).is_none() {
             self.request.warn(Warning::NeverMatched(rule));
         }
-        if count.is_multiple_of(History::ABSENT_STEP) {
-            if let Some(events) = crate::events::get() {
-                let history = events.history();
-                history.note_absent(&self.catalog.table, rule, zone.last_match_s(index));
-            }
+        if count.is_multiple_of(History::ABSENT_STEP)
+            && let Some(events) = crate::events::get()
+        {
+            let history = events.history();
+            history.note_absent(&self.catalog.table, rule, zone.last_match_s(index));
         }
     }
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::cmp::Reverse;
 
 use gabion::admit::headers::{Families, RuleText, Shown};
-use gabion::pipeline::internal::lifecycle::{QueueOutcome, Queued};
+use gabion::pipeline::lifecycle::{QueueOutcome, Queued};
 
 use super::{Evaluation, Trial};
 use crate::answer::Status;

@@ -3,8 +3,8 @@
 //! An owner takes a grant back when the leader's channel closes. Unless it knows of the request's
 //! slot or hits by then, it grants the same quota again. spec: slt-14
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// All accesses are SeqCst: of [`Gate::pass`] and [`Gate::close`], one sees the other's write.

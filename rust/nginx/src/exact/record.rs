@@ -1,10 +1,10 @@
 //! The fixed-size records between a worker and the leader. Both run the same build of the module.
 
-use gabion::admit::internal::queue::Place;
+use gabion::admit::queue::Place;
 use gabion::admit::{Reading, Verdict};
 use gabion::exact::{Claim, Ending, Hold, Lapse, Ruling};
-use gabion::rule::internal::queue::{Queue, Tenant};
 use gabion::rule::Key;
+use gabion::rule::queue::{Queue, Tenant};
 
 /// A kind, a ticket and their fields.
 type Words = [u64; 13];
@@ -113,12 +113,26 @@ pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>
 }
 
 /// Removes the complete steps from `input`, each with its ticket and claim.
-pub(super) fn take_steps(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Claim, Step)> {
+pub(super) fn take_steps(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Claim, Step)> + use<> {
     take(input).into_iter().map(decode_step)
 }
 
 fn decode_step(words: Words) -> (u64, Claim, Step) {
-    let [kind, ticket, value, name, a, b, hits, limit, hold, cost, size, tenant, rank] = words;
+    let [
+        kind,
+        ticket,
+        value,
+        name,
+        a,
+        b,
+        hits,
+        limit,
+        hold,
+        cost,
+        size,
+        tenant,
+        rank,
+    ] = words;
     let claim = Claim {
         counter: (name, Key::new(a, b)),
         hits: narrow(hits),
@@ -175,7 +189,7 @@ pub(super) fn put_ruling(ticket: u64, ruling: Ruling, out: &mut Vec<u8>) {
 }
 
 /// Removes the complete rulings from `input`, each with its ticket.
-pub(super) fn take_rulings(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Ruling)> {
+pub(super) fn take_rulings(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Ruling)> + use<> {
     take(input).into_iter().map(decode_ruling)
 }
 

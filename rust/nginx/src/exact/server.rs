@@ -1,15 +1,15 @@
 //! The leader's side: serves the workers' connections on the driver's event loop.
 
 use std::collections::{HashMap, HashSet};
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use gabion::admit::internal::queue::Queueing;
-use gabion::driver::{monotonic_ns, DriverHandle};
+use gabion::admit::queue::Queueing;
+use gabion::driver::{DriverHandle, monotonic_ns};
 use gabion::exact::{Claim, Ending, Lapse, Owners, Permit, Waited};
 use gabion::internal::acquire;
 use gabion::pump::InFlight;
@@ -17,9 +17,9 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
+use super::Collect;
 use super::closing::{Gate, Undecided};
 use super::record::{self, Step};
-use super::Collect;
 use crate::limits::{EXACT_CLOSE_MS, EXACT_HOLDS_MS, EXACT_READ_BYTES, EXACT_RETRY_MS};
 use crate::settings::Exact;
 

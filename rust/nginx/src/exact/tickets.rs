@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion::admit::internal::queue::Queueing;
+use gabion::admit::queue::Queueing;
 use gabion::exact::{Claim, Ending, Lapse, Ruling};
 use gabion::node::ownership::PARKED_MAX;
 
@@ -98,10 +98,10 @@ impl<W> Tickets<W> {
             waiter: Some(waiter),
         };
         self.last += 1;
-        if let (Some(_), Some((claim, _))) = (&request.queueing, request.rulings.first()) {
-            if std::mem::take(&mut self.owes_recall) {
-                record::put_step(self.last, claim, Step::Recall, &mut self.output);
-            }
+        if let (Some(_), Some((claim, _))) = (&request.queueing, request.rulings.first())
+            && std::mem::take(&mut self.owes_recall)
+        {
+            record::put_step(self.last, claim, Step::Recall, &mut self.output);
         }
         request.ask(self.last, &mut self.output);
         self.open.insert(self.last, request);
@@ -132,10 +132,10 @@ impl<W> Tickets<W> {
             let (_, own) = &mut request.rulings[request.answered];
             *own = ruling;
             request.answered += 1;
-            if request.answered == request.rulings.len() {
-                if let Some(waiter) = request.waiter.take() {
-                    wake(waiter);
-                }
+            if request.answered == request.rulings.len()
+                && let Some(waiter) = request.waiter.take()
+            {
+                wake(waiter);
             }
         }
     }

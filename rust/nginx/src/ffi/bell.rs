@@ -3,7 +3,7 @@
 use std::{io, ptr};
 
 use gabion::driver::internal::Bell;
-use gabion::pipeline::internal::idle::Idle;
+use gabion::pipeline::idle::Idle;
 
 use crate::gossip::BELL;
 

@@ -5,7 +5,7 @@ use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject as _;
 use super::text::Text;
-use crate::body::{parts, Escape, Format};
+use crate::body::{Escape, Format, parts};
 use crate::error::ConfError;
 use crate::limits::BODY_TYPE_DEFAULT;
 

@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 
 use gabion::driver::monotonic_ns;
 use gabion::internal::events::receiver_problem;
-use gabion::rule::internal::blocked_proxies;
-use gabion::rule::internal::price::{Kind, Price};
-use gabion::rule::internal::queue;
+use gabion::rule::blocked_proxies;
+use gabion::rule::price::{Kind, Price};
+use gabion::rule::queue;
 
 use super::body::Body;
 use super::conf::{Compiled, Draft, PerBlock, Plan, Ready};
@@ -130,10 +130,10 @@ impl Draft {
         for family in Family::ALL {
             self.stock[family as usize].add_to(&mut self.settings)?;
         }
-        if !cf.is_stream() {
-            if let Some(known) = cf.variables() {
-                self.settings.defines_remote_address = known.is_defined(REMOTE_ADDRESS);
-            }
+        if !cf.is_stream()
+            && let Some(known) = cf.variables()
+        {
+            self.settings.defines_remote_address = known.is_defined(REMOTE_ADDRESS);
         }
         let settings = &self.settings;
         let catalog = Catalog::build(settings, shared_hasher(settings).as_ref())?;

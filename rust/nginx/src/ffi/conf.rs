@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
-use gabion::pipeline::internal::run::Sole;
-use gabion::rule::internal::program::Program;
+use gabion::pipeline::run::Sole;
+use gabion::rule::program::Program;
 use gabion::rule::{KeyHasher, Place};
 use gabion::stats::Counter;
 use gabion::table::{RawMem, Table};
@@ -45,11 +45,7 @@ pub(super) struct PerBlock<T> {
 
 impl<T> PerBlock<T> {
     pub(super) fn of(&self, is_stream: bool) -> &T {
-        if is_stream {
-            &self.stream
-        } else {
-            &self.http
-        }
+        if is_stream { &self.stream } else { &self.http }
     }
 
     fn of_mut(&mut self, is_stream: bool) -> &mut T {
@@ -356,14 +352,14 @@ fn apply_stock(
     place: Place,
 ) -> Result<(), ConfError> {
     if name == family.zone_directive() {
-        if let Some(&key) = args.first() {
-            if cf.compile(key).is_none() {
-                return Err(ConfError::new(
-                    name,
-                    key,
-                    "write variables as $name or ${name}",
-                ));
-            }
+        if let Some(&key) = args.first()
+            && cf.compile(key).is_none()
+        {
+            return Err(ConfError::new(
+                name,
+                key,
+                "write variables as $name or ${name}",
+            ));
         }
         return cf.draft().stock[family as usize].declare(args, place);
     }

@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use gabion::pipeline::internal::lifecycle;
 use gabion::pipeline::Batch;
+use gabion::pipeline::lifecycle;
 use gabion::table::in_flight::Slots;
 
 use super::conf::{Compiled, LocConf, Ready};
-use super::request::{monotonic_ns, worker, Request};
+use super::request::{Request, monotonic_ns, worker};
 use super::subject::Subject;
 use crate::answer::Answer;
 use crate::catalog::Bound;
@@ -53,7 +53,7 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
                 tenants.find_map(|(own, text)| (*own == rule).then_some(text))?
             }
             Variable::Attribute(slot) => {
-                return self.r.evaluate_as_sent(self.ready.sources.get(slot)?)
+                return self.r.evaluate_as_sent(self.ready.sources.get(slot)?);
             }
             Variable::Status => self.ready.status.as_ref()?,
         };

@@ -1,17 +1,17 @@
 //! A cycle, which is one configuration of nginx, and the state of this process.
 
-use std::ffi::{c_void, CStr};
+use std::ffi::{CStr, c_void};
 use std::ptr;
 
 use ngx::core::CoreModuleMainConf as _;
 use ngx::ffi::{
-    ngx_cycle, ngx_cycle_t, ngx_exiting, ngx_inherited, ngx_module_t, ngx_process, ngx_quit,
-    ngx_terminate, NGX_PROCESS_SINGLE, NGX_PROCESS_WORKER,
+    NGX_PROCESS_SINGLE, NGX_PROCESS_WORKER, ngx_cycle, ngx_cycle_t, ngx_exiting, ngx_inherited,
+    ngx_module_t, ngx_process, ngx_quit, ngx_terminate,
 };
 
 use super::conf::Ready;
 use super::handle::Handle;
-use super::tables::{ngx_http_gabion_module, Root};
+use super::tables::{Root, ngx_http_gabion_module};
 
 pub(super) type Cycle<'c> = Handle<'c, ngx_cycle_t>;
 

@@ -9,7 +9,7 @@ use ngx::ffi::{
 };
 
 use super::code;
-use super::handle::{raw, Handle, Hook};
+use super::handle::{Handle, Hook, raw};
 
 /// nginx compares timers as signed numbers, which have 32 bits on some platforms.
 const TIMER_MAX_MS: u64 = i32::MAX as u64;

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion::driver::monotonic_ns;
-use gabion::internal::billing::{is_billed, Sweeper};
-use gabion::internal::events::{Event, Events, Reader, MEMORY_BYTES};
-use gabion::internal::history::{History, HISTORY_BYTES};
+use gabion::internal::billing::{Sweeper, is_billed};
+use gabion::internal::events::{Event, Events, MEMORY_BYTES, Reader};
+use gabion::internal::history::{HISTORY_BYTES, History};
 use gabion::internal::reload_losses;
-use gabion::rule::internal::receiver::Receiver;
 use gabion::rule::RuleTable;
+use gabion::rule::receiver::Receiver;
 use gabion::runtime::changes;
 use gabion::table::RawMem;
 

@@ -9,10 +9,10 @@ use std::iter;
 
 use gabion::exact::{self, Claim, Ending, Lapse, Ruling, Waited};
 use gabion::internal::cost;
-use gabion::pipeline::internal::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
+use gabion::pipeline::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
 use gabion::pipeline::{Batch, Check};
-use gabion::rule::internal::price;
 use gabion::rule::Counted;
+use gabion::rule::price;
 use gabion::table::in_flight::{Slot, Slots};
 use ngx::ffi::ngx_event_t;
 

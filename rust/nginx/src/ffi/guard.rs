@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::cycle::symbol;
-use crate::flavour::{configured, mismatch, of, Flavour};
+use crate::flavour::{Flavour, configured, mismatch, of};
 
 const BUILT_FOR: &str = env!("GABION_NGINX_BUILD");
 const CONFIGURED: &str = env!("GABION_NGINX_CONFIGURE");

@@ -11,7 +11,7 @@ use ngx::ffi::{
     ngx_list_t, ngx_table_elt_t, ngx_uint_t,
 };
 
-use super::handle::{raw, Handle, Zeroed as _};
+use super::handle::{Handle, Zeroed as _, raw};
 use super::parser::Conf;
 use super::pool::ngx_str;
 use super::request::{Handler, Request};

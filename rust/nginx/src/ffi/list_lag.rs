@@ -8,7 +8,7 @@ use std::cell::Cell;
 
 use gabion::rule::attributes::Attributes;
 use gabion::rule::flag_name;
-use gabion::rule::internal::lists::{followed, revision};
+use gabion::rule::lists::{followed, revision};
 use gabion::table::denied::DeniedKeys;
 
 use super::lookups;

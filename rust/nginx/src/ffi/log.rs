@@ -9,8 +9,8 @@ use gabion::driver::monotonic_ns;
 use gabion::internal::events;
 use gabion::runtime::Throttle;
 use ngx::ffi::{
-    ngx_log_t, ngx_uint_t, NGX_LOG_DEBUG, NGX_LOG_EMERG, NGX_LOG_ERR, NGX_LOG_INFO, NGX_LOG_NOTICE,
-    NGX_LOG_WARN,
+    NGX_LOG_DEBUG, NGX_LOG_EMERG, NGX_LOG_ERR, NGX_LOG_INFO, NGX_LOG_NOTICE, NGX_LOG_WARN,
+    ngx_log_t, ngx_uint_t,
 };
 use tracing::field::{Field, Visit};
 use tracing::span;

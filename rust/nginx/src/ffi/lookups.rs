@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use gabion::internal::lookups::{
-    inherit, problems, Followers, Handback, Handoff, Occasion, PATIENCE, PROXY_PATIENCE,
+    Followers, Handback, Handoff, Occasion, PATIENCE, PROXY_PATIENCE, inherit, problems,
 };
 use gabion::rule::RuleTable;
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gabion::driver::monotonic_ns;
 use gabion::specs::counter_name;
 use gabion::stats::RuleCounts;
-use gabion::table::{carry, RawMem, SubSpec, Table};
+use gabion::table::{RawMem, SubSpec, Table, carry};
 
 use super::conf::{Ready, SharedZone};
 use super::log;
@@ -166,6 +166,6 @@ impl Inherited {
 }
 
 /// A rule's identity and, for a token bucket, the name that survives a new rate or burst.
-fn counter_names(sub: &SubSpec) -> impl Iterator<Item = u64> {
+fn counter_names(sub: &SubSpec) -> impl Iterator<Item = u64> + use<> {
     sub.plan.lineage().into_iter().chain([sub.identity.short()])
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion::rule::internal::queue::Queue;
+use gabion::rule::queue::Queue;
 use gabion::rule::{Holds, RuleIdx, RuleTable};
 use ngx::ffi::ngx_int_t;
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use arrayvec::ArrayString;
 use gabion::internal::cost;
-use gabion::internal::http::{outcome, outcome_in_trailers, CLIENT_CLOSED};
+use gabion::internal::http::{CLIENT_CLOSED, outcome, outcome_in_trailers};
 use ngx::ffi::ngx_int_t;
 
 use super::code;

@@ -14,7 +14,7 @@ use ngx::http::{
 };
 
 use super::conf::{Draft, LocConf, MainConf, Ready};
-use super::handle::{raw, Handle};
+use super::handle::{Handle, raw};
 use super::log;
 use super::pool::Pool;
 use super::request::Handler;

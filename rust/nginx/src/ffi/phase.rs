@@ -3,7 +3,7 @@
 //! Each location that a request is redirected to evaluates the rules that it has not met yet. As
 //! with `limit_req`, the prefixed directives count it only once. Any failure admits the request.
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ngx::ffi::{
     ngx_http_handler_pt, ngx_http_phases_NGX_HTTP_LOG_PHASE as LOG,

@@ -177,11 +177,7 @@ impl<'p> Pool<'p> {
             Ok(()) => buffer.extend_from_slice(piece),
             Err(_) => complete = false,
         });
-        if complete {
-            Some(buffer.leak())
-        } else {
-            None
-        }
+        if complete { Some(buffer.leak()) } else { None }
     }
 }
 

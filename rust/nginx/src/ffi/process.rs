@@ -61,16 +61,14 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         events::activated(old, ready);
         // A single process has no worker that ends with the old configuration, whose memory is
         // about to be unmapped: its thread must not outlive it.
-        if let Some(ready) = ready {
-            if lookups::is_following() {
-                without_signals(|| lookups::follow(ready));
-            }
+        if let Some(ready) = ready
+            && lookups::is_following()
+        {
+            without_signals(|| lookups::follow(ready));
         }
         let was_running = stop(|_| {});
-        if was_running {
-            if let Some(ready) = ready {
-                start(ready);
-            }
+        if was_running && let Some(ready) = ready {
+            start(ready);
         }
         code::OK
     })
@@ -78,21 +76,21 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
 
 /// Opens the files and memory through which workers reach each other. They inherit those.
 fn open_channels(ready: Option<&Ready>) {
-    if let Some(ready) = ready {
-        if let Err(error) = crate::state::prepare_handoff(&ready.settings) {
-            let text = format!("reloads will drop peers' counts: {error}");
-            log::say(log::ERROR, &text, "handoff_unavailable");
-        }
+    if let Some(ready) = ready
+        && let Err(error) = crate::state::prepare_handoff(&ready.settings)
+    {
+        let text = format!("reloads will drop peers' counts: {error}");
+        log::say(log::ERROR, &text, "handoff_unavailable");
     }
     if let Err(error) = presence::open().and_then(|()| relay::open(enlarge_pipe)) {
         let text = format!("workers that drain may lose the costs of their requests: {error}");
         log::say(log::ERROR, &text, "drain_unavailable");
     }
-    if ready.is_some_and(|ready| ready.settings.needs_driver()) {
-        if let Err(error) = bell::open() {
-            let text = format!("requests cannot wake the gossip thread, so it polls: {error}");
-            log::say(log::WARN, &text, "wake_unavailable");
-        }
+    if ready.is_some_and(|ready| ready.settings.needs_driver())
+        && let Err(error) = bell::open()
+    {
+        let text = format!("requests cannot wake the gossip thread, so it polls: {error}");
+        log::say(log::WARN, &text, "wake_unavailable");
     }
 }
 

@@ -5,7 +5,7 @@ use std::{mem, ptr};
 
 use gabion::internal::http::UNSERVED_STATUS_MIN;
 use gabion::internal::masking::masked_value;
-use gabion::pipeline::internal::clients::is_forwarded;
+use gabion::pipeline::clients::is_forwarded;
 use ngx::ffi::{
     ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_get_method,
     ngx_http_core_run_phases, ngx_http_finalize_request, ngx_http_get_variable,
@@ -16,10 +16,10 @@ use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
 use super::code;
 use super::conf::{LocConf, Ready};
-use super::handle::{raw, Handle, Hook, Owned, Zeroed as _};
+use super::handle::{Handle, Hook, Owned, Zeroed as _, raw};
 use super::headers::find;
 use super::log::Log;
-use super::pool::{ngx_str, Pool};
+use super::pool::{Pool, ngx_str};
 use super::subject::Subject;
 use super::tables::Module;
 use super::text::Text;

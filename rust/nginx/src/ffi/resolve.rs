@@ -1,9 +1,9 @@
 //! Gives each level what it inherits, and turns the names in it into rules.
 
-use gabion::pipeline::internal::run::Sole;
-use gabion::rule::internal::dependencies;
-use gabion::rule::internal::price::Price;
-use gabion::rule::internal::queue::Queue;
+use gabion::pipeline::run::Sole;
+use gabion::rule::dependencies;
+use gabion::rule::price::Price;
+use gabion::rule::queue::Queue;
 use gabion::stats::Counter;
 
 use super::conf::{Draft, Limits, LocConf, Plan};

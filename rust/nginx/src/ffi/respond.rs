@@ -20,10 +20,10 @@ impl<'r> Context<'r> {
     pub(super) fn respond(&self, answer: &Answer, in_headers: &InHeaders) -> ngx_int_t {
         let families = self.loc.level.families();
         let mut sent = Ok(());
-        if families != Families::NONE {
-            if let Some((rule, shown)) = in_headers {
-                sent = self.add_limit_headers(families, *rule, &self.bound(*rule).text, shown);
-            }
+        if families != Families::NONE
+            && let Some((rule, shown)) = in_headers
+        {
+            sent = self.add_limit_headers(families, *rule, &self.bound(*rule).text, shown);
         }
         let denial_headers = self.denial_headers(answer);
         for (name, value) in denial_headers {
@@ -137,10 +137,10 @@ impl<'r> Context<'r> {
             self.r.discard_credentials();
         }
         let of_rule = rule.and_then(|at| self.compiled(at)?.body.as_ref());
-        if let Some(body) = of_rule.or(self.loc.body.as_deref()) {
-            if let Some(text) = body.render(self.r) {
-                return self.r.finish(status, &body.content_type, text);
-            }
+        if let Some(body) = of_rule.or(self.loc.body.as_deref())
+            && let Some(text) = body.render(self.r)
+        {
+            return self.r.finish(status, &body.content_type, text);
         }
         ngx_int_t::try_from(status).unwrap_or(429)
     }
@@ -209,13 +209,13 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     #[cold]
     fn log_debug_line(&self, answer: &Answer) {
         let mut text = format!("decided: {}", answer.status.word());
-        if let Some((rule, shown)) = answer.shown {
-            if let Some(bound) = self.ready.catalog.rules.get(usize::from(rule)) {
-                let name = &bound.rule.name;
-                let left = shown.remaining();
-                let limit = shown.reading.limit;
-                text += &format!(", rule \"{name}\", {left} of {limit} left");
-            }
+        if let Some((rule, shown)) = answer.shown
+            && let Some(bound) = self.ready.catalog.rules.get(usize::from(rule))
+        {
+            let name = &bound.rule.name;
+            let left = shown.remaining();
+            let limit = shown.reading.limit;
+            text += &format!(", rule \"{name}\", {left} of {limit} left");
         }
         self.line(log::DEBUG, &text, "decision");
     }

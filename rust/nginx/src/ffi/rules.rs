@@ -2,8 +2,8 @@
 
 use std::hint::cold_path;
 
-use gabion::pipeline::Check;
 use gabion::Families;
+use gabion::pipeline::Check;
 use ngx::ffi::ngx_int_t;
 
 use super::conf::Limits;

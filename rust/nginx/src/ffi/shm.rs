@@ -6,7 +6,7 @@ use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
-use gabion::driver::{new_incarnation, random_incarnation, random_node_id, ClusterClock};
+use gabion::driver::{ClusterClock, new_incarnation, random_incarnation, random_node_id};
 use gabion::internal::masking::Disclosure;
 use gabion::rule::{CounterIdentity, Key, KeyHasher};
 use gabion::table::denied::DeniedKeys;
@@ -20,7 +20,7 @@ use super::conf::{Ready, SharedZone};
 use super::cycle::{Cycle, Process};
 use super::handle::Handle;
 use super::log::{self, Log};
-use super::parser::{out_of_memory, Conf};
+use super::parser::{Conf, out_of_memory};
 use super::pool::ngx_str;
 use super::tables::ngx_http_gabion_module;
 use super::{caught, code};
@@ -28,7 +28,7 @@ use crate::catalog::ZonePlan;
 use crate::error::ConfError;
 use crate::shared::Shared;
 use crate::slots::{self, SlotZone};
-use crate::zone::{annex_bytes, Kept, Layout, Zone, HEADER_WORDS};
+use crate::zone::{HEADER_WORDS, Kept, Layout, Zone, annex_bytes};
 
 /// What a zone's callback needs.
 struct ZoneData<'c> {
@@ -247,11 +247,9 @@ fn open_counters(
     let active = Cycle::active().and_then(Cycle::ready);
     let previous = active.filter(|active| !ptr::eq(*active, ready));
     let is_first = ready.first_zone().is_none();
-    if is_first {
-        if let Some(previous) = previous {
-            for (new, old) in ready.stock.iter().zip(&previous.stock) {
-                new.check_reload(old)?;
-            }
+    if is_first && let Some(previous) = previous {
+        for (new, old) in ready.stock.iter().zip(&previous.stock) {
+            new.check_reload(old)?;
         }
     }
     let opened = if is_new {

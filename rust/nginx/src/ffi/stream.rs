@@ -3,30 +3,30 @@
 //! nginx may lack the stream module, or load it later. Its functions are therefore looked up when
 //! they are needed, so that this library links to none of them.
 
-use std::ffi::{c_void, CStr};
+use std::ffi::{CStr, c_void};
 use std::marker::PhantomData;
 use std::{mem, ptr};
 
 use ngx::ffi::{
+    NGX_CONF_1MORE, NGX_CONF_ANY, NGX_STREAM_MAIN_CONF, NGX_STREAM_MODULE,
+    NGX_STREAM_SERVICE_UNAVAILABLE, NGX_STREAM_SRV_CONF, NGX_STREAM_VAR_NOCACHEABLE,
     ngx_array_push, ngx_command_t, ngx_conf_t, ngx_connection_t, ngx_event_handler_pt, ngx_event_t,
     ngx_int_t, ngx_module_t, ngx_str_t, ngx_stream_compile_complex_value_t,
     ngx_stream_complex_value_t, ngx_stream_conf_ctx_t, ngx_stream_core_main_conf_t,
     ngx_stream_module_t, ngx_stream_phases_NGX_STREAM_LOG_PHASE as LOG,
     ngx_stream_phases_NGX_STREAM_PREACCESS_PHASE as PREACCESS, ngx_stream_session_t,
-    ngx_stream_variable_t, ngx_stream_variable_value_t, ngx_uint_t, NGX_CONF_1MORE, NGX_CONF_ANY,
-    NGX_STREAM_MAIN_CONF, NGX_STREAM_MODULE, NGX_STREAM_SERVICE_UNAVAILABLE, NGX_STREAM_SRV_CONF,
-    NGX_STREAM_VAR_NOCACHEABLE,
+    ngx_stream_variable_t, ngx_stream_variable_value_t, ngx_uint_t,
 };
 use ngx::http::HttpModule as _;
 
 use super::conf::{Limits, LocConf, MainConf, Ready};
 use super::flight::resumed_stage;
-use super::handle::{raw, ConfHook, Handle, Hook, Hook3};
-use super::parser::{out_of_memory, Conf, Parser};
+use super::handle::{ConfHook, Handle, Hook, Hook3, raw};
+use super::parser::{Conf, Parser, out_of_memory};
 use super::phase::guarded;
-use super::pool::{ngx_str, Pool};
+use super::pool::{Pool, ngx_str};
 use super::subject::Subject;
-use super::tables::{self, commands, count, names, Groups, CODES};
+use super::tables::{self, CODES, Groups, commands, count, names};
 use super::text::{Form, Text};
 use super::{code, cycle, order, outcome, stream_watch, vars};
 use crate::answer::Status;

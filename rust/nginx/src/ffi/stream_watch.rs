@@ -7,11 +7,11 @@ use std::io::ErrorKind;
 use std::mem::MaybeUninit;
 use std::os::fd::BorrowedFd;
 
-use ngx::ffi::{ngx_connection_t, ngx_event_t, NGX_STREAM_OK};
+use ngx::ffi::{NGX_STREAM_OK, ngx_connection_t, ngx_event_t};
 use socket2::SockRef;
 
 use super::event::{Direction, Event};
-use super::handle::{raw, Handle, Hook};
+use super::handle::{Handle, Hook, raw};
 use super::stream::finalize;
 
 /// Ends the connection's session if its client leaves. A UDP client cannot.

@@ -7,18 +7,18 @@ use std::ptr;
 
 use ngx::core::{CoreModule, CoreModuleMainConf, NGX_CONF_ERROR, NGX_CONF_OK};
 use ngx::ffi::{
+    NGX_ALIGNMENT, NGX_CONF_1MORE, NGX_CONF_ANY, NGX_CONF_NOARGS, NGX_CONF_TAKE1, NGX_CONF_TAKE123,
+    NGX_CORE_MODULE, NGX_HTTP_LOC_CONF, NGX_HTTP_MAIN_CONF, NGX_HTTP_MODULE, NGX_HTTP_SRV_CONF,
     ngx_command_t, ngx_conf_t, ngx_core_module_t, ngx_http_module_t, ngx_int_t, ngx_module_t,
-    ngx_uint_t, NGX_ALIGNMENT, NGX_CONF_1MORE, NGX_CONF_ANY, NGX_CONF_NOARGS, NGX_CONF_TAKE1,
-    NGX_CONF_TAKE123, NGX_CORE_MODULE, NGX_HTTP_LOC_CONF, NGX_HTTP_MAIN_CONF, NGX_HTTP_MODULE,
-    NGX_HTTP_SRV_CONF,
+    ngx_uint_t,
 };
 use ngx::http::{HttpModule, HttpModuleLocationConf, HttpModuleMainConf};
 
 use super::conf::{self, LocConf, MainConf};
 use super::cycle::Cycle;
-use super::handle::{raw, Callback, ConfHook, Hook, Hook3, Owned};
-use super::parser::{out_of_memory, Conf, Parser, Results};
-use super::pool::{ngx_str, Pool};
+use super::handle::{Callback, ConfHook, Hook, Hook3, Owned, raw};
+use super::parser::{Conf, Parser, Results, out_of_memory};
+use super::pool::{Pool, ngx_str};
 #[cfg(ngx_stream)]
 use super::stream::MODULE as STREAM_MODULE;
 use super::{build, code, guard, headers, lint, log, phase, process, resolve, vars};
@@ -207,7 +207,7 @@ static CONTEXT: ngx_http_module_t = ngx_http_module_t {
     merge_loc_conf: raw(MERGE),
 };
 
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub static mut ngx_http_gabion_module: ngx_module_t = ngx_module_t {
     ctx: ptr::addr_of!(CONTEXT).cast_mut().cast(),
     commands: ptr::addr_of_mut!(COMMANDS).cast(),
@@ -268,7 +268,7 @@ pub struct List<T, const N: usize>([*const T; N]);
 // SAFETY: the pointers are never changed, and what they point to is nginx's to guard.
 unsafe impl<T, const N: usize> Sync for List<T, N> {}
 
-#[export_name = "ngx_modules"]
+#[unsafe(export_name = "ngx_modules")]
 static MODULES: List<ngx_module_t, 4> = List([
     ptr::addr_of!(ngx_http_gabion_module),
     ptr::addr_of!(ROOT_MODULE),
@@ -279,7 +279,7 @@ static MODULES: List<ngx_module_t, 4> = List([
     ptr::null(),
 ]);
 
-#[export_name = "ngx_module_names"]
+#[unsafe(export_name = "ngx_module_names")]
 static MODULE_NAMES: List<c_char, 4> = List([
     c"ngx_http_gabion_module".as_ptr(),
     c"ngx_gabion_module".as_ptr(),
@@ -296,5 +296,5 @@ pub static ngx_module_names: List<c_char, 2> =
     List([c"ngx_http_gabion_module".as_ptr(), ptr::null()]);
 
 /// No order is asked for.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub static ngx_module_order: List<c_char, 1> = List([ptr::null()]);

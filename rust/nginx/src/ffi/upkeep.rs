@@ -5,19 +5,19 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use gabion::pipeline::internal::lifecycle::Present;
-use gabion::rule::internal::lists;
+use gabion::pipeline::lifecycle::Present;
 use gabion::rule::RuleIdx;
+use gabion::rule::lists;
 use gabion::table::denied::DeniedKeys;
 use ngx::ffi::ngx_event_t;
 use rustix::io::Errno;
-use rustix::process::{test_kill_process, Pid};
+use rustix::process::{Pid, test_kill_process};
 
 use super::conf::Ready;
 use super::cycle::Cycle;
 use super::event::Event;
 use super::handle::Owned;
-use super::leader::{with_leader, Leader};
+use super::leader::{Leader, with_leader};
 use super::request::worker;
 use super::{caught, list_lag, log, lookups};
 use crate::exact::Collect;
@@ -171,11 +171,11 @@ pub(super) fn present(ready: &Ready, counter_name: u64, source: &Source<'_>) -> 
         let is_next = generation == ready.generation.get() + 1;
         if !(is_next && zone.is_starting()) {
             lookups::hand_back(&ready.catalog.table, true);
-            if *read != generation {
-                if let Some(latest) = Newer::read(&ready.catalog.table) {
-                    *newer = Some(latest);
-                    *read = generation;
-                }
+            if *read != generation
+                && let Some(latest) = Newer::read(&ready.catalog.table)
+            {
+                *newer = Some(latest);
+                *read = generation;
             }
         }
         newer

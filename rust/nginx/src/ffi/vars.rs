@@ -2,8 +2,8 @@
 
 use arrayvec::ArrayString;
 use ngx::ffi::{
-    ngx_http_add_variable, ngx_http_variable_value_t, ngx_int_t, ngx_str_t,
-    NGX_HTTP_VAR_NOCACHEABLE, NGX_HTTP_VAR_PREFIX,
+    NGX_HTTP_VAR_NOCACHEABLE, NGX_HTTP_VAR_PREFIX, ngx_http_add_variable,
+    ngx_http_variable_value_t, ngx_int_t, ngx_str_t,
 };
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use gabion::rule::policy::yaml::nearest;
 
 use super::context::Context;
-use super::handle::{raw, Hook3};
+use super::handle::{Hook3, raw};
 use super::parser::Conf;
 use super::pool::ngx_str;
 use super::request::Request;

@@ -96,8 +96,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
 
     #[cold]
     pub(super) fn report_too_large(&self) {
-        let text =
-            "the request's descriptors are longer than gabion_storage_max_descriptor_bytes; \
+        let text = "the request's descriptors are longer than gabion_storage_max_descriptor_bytes; \
                     answered with 400";
         self.count_event(Cause::TooLarge);
         self.report(Cause::TooLarge, log::ERROR, format_args!("{text}"));

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use gabion::table::Mem;
 
 use super::renewal::keeping_lease;
-use super::{stop_driver, Duty, Leader, Logger, Part, Running};
+use super::{Duty, Leader, Logger, Part, Running, stop_driver};
 use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS};
 use crate::settings::Settings;
-use crate::zone::{Stat, Zone, AT_SAVED_REQUESTS};
+use crate::zone::{AT_SAVED_REQUESTS, Stat, Zone};
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 

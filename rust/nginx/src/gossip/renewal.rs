@@ -3,7 +3,7 @@
 //! With many rules or little CPU, that can outlast a term. Workers would then take the lease from
 //! each other in turn, and none would replicate or save.
 
-use std::sync::mpsc::{channel, RecvTimeoutError};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! Finds the [`Addresses`] in an outline and its rules.
 
-use gabion::pipeline::internal::clients;
-use gabion::rule::internal::network::Network;
+use gabion::pipeline::clients;
+use gabion::rule::network::Network;
 
 use super::flatten;
 use super::outline::Directive;
-use crate::addresses::{sole_variable, Addresses};
+use crate::addresses::{Addresses, sole_variable};
 use crate::catalog::Catalog;
 use crate::key_text::template_of;
 use crate::words::variables;

@@ -1,7 +1,7 @@
 //! Warnings about keys that limit nobody over HTTP/3.
 
 use super::outline::Directive;
-use super::{flatten, key_templates, Definitions};
+use super::{Definitions, flatten, key_templates};
 use crate::catalog::Catalog;
 use crate::words::variables;
 

@@ -118,7 +118,7 @@ impl<'d> Level<'d> {
     }
 
     /// Their arguments.
-    pub(super) fn arguments(&self, name: &str) -> impl Iterator<Item = &'d str> + '_ {
+    pub(super) fn arguments(&self, name: &str) -> impl Iterator<Item = &'d str> + '_ + use<'d, '_> {
         let words = self.directives(name).iter().flat_map(|own| &own.words[1..]);
         words.map(String::as_str)
     }

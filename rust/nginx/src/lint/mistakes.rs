@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use gabion::internal::cost;
 
 use super::outline::Directive;
-use super::{flatten, Definitions};
-use crate::cost::{is_among, MEASURES, UPSTREAM};
+use super::{Definitions, flatten};
+use crate::cost::{MEASURES, UPSTREAM, is_among};
 use crate::truth::is_true;
-use crate::words::template::{is_in_name, Template, Variable};
+use crate::words::template::{Template, Variable, is_in_name};
 use crate::words::variables;
 
 /// Variables whose value is always text: true as a condition, and no number.

@@ -1,10 +1,10 @@
 //! Warnings about a quota that is charged for requests which `limit_req` or `limit_conn` then
 //! rejects. They follow the order in `ffi::order`.
 
-use gabion::rule::internal::{price, queue::Queue};
 use gabion::rule::Mode;
+use gabion::rule::{price, queue::Queue};
 
-use super::levels::{described, Applied, Level, Rules, SELECTORS};
+use super::levels::{Applied, Level, Rules, SELECTORS, described};
 use super::locations::Locations;
 use super::outline::Directive;
 use super::redirects::{is_limited, targets};

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use super::bypass::{exit, is_redirect};
 use super::levels::{Level, Rules, SELECTORS};
-use super::locations::{selector, Locations};
-use super::outline::{is_handler, Directive};
+use super::locations::{Locations, selector};
+use super::outline::{Directive, is_handler};
 
 /// nginx's own bound on the redirects of a request.
 const HOPS_MAX: usize = 10;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::outline::Directive;
-use super::{flatten, Definitions};
+use super::{Definitions, flatten};
 use crate::after_access;
-use crate::cost::{is_among, MEASURES, UPSTREAM};
+use crate::cost::{MEASURES, UPSTREAM, is_among};
 use crate::words::variables;
 
 /// The variables that describe a response, besides its [`MEASURES`].

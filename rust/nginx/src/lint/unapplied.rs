@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use gabion::rule::{Matching, Mode, Rule};
 
 use super::bypass::LIMITS;
-use super::levels::{described, Level};
+use super::levels::{Level, described};
 use super::zone_of;
 use crate::catalog::Catalog;
 use crate::settings::Settings;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use gabion::rule::attributes::Attributes;
-use gabion::rule::internal::receiver::Receiver;
+use gabion::rule::receiver::Receiver;
 
 use super::Settings;
 use crate::error::ConfError;

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use gabion::exact::{holds_grants, names, Timeout};
+use gabion::exact::{Timeout, holds_grants, names};
 use gabion::internal::queue_names;
 use gabion::rule::RuleTable;
 use gabion::table::in_flight::SlotTable;
 
-use super::values::duration;
 use super::Settings;
+use super::values::duration;
 use crate::error::ConfError;
 use crate::exact::Collect;
 
@@ -48,7 +48,7 @@ impl Exact {
                         DIRECTIVE,
                         word,
                         "write min=TIME, max=TIME or both",
-                    ))
+                    ));
                 }
             };
             let ns = duration(DIRECTIVE, text, 1_000_000..=Timeout::LONGEST_NS);

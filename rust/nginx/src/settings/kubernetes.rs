@@ -1,10 +1,10 @@
 //! The directives for Kubernetes discovery.
 
-use gabion::discovery::kubernetes::{namespace, GossipPort, Place, Watched};
+use gabion::discovery::kubernetes::{GossipPort, Place, Watched, namespace};
 use gabion::node::limits::MAX_PEERS;
 
-use super::values::{add, one, words};
 use super::Settings;
+use super::values::{add, one, words};
 use crate::error::ConfError;
 
 /// The settings of Kubernetes discovery.

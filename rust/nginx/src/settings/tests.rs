@@ -207,8 +207,10 @@ fn one_zone_too_many_is_refused_with_the_limit() {
     let mut settings = Settings::default();
     let mut zone = |n| apply(&mut settings, &format!("gabion_limit_zone zone=z{n}:64Ki"));
     (0..4_096).try_for_each(&mut zone).unwrap();
-    assert!(zone(4_096)
-        .unwrap_err()
-        .to_string()
-        .contains("more than 4096 zones"));
+    assert!(
+        zone(4_096)
+            .unwrap_err()
+            .to_string()
+            .contains("more than 4096 zones")
+    );
 }

@@ -8,7 +8,7 @@ use super::values::size_of;
 use super::{Settings, ZoneWords};
 use crate::cost::Costs;
 use crate::error::ConfError;
-use crate::limits::{RULES_MAX, ZONES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN};
+use crate::limits::{RULES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN, ZONES_MAX};
 use crate::words::read_rule;
 
 /// How rules are replicated, by name.

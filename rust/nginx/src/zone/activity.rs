@@ -1,6 +1,6 @@
 //! When each rule last matched a request.
 
-use gabion::pipeline::internal::activity::LAST_MATCH;
+use gabion::pipeline::activity::LAST_MATCH;
 use gabion::table::Mem;
 
 use super::Zone;

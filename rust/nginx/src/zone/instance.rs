@@ -11,9 +11,9 @@ use gabion::exact::Waited;
 use gabion::table::Mem;
 
 use super::{
-    Zone, AT_INCARNATION, AT_LEADER_PID, AT_LEASE, AT_READY, AT_SESSION, AT_TAKEOVERS, HEADER_WORDS,
+    AT_INCARNATION, AT_LEADER_PID, AT_LEASE, AT_READY, AT_SESSION, AT_TAKEOVERS, HEADER_WORDS, Zone,
 };
-use crate::lease::{release, step, Lease, Step};
+use crate::lease::{Lease, Step, release, step};
 
 /// The number of times that the master has published [newer rules](crate::newer_limits).
 const AT_GENERATION: usize = HEADER_WORDS;

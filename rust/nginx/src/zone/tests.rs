@@ -90,9 +90,10 @@ fn statistics_add_up_over_slots_and_stay_in_their_rule() {
     assert_eq!(zone.count(1, Stat::FailOpen), 0);
     assert_eq!(zone.count(9, Stat::FailOpen), 0);
     // The board does not overlap the statistics.
-    assert!(zone
-        .board()
-        .post(zone.head(), &"x".repeat(zone.board().room_bytes())));
+    assert!(
+        zone.board()
+            .post(zone.head(), &"x".repeat(zone.board().room_bytes()))
+    );
     assert_eq!(zone.count(1, Stat::Rejected), 20);
     let words = STATS.map(|(stat, _)| stat as usize);
     assert!(words.iter().copied().eq(0..STATS.len()) && words.len() <= 16);
@@ -146,9 +147,10 @@ fn statistics_of_many_rules_are_compact_and_do_not_overlap() {
         .for_each(|(rule, stat)| zone.note(rule, rule, stat));
     (0..1_001).for_each(|rule| zone.note_delay(rule, rule % 2 == 1));
     let zone = Zone::attach(head, table(), 1_001);
-    assert!(zone
-        .board()
-        .post(zone.head(), &"x".repeat(zone.board().room_bytes())));
+    assert!(
+        zone.board()
+            .post(zone.head(), &"x".repeat(zone.board().room_bytes()))
+    );
     assert!((0..1_001).all(|rule| zone.delays(rule) == [[1, 0], [0, 1]][rule % 2]));
     for (rule, stat) in all {
         assert_eq!((zone.count(rule, stat), zone.era(rule)), (1, 0));

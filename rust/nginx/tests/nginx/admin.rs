@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::http::{Connection, Response};
 use crate::peer::Gabiond;
-use crate::server::{check_in, program, udp_port, wait_for, Folder, Nginx};
+use crate::server::{Folder, Nginx, check_in, program, udp_port, wait_for};
 
 const TOKEN: &str = "0123456789abcdef";
 const POLICY: &str = "limits:\n- {name: picked, domain: app, match: request, rate: 1r/w, \

@@ -1,7 +1,7 @@
 //! Limits whose keys come from authentication.
 
 use crate::clock::Frozen;
-use crate::server::{check_in, Folder};
+use crate::server::{Folder, check_in};
 
 fn http(limits: &str) -> String {
     format!(

@@ -3,9 +3,9 @@
 
 use serde_json::Value;
 
-use crate::http::{get_with, Connection};
+use crate::http::{Connection, get_with};
 use crate::peer::Gabiond;
-use crate::server::{refused, udp_port, wait_for, Folder, Nginx};
+use crate::server::{Folder, Nginx, refused, udp_port, wait_for};
 
 const TOKEN: &str = "0123456789abcdef";
 

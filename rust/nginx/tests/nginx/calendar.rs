@@ -1,7 +1,7 @@
 //! `window=calendar_month` across both adapters and a restart.
 
 use crate::peer::Gabiond;
-use crate::server::{signal_to, udp_port, wait_for, wait_for_remaining, Folder, Nginx};
+use crate::server::{Folder, Nginx, signal_to, udp_port, wait_for, wait_for_remaining};
 
 #[test]
 fn a_calendar_month_replicates_and_survives_a_restart() {

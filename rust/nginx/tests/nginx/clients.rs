@@ -81,10 +81,12 @@ fn every_kind_of_limit_follows_a_network_also_after_a_reload() {
             }
         }
         assert_eq!(passed(&nginx, "/free", "X-Ip: 203.0.113.1"), 4);
-        assert!(nginx
-            .get("/admin/bans")
-            .body
-            .contains(r#""reason":"scraper""#));
+        assert!(
+            nginx
+                .get("/admin/bans")
+                .body
+                .contains(r#""reason":"scraper""#)
+        );
         give(&nginx, "ban?client=203.0.113.0/24&for=0");
         assert_eq!(passed(&nginx, "/req", "X-Ip: 203.0.113.1"), 2);
         for (network, doubt) in [("127.0.0.1", "your own"), ("10.1.2.3", "trusted proxy")] {

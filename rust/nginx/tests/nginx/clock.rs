@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::path::PathBuf;
 
-use crate::server::{library, wait_for, Environment, Folder, Nginx};
+use crate::server::{Environment, Folder, Nginx, library, wait_for};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const MILLISECOND_NS: u64 = 1_000_000;

@@ -129,11 +129,13 @@ fn another_build_of_the_same_version_is_refused() {
     let (bytes, path) = (folder.0.join("bytes"), folder.0.join("nginx-disguised"));
     fs::write(&bytes, binary).unwrap();
     // Another process writes the executable: a concurrent fork could keep it open for writing.
-    assert!(Command::new("install")
-        .args([&bytes, &path])
-        .status()
-        .unwrap()
-        .success());
+    assert!(
+        Command::new("install")
+            .args([&bytes, &path])
+            .status()
+            .unwrap()
+            .success()
+    );
     let (accepted, printed) = check_with(&path, &server("gabion_limit a;"));
     // Only in 1.22.1 do Debian's structures differ from upstream's.
     if version() == "1.22.1" {

@@ -1,9 +1,9 @@
 //! The console's routes and the cluster's busiest keys, from any worker.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::http::{get_with, Connection};
+use crate::http::{Connection, get_with};
 use crate::peer::Gabiond;
 use crate::server::*;
 

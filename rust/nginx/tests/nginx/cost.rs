@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use crate::http::Connection;
-use crate::server::{library, signal_to, wait_for, Environment, Folder, Nginx};
+use crate::server::{Environment, Folder, Nginx, library, signal_to, wait_for};
 
 const REQUESTS: usize = 200;
 const PTRACE_FIX: &str =

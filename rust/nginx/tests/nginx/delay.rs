@@ -3,7 +3,7 @@
 use crate::clock::{Frozen, LOCATIONS};
 use crate::http::Connection;
 use crate::http2::Http2;
-use crate::server::{tcp_port, wait_for, Nginx};
+use crate::server::{Nginx, tcp_port, wait_for};
 
 /// The same limit in both syntaxes.
 const LIMITS: [&str; 2] = ["gabion_limit_req zone=z burst=3;", "gabion_limit z;"];

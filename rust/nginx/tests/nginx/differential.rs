@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use crate::clock::{Frozen, LOCATIONS};
 use crate::http::{Connection, Response};
-use crate::server::{wait_for, Nginx};
+use crate::server::{Nginx, wait_for};
 
 /// Every rate drains a multiple of an eighth of a request per step, which both limiters represent
 /// exactly.

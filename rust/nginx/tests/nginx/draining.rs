@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use gabion_testkit::wait::{poll, until};
 
-use crate::backend::{connect, drain, Backend, Running};
+use crate::backend::{Backend, Running, connect, drain};
 use crate::server::*;
 
 const TOKEN: &str = "0123456789abcdef";

@@ -2,7 +2,7 @@
 
 use crate::clock::{Frozen, LOCATIONS};
 use crate::http::Connection;
-use crate::server::{wait_for, AssertText, Nginx};
+use crate::server::{AssertText, Nginx, wait_for};
 
 const LIMITS: &str = "gabion_limit_zone zone=z:1m; root DIR/html;
     gabion_limit_rule trial $arg_k rate=1r/w dry_run; gabion_limit_rule real $arg_k rate=3r/w;

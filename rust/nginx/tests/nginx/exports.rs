@@ -1,7 +1,7 @@
 //! What an export has of an nginx that is down. spec: use-8, use-15
 
 use gabion_testkit::wait::until;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::http::Connection;
 use crate::server::*;

@@ -1,6 +1,6 @@
 //! Panics injected into a debug build: requests are admitted and workers survive.
 
-use crate::server::{limited, udp_port, wait_for, Environment, Folder, Nginx};
+use crate::server::{Environment, Folder, Nginx, limited, udp_port, wait_for};
 
 fn planted(place: &str, gossip: &str) -> Nginx {
     let more = format!("env GABION_PLANT={place};");

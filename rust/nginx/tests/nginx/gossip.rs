@@ -1,7 +1,7 @@
 //! Instances and members that share one limit.
 
 use crate::peer::Gabiond;
-use crate::server::{signal_to, udp_port, wait_for, wait_for_remaining, AssertText, Nginx};
+use crate::server::{AssertText, Nginx, signal_to, udp_port, wait_for, wait_for_remaining};
 
 const RULE: &str = "gabion_limit_rule shared k:$arg_k rate=100r/w domain=edge;";
 

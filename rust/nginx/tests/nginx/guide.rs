@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::server::{check_in, module, tcp_port, whole_file_check, Folder, Nginx};
+use crate::server::{Folder, Nginx, check_in, module, tcp_port, whole_file_check};
 
 /// Pages with nginx examples, relative to `docs`.
 const PAGES: [&str; 9] = [

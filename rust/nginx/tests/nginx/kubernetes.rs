@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::server::{udp_port, wait_for, Environment, Folder, Nginx};
+use crate::server::{Environment, Folder, Nginx, udp_port, wait_for};
 
 const RULE: &str = "gabion_limit_rule shared k:$arg_k rate=100r/w domain=edge;";
 

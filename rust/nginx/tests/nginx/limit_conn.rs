@@ -7,7 +7,7 @@ use std::net::{Shutdown, TcpStream};
 
 use gabion_testkit::wait::until;
 
-use crate::backend::{connect, drain, Backend};
+use crate::backend::{Backend, connect, drain};
 use crate::http2::Http2;
 use crate::server::*;
 

@@ -18,10 +18,12 @@ fn a_limit_holds_and_is_shown() {
         let denied = nginx.expect("/", "", "429 | X-RateLimit-Remaining: 0");
         let wait_s = denied.number("Retry-After");
         assert!((1..=604_800).contains(&wait_s), "{wait_s}");
-        assert!(denied
-            .header("RateLimit")
-            .unwrap()
-            .starts_with("\"ip\";r=0;t="));
+        assert!(
+            denied
+                .header("RateLimit")
+                .unwrap()
+                .starts_with("\"ip\";r=0;t=")
+        );
         let log = nginx.log();
         log.assert_contains("limiting requests, rule \"ip\", limit 10");
         assert!(log.contains("client: 127.0.0.1"), "{log}");

@@ -2,7 +2,7 @@
 
 mod misplaced;
 
-use crate::server::{check_in, Folder};
+use crate::server::{Folder, check_in};
 
 const GOSSIP: &str = "gabion_gossip_bind 127.0.0.1:0;";
 

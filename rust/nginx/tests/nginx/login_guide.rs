@@ -2,7 +2,7 @@
 
 use crate::guide::{blocks_of, http_of};
 use crate::http::Connection;
-use crate::server::{check_in, tcp_port, Folder, Nginx};
+use crate::server::{Folder, Nginx, check_in, tcp_port};
 
 const PAGES: [&str; 2] = ["guides/login.md", "reference/nginx.md"];
 /// `ann:right` and `ann:wrong`.

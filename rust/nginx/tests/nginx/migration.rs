@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::clock::{Frozen, LOCATIONS};
-use crate::server::{check, udp_port, wait_for, Nginx};
+use crate::server::{Nginx, check, udp_port, wait_for};
 
 const ZONE: &str = "limit_req_zone $uri zone=z:32k rate=1r/m;";
 

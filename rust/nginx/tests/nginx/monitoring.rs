@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::http::get_with;
 use crate::peer::Gabiond;
 use crate::released_names::{BOTH, GABIOND, NGINX};
-use crate::server::{udp_port, wait_for, Nginx};
+use crate::server::{Nginx, udp_port, wait_for};
 
 /// Families about gabiond's own process and protocol. Its tests list the alerts that use them.
 const GABIOND_ONLY: &str = "process_ gabion_port_ gabion_tls_ gabion_grpc_ gabion_rule_value_ \

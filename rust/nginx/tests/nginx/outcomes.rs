@@ -1,7 +1,7 @@
 //! What a request pays when nginx itself ends it, and a status that comes in the trailers.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
-use crate::backend::{drain, Backend, Running};
+use crate::backend::{Backend, Running, drain};
 use crate::server::*;
 
 // spec: slt-13

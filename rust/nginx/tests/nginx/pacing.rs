@@ -29,9 +29,11 @@ fn a_denial_on_a_share_is_marked_in_headers_log_and_metrics() {
     assert_eq!(denied.status, 429);
     assert_eq!(denied.header("X-RateLimit-Denied-On"), Some("share"));
     assert_eq!(denied.number("X-RateLimit-Remaining"), 0);
-    assert!(denied
-        .header("RateLimit")
-        .is_some_and(|v| v.ends_with(";share")));
+    assert!(
+        denied
+            .header("RateLimit")
+            .is_some_and(|v| v.ends_with(";share"))
+    );
     let line = "limiting requests, rule \"a\", limit 40, on this member's share, retry in";
     assert!(nginx.log().contains(line), "{}", nginx.log());
     let metrics = nginx.get("/metrics").body;

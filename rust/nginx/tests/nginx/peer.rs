@@ -2,12 +2,12 @@
 
 use gabion_testkit::http;
 use gabion_testkit::member::launch;
-use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::wait::block_on;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::http::get_with;
-use crate::server::{program, Folder};
+use crate::server::{Folder, program};
 
 pub(crate) struct Gabiond {
     process: Process,

@@ -7,7 +7,7 @@ mod rates;
 
 use std::net::TcpStream;
 
-use crate::backend::{connect, Backend};
+use crate::backend::{Backend, connect};
 use crate::server::*;
 
 /// Each location with its rule and the status of its rejections.

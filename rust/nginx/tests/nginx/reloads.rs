@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::server::{limited, udp_port, wait_for, Load, Nginx};
+use crate::server::{Load, Nginx, limited, udp_port, wait_for};
 
 fn http(gossip: &str) -> String {
     format!(

@@ -3,10 +3,10 @@
 use std::io::Write as _;
 use std::net::{Shutdown, TcpListener};
 
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::http::Connection;
-use crate::server::{check, Nginx};
+use crate::server::{Nginx, check};
 
 fn config(locations: &str) -> String {
     format!(

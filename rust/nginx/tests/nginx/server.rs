@@ -7,15 +7,15 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use gabion_testkit::nginx::{self, TEMP_PATHS};
-use gabion_testkit::process::{signal, Process};
-pub(crate) use gabion_testkit::procfs::children;
-use gabion_testkit::wait::{avoid_midnight, block_on, poll, until};
-pub(crate) use gabion_testkit::wait::{wait_for, PATIENCE};
 pub(crate) use gabion_testkit::AssertText;
 use gabion_testkit::Scratch;
+use gabion_testkit::nginx::{self, TEMP_PATHS};
+use gabion_testkit::process::{Process, signal};
+pub(crate) use gabion_testkit::procfs::children;
+pub(crate) use gabion_testkit::wait::{PATIENCE, wait_for};
+use gabion_testkit::wait::{avoid_midnight, block_on, poll, until};
 
-use crate::http::{get_with, Connection, Response};
+use crate::http::{Connection, Response, get_with};
 
 /// Cargo's output folder: the parent of the test binary's folder.
 fn target_dir() -> PathBuf {

@@ -3,7 +3,7 @@
 
 use gabion_testkit::wait::until;
 
-use crate::backend::{connect, drain, Backend};
+use crate::backend::{Backend, connect, drain};
 use crate::server::*;
 
 fn config(backend: &Backend, more: &str) -> String {

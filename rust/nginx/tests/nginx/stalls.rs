@@ -1,9 +1,9 @@
 //! Limits are exact only while their owners answer, and a busy machine can stall one. spec: exa-12
 
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use gabion_testkit::internal::retry_after_stall;
-use gabion_testkit::wait::{poll, PATIENCE};
+use gabion_testkit::wait::{PATIENCE, poll};
 
 use crate::server::Nginx;
 

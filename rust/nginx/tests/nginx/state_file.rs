@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::process::Command;
 
-use crate::server::{signal_to, wait_for, Folder, Nginx};
+use crate::server::{Folder, Nginx, signal_to, wait_for};
 use crate::upgrade::{end, upgrade};
 
 const GOSSIP: &str = "gabion_gossip_bind 127.0.0.1:0;";

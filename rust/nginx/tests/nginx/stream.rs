@@ -10,7 +10,7 @@ use std::process::Command;
 use gabion_testkit::process::Process;
 use gabion_testkit::wait::{avoid_midnight, block_on, until};
 
-use crate::backend::{connect, drain, Backend};
+use crate::backend::{Backend, connect, drain};
 use crate::server::*;
 
 /// Loads nginx's stream module, unless it is built in.
@@ -69,7 +69,7 @@ impl Proxy {
     }
 
     fn wait_for(&self, file: &str, part: &str) {
-        let read = || std::fs::read_to_string(self.1 .0.join(file)).unwrap_or_default();
+        let read = || std::fs::read_to_string(self.1.0.join(file)).unwrap_or_default();
         wait_for(part, || read().contains(part));
         assert!(!self.0.log().contains("[alert]"));
     }

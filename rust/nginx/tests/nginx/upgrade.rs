@@ -3,7 +3,7 @@
 use gabion_testkit::wait::until;
 
 use crate::peer::Gabiond;
-use crate::server::{children, signal_to, udp_port, wait_for, wait_for_remaining, Nginx};
+use crate::server::{Nginx, children, signal_to, udp_port, wait_for, wait_for_remaining};
 
 fn member(own: u16, peers: &str) -> String {
     format!(

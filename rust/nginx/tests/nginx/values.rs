@@ -3,7 +3,7 @@
 use crate::http::Connection;
 use crate::http2::Http2;
 use crate::peer::Gabiond;
-use crate::server::{udp_port, wait_for_remaining, Folder, Nginx};
+use crate::server::{Folder, Nginx, udp_port, wait_for_remaining};
 
 const POLICY: &str = "
 - {name: api, domain: edge, match: request, rate: 30r/w, only_if: [{path: '/api/*'}],

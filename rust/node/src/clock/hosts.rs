@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Sample, MS_I64};
-use crate::limits::{DECAY_MAX_PPM, MS, SECOND};
+use super::{MS_I64, Sample};
 use crate::Now;
+use crate::limits::{DECAY_MAX_PPM, MS, SECOND};
 
 /// A host clock that moves this far against the monotonic clock was set, or the host slept.
 const JUMP_NS: u128 = 1_000_000_000;

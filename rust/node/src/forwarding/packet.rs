@@ -4,12 +4,12 @@
 //! A packet always fits a frame beside the header, an ack and the signature. It holds the counts as
 //! they were when it was built.
 
-use gabion_wire::{encode_spread, Origin, SpreadRow, MAX_FRAME_BYTES};
+use gabion_wire::{MAX_FRAME_BYTES, Origin, SpreadRow, encode_spread};
 
 use crate::context::Context;
 use crate::forwarding::{Forwarding, Packet, Update};
 use crate::frame::varint_len;
-use crate::store::origins::{OriginIdx, NO_ORIGIN};
+use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
 /// Bytes of sections in a packet: what is left of a frame after header, ack and trailer.
 const PACKET_BYTES: usize = MAX_FRAME_BYTES - 42 - 23 - gabion_wire::limits::TRAILER_BYTES;
@@ -209,7 +209,7 @@ impl Builder {
 mod tests {
     use super::*;
     use gabion_rule::Key;
-    use gabion_wire::{decode, FrameWriter, Header, Section};
+    use gabion_wire::{FrameWriter, Header, Section, decode};
 
     #[test]
     fn every_packet_fits_a_signed_frame_with_an_ack_and_nothing_is_lost() {

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use gabion_wire::Ack;
 
 use crate::frame::Carried;
-use crate::limits::{Tunables, ACK_EVERY_FRAMES, LOSS_GAP_FRAMES, MAX_IN_FLIGHT, MS};
+use crate::limits::{ACK_EVERY_FRAMES, LOSS_GAP_FRAMES, MAX_IN_FLIGHT, MS, Tunables};
 
 /// A frame that awaits its ack.
 #[derive(Clone, Copy, Debug)]

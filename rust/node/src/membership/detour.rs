@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use gabion_wire::internal::Piece;
 
-use crate::limits::{Tunables, MS, SECOND};
+use crate::limits::{MS, SECOND, Tunables};
 use crate::membership::link::Link;
 
 /// How long the direct copy of a frame may lag behind the relayed one.

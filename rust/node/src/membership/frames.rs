@@ -6,12 +6,12 @@
 use std::net::SocketAddr;
 
 use gabion_wire::{
-    decode, peek_header, Auth, Frame, FrameWriter, Header, Hello, Origin, Receiver, WireError,
-    FLAG_INTRODUCTION, FLAG_WANT_ACK,
+    Auth, FLAG_INTRODUCTION, FLAG_WANT_ACK, Frame, FrameWriter, Header, Hello, Origin, Receiver,
+    WireError, decode, peek_header,
 };
 
 use crate::context::Context;
-use crate::frame::{Plan, KEEPALIVE_EARLY_PART};
+use crate::frame::{KEEPALIVE_EARLY_PART, Plan};
 use crate::membership::Membership;
 
 impl Membership {
@@ -203,10 +203,10 @@ impl Membership {
         };
         let auth = self.keys.as_ref().map(|ring| Auth { ring, receiver });
         let mut w = FrameWriter::new(buf, &self.header(link.tx.next_seq, flags, cx), auth).ok()?;
-        if plan.ack {
-            if let Some(ack) = peer.window.ack(link.rx.delay_us(cx.now.mono_ns)) {
-                w.ack(&ack).ok()?;
-            }
+        if plan.ack
+            && let Some(ack) = peer.window.ack(link.rx.delay_us(cx.now.mono_ns))
+        {
+            w.ack(&ack).ok()?;
         }
         Some(w)
     }

@@ -9,7 +9,7 @@ use gabion_wire::{Ack, Origin, ReplayWindow, Status};
 use crate::context::Context;
 use crate::differences::Differences;
 use crate::frame::{Carried, Plan};
-use crate::limits::{Tunables, MS, SECOND};
+use crate::limits::{MS, SECOND, Tunables};
 use crate::membership::acks::{Acked, Rx, Tx};
 use crate::membership::detour::Detour;
 

@@ -14,7 +14,7 @@ use crate::api::{Effect, Note};
 use crate::context::Context;
 use crate::limits::{MAX_PEERS, SECOND, UNPROVEN_REPLY_FACTOR};
 use crate::membership::address::canonical;
-use crate::membership::link::{Link, Peer, Presence, PROVISIONAL_LIFE_NS, REPLY_GAP_NS};
+use crate::membership::link::{Link, PROVISIONAL_LIFE_NS, Peer, Presence, REPLY_GAP_NS};
 use crate::membership::{LinkEvent, Membership};
 
 /// Bytes of the largest hello frame, signed.
@@ -174,10 +174,10 @@ impl Membership {
             self.heard(at, cx);
             return;
         }
-        if let Some(other) = self.links.of_session(name, session) {
-            if !self.prefer(at, other, cx) {
-                return;
-            }
+        if let Some(other) = self.links.of_session(name, session)
+            && !self.prefer(at, other, cx)
+        {
+            return;
         }
         self.link_down(at, cx);
         self.take_down_same_node(at, name.node, cx);

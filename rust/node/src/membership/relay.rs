@@ -9,7 +9,7 @@ use gabion_wire::{Heard, Origin};
 
 use crate::api::Note;
 use crate::context::Context;
-use crate::frame::{Plan, ORDINAL_BYTES};
+use crate::frame::{ORDINAL_BYTES, Plan};
 use crate::limits::{MAX_UNREACHED, SECOND};
 use crate::membership::address::address_hash;
 use crate::membership::link::Link;
@@ -153,11 +153,11 @@ impl Membership {
 
     pub(crate) fn on_heard(&mut self, at: usize, heard: &Heard<'_>, cx: &mut Context) {
         let now = cx.now.mono_ns;
-        if heard.silent {
-            if let Some(link) = self.links.get_mut(at) {
-                link.relaying.unreached = heard.ids.take(MAX_UNREACHED).collect();
-                link.relaying.unreached_ns = now;
-            }
+        if heard.silent
+            && let Some(link) = self.links.get_mut(at)
+        {
+            link.relaying.unreached = heard.ids.take(MAX_UNREACHED).collect();
+            link.relaying.unreached_ns = now;
         }
         self.choose_relays(cx);
     }

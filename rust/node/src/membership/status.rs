@@ -16,8 +16,8 @@ use crate::context::Context;
 use crate::frame::Plan;
 use crate::limiters::Limiters;
 use crate::limits::SECOND;
-use crate::membership::link::Link;
 use crate::membership::Membership;
+use crate::membership::link::Link;
 
 /// How long a member of wire revision 0 is remembered at least, and how often that is renewed.
 const LEGACY_MEMORY_NS: u64 = 600 * SECOND;

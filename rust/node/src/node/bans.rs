@@ -1,7 +1,7 @@
 //! Replicates bans and the lists of denied keys. spec: ban-6, ban-8
 
-use gabion_rule::denied::{Dated, Denials, Scope, RECENT_MS};
 use gabion_rule::Key;
+use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
 use gabion_wire::origin_weight;
 
 use crate::denials::{ban_of, ban_tombstone};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::{origin_weight, KeyReset};
+use gabion_wire::{KeyReset, origin_weight};
 
 use crate::node::Node;
 use crate::renumbering::Renumbering;

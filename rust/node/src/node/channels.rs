@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::{origin_weight, Message, Origin, Segment};
+use gabion_wire::{Message, Origin, Segment, origin_weight};
 
 use crate::channel::{Channel, Env};
 use crate::frame::Plan;

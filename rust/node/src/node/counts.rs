@@ -8,11 +8,11 @@ use gabion_wire::{Origin, Row, Rows, Scope, Spread};
 
 use crate::api::{Count, Input, Now};
 use crate::membership::link::Link;
-use crate::node::exports::LOSS_MARK;
 use crate::node::Node;
-use crate::slot::{hits_between, Record, Slot};
-use crate::store::origins::{OriginIdx, NO_ORIGIN};
+use crate::node::exports::LOSS_MARK;
+use crate::slot::{Record, Slot, hits_between};
 use crate::store::Refused;
+use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
 /// Hits wait at most a heartbeat, which is two of the shortest slots.
 const WAITING_SLOTS: u64 = 2;

@@ -10,8 +10,8 @@ use gabion_wire::peek_header;
 
 use crate::membership::address::address_hash;
 use crate::membership::link::Link;
-use crate::node::receive::Path;
 use crate::node::Node;
+use crate::node::receive::Path;
 
 fn takes_envelopes(link: &Link) -> bool {
     let status = link.status().peer();

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_admit::internal::period::Priority;
+use gabion_admit::period::Priority;
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::internal::RELEASE_WITH_PERIODS;
 

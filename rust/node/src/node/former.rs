@@ -1,8 +1,8 @@
 //! Replicates the keys that have left a lookup, so that every member can export their usage.
 //! spec: use-8
 
-use gabion_rule::limits::MAX_WINDOW_NS;
 use gabion_rule::Key;
+use gabion_rule::limits::MAX_WINDOW_NS;
 use gabion_wire::internal::FormerKey;
 
 use crate::limits::SECOND;

@@ -1,7 +1,7 @@
 //! Replicates the bans and exemptions that were given by hand. spec: ban-13, ban-14
 
 use gabion_rule::denied::RECENT_MS;
-use gabion_rule::internal::manual::{Kind, Manual};
+use gabion_rule::manual::{Kind, Manual};
 use gabion_wire::internal::ManualEntry;
 
 use crate::limits::MS;

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use gabion_wire::internal::{Envelope, LeaseRole, Parcel};
 use gabion_wire::origin_weight;
 
+use crate::LimiterSpec;
 use crate::frame::Plan;
 use crate::membership::link::Link;
-use crate::node::surveys::SurveyArrival;
 use crate::node::Node;
-use crate::LimiterSpec;
+use crate::node::surveys::SurveyArrival;
 
 /// The most parcels that wait for one link, and the most that wait to be read.
 const QUEUED_MAX: usize = 4_096;

@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 
 use gabion_wire::internal::{
-    read_former, read_lookups, read_manual, read_names, read_parcels, LookupDigest, Parcel,
+    LookupDigest, Parcel, read_former, read_lookups, read_manual, read_names, read_parcels,
 };
 use gabion_wire::{
-    origin_weight, peek_header, Ack, Frame, Header, Origin, Section, Status, WireError,
+    Ack, Frame, Header, Origin, Section, Status, WireError, origin_weight, peek_header,
 };
 
 use crate::api::Note;
 use crate::membership::acks::Sent;
-use crate::node::parcels::Arrival;
 use crate::node::Node;
+use crate::node::parcels::Arrival;
 
 /// How a frame has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use crate::limits::{MS, RETENTION_NS, SECOND};
 use crate::node::Node;
 use crate::registers::Merged;
 use crate::renumbering::Renumbering;
-use crate::retirement::{of_limiter, RetainedLimiter, Subject};
+use crate::retirement::{RetainedLimiter, Subject, of_limiter};
 
 /// Counts that expire sooner are not worth retaining.
 const MIN_REMAINING_NS: u64 = 10 * SECOND;

@@ -2,13 +2,13 @@
 //! member that was retired by mistake, as in a partition, continues under a new incarnation.
 //! spec: rep-21, rep-24, rep-25
 
-use gabion_wire::{origin_weight, Origin, Retirement, Tombstone};
+use gabion_wire::{Origin, Retirement, Tombstone, origin_weight};
 
 use crate::api::{Input, Now};
-use crate::incarnation::{dated_incarnation, DATED};
+use crate::incarnation::{DATED, dated_incarnation};
 use crate::limits::{MS, SECOND};
 use crate::node::Node;
-use crate::retirement::{of_range, Subject};
+use crate::retirement::{Subject, of_range};
 use crate::store::Refused;
 
 impl Node {

@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use crate::api::{Now, PeerView};
 use crate::bound::{Bounds, Estimate};
 use crate::limits::{WARM_CATCH_UP_NS, WARM_CONNECT_NS};
+use crate::membership::Membership;
 use crate::membership::link::Link;
 use crate::membership::standing::Standing;
-use crate::membership::Membership;
 use crate::node::Node;
-use crate::replication::catch_up::Progress;
 use crate::replication::Replication;
+use crate::replication::catch_up::Progress;
 use crate::stats::NodeStats;
 
 impl Node {

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use gabion_wire::internal::{Parcel, Surveying};
 use gabion_wire::origin_weight;
 
+use crate::LimiterSpec;
 use crate::membership::link::Link;
 use crate::node::Node;
-use crate::LimiterSpec;
 
 const LACKING_MAX: usize = 64;
 

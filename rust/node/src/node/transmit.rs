@@ -3,8 +3,8 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::internal::{LeaseRole, LookupDigest, RELEASE};
 use gabion_wire::Status;
+use gabion_wire::internal::{LeaseRole, LookupDigest, RELEASE};
 
 use crate::api::Now;
 use crate::frame::Plan;

@@ -11,7 +11,7 @@
 //! | 35 to 60 | Its tenant |
 //! | 0 to 34 | A serial number |
 
-use gabion_rule::internal::queue::Tenant;
+use gabion_rule::queue::Tenant;
 
 const ESTIMATE: u64 = 1 << 63;
 const QUEUED: u64 = 1 << 62;

@@ -15,7 +15,7 @@ use gabion_admit::{Reading, Verdict};
 use gabion_wire::Message;
 
 use super::ask_id::Tag;
-use super::{gauges, send, Outgoing, Step, Times};
+use super::{Outgoing, Step, Times, gauges, send};
 use crate::limits::{MS, SECOND};
 pub(super) use replies::Reply;
 pub(super) use witnesses::OF_ASKER;
@@ -192,10 +192,10 @@ impl Asker {
         patience_ns: u64,
         step: &mut Step<'_>,
     ) {
-        if let Some(rulings) = turns.iter().copied().collect::<Option<Vec<_>>>() {
-            if !rulings.is_empty() {
-                return self.rule(ticket, rulings);
-            }
+        if let Some(rulings) = turns.iter().copied().collect::<Option<Vec<_>>>()
+            && !rulings.is_empty()
+        {
+            return self.rule(ticket, rulings);
         }
         if self.is_overloaded() || claims.iter().any(|claim| self.is_crowded(claim)) {
             let rulings = claims.iter().map(|claim| {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use gabion_wire::Message;
 
 use super::queues::marks::Mark;
-use super::{send, Books, Event, Outgoing, Roster};
+use super::{Books, Event, Outgoing, Roster, send};
 use crate::limits::MS;
 
 /// The most gauges that a member keeps.

@@ -14,7 +14,7 @@ use gabion_admit::exact::{Claim, Counter, Hold};
 use gabion_rule::Key;
 use gabion_wire::Message;
 
-use super::{send, Books, Settled, Step};
+use super::{Books, Settled, Step, send};
 use crate::limits::MS;
 use account::{Account, Next, Record};
 use debts::IdleDebts;

@@ -14,16 +14,16 @@ mod waiter;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling};
-use gabion_admit::internal::queue::{Exit, Queueing};
+use gabion_admit::queue::{Exit, Queueing};
 
+use super::Step;
 use super::ask_id::Tag;
 use super::asker::{Asker, PARKED_MAX};
-use super::Step;
 use crate::limits::SECOND;
 use line::{Line, Move};
 use marks::Marks;
 use recall::Recall;
-use waiter::{LineId, Need, Turn, Waiter, NEVER};
+use waiter::{LineId, NEVER, Need, Turn, Waiter};
 
 /// The most requests in all lines. Beyond it, none waits for a key that is full.
 const WAITERS_MAX: usize = PARKED_MAX / 2;

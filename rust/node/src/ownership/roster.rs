@@ -10,7 +10,7 @@ use std::sync::Arc;
 use gabion_admit::exact::Counter;
 use gabion_wire::Message;
 
-use super::{send, Event, Outgoing};
+use super::{Event, Outgoing, send};
 use crate::limits::{MAX_LIMITERS, MAX_PEERS};
 
 /// A member's rank for a counter, by rendezvous hashing. spec: exa-2

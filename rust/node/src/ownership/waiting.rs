@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gabion_admit::exact::Claim;
-use gabion_admit::internal::queue::Queueing;
+use gabion_admit::queue::Queueing;
 
 use super::{Books, ExactStatus, Ownership, Times};
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_rule::internal::manual::{self, Manual};
+use gabion_rule::manual::{self, Manual};
 use gabion_wire::internal::ManualEntry;
 
 use super::{Merged, Name, Registers};
@@ -85,9 +85,9 @@ impl Registers {
 
 #[cfg(test)]
 mod tests {
-    use gabion_rule::denied::{Dated, Scope};
-    use gabion_rule::internal::manual::{Kind, Topic};
     use gabion_rule::Key;
+    use gabion_rule::denied::{Dated, Scope};
+    use gabion_rule::manual::{Kind, Topic};
 
     use super::*;
 

@@ -10,11 +10,11 @@ use gabion_rule::Key;
 use gabion_wire::{KeyReset, Retirement, Tombstone};
 
 use super::Merged;
+use crate::Now;
 use crate::denials::ban_of;
 use crate::incarnation::Ranges;
 use crate::limits::{MAX_BANS, MAX_LIMITERS, MS, SECOND};
-use crate::retirement::{of_limiter, of_range, RetainedLimiter, Subject};
-use crate::Now;
+use crate::retirement::{RetainedLimiter, Subject, of_limiter, of_range};
 
 /// How long a tombstone must look expired before it is dropped, since the clock may be wrong.
 const LINGER_NS: u64 = 60 * SECOND;

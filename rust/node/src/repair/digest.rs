@@ -11,12 +11,12 @@ use gabion_wire::{Digest, Origin, Scope};
 use crate::context::Context;
 use crate::forwarding::Forwarding;
 use crate::limits::SECOND;
-use crate::membership::link::Link;
 use crate::membership::Membership;
-use crate::repair::state::Session;
+use crate::membership::link::Link;
 use crate::repair::Repairer;
+use crate::repair::state::Session;
 use crate::store::origins::OriginIdx;
-use crate::store::{low_half, Backoff, OriginSum};
+use crate::store::{Backoff, OriginSum, low_half};
 
 /// How long to skip a digest after a peer with a lower node id has announced the same one.
 const SERVED_FOR_NS: u64 = 90 * SECOND;
@@ -110,10 +110,10 @@ impl Repairer {
                 return None;
             };
             session.rotate = Some((shelf.limiter, shelf.epoch));
-            if cx.is_lasting(shelf.limiter, shelf.epoch) {
-                if let Some(digest) = Self::digest_of(at, None, cx) {
-                    return Some(digest);
-                }
+            if cx.is_lasting(shelf.limiter, shelf.epoch)
+                && let Some(digest) = Self::digest_of(at, None, cx)
+            {
+                return Some(digest);
             }
         }
         None
@@ -142,10 +142,12 @@ impl Repairer {
                 .origins()
                 .name(sum.origin)
                 .is_some_and(|o| Self::has_departed(o, membership, cx));
-            if lasting && gone && !served {
-                if let Some(digest) = Self::digest_of(at, Some(sum.origin), cx) {
-                    return Some(digest);
-                }
+            if lasting
+                && gone
+                && !served
+                && let Some(digest) = Self::digest_of(at, Some(sum.origin), cx)
+            {
+                return Some(digest);
             }
         }
         None

@@ -11,10 +11,10 @@ use gabion_wire::{Digest, DigestRequest, Scope, WholeDigest};
 use crate::context::Context;
 use crate::forwarding::Forwarding;
 use crate::limits::MAX_JOBS_PER_LINK;
-use crate::membership::link::Link;
 use crate::membership::Membership;
-use crate::repair::state::{Job, WholeList, ALL, REPAIR_BATCH_ROWS};
+use crate::membership::link::Link;
 use crate::repair::Repairer;
+use crate::repair::state::{ALL, Job, REPAIR_BATCH_ROWS, WholeList};
 use crate::store::low_half;
 use crate::store::origins::NO_ORIGIN;
 

@@ -7,14 +7,14 @@ use crate::api::LimiterSpec;
 use crate::context::Context;
 use crate::forwarding::Forwarding;
 use crate::frame::{
-    Plan, DIGEST_BYTES, LIMIT_BYTES, LIST_DIGESTS, LIST_LIMITS, NOT_KEPT_BYTES, REQUEST_BYTES,
+    DIGEST_BYTES, LIMIT_BYTES, LIST_DIGESTS, LIST_LIMITS, NOT_KEPT_BYTES, Plan, REQUEST_BYTES,
 };
 use crate::limits::MAX_LIMITERS;
 use crate::membership::link::Link;
-use crate::membership::{set_for_link, LinkEvent, Membership};
+use crate::membership::{LinkEvent, Membership, set_for_link};
 use crate::renumbering::Renumbering;
-use crate::repair::state::{List, Session, WholeList, REPAIR_BATCH_ROWS};
 use crate::repair::Repairer;
+use crate::repair::state::{List, REPAIR_BATCH_ROWS, Session, WholeList};
 
 impl Repairer {
     pub(crate) fn on_link_event(
@@ -164,10 +164,10 @@ impl Repairer {
             plan.digests
                 .extend(Self::rotate_digest(&mut self.sessions[at], cx));
         }
-        if let Some(foreign) = self.announcer.digest() {
-            if plan.take(DIGEST_BYTES) {
-                plan.digests.push(foreign);
-            }
+        if let Some(foreign) = self.announcer.digest()
+            && plan.take(DIGEST_BYTES)
+        {
+            plan.digests.push(foreign);
         }
     }
 
@@ -253,13 +253,13 @@ impl Repairer {
             return;
         }
         // Digests alone request no ack, so add a limit entry to have the frame's loss detected.
-        if let Some(spec) = cx.limiters.first() {
-            if plan.take(LIMIT_BYTES + 3) {
-                plan.limits.push(LimitEntry {
-                    limiter: cx.limiters.listed_name(0, has_legacy_peer),
-                    digest: spec.digest,
-                });
-            }
+        if let Some(spec) = cx.limiters.first()
+            && plan.take(LIMIT_BYTES + 3)
+        {
+            plan.limits.push(LimitEntry {
+                limiter: cx.limiters.listed_name(0, has_legacy_peer),
+                digest: spec.digest,
+            });
         }
     }
 }

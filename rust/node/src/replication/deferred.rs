@@ -5,11 +5,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use crate::api::LimiterSpec;
 use crate::context::Context;
-use crate::limits::{Tunables, COLD_EARLY_NS, MS};
+use crate::limits::{COLD_EARLY_NS, MS, Tunables};
 use crate::replication::emit::share_hits;
-use crate::slot::{hits_between, Slot};
-use crate::store::origins::{OriginIdx, NO_ORIGIN};
+use crate::slot::{Slot, hits_between};
 use crate::store::COLD;
+use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
 /// The time within which a deferred row reaches every member. An export allows a link 2 s.
 pub const DEFERRAL_NS: u64 = 1_750 * MS;

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::forwarding::Forwarding;
 use crate::limits::{COLD_EARLY_NS, MS, SECOND};
 use crate::replication::Replication;
-use crate::slot::{hits_between, Slot};
+use crate::slot::{Slot, hits_between};
 use crate::store::{COLD, URGENT};
 
 /// About one frame of rows. Smaller rounds are not worth sorting.

@@ -3,15 +3,15 @@
 
 use crate::context::Context;
 use crate::denials::DenialLog;
-use crate::frame::{Plan, Range, LOG_ENTRIES_PER_FRAME};
+use crate::frame::{LOG_ENTRIES_PER_FRAME, Plan, Range};
 use crate::limits::MAX_RELAY_ROWS;
+use crate::membership::Membership;
 use crate::membership::acks::Sent;
 use crate::membership::link::Link;
-use crate::membership::Membership;
 use crate::registers::{Changes, Registers};
+use crate::replication::Replication;
 use crate::replication::deferred::Deferred;
 use crate::replication::log::DirtyLog;
-use crate::replication::Replication;
 use crate::store::origins::OriginIdx;
 
 /// Most positions probed to find a row's latest one before giving up.

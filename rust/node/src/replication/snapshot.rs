@@ -7,8 +7,8 @@
 
 use std::collections::VecDeque;
 
-use crate::store::origins::{OriginIdx, NO_ORIGIN};
 use crate::store::Cells;
+use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
 /// Rows read ahead and sorted, so that rows of one shelf and origin share a section.
 const BATCH_ROWS: usize = 2_048;

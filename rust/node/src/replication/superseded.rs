@@ -32,10 +32,10 @@ impl Superseded {
         head: u64,
         lacks: impl Fn(u64) -> bool,
     ) {
-        if let Some((_, until)) = &mut self.others {
-            if at < *until {
-                *until = head;
-            }
+        if let Some((_, until)) = &mut self.others
+            && at < *until
+        {
+            *until = head;
         }
         let mut oldest = at;
         if let Some(known) = self.rows.iter().position(|(pos, _)| *pos == at) {

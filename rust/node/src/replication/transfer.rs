@@ -8,11 +8,11 @@ use gabion_wire::Status;
 
 use crate::context::Context;
 use crate::forwarding::Forwarding;
-use crate::membership::link::Link;
 use crate::membership::Membership;
+use crate::membership::link::Link;
 use crate::registers::Registers;
 use crate::replication::Replication;
-use crate::store::origins::{OriginIdx, NO_ORIGIN};
+use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
 /// Consecutive retransmission timeouts after which a leaving member stops waiting for a peer.
 const HAND_OVER_TIME_OUTS: u32 = 3;
@@ -119,10 +119,8 @@ impl Replication {
         }
         let held = cx.cells.counts();
         let done = self.catch_up.complete(at, status.snapshot_served, held);
-        if done {
-            if let Some(link) = membership.link_mut(at) {
-                link.resend_status();
-            }
+        if done && let Some(link) = membership.link_mut(at) {
+            link.resend_status();
         }
         done
     }

@@ -8,14 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_wire::{origin_weight, Origin, Retirement};
+use gabion_wire::{Origin, Retirement, origin_weight};
 
-use super::origins::{is_archive, OriginIdx, ARCHIVE_NODE};
-use super::{free_chain, Cells, Shelf, CHAIN_END, CHAIN_MASK};
-use crate::incarnation::{Ranges, DATED};
+use super::origins::{ARCHIVE_NODE, OriginIdx, is_archive};
+use super::{CHAIN_END, CHAIN_MASK, Cells, Shelf, free_chain};
+use crate::incarnation::{DATED, Ranges};
 use crate::limits::MS;
 use crate::retirement::Subject;
-use crate::slot::{combine, Slot};
+use crate::slot::{Slot, combine};
 
 /// Epochs that end sooner than this after a retirement are left to expire. Part of the protocol.
 const MIN_REMAINING_MS: u64 = 600_000;

@@ -4,10 +4,10 @@
 //! with the lowest total in a sample. A count below half the limit that would displace a higher one
 //! of its own rule is rejected instead.
 
-use gabion_admit::internal::period::Priority;
+use gabion_admit::period::Priority;
 
 use super::usage::Usage;
-use super::{Cells, Refused, Shelf, CHAIN_END, CHAIN_MASK};
+use super::{CHAIN_END, CHAIN_MASK, Cells, Refused, Shelf};
 use crate::node::exports::LOSS_MARK;
 use crate::store::origins::OriginIdx;
 

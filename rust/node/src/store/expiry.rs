@@ -6,7 +6,7 @@
 //! Shelves are queued by deadline, so the cost depends on how many expire, not on the number of
 //! rules.
 
-use gabion_admit::internal::period::{Periods, DAY_NS};
+use gabion_admit::period::{DAY_NS, Periods};
 
 use super::Cells;
 use crate::limits::{GRACE_EPOCHS, GRACE_MAX_NS};

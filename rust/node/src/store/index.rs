@@ -97,7 +97,7 @@ pub(crate) struct DroppedPages(Vec<Page>);
 
 impl DroppedPages {
     /// Takes the ids of one page.
-    pub(crate) fn pop_page(&mut self) -> Option<impl Iterator<Item = u32>> {
+    pub(crate) fn pop_page(&mut self) -> Option<impl Iterator<Item = u32> + use<>> {
         let page = self.0.pop()?;
         Some((0..page.slots.len()).filter_map(move |at| page.id_in(page.slots[at])))
     }

@@ -4,8 +4,8 @@
 
 use gabion_wire::Origin;
 
-use super::origins::OriginIdx;
 use super::Cells;
+use super::origins::OriginIdx;
 
 impl Cells {
     pub(crate) fn note_loss(&mut self, limiter: u16, epoch: u64) {

@@ -88,12 +88,12 @@ impl Origins {
     /// Frees every origin that no shelf holds.
     pub(crate) fn collect(&mut self) {
         for (i, name) in self.names.iter_mut().enumerate() {
-            if self.shelves[i] == 0 {
-                if let Some(n) = name.take() {
-                    self.by_name.remove(&n);
-                    if let Ok(idx) = u16::try_from(i) {
-                        self.free.push(idx);
-                    }
+            if self.shelves[i] == 0
+                && let Some(n) = name.take()
+            {
+                self.by_name.remove(&n);
+                if let Ok(idx) = u16::try_from(i) {
+                    self.free.push(idx);
                 }
             }
         }

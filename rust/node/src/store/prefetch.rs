@@ -8,7 +8,7 @@ use std::hint::black_box;
 
 use gabion_rule::Key;
 
-use super::{Cells, CHAIN_END, CHAIN_MASK};
+use super::{CHAIN_END, CHAIN_MASK, Cells};
 use crate::limits::{PREFETCH_FROM_CELLS, PREFETCH_KEYS};
 
 impl Cells {

@@ -2,7 +2,7 @@
 
 use gabion_rule::Key;
 
-use super::origins::{OriginIdx, NO_ORIGIN};
+use super::origins::{NO_ORIGIN, OriginIdx};
 use super::pool::Record;
 
 /// Chunk ids take 29 bits of a cell's chain word; three bits are flags.

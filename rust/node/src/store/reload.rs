@@ -1,7 +1,7 @@
 //! Gives the store other limiters and capacities, without moving a cell.
 
 use super::usage::Usage;
-use super::{Cells, CHAIN_END};
+use super::{CHAIN_END, Cells};
 use crate::api::LimiterSpec;
 use crate::limits::Tunables;
 use crate::renumbering::Renumbering;

@@ -56,7 +56,7 @@ impl Cells {
 
     /// The limiters with counts that are still needed at `cluster_ns`, each once.
     pub(crate) fn limiters_counting_at(&self, cluster_ns: u64) -> Vec<u16> {
-        let counting = self.by_epoch.iter().filter(|(&(limiter, epoch), &at)| {
+        let counting = self.by_epoch.iter().filter(|&(&(limiter, epoch), &at)| {
             let is_needed = self.needed_until_ns(limiter, epoch) > cluster_ns;
             is_needed && self.shelf(at).is_some_and(|shelf| shelf.cell_count > 0)
         });

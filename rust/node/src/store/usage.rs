@@ -9,7 +9,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use gabion_admit::internal::period::Priority;
+use gabion_admit::period::Priority;
 use gabion_rule::RuleIdx;
 
 /// The rated load.

@@ -4,10 +4,10 @@
 //! each origin's digest times its weight, so two members match only if they hold the same counts
 //! from the same origins.
 
-use gabion_wire::{origin_weight, partition_of, row_digest, Origin};
+use gabion_wire::{Origin, origin_weight, partition_of, row_digest};
 
-use super::{Cells, Gap, Refused, CHAIN_END, CHAIN_MASK};
-use crate::store::origins::{OriginIdx, NO_ORIGIN};
+use super::{CHAIN_END, CHAIN_MASK, Cells, Gap, Refused};
+use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
 /// One origin's count before and after a merge.
 struct Change {

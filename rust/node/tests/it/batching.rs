@@ -1,6 +1,6 @@
 //! Hits far from their limit share frames; hits near it do not wait.
 
-use crate::net::{hour, key, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, hour, key};
 use gabion_node::LimiterSpec;
 
 /// Spreads 500 hits a second over 3,000 keys and all members; returns datagrams per hit.

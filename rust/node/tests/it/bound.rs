@@ -1,6 +1,6 @@
 //! The reported bound is small in a healthy cluster, and grows with faults, load and stalls.
 
-use crate::net::{config, key, minute, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, config, key, minute};
 use gabion_node::{Bounds, LimiterSpec, Now};
 
 /// The bounds that member `i` reports after running what is due, as its driver would.

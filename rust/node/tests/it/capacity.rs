@@ -1,9 +1,9 @@
 //! Rules share the cell store fairly, and a full store stays quiet.
 
-use crate::net::{config, hour, key, load, minute, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, config, hour, key, load, minute};
 use gabion_node::{Count, Fanout, LimiterSpec, Note, OrderError, Tunables};
-use gabion_wire::internal::FormerKey;
 use gabion_wire::Origin;
+use gabion_wire::internal::FormerKey;
 
 fn rules(count: u64) -> Vec<LimiterSpec> {
     (1..=count)
@@ -74,9 +74,11 @@ fn keys_near_their_limit_keep_replicating_on_the_flooded_rule() {
     flood(&mut net, 0, 6_000..11_000, 1);
     let epoch = net.epoch(&hour());
     assert!((0..200).all(|k| net.all_see(0, key(k), epoch, 90)));
-    assert!(net.members[1]
-        .notes
-        .contains(&Note::OriginShareFull { node: 1 }));
+    assert!(
+        net.members[1]
+            .notes
+            .contains(&Note::OriginShareFull { node: 1 })
+    );
 }
 
 #[test]
@@ -114,10 +116,11 @@ fn full_stores_stop_repairing_and_never_count_twice() {
         let before = repairs(&net);
         net.run(300 * SECOND);
         assert_eq!(repairs(&net), before, "{fanout:?}");
-        assert!(net
-            .members
-            .iter()
-            .all(|m| m.totals.values().all(|total| *total <= 40)));
+        assert!(
+            net.members
+                .iter()
+                .all(|m| m.totals.values().all(|total| *total <= 40))
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::net::*;
 use gabion_node::{Note, OrderError, Reach};
-use gabion_rule::{flag_name, limiter_name, Order, Share};
+use gabion_rule::{Order, Share, flag_name, limiter_name};
 use gabion_wire::{EraEntry, FlagEntry};
 
 const KEYS: &str = "1:000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f\n";
@@ -148,10 +148,12 @@ fn a_restarted_member_gets_all_registers() {
     assert!(there.flags().eq(net.members[1].node.flags()));
     assert!(net.largest <= 1_200);
     assert!(net.members[0].node.stats().refused_registers > 0);
-    assert!(net.members[2]
-        .notes
-        .iter()
-        .all(|n| *n != Note::RegistersFull));
+    assert!(
+        net.members[2]
+            .notes
+            .iter()
+            .all(|n| *n != Note::RegistersFull)
+    );
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Departed origins are compacted, and no hit ever counts twice.
 
-use gabion_node::{dated_incarnation, Count, Fanout, Input, LimiterSpec, Record, Slot};
+use gabion_node::{Count, Fanout, Input, LimiterSpec, Record, Slot, dated_incarnation};
 use gabion_wire::Tombstone;
 
-use crate::net::{addr, config, hour, key, Net, SECOND, START};
+use crate::net::{Net, SECOND, START, addr, config, hour, key};
 use crate::rollout::until_ready;
 
 const KEYS: u64 = 20;
@@ -135,9 +135,11 @@ impl Cluster {
     fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.net.run(SECOND);
-            assert!((0..self.net.members.len())
-                .flat_map(|m| self.totals(m))
-                .all(|total| total <= self.hits));
+            assert!(
+                (0..self.net.members.len())
+                    .flat_map(|m| self.totals(m))
+                    .all(|total| total <= self.hits)
+            );
             assert!((0..self.net.members.len()).all(|m| self.history(m).0 <= self.hits));
         }
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::net::{addr, config, key, minute, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, addr, config, key, minute};
 use gabion_node::{Input, LimiterSpec};
 use gabion_rule::Key;
 use proptest::prelude::*;

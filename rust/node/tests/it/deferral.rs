@@ -1,6 +1,6 @@
 //! Under heavy load, hits far from their limit share updates. spec: rep-27
 
-use crate::net::{config, hour, key, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, config, hour, key};
 use gabion_node::{Input, LimiterSpec};
 
 const KEYS: u64 = 500;

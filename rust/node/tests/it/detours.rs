@@ -4,10 +4,10 @@
 use gabion_node::internal::Arrival;
 use gabion_node::ownership::{Event, Outgoing};
 use gabion_node::{Config, Input, Note};
-use gabion_wire::internal::{read_parcels, Answer, LeaseRole, Parcel};
-use gabion_wire::{decode, Message};
+use gabion_wire::internal::{Answer, LeaseRole, Parcel, read_parcels};
+use gabion_wire::{Message, decode};
 
-use crate::net::{addr, config, hour, key, keys, load, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, addr, config, hour, key, keys, load};
 
 const CUTS: [&[(usize, usize)]; 3] = [&[(0, 1), (1, 0)], &[(0, 1)], &[(1, 0)]];
 

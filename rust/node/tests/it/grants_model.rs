@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Ruling, Timeout};
 use gabion_admit::{Reading, Verdict};
-use gabion_node::ownership::{rank, Books, Event, Ownership, Settled, Times};
+use gabion_node::ownership::{Books, Event, Ownership, Settled, Times, rank};
 use gabion_rule::Key;
 use gabion_wire::Message;
 

@@ -1,7 +1,7 @@
 //! Links that reconnect, lose many frames or work in one direction; piggybacked acks and
 //! keepalives.
 
-use crate::net::{config, hour, key, load, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, config, hour, key, load};
 
 fn cut_apart(net: &mut Net, a: usize, b: usize) {
     net.cut = [(a, b), (b, a)].into();

@@ -7,7 +7,7 @@ use gabion_node::internal::NameSource;
 use gabion_rule::Key;
 use gabion_wire::internal::FormerKey;
 
-use crate::net::{hour, Net, SECOND};
+use crate::net::{Net, SECOND, hour};
 use crate::rollout::until;
 
 /// A store whose name at each place is that place, padded to 40 bytes.

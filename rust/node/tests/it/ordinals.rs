@@ -1,6 +1,6 @@
 //! Two live members with the same strict-pacing ordinal are reported by all that hear both.
 
-use crate::net::{config, minute, Net, SECOND};
+use crate::net::{Net, SECOND, config, minute};
 use gabion_node::Note;
 
 /// The (ordinal, node id) of each duplicate that a member has reported.

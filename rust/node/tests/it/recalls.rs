@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Timeout};
-use gabion_admit::internal::queue::{mark_id, Place, Queueing};
+use gabion_admit::queue::{Place, Queueing, mark_id};
 use gabion_admit::{Reading, Verdict};
 use gabion_node::internal::Waiter;
 use gabion_node::ownership::{Books, Ownership, Settled, Times};
-use gabion_rule::internal::queue::{Queue, Tenant};
+use gabion_rule::queue::{Queue, Tenant};
 
-use crate::net::{key, MS, SECOND};
+use crate::net::{MS, SECOND, key};
 
 const RULE: u64 = 7;
 

@@ -1,6 +1,6 @@
 //! Catch-up and repair for members that join late, die, fall behind, are half cut off or are full.
 
-use crate::net::{addr, config, hour, key, load, minute, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, addr, config, hour, key, load, minute};
 use gabion_node::{Config, Input, LimiterSpec, Note};
 
 #[test]

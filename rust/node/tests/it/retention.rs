@@ -3,7 +3,7 @@
 use gabion_node::limits::RETENTION_NS;
 use gabion_node::{Input, LimiterSpec};
 
-use crate::net::{config, hour, key, Net, SECOND};
+use crate::net::{Net, SECOND, config, hour, key};
 use crate::rollout::{until, until_ready};
 
 const KEYS: u64 = 300;

@@ -1,6 +1,6 @@
 //! Members that join and leave lose no counts, and members with different secrets are reported.
 
-use crate::net::{addr, config, hour, key, load, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, addr, config, hour, key, load};
 use gabion_node::{Input, LimiterSpec, Progress};
 
 /// Runs until `done`; returns the virtual time that took.

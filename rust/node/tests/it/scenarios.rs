@@ -1,7 +1,7 @@
 //! Replication scenarios that commonly break distributed limiters: restarts, partitions, duplicate
 //! ids, reused addresses and bursts.
 
-use crate::net::{addr, config, key, minute, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, addr, config, key, minute};
 use gabion_node::{Input, Note};
 
 #[test]

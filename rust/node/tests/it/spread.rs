@@ -1,6 +1,6 @@
 //! Dissemination by forwarding: coverage, anti-entropy, mixed settings, rules that differ.
 
-use crate::net::{config, key, minute, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, config, key, minute};
 use gabion_node::{Config, Fanout, Input, LimiterSpec, NodeStats};
 
 /// A connected cluster of `n` members with the given `fanout`.

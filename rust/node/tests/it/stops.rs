@@ -1,9 +1,9 @@
 //! Which members that are listed and down an export misses. spec: use-15
 
-use gabion_node::internal::Standing::{self, Current, Stopped, Unreachable};
 use gabion_node::Input;
+use gabion_node::internal::Standing::{self, Current, Stopped, Unreachable};
 
-use crate::net::{addr, config, hour, key, keys, load, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, addr, config, hour, key, keys, load};
 use crate::rollout::until;
 
 fn cluster(seed: u64) -> Net {

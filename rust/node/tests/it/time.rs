@@ -1,6 +1,6 @@
 //! The cluster clock, end to end.
 
-use crate::net::{config, key, minute, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, config, key, minute};
 use gabion_node::{LimiterSpec, Note};
 
 fn second() -> LimiterSpec {
@@ -62,9 +62,11 @@ fn a_newcomer_with_a_wrong_clock_counts_with_the_others_at_once() {
     net.introduce();
     net.run(2 * SECOND);
     assert!(spread_ns(&net) < 2 * MS, "{}", spread_ns(&net));
-    assert!(net.members[..3]
-        .iter()
-        .all(|m| (m.error_ns + m.offset_ns).unsigned_abs() < MS));
+    assert!(
+        net.members[..3]
+            .iter()
+            .all(|m| (m.error_ns + m.offset_ns).unsigned_abs() < MS)
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use gabion_node::limits::MAX_TOMBSTONES;
 use gabion_node::{Config, OrderError};
 
-use crate::net::{config, key, minute, Net, SECOND};
+use crate::net::{Net, SECOND, config, key, minute};
 
 /// A member with the least room for resets.
 fn small(node: u64, session: u32) -> Config {

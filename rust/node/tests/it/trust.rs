@@ -1,8 +1,8 @@
 //! Which frames and peers are accepted: signatures, replays, forgeries, floods and addresses.
 
-use crate::net::{addr, config, key, keys, minute, Net, MS, SECOND};
+use crate::net::{MS, Net, SECOND, addr, config, key, keys, minute};
 use gabion_node::{Config, Input, Note};
-use gabion_wire::{decode, Header, Section, WireError};
+use gabion_wire::{Header, Section, WireError, decode};
 
 const KEY_A: &str = "1:000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 const KEY_B: &str = "2:ff0102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1eff";
@@ -156,10 +156,12 @@ fn a_capture_replayed_to_a_restarted_receiver_or_to_another_member_is_refused() 
         }
         assert_eq!(net.members[target].node.stats().rows_in, before);
     }
-    assert!(net.members[1]
-        .node
-        .peers()
-        .all(|p| p.identity.is_none_or(|(node, _)| node != 1)));
+    assert!(
+        net.members[1]
+            .node
+            .peers()
+            .all(|p| p.identity.is_none_or(|(node, _)| node != 1))
+    );
     assert_eq!(net.members[2].node.peers_up(), down);
 }
 

@@ -4,7 +4,7 @@ use gabion_admit::exact::{Claim, Hold, Ruling, Timeout};
 use gabion_node::ownership::{Event, Ownership, Times};
 use gabion_wire::Message;
 
-use crate::net::{key, MS, SECOND};
+use crate::net::{MS, SECOND, key};
 use crate::recalls::Slots;
 
 const RULE: u64 = 7;

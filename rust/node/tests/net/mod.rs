@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use gabion_node::{Config, Effect, Input, LimiterSpec, Node, Note, Now, Slot, Tunables};
 use gabion_rule::Key;
-use gabion_wire::{decode, FrameWriter, KeyRing, Section, VERSION};
+use gabion_wire::{FrameWriter, KeyRing, Section, VERSION, decode};
 
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1_000 * MS;
@@ -265,10 +265,10 @@ impl Net {
             self.tap.pop_front();
         }
         self.tap.push_back((from, to, bytes.to_vec()));
-        if let (Some(a), Some(b)) = (self.index(from), self.index(to)) {
-            if self.cut.contains(&(a, b)) {
-                return;
-            }
+        if let (Some(a), Some(b)) = (self.index(from), self.index(to))
+            && self.cut.contains(&(a, b))
+        {
+            return;
         }
         let copies = 1 + u64::from(self.rng.below(100) < self.dup_pct);
         for _ in 0..copies {
@@ -304,16 +304,16 @@ impl Net {
             last = self.now;
             assert!(at_once < 20_000, "busy loop at {} ns", self.now);
             if packet == Some(next) {
-                if let Some((_, (from, to, bytes))) = self.queue.pop_first() {
-                    if let Some(i) = self.index(to) {
-                        self.handle(
-                            i,
-                            Input::Datagram {
-                                from,
-                                bytes: &bytes,
-                            },
-                        );
-                    }
+                if let Some((_, (from, to, bytes))) = self.queue.pop_first()
+                    && let Some(i) = self.index(to)
+                {
+                    self.handle(
+                        i,
+                        Input::Datagram {
+                            from,
+                            bytes: &bytes,
+                        },
+                    );
                 }
                 continue;
             }

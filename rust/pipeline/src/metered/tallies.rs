@@ -1,13 +1,13 @@
 //! Chooses the row of a key whose own limit does not suit its window's unit, and refunds hits from
 //! all its rows. spec: bud-3, bud-4
 
-use gabion_rule::internal::own_limits::rows::{self, Rows as _, Tally, WHOLE_MAX};
+use gabion_rule::own_limits::rows::{self, Rows as _, Tally, WHOLE_MAX};
 use gabion_table::limits::OPEN_LIMIT;
 use gabion_table::{Mem, Table};
 
 use super::narrow;
-use crate::own_limit::Standing;
 use crate::Check;
+use crate::own_limit::Standing;
 
 /// A limit of fewer units is counted in hits. spec: bud-1
 const UNITS_MIN: u32 = 100;

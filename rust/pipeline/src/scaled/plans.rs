@@ -10,7 +10,7 @@
 //! Markers all drain alike, so their order can tell which plan a key has left for which. A request
 //! keeps its marker level with those of larger plans, and ahead of those of smaller ones.
 
-use gabion_rule::internal::own_limits::buckets::KeyPlan;
+use gabion_rule::own_limits::buckets::KeyPlan;
 use gabion_rule::{Holds, Key, RuleIdx};
 use gabion_table::{Mem, Table};
 use smallvec::SmallVec;

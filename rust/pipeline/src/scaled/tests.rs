@@ -1,8 +1,8 @@
 //! Changes of plan, against a textbook bucket and a textbook counter.
 
 use gabion_admit::{GcraPlan, Plan, Reading};
-use gabion_rule::internal::own_limits::buckets::KeyPlan;
-use gabion_rule::internal::own_limits::{rows, OwnLimit};
+use gabion_rule::own_limits::buckets::KeyPlan;
+use gabion_rule::own_limits::{OwnLimit, rows};
 use gabion_rule::{Algorithm, Applies, Counted, CounterIdentity, Holds, Key, Meter, Mode, Sliding};
 use gabion_table::{RawMem, SubSpec, Table};
 

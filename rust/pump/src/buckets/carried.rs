@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use gabion_node::internal::Renumbering;
 use gabion_node::Slot;
+use gabion_node::internal::Renumbering;
 use gabion_rule::{Key, RuleIdx};
 
-use crate::replay::{is_of, sum_hits, Entry, Replay};
+use crate::replay::{Entry, Replay, is_of, sum_hits};
 
 const EXPIRE_EVERY_NS: u64 = 10_000_000_000;
 

@@ -5,7 +5,7 @@ use gabion_node::Slot;
 use gabion_table::SubSpec;
 
 use crate::counters::LOCAL;
-use crate::replay::{rate_code, Refill, Replay, Replayed};
+use crate::replay::{Refill, Replay, Replayed, rate_code};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bucket {

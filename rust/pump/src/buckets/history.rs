@@ -8,7 +8,7 @@ use super::debt::{Bucket, Debt};
 use super::{Buckets, Member};
 use crate::counters::Counters;
 use crate::rates::is_marker;
-use crate::replay::{cancel, order, Replay, Replayed};
+use crate::replay::{Replay, Replayed, cancel, order};
 
 /// After this many slots, which is at least a second, a slot's hits are assumed to have replicated.
 const SETTLED_SLOTS: u32 = 5;

@@ -4,7 +4,7 @@
 //! the next slot's hits, so the debt counts once however many members bring it over, and all later
 //! hits add to it.
 
-use gabion_rule::internal::own_limits::buckets::{seeded_by, SEED_HITS};
+use gabion_rule::own_limits::buckets::{SEED_HITS, seeded_by};
 use gabion_table::DirtyRow;
 
 use super::{Buckets, Member};

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use gabion_admit::internal::period::Priority;
+use gabion_admit::period::Priority;
 use gabion_admit::{Crowd, Verdict};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::denied::DeniedKeys;

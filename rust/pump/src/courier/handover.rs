@@ -5,11 +5,11 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
-use gabion_rule::internal::in_flight::Transfer;
+use gabion_rule::in_flight::Transfer;
 use gabion_wire::internal::{Answer, Parcel};
 
 use super::heirs::Heirs;
-use super::{Fate, Round, MS};
+use super::{Fate, MS, Round};
 
 /// The most offers without an answer.
 const WINDOW: usize = 512;

@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_rule::internal::in_flight::{Report, Transfer};
+use gabion_rule::in_flight::{Report, Transfer};
 use gabion_wire::internal::{Parcel, Release};
 
-use super::{Round, MS};
+use super::{MS, Round};
 
 /// How long an answer shows that its sender is alive.
 const ALIVE_NS: u64 = 100 * MS;

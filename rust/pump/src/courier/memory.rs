@@ -29,10 +29,10 @@ impl<T: Copy> Memory<T> {
         if self.values.insert(id, value).is_none() {
             self.order.push_back(id);
         }
-        if self.order.len() > ENTRIES_MAX {
-            if let Some(oldest) = self.order.pop_front() {
-                self.values.remove(&oldest);
-            }
+        if self.order.len() > ENTRIES_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.values.remove(&oldest);
         }
     }
 }

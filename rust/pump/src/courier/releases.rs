@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_wire::internal::{Answer, LeaseRole, Parcel, Release};
 
-use super::{Round, MS};
+use super::{MS, Round};
 
 /// The most undelivered releases.
 const PENDING_MAX: usize = 1 << 16;
@@ -245,10 +245,10 @@ impl Releases {
     }
 
     fn give_up(&mut self, lease: u64, round: &mut Round<'_>) {
-        if let Some(pending) = self.pending.get(&lease) {
-            if !pending.is_missed {
-                round.lessor.miss(&pending.release.report);
-            }
+        if let Some(pending) = self.pending.get(&lease)
+            && !pending.is_missed
+        {
+            round.lessor.miss(&pending.release.report);
         }
         self.close(lease, false);
     }

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use gabion_node::{Config, Input, LimiterSpec, Now, Tunables};
-use gabion_rule::internal::in_flight::Part;
 use gabion_rule::Key;
+use gabion_rule::in_flight::Part;
 
 use super::*;
 

@@ -1,13 +1,13 @@
 //! What a life cycle needs of the driver beyond [`Command`]: deadlines, attempts and leases.
 
 use gabion_admit::exact::{Claim, Ruling};
-use gabion_node::internal::Waiter;
 use gabion_node::Node;
+use gabion_node::internal::Waiter;
 use gabion_table::in_flight::{Slot, Slots as _};
-use gabion_wire::internal::Release;
 use gabion_wire::Message;
+use gabion_wire::internal::Release;
 
-use super::{settled, Command, Grants};
+use super::{Command, Grants, settled};
 use crate::courier::Lessor;
 
 /// What an adapter wants from its driver.

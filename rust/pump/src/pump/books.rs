@@ -6,17 +6,17 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use gabion_admit::exact::{Claim, Counter};
-use gabion_admit::internal::queue::accrual_ns;
+use gabion_admit::queue::accrual_ns;
 use gabion_admit::{GcraPlan, Outcome, Verdict};
 use gabion_node::internal::Renumbering;
 use gabion_node::ownership::{Books, Settled};
 use gabion_rule::{Key, RuleIdx};
-use gabion_table::in_flight::{SlotTable, Slots as _};
 use gabion_table::Publish;
+use gabion_table::in_flight::{SlotTable, Slots as _};
 use gabion_wire::Origin;
 
-use super::resets::export;
 use super::Pump;
+use super::resets::export;
 use crate::buckets::Member;
 use crate::counters::Counters;
 

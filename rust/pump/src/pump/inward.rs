@@ -3,10 +3,10 @@
 use gabion_node::internal::LOSS_MARK;
 use gabion_node::{Effect, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
-use gabion_table::internal::Loss;
 use gabion_table::Publish;
+use gabion_table::internal::Loss;
 
-use super::{in_runs, Pump, RulePlan};
+use super::{Pump, RulePlan, in_runs};
 use crate::buckets::Member;
 use crate::counters::Counters;
 use crate::limits;

@@ -5,7 +5,7 @@ use gabion_rule::{Key, RuleIdx};
 use gabion_table::DirtyRow;
 
 use super::inward::Rise;
-use super::{in_runs, Pump};
+use super::{Pump, in_runs};
 use crate::bases::RowChange;
 use crate::buckets::Member;
 use crate::counters::Counters;

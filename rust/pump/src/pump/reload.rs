@@ -7,7 +7,7 @@ use gabion_rule::RuleIdx;
 use gabion_table::SubSpec;
 use gabion_wire::KeyRing;
 
-use super::{scrub_period_ns, Pump, RulePlan};
+use super::{Pump, RulePlan, scrub_period_ns};
 use crate::bases::RowHistory;
 use crate::buckets::Buckets;
 use crate::counters::Counters;
@@ -189,7 +189,7 @@ fn keeps_local_counts(old: &RulePlan, new: &RulePlan) -> bool {
 }
 
 /// What gives the hits in a replayed token bucket's slots their meaning; `None` for other rules.
-fn slot_settings(rule: &RulePlan) -> Option<impl PartialEq> {
+fn slot_settings(rule: &RulePlan) -> Option<impl PartialEq + use<>> {
     let plan = rule
         .plan
         .as_bucket()

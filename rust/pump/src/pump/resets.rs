@@ -6,7 +6,7 @@ use gabion_node::{Base, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, Publish};
 
-use super::inward::{net_total, Rise};
+use super::inward::{Rise, net_total};
 use super::{Pump, RulePlan};
 use crate::buckets::{Buckets, Member};
 use crate::counters::Counters;

@@ -3,8 +3,8 @@
 use gabion_node::{Node, Now};
 
 use super::Pump;
-use crate::phase::Phase;
 use crate::Grants;
+use crate::phase::Phase;
 
 impl Pump {
     /// The longest rest. It is 0 while the pump or the node has work left.

@@ -11,7 +11,7 @@ use gabion_pump::{Grants, Tunables};
 use gabion_rule::{CounterIdentity, Mode, RuleIdx};
 use gabion_table::{Charge, RawMem, SubSpec, Table};
 
-use super::{key, limiter, node_tunables, rules, Member, Pair, HOUR, SECOND};
+use super::{HOUR, Member, Pair, SECOND, key, limiter, node_tunables, rules};
 
 const LIMIT: u32 = 100_000;
 

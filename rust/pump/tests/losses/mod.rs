@@ -9,7 +9,7 @@ use gabion_rule::{CounterIdentity, Mode, RuleIdx};
 use gabion_table::internal::Loss;
 use gabion_table::{Charge, SubSpec};
 
-use super::{key, limiter, node_tunables, Member, HOUR, MS, SECOND, START};
+use super::{HOUR, MS, Member, SECOND, START, key, limiter, node_tunables};
 
 const CELLS: u32 = 1_000;
 const PERIOD: u64 = 60 * SECOND;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use gabion_admit::{GcraPlan, Pacing, Plan};
 use gabion_pump::Counters as _;
 use gabion_rule::Pace;
-use gabion_table::{carry, SubSpec, Table};
+use gabion_table::{SubSpec, Table, carry};
 use gabion_wire::{Retirement, Tombstone};
 
-use super::{key, rules, Pair, HOUR, MS, SECOND};
+use super::{HOUR, MS, Pair, SECOND, key, rules};
 
 /// Has the second member retire the first, whose counts it holds.
 fn retire_first(pair: &mut Pair) {

@@ -6,7 +6,7 @@ use gabion_node::Record;
 use gabion_pump::{Pump, Tunables};
 use gabion_table::SubSpec;
 
-use super::{key, rules, Member, Pair, HOUR, SECOND};
+use super::{HOUR, Member, Pair, SECOND, key, rules};
 
 const BURST: u32 = 1_000;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use gabion_admit::{GcraPlan, Plan};
 use gabion_node::{Count, Progress, Record, Slot};
 use gabion_pump::{Pump, Tunables};
-use gabion_table::{carry, SubSpec, Table};
+use gabion_table::{SubSpec, Table, carry};
 use gabion_wire::Tombstone;
 
-use super::{key, rules, Pair, HOUR, MS, SECOND};
+use super::{HOUR, MS, Pair, SECOND, key, rules};
 
 const BURST: u32 = 200;
 const SEEDS: u64 = 4;

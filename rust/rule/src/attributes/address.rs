@@ -6,7 +6,7 @@
 use std::fmt::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use crate::internal::network::Prefixes;
+use crate::network::Prefixes;
 
 /// The longest valid input: an uncompressed IPv6 address that ends in dotted IPv4.
 const MAX_ADDRESS_BYTES: usize = 45;

@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use super::derived::{networks_named, Attributes, Derivation, LookupTable};
+use super::derived::{Attributes, Derivation, LookupTable, networks_named};
 use super::glob::Glob;
 use super::list::{List, Snapshot};
 use super::networks::Networks;
 use super::value::AttributeRef;
 use crate::error::RuleError;
-use crate::internal::network::{Network, Prefixes};
 use crate::limits::MAX_SOURCE_ATTRIBUTES;
+use crate::network::{Network, Prefixes};
 
 /// The names of the raw attributes that a configuration needs. A slot is an index into this list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

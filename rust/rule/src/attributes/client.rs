@@ -71,13 +71,13 @@ pub(crate) fn client<'t, E>(
 #[inline(always)]
 fn walk<'t>(peer: Hop<'t>, is_trusted: impl Fn(IpAddr) -> bool, forwarded: &'t [u8]) -> Hop<'t> {
     // Most lists have one address, which is the client whether or not it is trusted.
-    if forwarded.len() <= "255.255.255.255".len() {
-        if let Some(address) = parse_ipv4(forwarded) {
-            return Hop {
-                address: address.into(),
-                text: forwarded,
-            };
-        }
+    if forwarded.len() <= "255.255.255.255".len()
+        && let Some(address) = parse_ipv4(forwarded)
+    {
+        return Hop {
+            address: address.into(),
+            text: forwarded,
+        };
     }
     cold_path();
     let mut client = peer;
@@ -100,8 +100,8 @@ fn walk<'t>(peer: Hop<'t>, is_trusted: impl Fn(IpAddr) -> bool, forwarded: &'t [
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attributes::address::parse_hop;
     use crate::attributes::Networks;
+    use crate::attributes::address::parse_hop;
     use proptest::prelude::*;
 
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use super::scope::Hidden;
 use crate::duration::shorten;
 use crate::error::{Place, RuleError};
 use crate::extensions::Extensions;
-use crate::internal::receiver::Receiver;
 use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_LOOKUP_VALUES, MAX_NAME_BYTES, MAX_VALUE_BYTES};
+use crate::receiver::Receiver;
 use crate::rule::Rule;
 
 /// How an attribute is derived.
@@ -327,7 +327,7 @@ pub(super) fn networks_named<'a>(
     name: &str,
 ) -> Option<&'a Arc<List>> {
     let named = all.into_iter().find(|attribute| attribute.name == name)?;
-    crate::internal::lists::list_of(named).filter(|list| list.has_networks)
+    crate::lists::list_of(named).filter(|list| list.has_networks)
 }
 
 fn malformed(name: &str, why: String, hint: &'static str) -> RuleError {

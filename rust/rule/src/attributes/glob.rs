@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::notation::{placeholder, Notation, Subject};
+use super::notation::{Notation, Subject, placeholder};
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::MAX_VALUE_BYTES;

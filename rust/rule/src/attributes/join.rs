@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::derived::{derives_from_itself, too_many, Attribute, Attributes};
+use super::derived::{Attribute, Attributes, derives_from_itself, too_many};
 use super::scope::{Hidden, Positions};
 use crate::error::RuleError;
 use crate::limits::MAX_DERIVED_ATTRIBUTES;

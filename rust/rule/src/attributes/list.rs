@@ -13,15 +13,15 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 
-pub use builder::{BadLine, Builder, BARE_VALUE};
+pub use builder::{BARE_VALUE, BadLine, Builder};
 pub use snapshot::{Bytes, Snapshot};
 use sought::SoughtKeys;
 pub use source::{Location, Remote, Source};
 
 use super::networks::Networks;
 use super::value::Found;
-use crate::internal::billed::forget_marks;
-use crate::internal::network::Network;
+use crate::billed::forget_marks;
+use crate::network::Network;
 
 /// One lookup's entries, and where they come from.
 #[derive(Debug)]

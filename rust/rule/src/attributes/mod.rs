@@ -10,6 +10,9 @@ pub(crate) mod address;
 mod bound;
 mod client;
 mod derived;
+/// Unstable.
+#[doc(hidden)]
+pub mod given;
 pub(crate) mod glob;
 pub(crate) mod join;
 pub(crate) mod list;

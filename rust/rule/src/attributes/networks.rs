@@ -7,11 +7,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::address::{network_of, parse_address};
-use super::presets::{preset, PRESETS};
+use super::presets::{PRESETS, preset};
 use crate::duration::shorten;
 use crate::error::RuleError;
-use crate::internal::network::{Network, Prefixes};
 use crate::limits::MAX_NETWORKS;
+use crate::network::{Network, Prefixes};
 use crate::scalar::nearest;
 
 const HINT: &str = "an address (192.0.2.1, 2001:db8::1), a network (10.0.0.0/8) or preset:NAME";

@@ -11,15 +11,15 @@ use arrayvec::ArrayVec;
 
 use super::address::AddressText;
 use super::bound::{BoundAttributes, Origin, Trusted};
-use super::client::{client, Hop};
+use super::client::{Hop, client};
 use super::derived::LookupTable;
 use super::glob::Glob;
 use super::list::{List, Listed};
 use super::scope::Scope;
 use super::value::{AttributeRef, Found, Values};
-use crate::internal::network::Prefixes;
-use crate::internal::normal_form::{Kind, Normal};
 use crate::limits::MAX_DERIVED_ATTRIBUTES;
+use crate::network::Prefixes;
+use crate::normal_form::{Kind, Normal};
 
 /// An adapter's raw attributes for a request whose data lives for `'r`.
 pub trait Source<'r> {
@@ -242,10 +242,9 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
                 trusted,
                 ..
             } = origin
+                && scope.has_position(position)
             {
-                if scope.has_position(position) {
-                    return Some((position, [*peer, *forwarded], trusted));
-                }
+                return Some((position, [*peer, *forwarded], trusted));
             }
         }
         None

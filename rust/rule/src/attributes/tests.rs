@@ -193,10 +193,12 @@ fn a_cycle_is_reported_with_its_path() {
 #[test]
 fn names_and_numbers_are_bounded() {
     let errors = Attributes::new(vec![capture("a", "x", "{}"), capture("a", "y", "{}")]);
-    assert!(errors.unwrap_err()[0]
-        .1
-        .to_string()
-        .contains("has this name"));
+    assert!(
+        errors.unwrap_err()[0]
+            .1
+            .to_string()
+            .contains("has this name")
+    );
     for name in ["", "a\nb"] {
         let errors = Attributes::new(vec![capture(name, "x", "{}")]).unwrap_err();
         assert_eq!(errors[0].0, 0, "{name:?}");
@@ -235,9 +237,11 @@ fn lookups_are_bounded() {
     let pairs = || keys.iter().map(|key| (key.as_str(), "v"));
     assert!(LookupTable::new(pairs()).is_err());
     let table = LookupTable::new(pairs().skip(1)).unwrap();
-    assert!(pairs()
-        .skip(1)
-        .all(|(key, _)| table.get(key.as_bytes()) == Some("v")));
+    assert!(
+        pairs()
+            .skip(1)
+            .all(|(key, _)| table.get(key.as_bytes()) == Some("v"))
+    );
     assert_eq!(table.get(b"0"), None);
 }
 

@@ -11,7 +11,7 @@ use super::yaml::{Node, Pos};
 use crate::attributes::{Attribute, Attributes, Derivation, Networks};
 use crate::duration::shorten;
 use crate::error::RuleError;
-use crate::internal::network::Prefixes;
+use crate::network::Prefixes;
 
 const KINDS: &str = "client_address, capture, lookup";
 /// The prefix length of a full IPv6 address.

@@ -8,10 +8,10 @@ use std::fmt::Write as _;
 use super::attributes::attributes_to_yaml;
 use super::document::Policy;
 use super::flags::FlagSpec;
-use super::print::{scalar, ITEM};
+use super::print::{ITEM, scalar};
 use crate::attributes::Attributes;
-use crate::internal::receiver::Receiver;
 use crate::options::OPTIONS;
+use crate::receiver::Receiver;
 use crate::rule::Rule;
 
 /// Prints a whole policy file.

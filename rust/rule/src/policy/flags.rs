@@ -7,8 +7,8 @@ use super::yaml::nearest;
 use crate::control::{Flag, Share, Switch};
 use crate::duration::shorten;
 use crate::error::Place;
-use crate::internal::on_off::{is_off, is_on};
 use crate::limits::{MAX_FLAGS, MAX_NAME_BYTES};
+use crate::on_off::{is_off, is_on};
 
 /// A declared flag.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use super::reader::{MapReader, Problems};
 use super::yaml::{Entry, Node};
 use crate::attributes::list::{BadLine, Builder, List, Location, Remote, Snapshot, Source};
 use crate::attributes::{Derivation, LookupTable};
-use crate::duration::{shorten, DurationText};
+use crate::duration::{DurationText, shorten};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const EVERY_NS: u64 = 60 * SECOND_NS;

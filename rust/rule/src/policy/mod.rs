@@ -6,14 +6,14 @@
 
 use crate::error::{Notice, NoticeKind, RuleError};
 use crate::extensions::Extensions;
-use crate::internal::price;
-use crate::internal::queue;
-use crate::internal::receiver::Receiver;
-use crate::internal::shared_ban;
 use crate::limits::MAX_RULES;
 use crate::options::{Draft, Input, OPTIONS};
 use crate::precedence::never_match;
+use crate::price;
+use crate::queue;
+use crate::receiver::Receiver;
 use crate::rule::Rule;
+use crate::shared_ban;
 use crate::spec::{DescriptorSpec, RuleSpec};
 
 pub(crate) mod attributes;
@@ -32,7 +32,7 @@ pub use attributes::attributes_to_yaml;
 pub use document::Policy;
 pub use error::PolicyError;
 pub use export::{flags_to_yaml, policy_to_yaml, to_yaml};
-pub use flags::{declared, FlagSpec};
+pub use flags::{FlagSpec, declared};
 pub use reader::{MapReader, Problems};
 use vocabulary::{
     read_charge, read_conditions, read_denial, read_fallback, read_log, read_queue, read_tiers,
@@ -139,12 +139,11 @@ fn build(draft: &Draft, node: &Node) -> Result<(Rule, Vec<Notice>), Vec<RuleErro
     queue::check_fair_by(&rule, &draft.extensions, setting).map_err(|error| vec![error])?;
     if let Some((kind, price::Price::Fixed(hits))) =
         price::Price::on_arrival(&rule, &draft.extensions)
+        && let Some(why) = crate::amounts::warning(&rule, kind.key(), *hits)
     {
-        if let Some(why) = crate::internal::amounts::warning(&rule, kind.key(), *hits) {
-            let setting = kind.key();
-            let text = hits.to_string();
-            return Err(vec![RuleError::OutOfRange { setting, text, why }]);
-        }
+        let setting = kind.key();
+        let text = hits.to_string();
+        return Err(vec![RuleError::OutOfRange { setting, text, why }]);
     }
     Ok((rule, notices))
 }

@@ -7,9 +7,9 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::error::{note_omitted, PolicyError};
-use super::yaml::{nearest, Node, Pos, Value};
-use crate::duration::{parse_duration_ns, shorten, DurationText};
+use super::error::{PolicyError, note_omitted};
+use super::yaml::{Node, Pos, Value, nearest};
+use crate::duration::{DurationText, parse_duration_ns, shorten};
 use crate::error::{Place, RuleError};
 use crate::limits::MAX_REPORTED_ERRORS;
 use crate::scalar::{is_digits, parse_bool, parse_size_bytes};

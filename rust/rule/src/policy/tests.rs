@@ -240,8 +240,8 @@ fn many_comments_and_a_byte_order_mark_do_no_harm() {
 
 #[test]
 fn empty_null_and_absent_values_are_equivalent() {
-    let yaml =
-        "limits:\n- name: a\n  domain: d\n  rate: 1r/s\n  window: ~\n  burst:\n  mode: null\n  \
+    let yaml = "limits:\n- name: a\n  domain: d\n  rate: 1r/s\n  window: ~\n  burst:\n  \
+                mode: null\n  \
                 descriptors: [{key: k, value: }, {key: l, value: ''}]\n";
     let policy = parse_limits("p.yaml", yaml).unwrap();
     let values: Vec<_> = policy.rules[0]
@@ -251,9 +251,11 @@ fn empty_null_and_absent_values_are_equivalent() {
         .collect();
     assert_eq!(values, [ValuePattern::Any, ValuePattern::Exact(Vec::new())]);
     assert_eq!(policy.notices.len(), 1);
-    assert!(policy.notices[0]
-        .to_string()
-        .starts_with("p.yaml:2:3: rule a: descriptor l matches"));
+    assert!(
+        policy.notices[0]
+            .to_string()
+            .starts_with("p.yaml:2:3: rule a: descriptor l matches")
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use ::toml::de::{DeTable, DeValue};
 
 use super::error::PolicyError;
 use super::reader::Problems;
-use super::yaml::{saturate, to_index, Entry, Node, Pos, Value};
+use super::yaml::{Entry, Node, Pos, Value, saturate, to_index};
 use crate::limits::{MAX_DOCUMENT_BYTES, MAX_DOCUMENT_NODES};
 use crate::scalar::strip_bom;
 
@@ -218,9 +218,11 @@ mod tests {
             lines.contains(&2) && lines.contains(&3) && lines.contains(&4),
             "{errors:#?}"
         );
-        assert!(errors[0]
-            .to_string()
-            .starts_with("f.toml:2:1: this is not TOML: "));
+        assert!(
+            errors[0]
+                .to_string()
+                .starts_with("f.toml:2:1: this is not TOML: ")
+        );
         let long = " ".repeat(MAX_DOCUMENT_BYTES + 1);
         assert_eq!(parse("f.toml", &long).unwrap_err().len(), 1);
         let deep = format!("a = {}1{}", "[".repeat(100_000), "]".repeat(100_000));

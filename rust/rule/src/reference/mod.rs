@@ -12,7 +12,7 @@ use crate::error::Place;
 use crate::limits::{CALENDAR_MONTH_NS, MAX_REPORTED_ERRORS};
 use crate::override_unit::OverrideUnit;
 use crate::policy::document::Policy;
-use crate::policy::error::{note_omitted, PolicyError};
+use crate::policy::error::{PolicyError, note_omitted};
 use crate::rule::Algorithm;
 
 pub(crate) mod entry;
@@ -26,7 +26,7 @@ pub use entry::Entry;
 pub(crate) use flatten::drop_native_notices;
 pub(crate) use metadata::parse as parse_metadata;
 pub use read::SourceFile;
-pub(crate) use search::{counter_key, Forest};
+pub(crate) use search::{Forest, counter_key};
 pub use tree::Options;
 
 /// Translates a set of files. Rules are ordered by file, and within a domain from the most specific

@@ -10,7 +10,7 @@ use super::tree::{Branch, BranchValue, Domain, Limit};
 use crate::error::{Notice, NoticeKind, Place};
 use crate::policy::error::PolicyError;
 use crate::policy::reader::{MapReader, Problems};
-use crate::policy::yaml::{self, nearest, Node, Pos};
+use crate::policy::yaml::{self, Node, Pos, nearest};
 
 /// A configuration file that the caller has read.
 #[derive(Clone, Debug, PartialEq, Eq)]

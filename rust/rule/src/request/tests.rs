@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use super::*;
 use crate::key::flag_key;
-use crate::policy::{parse_limits, policy_to_yaml, Policy};
+use crate::policy::{Policy, parse_limits, policy_to_yaml};
 use crate::rule::Mode;
 use crate::rule::Rule;
 use proptest::prelude::*;
@@ -323,11 +323,7 @@ impl Oracle<'_> {
                 (Some(""), Some((fallback, _))) => *fallback,
                 (Some(value), Some((fallback, known))) => {
                     let is_known = known.is_empty() || known.contains(&value);
-                    if is_known {
-                        value
-                    } else {
-                        fallback
-                    }
+                    if is_known { value } else { fallback }
                 }
                 (Some(value), None) => {
                     let pattern = part.value.unwrap_or("*");
@@ -399,10 +395,10 @@ impl Oracle<'_> {
     fn alone(&self, at: usize, sent: &Sent) -> Result<Applies, Dropped> {
         let rule = &self.policy[at];
         let counted = self.counted(at, sent)?;
-        if let Some((flag, on)) = rule.switch {
-            if self.flag(at, sent, flag)? != on {
-                return Err(Dropped::Flag);
-            }
+        if let Some((flag, on)) = rule.switch
+            && self.flag(at, sent, flag)? != on
+        {
+            return Err(Dropped::Flag);
         }
         if !rule.only_if.is_empty() {
             match Self::holds(sent, &rule.only_if) {

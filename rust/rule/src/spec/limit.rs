@@ -1,11 +1,11 @@
 //! Validates a rule's rate, and builds its window or token bucket.
 
-use super::{calendar, Validator};
-use crate::duration::{parse_duration_ns, shorten, DurationText};
+use super::{Validator, calendar};
+use crate::duration::{DurationText, parse_duration_ns, shorten};
 use crate::error::{NoticeKind, RuleError};
 use crate::limits::{MAX_HITS_PER_SECOND, MAX_LIVE_BUCKETS, MAX_WINDOW_NS, MIN_BUCKET_NS};
 use crate::meter::{limit_of, unit_for};
-use crate::rate::{bounded_period, Rate};
+use crate::rate::{Rate, bounded_period};
 use crate::rule::{Algorithm, Mode, Sliding};
 
 impl Validator<'_> {

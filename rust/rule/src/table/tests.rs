@@ -1,11 +1,11 @@
 //! Tests of the index against a linear scan, of conflicts between rules, and of identities.
 
 use super::*;
+use crate::Key;
 use crate::error::Place;
 use crate::key::KeyHasher;
 use crate::rule::ValuePattern;
 use crate::spec::{DescriptorSpec, RuleSpec};
-use crate::Key;
 use proptest::prelude::*;
 
 type Entries<'a> = Vec<(&'a [u8], &'a [u8])>;

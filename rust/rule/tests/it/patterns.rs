@@ -1,7 +1,7 @@
 //! Common notations match, and values that only look like patterns get a warning with a fix.
 
 use gabion_rule::attributes::{Found, Resolver};
-use gabion_rule::policy::{parse_limits, policy_to_yaml, Policy};
+use gabion_rule::policy::{Policy, parse_limits, policy_to_yaml};
 use gabion_rule::reference::{self, Options, SourceFile};
 use gabion_rule::{Context, FlagStates, KeyHasher, RuleTable};
 

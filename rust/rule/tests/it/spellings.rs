@@ -1,10 +1,10 @@
 //! Ordinary spellings of values and files, and the options that must survive printing.
 
 use gabion_rule::options::differences;
-use gabion_rule::policy::{parse_file, parse_limits, policy_to_yaml, Policy};
+use gabion_rule::policy::{Policy, parse_file, parse_limits, policy_to_yaml};
 use gabion_rule::reference::{self, Options, SourceFile};
 use gabion_rule::{
-    parse_duration_ns, parse_size_bytes, Algorithm, Extensions, Overdraft, Rule, RuleTable,
+    Algorithm, Extensions, Overdraft, Rule, RuleTable, parse_duration_ns, parse_size_bytes,
 };
 
 fn policy(settings: &str) -> String {
@@ -162,9 +162,11 @@ fn byte_order_marks_crlf_and_empty_documents_are_ignored() {
         }
     }
     let errors = parse_limits("p.yaml", &format!("{body}---\n---\n{body}")).unwrap_err();
-    assert!(errors[0]
-        .to_string()
-        .starts_with("p.yaml:5:1: a second document"));
+    assert!(
+        errors[0]
+            .to_string()
+            .starts_with("p.yaml:5:1: a second document")
+    );
     let toml = parse_file("p.toml", "\u{feff}burst = 7\r\n").unwrap();
     assert_eq!(toml.rules[0].algorithm.limit(), 7);
 }

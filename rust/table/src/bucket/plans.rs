@@ -4,17 +4,17 @@
 //! Markers and seeds are ordinary rows of the bucket. A marker holds while it has debt, so it
 //! drains, migrates, replicates and is saved in step with the debt that it describes.
 
-use gabion_rule::internal::own_limits::buckets::{family, seed_of, KeyPlan, SEED_HITS};
+use gabion_rule::own_limits::buckets::{KeyPlan, SEED_HITS, family, seed_of};
 use gabion_rule::{Key, RuleIdx};
 
 use super::owed_ticks;
+use crate::Table;
 use crate::charge::{Act, RowOp};
 use crate::layout::{Sub, TAG_LINE};
 use crate::mem::Mem;
 use crate::pool::Row;
 use crate::probe::Lookup;
 use crate::word::tag_hits;
-use crate::Table;
 
 #[doc(hidden)]
 impl<M: Mem> Table<M> {
@@ -31,10 +31,10 @@ impl<M: Mem> Table<M> {
         visit: &mut dyn FnMut(KeyPlan, u64),
     ) {
         let Some(sub) = self.sub(rule) else { return };
-        if let (Some(old), Some(from)) = (self.unfinished_predecessor(), sub.inherits_from) {
-            if let Some(old_sub) = old.sub(from) {
-                old.each_marker(old_sub, key, now_ns, visit);
-            }
+        if let (Some(old), Some(from)) = (self.unfinished_predecessor(), sub.inherits_from)
+            && let Some(old_sub) = old.sub(from)
+        {
+            old.each_marker(old_sub, key, now_ns, visit);
         }
         self.each_marker(sub, key, now_ns, visit);
     }

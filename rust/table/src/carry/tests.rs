@@ -2,8 +2,8 @@
 #![allow(clippy::cast_possible_truncation)] // small numbers
 
 use super::*;
-use crate::types::Charge;
 use crate::RawMem;
+use crate::types::Charge;
 use gabion_admit::Outcome;
 use gabion_admit::Plan;
 use gabion_rule::{Algorithm, CounterIdentity, Mode, Sliding};

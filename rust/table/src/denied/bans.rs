@@ -3,8 +3,8 @@
 use gabion_rule::denied::Dated;
 
 use super::{
-    DeniedKeys, Row, Subject, AT_ANY_URGENT, AT_DROPPED, AT_URGENT, BAN, REMOTE_STRIKES, SETTINGS,
-    STRIKES,
+    AT_ANY_URGENT, AT_DROPPED, AT_URGENT, BAN, DeniedKeys, REMOTE_STRIKES, Row, SETTINGS, STRIKES,
+    Subject,
 };
 use crate::mem::Mem;
 

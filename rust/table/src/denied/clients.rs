@@ -10,10 +10,10 @@
 use std::net::IpAddr;
 use std::sync::atomic::Ordering::Acquire;
 
-use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
-use gabion_rule::internal::network::Network;
+use gabion_rule::manual::{ACTIVE_MAX, Kind, Manual, Topic};
+use gabion_rule::network::Network;
 
-use super::{key_limits, DeniedKeys, AT_CLIENTS, AT_MANUAL_CHANGES};
+use super::{AT_CLIENTS, AT_MANUAL_CHANGES, DeniedKeys, key_limits};
 use crate::mem::Mem;
 use crate::word::index;
 

@@ -3,8 +3,8 @@
 use gabion_rule::denied::{Dated, Denials};
 
 use super::{
-    DeniedKeys, Entry, Row, AT_ANY_URGENT, AT_CHANGED, AT_URGENT, REMOTE_COUNT, REMOTE_STRIKES,
-    ROWS,
+    AT_ANY_URGENT, AT_CHANGED, AT_URGENT, DeniedKeys, Entry, REMOTE_COUNT, REMOTE_STRIKES, ROWS,
+    Row,
 };
 use crate::mem::Mem;
 

@@ -4,7 +4,7 @@
 
 use gabion_rule::Key;
 
-use super::{DeniedKeys, AT_ANY_LIMIT, AT_EARLIER_PEER};
+use super::{AT_ANY_LIMIT, AT_EARLIER_PEER, DeniedKeys};
 use crate::mem::Mem;
 use crate::word::index;
 

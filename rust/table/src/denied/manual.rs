@@ -3,12 +3,12 @@
 //! Each has a row under a fixed local scope, which an earlier release neither applies nor sends.
 //! The row's ban word has the term, and its settings word the scope of the rule.
 
-use gabion_rule::denied::{Dated, Scope};
-use gabion_rule::internal::manual::{Kind, Manual, Name, Topic};
 use gabion_rule::Key;
+use gabion_rule::denied::{Dated, Scope};
+use gabion_rule::manual::{Kind, Manual, Name, Topic};
 
 use super::{
-    DeniedKeys, Entry, Row, Subject, AT_MANUAL, AT_MANUAL_CHANGES, BAN, LAST_MS, SCOPE, SETTINGS,
+    AT_MANUAL, AT_MANUAL_CHANGES, BAN, DeniedKeys, Entry, LAST_MS, Row, SCOPE, SETTINGS, Subject,
     TEXT,
 };
 use crate::mem::Mem;

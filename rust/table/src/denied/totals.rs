@@ -1,6 +1,6 @@
 //! Running totals by name, for statistics that few rules have.
 
-use super::{DeniedKeys, AT_TOTALS, TOTALS};
+use super::{AT_TOTALS, DeniedKeys, TOTALS};
 use crate::mem::Mem;
 use crate::word::index;
 

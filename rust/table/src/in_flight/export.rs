@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::{
-    flag_if, is_free, Row, SlotTable, AT_ANY_URGENT, AT_BACK, AT_MEMBERS, BACK_CHECKED, BACK_USED,
-    CHANGED, FRONT_SETS, HEAD, NAME, NEAR, PENDING, PRIVATE, PUBLISHED, REMOTE, SEEN, WEIGHT,
+    AT_ANY_URGENT, AT_BACK, AT_MEMBERS, BACK_CHECKED, BACK_USED, CHANGED, FRONT_SETS, HEAD, NAME,
+    NEAR, PENDING, PRIVATE, PUBLISHED, REMOTE, Row, SEEN, SlotTable, WEIGHT, flag_if, is_free,
 };
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;

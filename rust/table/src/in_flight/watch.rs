@@ -1,6 +1,6 @@
 //! Lets the driver sleep until a key's slots change. spec: que-6
 
-use super::{SlotTable, HEAD, NEAR, REMOTE, WATCHED, WEIGHT};
+use super::{HEAD, NEAR, REMOTE, SlotTable, WATCHED, WEIGHT};
 use crate::mem::Mem;
 
 impl<M: Mem> SlotTable<M> {
@@ -42,8 +42,8 @@ impl<M: Mem> SlotTable<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::in_flight::{Slots as _, Want};
     use crate::RawMem;
+    use crate::in_flight::{Slots as _, Want};
 
     #[test]
     fn a_watched_slot_reports_its_release_once_even_if_peers_never_knew_it() {

@@ -2,10 +2,10 @@
 //!
 //! Tables are no longer formatted this way, but an existing one is used in place. spec: adm-37
 
-use crate::layout::{set_cost_64ths, subs_of, Layout, Pool, Sub, HEADER_WORDS, LINE, VERSION_1};
+use crate::layout::{HEADER_WORDS, LINE, Layout, Pool, Sub, VERSION_1, set_cost_64ths, subs_of};
 use crate::limits::{SETS_MAX, WAYS};
 use crate::types::{SubSpec, TableError};
-use crate::word::{index, WIDE, WIDE_V1};
+use crate::word::{WIDE, WIDE_V1, index};
 
 impl Layout {
     pub(crate) fn plan_v1(words: usize, rules: &[SubSpec]) -> Result<Layout, TableError> {

@@ -4,16 +4,16 @@
 //! *folded* into its debt. Twins count this way, as do buckets that are not replayed.
 //! spec: adm-14, adm-15
 
+use crate::Table;
 use crate::dirty::Counts;
-use crate::layout::{Sub, HEAD, RING};
+use crate::layout::{HEAD, RING, Sub};
 use crate::mem::Mem;
 use crate::remote::Age;
 use crate::types::Publish;
 use crate::word::{
-    epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead, with_tat, HeadFormat,
-    Spot, TAT_MASK,
+    HeadFormat, Spot, TAT_MASK, epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of,
+    tat_ahead, with_tat,
 };
-use crate::Table;
 use gabion_admit::GcraPlan;
 use gabion_rule::{Key, RuleIdx};
 

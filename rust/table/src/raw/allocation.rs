@@ -53,7 +53,7 @@ impl Drop for Allocation {
 
 #[cfg(all(target_os = "linux", not(miri)))]
 mod system {
-    use std::ptr::{null_mut, NonNull};
+    use std::ptr::{NonNull, null_mut};
 
     pub(super) fn allocate(size: usize, is_huge: bool) -> Option<NonNull<u8>> {
         let access = libc::PROT_READ | libc::PROT_WRITE;
@@ -82,7 +82,7 @@ mod system {
 
 #[cfg(not(all(target_os = "linux", not(miri))))]
 mod system {
-    use std::alloc::{alloc_zeroed, dealloc, Layout};
+    use std::alloc::{Layout, alloc_zeroed, dealloc};
     use std::ptr::NonNull;
 
     pub(super) fn allocate(size: usize, _is_huge: bool) -> Option<NonNull<u8>> {

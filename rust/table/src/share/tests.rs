@@ -1,7 +1,7 @@
 //! Tests `paced` and `strict` shares on real memory.
 
 use super::*;
-use crate::tests::{admits, key, one, window, S, T0};
+use crate::tests::{S, T0, admits, key, one, window};
 use crate::{Charge, SubSpec};
 use gabion_admit::Outcome;
 use gabion_rule::{Mode, Sliding};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{admits, fixed, key, S, T0};
+use super::{S, T0, admits, fixed, key};
 use crate::probe::Lookup;
 use crate::{RawMem, Table};
 

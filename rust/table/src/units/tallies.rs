@@ -2,17 +2,17 @@
 //! spec: bud-3, bud-4
 
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
-use gabion_rule::internal::own_limits::rows::{loose_key, Rows, Tally, REMAINDERS_MAX, WHOLE_MAX};
+use gabion_rule::own_limits::rows::{REMAINDERS_MAX, Rows, Tally, WHOLE_MAX, loose_key};
 use gabion_rule::{Key, RuleIdx};
 
 use super::{remainder_in, unit_of};
+use crate::Table;
 use crate::charge::{Act, RowOp};
-use crate::layout::{Sub, NARROW_LIMIT};
+use crate::layout::{NARROW_LIMIT, Sub};
 use crate::mem::Mem;
 use crate::row::remote_index;
 use crate::types::FailOpen;
-use crate::word::{tagged, NARROW};
-use crate::Table;
+use crate::word::{NARROW, tagged};
 
 /// The rows of one rule as they are now.
 struct Present<'t, M: Mem> {

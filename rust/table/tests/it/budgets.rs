@@ -1,6 +1,6 @@
 //! Overdraft, and the reset that a sliding window reports.
 
-use crate::common::{bucket, charge, fixed, key, strict, sub, window, Random, SECOND_NS, START_NS};
+use crate::common::{Random, SECOND_NS, START_NS, bucket, charge, fixed, key, strict, sub, window};
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::Sliding;
 use gabion_table::{Overdraft, RawMem, Table};

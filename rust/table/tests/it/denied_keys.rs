@@ -1,7 +1,7 @@
 //! The table of denied keys at its stated bounds, and under contention.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
-use gabion_rule::denied::{Dated, Scope, RECENT_MS};
+use gabion_rule::denied::{Dated, RECENT_MS, Scope};
 use gabion_rule::{CounterIdentity, KeyHasher};
 use gabion_table::denied::{DeniedKeys, Struck, Subject};
 

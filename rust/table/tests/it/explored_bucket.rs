@@ -1,8 +1,8 @@
 //! The fast path of replayed token buckets, against the general path and under every interleaving.
 
-use crate::common::{bucket, charge, key, sub, SECOND_NS, START_NS as NOW_NS};
-use crate::explore::table::{charge_one, World, ADMITTED};
+use crate::common::{SECOND_NS, START_NS as NOW_NS, bucket, charge, key, sub};
 use crate::explore::Program;
+use crate::explore::table::{ADMITTED, World, charge_one};
 use gabion_rule::Mode;
 use gabion_table::{Charge, Geometry, Table};
 

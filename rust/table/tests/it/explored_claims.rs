@@ -1,12 +1,12 @@
 //! Explores claims under every interleaving: a key never has two live rows, a row never serves two
 //! keys, and a claimer killed at any step blocks no other.
 
-use crate::common::{key, sub, window, SECOND_NS, START_NS};
-use crate::explore::table::{
-    busy, charge_one, heads, killed_at_claim, live_rows, one_row_per_key, use_up, with_fault,
-    Found, World, ADMITTED, DENIED, FAILED_OPEN, KILLED,
-};
+use crate::common::{SECOND_NS, START_NS, key, sub, window};
 use crate::explore::Program;
+use crate::explore::table::{
+    ADMITTED, DENIED, FAILED_OPEN, Found, KILLED, World, busy, charge_one, heads, killed_at_claim,
+    live_rows, one_row_per_key, use_up, with_fault,
+};
 use gabion_admit::Plan;
 use gabion_rule::Sliding;
 use gabion_table::{Fault, Geometry};

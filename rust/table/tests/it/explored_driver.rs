@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{bucket, fixed, key, strict, sub, SECOND_NS, START_NS};
-use crate::explore::table::{charge_one, live_rows, use_up, with_fault, Found, World, ADMITTED};
+use crate::common::{SECOND_NS, START_NS, bucket, fixed, key, strict, sub};
+use crate::explore::table::{ADMITTED, Found, World, charge_one, live_rows, use_up, with_fault};
 use crate::explore::{Program, View};
 use gabion_rule::Key;
 use gabion_table::{DirtyRow, Fault, Geometry, RowView};

@@ -1,9 +1,9 @@
 //! Every interleaving of workers whose rules compete for the same lines, each killed at every step.
 
-use crate::common::{fixed, key, strict, sub, SECOND_NS, START_NS};
+use crate::common::{SECOND_NS, START_NS, fixed, key, strict, sub};
 use crate::explore::search::Program;
 use crate::explore::table::{
-    charge_one, hit, live_rows, one_row_per_key, with_fault, Found, TestTable, World, ADMITTED,
+    ADMITTED, Found, TestTable, World, charge_one, hit, live_rows, one_row_per_key, with_fault,
 };
 use gabion_rule::Key;
 use gabion_table::{Fault, Geometry, Mem};

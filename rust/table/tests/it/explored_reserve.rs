@@ -1,12 +1,12 @@
 //! Explores charges to an existing row under every interleaving. No window ever exceeds its limit,
 //! and nothing that fits is denied, whichever worker is killed.
 
-use crate::common::{key, sub, window, SECOND_NS, START_NS};
-use crate::explore::table::{
-    busy, charge_one, charged_epoch, one_row_per_key, use_up, with_fault, Found, Ledger, World,
-    ADMITTED, DENIED,
-};
+use crate::common::{SECOND_NS, START_NS, key, sub, window};
 use crate::explore::Program;
+use crate::explore::table::{
+    ADMITTED, DENIED, Found, Ledger, World, busy, charge_one, charged_epoch, one_row_per_key,
+    use_up, with_fault,
+};
 use gabion_rule::Sliding;
 use gabion_table::{Fault, Geometry};
 

@@ -1,12 +1,12 @@
 //! Explores the reuse of a row while a slow worker, driver or reader still refers to the old key.
 //! The new key inherits nothing, is never denied for the old key's hits, and keeps its own.
 
-use crate::common::{key, sub, window, SECOND_NS, START_NS};
-use crate::explore::table::{
-    busy, charge_one, heads, killed_at_claim, one_row_per_key, use_up, with_fault, Found, World,
-    ADMITTED, DENIED, KILLED,
-};
+use crate::common::{SECOND_NS, START_NS, key, sub, window};
 use crate::explore::Program;
+use crate::explore::table::{
+    ADMITTED, DENIED, Found, KILLED, World, busy, charge_one, heads, killed_at_claim,
+    one_row_per_key, use_up, with_fault,
+};
 use gabion_rule::{Key, Sliding};
 use gabion_table::{Fault, Geometry};
 

@@ -1,10 +1,10 @@
 //! Several rules in one decision, and token buckets, under every interleaving.
 
-use crate::common::{bucket, fixed, key, sub, SECOND_NS, START_NS};
-use crate::explore::table::{
-    busy, use_up, with_fault, Found, World, ADMITTED, DENIED, FAILED_OPEN,
-};
+use crate::common::{SECOND_NS, START_NS, bucket, fixed, key, sub};
 use crate::explore::Program;
+use crate::explore::table::{
+    ADMITTED, DENIED, FAILED_OPEN, Found, World, busy, use_up, with_fault,
+};
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::Mode;
 use gabion_table::{Charge, Fault, Geometry, Publish};

@@ -149,15 +149,17 @@ fn the_reduction_loses_no_violation_and_no_end() {
 
 fn counters(workers: usize, with_cas: bool, reduce: bool) -> Result<Report, Violation> {
     let mem = ExploreMem { words: 2 };
-    let program = Program::new("adder").then("add", move || loop {
-        let seen = mem.load(0);
-        let _never_written = mem.load(1);
-        if !with_cas {
-            mem.swap(0, seen + 1);
-            return vec![];
-        }
-        if mem.cas(0, seen, seen + 1).is_ok() {
-            return vec![];
+    let program = Program::new("adder").then("add", move || {
+        loop {
+            let seen = mem.load(0);
+            let _never_written = mem.load(1);
+            if !with_cas {
+                mem.swap(0, seen + 1);
+                return vec![];
+            }
+            if mem.cas(0, seen, seen + 1).is_ok() {
+                return vec![];
+            }
         }
     });
     let search = Search::new(2, vec![program], vec![0; workers], move |view| {

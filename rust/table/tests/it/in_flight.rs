@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use crate::common::{mix, Random};
-use gabion_table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots as _, Want};
+use crate::common::{Random, mix};
 use gabion_table::RawMem;
+use gabion_table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots as _, Want};
 
 fn table() -> SlotTable {
     SlotTable::open(RawMem::private(256 << 10).unwrap()).unwrap()
@@ -59,9 +59,11 @@ fn weights_equal_those_of_a_map() {
             }
         }
     }
-    assert!(model
-        .iter()
-        .all(|(key, in_use)| table.read(mix(*key)) == *in_use));
+    assert!(
+        model
+            .iter()
+            .all(|(key, in_use)| table.read(mix(*key)) == *in_use)
+    );
     assert_eq!(
         table.totals()[&1],
         model.values().map(|in_use| in_use.own).sum()

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::common::{bucket, charge, fixed, key, strict, sub, SECOND_NS, START_NS};
-use gabion_table::{carry, Mem, RawMem, SubSpec, Table};
+use crate::common::{SECOND_NS, START_NS, bucket, charge, fixed, key, strict, sub};
+use gabion_table::{Mem, RawMem, SubSpec, Table, carry};
 
 /// The non-zero words of a table written by release 0.1.0, as `index=word` in hexadecimal.
 const IMAGE: &str = "

@@ -1,8 +1,8 @@
 //! A request under token buckets and windows together, with limits of its own.
 
-use crate::common::{bucket, charge, fixed, key, sub, SECOND_NS, START_NS};
-use crate::explore::table::{charge_one, World, ADMITTED};
+use crate::common::{SECOND_NS, START_NS, bucket, charge, fixed, key, sub};
 use crate::explore::Program;
+use crate::explore::table::{ADMITTED, World, charge_one};
 use gabion_admit::Outcome;
 use gabion_rule::Mode;
 use gabion_table::limits::OPEN_LIMIT;

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use crate::common::{bucket, charge, key, sub, window, SECOND_NS, START_NS};
+use crate::common::{SECOND_NS, START_NS, bucket, charge, key, sub, window};
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::Sliding;
 use gabion_table::{Publish, RawMem, Table};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{fixed, key, strict, sub, SECOND_NS, START_NS};
+use crate::common::{SECOND_NS, START_NS, fixed, key, strict, sub};
 use gabion_admit::Outcome;
 use gabion_rule::Mode;
 use gabion_table::{Charge, RawMem, Table};

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use crate::common::{charge, fixed, key, sub, window, Random, SECOND_NS, START_NS};
+use crate::common::{Random, SECOND_NS, START_NS, charge, fixed, key, sub, window};
 use gabion_admit::{Outcome, Reading};
 use gabion_rule::{Key, Mode, Sliding};
 use gabion_table::limits::OPEN_LIMIT;

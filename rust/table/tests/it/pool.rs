@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{bucket, charge, fixed, key, strict, sub, Random, SECOND_NS, START_NS};
+use crate::common::{Random, SECOND_NS, START_NS, bucket, charge, fixed, key, strict, sub};
 use gabion_admit::{Outcome, Plan};
 use gabion_table::{RawMem, SubSpec, Table};
 

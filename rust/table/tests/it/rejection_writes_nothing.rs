@@ -1,7 +1,7 @@
 //! A rejection is a pure read of its row: every word of every row is the same after it.
 //! spec: adm-26
 
-use crate::common::{bucket, charge, fixed, key, strict, sub, SECOND_NS, START_NS};
+use crate::common::{SECOND_NS, START_NS, bucket, charge, fixed, key, strict, sub};
 use gabion_admit::Outcome;
 use gabion_table::{Mem, RawMem, Table};
 

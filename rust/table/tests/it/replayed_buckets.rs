@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::common::{bucket, charge, hit, key, sub, SECOND_NS, START_NS};
+use crate::common::{SECOND_NS, START_NS, bucket, charge, hit, key, sub};
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::Mode;
-use gabion_table::{carry, Charge, DirtyRow, RawMem, SubSpec, Table};
+use gabion_table::{Charge, DirtyRow, RawMem, SubSpec, Table, carry};
 
 /// Ticks of one hit at the rates used here.
 const HIT: u64 = 1_024;

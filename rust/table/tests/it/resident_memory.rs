@@ -1,6 +1,6 @@
 //! The pages that a table has written follow its live keys, and cost it no capacity.
 
-use crate::common::{fixed, hit, key, strict, sub, SECOND_NS, START_NS};
+use crate::common::{SECOND_NS, START_NS, fixed, hit, key, strict, sub};
 use gabion_rule::Mode;
 use gabion_table::{Charge, Mem, RawMem, SubSpec, Table};
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use crate::common::{fixed, hit, key, sub, START_NS};
+use crate::common::{START_NS, fixed, hit, key, sub};
 use gabion_table::{Mem, RawMem, Table};
 
 const PAGE_WORDS: usize = 512;

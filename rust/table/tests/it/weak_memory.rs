@@ -9,13 +9,13 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use crate::common::{fixed, key, sub, window, SECOND_NS, START_NS};
-use crate::explore::mem::on_memory;
+use crate::common::{SECOND_NS, START_NS, fixed, key, sub, window};
 use crate::explore::ExploreMem;
+use crate::explore::mem::on_memory;
 use gabion_admit::Outcome;
 use gabion_rule::{Key, Mode, Sliding};
 use gabion_table::{Charge, Fault, Geometry, Mem, SubSpec, Table};
-use loom::sync::atomic::{fence, AtomicU64, Ordering};
+use loom::sync::atomic::{AtomicU64, Ordering, fence};
 
 /// Words as loom's atomics.
 struct LoomMem {

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::BenchError;
 use crate::report::{Bar, Figure};
 use crate::system::output;
-use crate::BenchError;
 
 /// More than a proxy with one worker has.
 const THREADS_MAX: usize = 64;
@@ -99,7 +99,7 @@ pub(crate) fn name_of_misses(name: &str) -> String {
     format!("{name}, in the L1 caches")
 }
 
-fn fields<'p>(profile: &'p str, label: &str) -> impl Iterator<Item = &'p str> {
+fn fields<'p>(profile: &'p str, label: &str) -> impl Iterator<Item = &'p str> + use<'p> {
     let line = profile.lines().find_map(|line| line.strip_prefix(label));
     line.unwrap_or_default().split_whitespace()
 }

@@ -1,9 +1,9 @@
 //! Holds the modules to what they add to a request today, in instructions and cache misses.
 
+use crate::BenchError;
 use crate::nginx::{self, NginxOptions};
 use crate::report::{Bar, Figure, Report};
 use crate::served::envoy;
-use crate::BenchError;
 
 /// How far a count may rise above its record.
 const TOLERANCE: f64 = 1.05;

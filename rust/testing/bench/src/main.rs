@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
-use gabion_bench::core::{self, keys, CoreOptions};
+use gabion_bench::core::{self, CoreOptions, keys};
 use gabion_bench::gossip;
 use gabion_bench::nginx::{self, NginxOptions};
 use gabion_bench::report::Report;
-use gabion_bench::served::{self, envoy, owners, ratio, versus, ServedOptions};
-use gabion_bench::{cost, limits, replay, BenchError};
+use gabion_bench::served::{self, ServedOptions, envoy, owners, ratio, versus};
+use gabion_bench::{BenchError, cost, limits, replay};
 
 /// Measures Gabion against its targets.
 #[derive(Parser)]

@@ -6,13 +6,13 @@ use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
 use gabion_loader::mix::SplitMix64;
-use gabion_testkit::process::without_settings;
 use gabion_testkit::RunDir;
+use gabion_testkit::process::without_settings;
 use serde_json::Value;
 
+use crate::BenchError;
 use crate::report::{Bar, Figure, Report};
 use crate::system::output;
-use crate::BenchError;
 
 const REQUESTS_PER_S: u64 = 500;
 const RETURNING_CLIENTS: u64 = 20_000;

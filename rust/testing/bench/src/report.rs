@@ -205,11 +205,13 @@ mod tests {
         report.take("speed", Err(crate::BenchError::Void("no room".to_owned())));
         assert!(report.check_complete().is_err());
         assert_eq!(report.failures(), 1);
-        assert!(report.figures[1]
-            .bar
-            .as_deref()
-            .unwrap()
-            .contains("no room"));
+        assert!(
+            report.figures[1]
+                .bar
+                .as_deref()
+                .unwrap()
+                .contains("no room")
+        );
         assert_eq!(report.figures[1].value, None);
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use gabion_admit::Plan;
 use gabion_discovery::{ListedPeers, PeerAddress};
-use gabion_driver::{random_incarnation, random_node_id, ClusterClock, DriverConfig};
+use gabion_driver::{ClusterClock, DriverConfig, random_incarnation, random_node_id};
 use gabion_node::LimiterSpec;
 use gabion_rule::{Algorithm, CounterIdentity, Key, Sliding};
 use gabion_sim::rng::mix;
@@ -81,10 +81,10 @@ pub(crate) fn table_of(rule: &SubSpec, rows: u64) -> Result<Table<RawMem>, Bench
     let mut bytes_per_100_rows = 6_500;
     loop {
         let bytes = usize::try_from(rows * bytes_per_100_rows / 100 + 65_536).unwrap_or(usize::MAX);
-        if let Ok(table) = Table::private(bytes, std::slice::from_ref(rule)) {
-            if table.capacity(0) >= rows {
-                return Ok(table);
-            }
+        if let Ok(table) = Table::private(bytes, std::slice::from_ref(rule))
+            && table.capacity(0) >= rows
+        {
+            return Ok(table);
         }
         bytes_per_100_rows += 65;
         if bytes_per_100_rows > 50_000 {

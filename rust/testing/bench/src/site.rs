@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use gabion_sim::rng::mix;
 use gabion_testkit::raw::Connection;
-use gabion_testkit::{http, Scratch};
+use gabion_testkit::{Scratch, http};
 use serde_json::Value;
 
 use crate::BenchError;

@@ -10,16 +10,16 @@ pub mod doors;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use gabion_loader::rls::{charge, DescriptorStatus};
+use gabion_loader::rls::{DescriptorStatus, charge};
+use gabion_testkit::RunDir;
 use gabion_testkit::cluster::Launcher;
 use gabion_testkit::envoy::{Envoy, Timeouts};
 use gabion_testkit::http::{self, Reply};
-use gabion_testkit::member::{launch, Member};
-use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::member::{Member, launch};
+use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::upstream::Upstream;
-use gabion_testkit::wait::retry;
 pub use gabion_testkit::wait::PATIENCE;
-use gabion_testkit::RunDir;
+use gabion_testkit::wait::retry;
 use tonic::transport::Endpoint;
 
 /// What a test fails with.

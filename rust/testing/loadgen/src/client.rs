@@ -7,10 +7,10 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Bytes;
 use hyper::StatusCode;
-use hyper_util::client::legacy::connect::HttpConnector;
+use hyper::body::Bytes;
 use hyper_util::client::legacy::Client as HyperClient;
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tonic::transport::{Channel, Endpoint};
 

@@ -10,7 +10,7 @@ use clap::Parser;
 use gabion_loader::cli::Cli;
 use gabion_loader::progress;
 use gabion_loader::report::Report;
-use gabion_loader::run::{run, Live};
+use gabion_loader::run::{Live, run};
 
 #[tokio::main]
 async fn main() -> ExitCode {

@@ -2,8 +2,8 @@
 //! Standard output is left to the report.
 
 use std::io::{IsTerminal, Write};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::limits::{PROGRESS_LOG_MS, PROGRESS_TTY_MS};

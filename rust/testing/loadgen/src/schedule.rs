@@ -179,10 +179,11 @@ mod tests {
         println!("seed {seed}");
         let schedule = Schedule::constant(2_000.0, 10.0).unwrap();
         let even: Vec<u64> = schedule.moments(seed).collect();
-        assert!(even
-            .iter()
-            .enumerate()
-            .all(|(i, at)| *at == schedule.due_ns(i as u64)));
+        assert!(
+            even.iter()
+                .enumerate()
+                .all(|(i, at)| *at == schedule.due_ns(i as u64))
+        );
         let schedule = schedule.spread(Arrivals::Independent);
         let moments: Vec<u64> = schedule.moments(seed).collect();
         assert_eq!(moments, schedule.moments(seed).collect::<Vec<_>>());

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use gabion_loader::report::Report;
 use gabion_loader::rls::{
-    Descriptor, RateLimitRequest, RateLimitResponse, CODE_OK, CODE_OVER_LIMIT,
+    CODE_OK, CODE_OVER_LIMIT, Descriptor, RateLimitRequest, RateLimitResponse,
 };
-use gabion_loader::run::{run, Live, Plan};
+use gabion_loader::run::{Live, Plan, run};
 use gabion_loader::schedule::Schedule;
 use gabion_loader::template::{HitsField, Shape};
 use http_body_util::Full;
@@ -53,7 +53,7 @@ mod grpc_server {
     use std::pin::Pin;
     use std::task::{Context, Poll};
     use tonic::body::Body;
-    use tonic::codegen::{http, Service};
+    use tonic::codegen::{Service, http};
     use tonic::server::{Grpc, NamedService, UnaryService};
     use tonic_prost::ProstCodec;
 

@@ -6,8 +6,8 @@ use gabion_loader::rls::{self, RateLimitRequest};
 use gabion_testkit::http;
 use tonic::transport::Channel;
 
-use crate::member::{request, Door};
 use crate::LabError;
+use crate::member::{Door, request};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Client {

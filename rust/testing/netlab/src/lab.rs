@@ -13,21 +13,21 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use gabion_loader::mix::MixSpec;
 use gabion_loader::report::Report;
-use gabion_loader::run::{run, Live, Plan};
+use gabion_loader::run::{Live, Plan, run};
 use gabion_loader::schedule::{Arrivals, Schedule};
 use gabion_loader::target::Target;
 use gabion_loader::template::{HitsField, Shape};
 use gabion_testkit::RunDir;
 
+use crate::LabError;
 use crate::checks::Checks;
 use crate::limits::{
     CALL_TIMEOUT, DAY_ROOM_S, LOOK_EVERY, MEMBER_RSS_BYTES_MAX, OVER_PER_MILLE, PATIENCE,
 };
-use crate::member::{self, Door, Member, MemberSpec, DOMAIN};
-use crate::net::{address, Net, GOSSIP_PORT};
+use crate::member::{self, DOMAIN, Door, Member, MemberSpec};
+use crate::net::{GOSSIP_PORT, Net, address};
 use crate::nginx::NginxPrograms;
 use crate::relay::{LinkFaults, Relay};
-use crate::LabError;
 
 /// Length of a day, in seconds.
 const DAY_S: u64 = 86_400;

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use gabion_netlab::checks::Checks;
-use gabion_netlab::command::{cannot_run, run, Common, Outcomes};
-use gabion_netlab::scenarios::{self, Scenario, ALL};
+use gabion_netlab::command::{Common, Outcomes, cannot_run, run};
+use gabion_netlab::scenarios::{self, ALL, Scenario};
 
 /// Runs real members in network namespaces, with real faults between them.
 #[derive(Parser)]

@@ -9,19 +9,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use gabion_loader::rls::{self, Descriptor, Entry, RateLimitRequest, UInt64Value};
+use gabion_testkit::LocalError;
 use gabion_testkit::member::{launch, peers_up};
 use gabion_testkit::process::Process;
-use gabion_testkit::LocalError;
 use gabion_testkit::{http, procfs};
 use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::LabError;
 use crate::client::Client;
-use crate::lab::{until, when, Programs};
+use crate::lab::{Programs, until, when};
 use crate::limits::{CALL_TIMEOUT, NGINX_WORKERS, PATIENCE};
 use crate::net::{address, namespace};
 use crate::nginx::{self, HTTP_PORT};
-use crate::LabError;
 
 const ENVOY_PORT: u16 = 8081;
 const ADMIN_PORT: u16 = 9090;

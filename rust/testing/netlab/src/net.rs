@@ -8,8 +8,8 @@ use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 
-use crate::limits::MEMBERS_MAX;
 use crate::LabError;
+use crate::limits::MEMBERS_MAX;
 
 const BRIDGE: &str = "br0";
 

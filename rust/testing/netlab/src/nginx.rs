@@ -11,10 +11,10 @@ use std::process::Command;
 use gabion_testkit::http;
 use gabion_testkit::nginx::TEMP_PATHS;
 
-use crate::limits::NGINX_WORKERS;
-use crate::member::{inside, MemberSpec};
-use crate::net::GOSSIP_PORT;
 use crate::LabError;
+use crate::limits::NGINX_WORKERS;
+use crate::member::{MemberSpec, inside};
+use crate::net::GOSSIP_PORT;
 
 /// Where clients connect.
 pub(crate) const HTTP_PORT: u16 = 8080;
@@ -155,7 +155,7 @@ pub(crate) async fn left(to: SocketAddr, rule: &str, key: &str) -> Result<u64, L
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::{rule, LabSpec};
+    use crate::lab::{LabSpec, rule};
 
     #[test]
     fn each_rule_lets_readers_read() {

@@ -18,9 +18,9 @@ use tokio::net::UdpSocket;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use crate::limits::{RELAY_CAPTURE_FRAMES, RELAY_QUEUE_FRAMES};
-use crate::net::{address, GOSSIP_PORT, LAB_ADDRESS};
 use crate::LabError;
+use crate::limits::{RELAY_CAPTURE_FRAMES, RELAY_QUEUE_FRAMES};
+use crate::net::{GOSSIP_PORT, LAB_ADDRESS, address};
 
 /// Largest datagram that is passed on whole.
 const DATAGRAM_BYTES_MAX: usize = 2_048;
@@ -251,9 +251,10 @@ mod tests {
         };
         let all = draw();
         assert_eq!(all, draw());
-        assert!(all
-            .iter()
-            .all(|(first, _)| (ms(10)..ms(60)).contains(first)));
+        assert!(
+            all.iter()
+                .all(|(first, _)| (ms(10)..ms(60)).contains(first))
+        );
         assert!(all.iter().any(|(first, _)| *first > ms(55)));
         let twice = all.iter().filter(|(_, second)| second.is_some()).count();
         assert!((300..500).contains(&twice), "{twice}");

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Charge, History, Request};
-use crate::limiter::{Estimate, EPSILON};
+use crate::limiter::{EPSILON, Estimate};
 use crate::summary::{Finding, Kind, Summary};
 
 /// A charge with its request and that request's position in the history.

@@ -2,7 +2,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use crate::limiter::{Estimate, Rule, EPSILON};
+use crate::limiter::{EPSILON, Estimate, Rule};
 
 /// The hits admitted for one key, each dated at the earliest and at the latest possible time.
 #[derive(Clone, Debug, Default)]

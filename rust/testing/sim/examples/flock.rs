@@ -1,6 +1,6 @@
 //! Prints what the mesh and forwarding cost: `flock MEMBERS mesh|N idle|hot|steady|burst MS`.
 use gabion_node::Fanout;
-use gabion_sim::flock::{measure, Work};
+use gabion_sim::flock::{Work, measure};
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();

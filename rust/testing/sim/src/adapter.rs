@@ -11,7 +11,7 @@ use gabion_rule::{Applies, Counted, Key, Mode, RuleIdx};
 use crate::config::{Plant, WorldConfig};
 use crate::mem::SimMem;
 use crate::member::{Member, SimTable};
-use crate::world::{Answer, World, BATCH_NS};
+use crate::world::{Answer, BATCH_NS, World};
 
 /// Which members report their hits to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use gabion_admit::Plan;
-use gabion_node::{share_hits, Fanout};
+use gabion_node::{Fanout, share_hits};
 use gabion_rule::{Key, Pace, RuleIdx, Sliding};
 
 use crate::config::SECOND;

@@ -17,12 +17,12 @@
 //!   epoch) that is live or expiring (a segment of cells, one of origins and an index page), and
 //!   704 KiB of empty segments kept for reuse.
 
-use gabion_node::limits::GRACE_EPOCHS;
 use gabion_node::Fanout;
+use gabion_node::limits::GRACE_EPOCHS;
 use gabion_wire::MAX_FRAME_BYTES;
 
 use crate::check::RECOVERY_NS;
-use crate::config::{Plant, SimRule, SECOND};
+use crate::config::{Plant, SECOND, SimRule};
 use crate::world::World;
 
 /// The time that members take to connect, during which they send more.
@@ -158,11 +158,7 @@ impl World {
 
     /// Frames per link and send round. Reordered frames are taken for lost and resent. spec: link-9
     fn frames_per_round(&self) -> u64 {
-        if self.config.links.is_empty() {
-            1
-        } else {
-            2
-        }
+        if self.config.links.is_empty() { 1 } else { 2 }
     }
 
     /// Rows that some member may still hold, or `None` when they cannot be counted.

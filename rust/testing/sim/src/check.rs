@@ -19,7 +19,7 @@ use crate::config::SECOND;
 use crate::differential::policy;
 use crate::member::Member;
 use crate::truth::EpochTruth;
-use crate::world::{head_ahead, ms, Event, World};
+use crate::world::{Event, World, head_ahead, ms};
 
 /// One admission in this many is sampled for `starve`.
 const SAMPLE_ONE_IN: u64 = 4;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::ClockFault;
 use crate::forms;
-use crate::network::{LinkDelay, NetworkFault, CALM};
+use crate::network::{CALM, LinkDelay, NetworkFault};
 use crate::orders::Order;
 
 /// A simulated rule.

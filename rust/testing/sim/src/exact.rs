@@ -24,8 +24,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
-use gabion_admit::exact::{Ending, Hold, Lapse, Ruling};
 use gabion_admit::Verdict;
+use gabion_admit::exact::{Ending, Hold, Lapse, Ruling};
 use gabion_node::Progress;
 use gabion_oracle::BoundReport;
 

@@ -206,7 +206,7 @@ impl Flock {
     /// Lets `for_ns` pass.
     pub fn run(&mut self, for_ns: u64) {
         let end = self.now_ns + for_ns;
-        while let Some(&Reverse((at, id))) = self.queue.peek().filter(|e| e.0 .0 <= end) {
+        while let Some(&Reverse((at, id))) = self.queue.peek().filter(|e| e.0.0 <= end) {
             self.queue.pop();
             self.now_ns = self.now_ns.max(at);
             match self.events.remove(&id) {

@@ -127,7 +127,7 @@ pub(crate) mod timed {
 /// The fanout: "auto", "mesh" or a number.
 pub(crate) mod fanout {
     use gabion_node::Fanout;
-    use serde::{de::Error, Deserialize, Deserializer, Serialize, Serializer};
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
     pub(crate) fn serialize<S: Serializer>(
         held: &Option<Fanout>,

@@ -1,12 +1,12 @@
 //! Injects faults into a world, and ends them.
 
-use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_node::Input;
+use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_rule::{Key, RuleIdx};
 
 use crate::config::{Fault, Plant, SECOND};
 use crate::member::{self, Member};
-use crate::world::{Event, World, BATCH_NS};
+use crate::world::{BATCH_NS, Event, World};
 
 /// Discovery reports a join or a leave within this time.
 const DISCOVERY_NS: u64 = 2 * SECOND;

@@ -41,4 +41,4 @@ mod world;
 pub mod year;
 
 pub use check::Violation;
-pub use world::{ms, Answer, Report, World};
+pub use world::{Answer, Report, World, ms};

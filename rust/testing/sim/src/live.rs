@@ -8,8 +8,8 @@ use std::path::Path;
 
 use gabion_rule::RuleIdx;
 
-use crate::config::{Arrival, Fault, Keys, Load, Target, WorldConfig, MS, SECOND};
-use crate::scenario::{self, ScenarioError, MAX_TIME_NS};
+use crate::config::{Arrival, Fault, Keys, Load, MS, SECOND, Target, WorldConfig};
+use crate::scenario::{self, MAX_TIME_NS, ScenarioError};
 use crate::world::{Event, World};
 
 /// The most hits in a burst.

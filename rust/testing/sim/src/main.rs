@@ -12,9 +12,9 @@ use gabion_sim::differential::Workload;
 use gabion_sim::exact::{self, Bug, Tally};
 use gabion_sim::internal::in_flight;
 use gabion_sim::run::{run_caught, run_oracle, run_seed, run_watched};
-use gabion_sim::shrink::{shrink, TRIES};
+use gabion_sim::shrink::{TRIES, shrink};
 use gabion_sim::year::{Week, Year};
-use gabion_sim::{scenario, swarm, Report, Violation};
+use gabion_sim::{Report, Violation, scenario, swarm};
 
 /// Prints a line, without panicking on a closed pipe.
 macro_rules! print_line {
@@ -260,11 +260,13 @@ fn each_seed<T: Send>(
     std::thread::scope(|scope| {
         for _ in 0..args.jobs.max(1) {
             let (sender, next, run) = (sender.clone(), &next, &run);
-            scope.spawn(move || loop {
-                // Relaxed: the counter hands out numbers; results travel through the channel.
-                let seed = next.fetch_add(1, Ordering::Relaxed);
-                if seed >= end || sender.send((seed, run(seed))).is_err() {
-                    return;
+            scope.spawn(move || {
+                loop {
+                    // Relaxed: the counter hands out numbers; results travel through the channel.
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    if seed >= end || sender.send((seed, run(seed))).is_err() {
+                        return;
+                    }
                 }
             });
         }

@@ -13,7 +13,7 @@ use gabion_admit::{Pacing, Plan, Reading};
 use gabion_node::{
     Config as NodeConfig, Effect, Input, LimiterSpec, Node, Note, Now, Progress, Record, Slot,
 };
-use gabion_pipeline::internal::idle::{Idle, Rest};
+use gabion_pipeline::idle::{Idle, Rest};
 use gabion_pipeline::wake::{Allowance, HitWeight, PollSchedule};
 use gabion_pump::internal::{Connection, Phase, Readiness};
 use gabion_pump::{Grants, Pump};
@@ -24,9 +24,9 @@ use gabion_wire::{KeyRing, MAX_FRAME_BYTES};
 use crate::adapter::Unpolled;
 use crate::budget::Traffic;
 use crate::clock::{Clock, ClockFault};
-use crate::config::{Plant, WorldConfig, MS};
+use crate::config::{MS, Plant, WorldConfig};
 use crate::mem::SimMem;
-use crate::rng::{mix, Rng};
+use crate::rng::{Rng, mix};
 use crate::truth::Life;
 
 /// The table of a simulated member.

@@ -4,7 +4,7 @@
 //! command given at a member that is still running.
 
 use gabion_rule::Share;
-use gabion_wire::{decode, EraEntry, FlagEntry, FrameWriter, Section, MAX_FRAME_BYTES};
+use gabion_wire::{EraEntry, FlagEntry, FrameWriter, MAX_FRAME_BYTES, Section, decode};
 use serde::{Deserialize, Serialize};
 
 use crate::config::Plant;

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use gabion_rule::RuleIdx;
-use gabion_wire::{decode, Section};
+use gabion_wire::{Section, decode};
 
 use crate::check::Violation;
 use crate::network::Copy;

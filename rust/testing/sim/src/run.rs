@@ -4,12 +4,12 @@ use std::panic::UnwindSafe;
 
 use gabion_oracle::Summary;
 
+use crate::Violation;
 use crate::clock::WORLD_UNIX_NS;
 use crate::config::{Plant, WorldConfig};
 use crate::differential::Workload;
 use crate::swarm;
 use crate::world::{Report, World};
-use crate::Violation;
 
 /// One seed in this many is run twice, to compare traces.
 pub const TWICE_ONE_IN: u64 = 8;

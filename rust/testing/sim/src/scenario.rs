@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use gabion_rule::Algorithm;
 use gabion_table::{RawMem, Table};
 
-use crate::config::{Fault, Target, WorldConfig, MS, SECOND};
+use crate::config::{Fault, MS, SECOND, Target, WorldConfig};
 use crate::member::sub_specs;
 use crate::orders::Order;
 

@@ -3,11 +3,11 @@
 //! It repeatedly removes faults, streams, control commands, members, rules and time, and then
 //! resets settings to their defaults. The seed and the injected bug stay.
 
+use crate::Violation;
 use crate::config::{Fault, SimRule, Target, WorldConfig};
 use crate::network::CALM;
 use crate::orders::Order;
-use crate::run::{run_caught, run_twice, SAME_TRACE};
-use crate::Violation;
+use crate::run::{SAME_TRACE, run_caught, run_twice};
 
 /// The default budget of runs.
 pub const TRIES: u32 = 400;

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use gabion_pipeline::internal::lifecycle::{End, Lifecycle};
 use gabion_pipeline::Store as _;
-use gabion_rule::internal::queue::{Queue, Tenant};
+use gabion_pipeline::lifecycle::{End, Lifecycle};
 use gabion_rule::Holds;
+use gabion_rule::queue::{Queue, Tenant};
 
+use crate::World;
 use crate::config::WorldConfig;
 use crate::member;
 use crate::world::holding::Holding;
-use crate::World;
 
 /// How soon a parked request sees its ruling.
 const STEP_NS: u64 = 50_000;

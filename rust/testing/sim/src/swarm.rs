@@ -3,8 +3,8 @@
 use gabion_rule::{Algorithm, Pace, Sliding};
 
 use crate::clock::ClockFault;
-use crate::config::{Arrival, Fault, Keys, Load, Plant, SimRule, Target, WorldConfig, MS, SECOND};
-use crate::network::{Delay, LinkDelay, NetworkFault, CALM};
+use crate::config::{Arrival, Fault, Keys, Load, MS, Plant, SECOND, SimRule, Target, WorldConfig};
+use crate::network::{CALM, Delay, LinkDelay, NetworkFault};
 use crate::orders::Order;
 use crate::rng::Rng;
 

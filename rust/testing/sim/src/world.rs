@@ -13,13 +13,13 @@ use std::net::SocketAddr;
 
 use gabion_admit::{Outcome, Plan, Verdict};
 use gabion_rule::RuleIdx;
-use gabion_table::limits::{HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS};
 use gabion_table::FailOpen;
+use gabion_table::limits::{HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS};
 
 use crate::adapter::Wakers;
 use crate::check::{Sample, Violation};
 use crate::clock::WORLD_UNIX_NS;
-use crate::config::{Plant, WorldConfig, MS, SECOND};
+use crate::config::{MS, Plant, SECOND, WorldConfig};
 use crate::inflict::SECOND_ADDRESS;
 use crate::member::{self, Identity, Member, Start};
 use crate::network::Network;

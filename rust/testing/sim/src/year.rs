@@ -32,7 +32,7 @@ use crate::config::SECOND;
 use crate::rng::Rng;
 use cluster::Cluster;
 use tenants::Tenants;
-pub use weeks::{Growth, Outcome, Week, FULL_WEEK, GROWTH_MAX};
+pub use weeks::{FULL_WEEK, GROWTH_MAX, Growth, Outcome, Week};
 
 const HOUR: u64 = 3_600 * SECOND;
 const DAY: u64 = 24 * HOUR;

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::envoy::{self, Envoy, Timeouts};
-use crate::member::{config_text, free_udp_ports, Member};
+use crate::member::{Member, config_text, free_udp_ports};
 use crate::nginx::{self, Nginx};
 use crate::process::without_settings;
 use crate::upstream::Upstream;
-use crate::{port, LocalError};
+use crate::{LocalError, port};
 
 /// The members of a cluster and its upstream. Dropping them stops them.
 #[derive(Debug)]

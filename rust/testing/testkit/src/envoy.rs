@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::process::Process;
 use super::wait::{PATIENCE, POLL};
-use super::{http, source_root, LocalError};
+use super::{LocalError, http, source_root};
 
 const INSTALL: &str = "Envoy is needed: run `./tools/test --install`, or set ENVOY_BINARY to one";
 

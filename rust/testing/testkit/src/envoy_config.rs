@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// `config` as an `Any` of the type `envoy.NAME`.
 pub fn typed(name: &str, mut config: Value) -> Value {

@@ -5,10 +5,10 @@ use std::io::{BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::raw::read_through;
-use crate::wait::{poll, PATIENCE};
+use crate::wait::{PATIENCE, poll};
 
 /// A running server. Its threads end with the process.
 #[derive(Clone, Debug)]

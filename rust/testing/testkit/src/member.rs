@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::process::{without_settings, Process};
-use super::wait::{retry, PATIENCE};
-use super::{http, port, LocalError};
+use super::process::{Process, without_settings};
+use super::wait::{PATIENCE, retry};
+use super::{LocalError, http, port};
 
 /// The content of gabiond's `--ports-file`.
 #[derive(Clone, Debug)]

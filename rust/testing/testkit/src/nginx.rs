@@ -8,7 +8,7 @@ use std::time::Duration;
 pub use super::port::reserve as free_tcp_port;
 use super::process::Process;
 use super::wait::PATIENCE;
-use super::{http, procfs, LocalError};
+use super::{LocalError, http, procfs};
 
 const INSTALL: &str = "nginx is needed: run `./tools/nginx-module`, which installs and builds";
 

@@ -40,7 +40,9 @@ fn a_port_is_handed_out_once_and_its_block_stays_claimed() {
     let ports = (0..200).map(|_| reserve().unwrap().port());
     let ports: std::collections::BTreeSet<_> = ports.collect();
     assert_eq!(ports.len(), 200);
-    assert!(ports
-        .iter()
-        .all(|port| claim(port - port % BLOCK).is_none()));
+    assert!(
+        ports
+            .iter()
+            .all(|port| claim(port - port % BLOCK).is_none())
+    );
 }

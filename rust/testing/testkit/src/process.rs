@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{kill_process, waitpid, Pid, Signal, WaitOptions};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use crate::wait::{poll, until, POLL};
-use crate::{procfs, LocalError};
+use crate::wait::{POLL, poll, until};
+use crate::{LocalError, procfs};
 
 /// Bytes of a log that an error shows.
 const LOG_TAIL_BYTES: usize = 3_000;

@@ -3,7 +3,7 @@
 
 use wasm_bindgen::prelude::*;
 
-use crate::error::{to_json, BridgeError};
+use crate::error::{BridgeError, to_json};
 use crate::rules::{self, RuleFault, RuleInfo};
 use crate::session::Session;
 

@@ -4,15 +4,15 @@
 //! column. Conditions, tiers and descriptors are not evaluated: simulated keys are numbers.
 
 use gabion_node::bound_at_rest_hits;
-use gabion_rule::options::{directive_options, Draft};
+use gabion_rule::options::{Draft, directive_options};
 use gabion_rule::policy::yaml::nearest;
-use gabion_rule::policy::{parse_limits, PolicyError};
+use gabion_rule::policy::{PolicyError, parse_limits};
 use gabion_rule::{
     Algorithm, DescriptorSpec, DurationText, Extensions, Mode, Notice, Overdraft, Pace, Rule,
     RuleError, RuleSpec, Sliding,
 };
 use gabion_sim::config::{SimRule, WorldConfig};
-use gabion_sim::scenario::{validate, ScenarioError};
+use gabion_sim::scenario::{ScenarioError, validate};
 use serde::Serialize;
 
 use crate::limits::{RULES_BYTES_MAX, TABLE_BYTES};
@@ -509,8 +509,10 @@ mod tests {
                 "{text}: {found:?}"
             );
         }
-        assert!(faults(&"a".repeat(RULES_BYTES_MAX + 1))[0]
-            .message
-            .contains("longer"));
+        assert!(
+            faults(&"a".repeat(RULES_BYTES_MAX + 1))[0]
+                .message
+                .contains("longer")
+        );
     }
 }

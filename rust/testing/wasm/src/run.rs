@@ -8,7 +8,7 @@ use gabion_sim::scenario;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::error::{from_json, BridgeError};
+use crate::error::{BridgeError, from_json};
 use crate::limits::TABLE_BYTES;
 use crate::rules::{self, Understood};
 
@@ -201,10 +201,10 @@ impl Run {
     pub fn with(&self, config: &WorldConfig, now_ns: u64, focus: Focus) -> Run {
         // `to_value` would put a second serializer of worlds into the page's download.
         let mut scenario: Value = scenario::text(config).parse().unwrap_or_default();
-        if !self.rules.is_empty() {
-            if let Some(map) = scenario.as_object_mut() {
-                map.remove("rules");
-            }
+        if !self.rules.is_empty()
+            && let Some(map) = scenario.as_object_mut()
+        {
+            map.remove("rules");
         }
         Run {
             end_ns: now_ns,

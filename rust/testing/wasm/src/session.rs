@@ -11,7 +11,7 @@ use gabion_sim::live::{Burst, Live};
 use gabion_sim::network::NetworkFault;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{from_json, to_json, BridgeError};
+use crate::error::{BridgeError, from_json, to_json};
 use crate::limits::BURST_OVER_NS;
 use crate::rules::{RuleInfo, Understood};
 use crate::run::{self, Ends, Focus, Group, Run};

@@ -5,10 +5,10 @@
 use gabion_admit::Plan;
 use gabion_node::Bounds;
 use gabion_rule::{Key, Pace, RuleIdx, Sliding};
-use gabion_sim::clock::WORLD_UNIX_NS;
-use gabion_sim::member::{key, Member};
-use gabion_sim::record::{Fate, FrameRecord, MergeRecord, Sent, Tally};
 use gabion_sim::World;
+use gabion_sim::clock::WORLD_UNIX_NS;
+use gabion_sim::member::{Member, key};
+use gabion_sim::record::{Fate, FrameRecord, MergeRecord, Sent, Tally};
 
 use crate::run::Focus;
 

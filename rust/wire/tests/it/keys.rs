@@ -145,10 +145,11 @@ fn every_drop_cause_has_its_own_stable_name_and_index() {
     for (i, e) in WireError::ALL.iter().enumerate() {
         assert_eq!(e.index(), i);
         assert!(names.insert(e.name()));
-        assert!(e
-            .name()
-            .bytes()
-            .all(|b| b.is_ascii_lowercase() || b == b'_'));
+        assert!(
+            e.name()
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b == b'_')
+        );
         assert!(!e.to_string().is_empty());
     }
     assert_eq!(names.len(), WireError::COUNT);

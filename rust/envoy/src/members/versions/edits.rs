@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use gabion::internal::RuleFiles;
 use gabion::proxy::{Config, Source};
 
-use super::{conflicts, Selection};
+use super::{Selection, conflicts};
 use crate::lock;
 use crate::members::{keeper, with_hosted};
 

@@ -1,13 +1,13 @@
 //! The banned and exempt networks, as the page shows them.
 
-use gabion_rule::internal::manual::Kind;
-use gabion_rule::internal::network::Network;
-use serde_json::{json, Value};
+use gabion_rule::manual::Kind;
+use gabion_rule::network::Network;
+use serde_json::{Value, json};
 
+use crate::admin::Admin;
 use crate::admin::clients::listed;
 use crate::admin::reader::Reader;
 use crate::admin::reply::ListedClient;
-use crate::admin::Admin;
 
 const SHOWN: usize = 50;
 

@@ -6,13 +6,13 @@ pub(super) mod totals;
 use std::collections::BTreeMap;
 
 use gabion_driver::internal::Gap;
-use gabion_rule::internal::manual::Topic;
-use gabion_rule::internal::queue;
-use gabion_rule::internal::receiver::Receiver;
+use gabion_rule::manual::Topic;
+use gabion_rule::queue;
+use gabion_rule::receiver::Receiver;
 use gabion_rule::{Mode, OverrideUnit};
 use gabion_table::Mem;
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::admin::concerns::ignored_client_address;
 use crate::admin::derived::is_for_listed_networks;
@@ -25,8 +25,8 @@ use crate::internal::history::left_out;
 use crate::internal::lookups::{self, WITHOUT_COPY};
 use crate::internal::survey::Survey;
 use crate::internal::unmatched::never_matched;
-use crate::pipeline::internal::activity::UNMATCHED_MIN;
-use crate::prose::{listed, NAMES_SHOWN};
+use crate::pipeline::activity::UNMATCHED_MIN;
+use crate::prose::{NAMES_SHOWN, listed};
 
 /// Clocks that differ by more put counts into the wrong windows.
 const CLOCK_OFFSET_MAX_NS: u64 = 1_000_000_000;

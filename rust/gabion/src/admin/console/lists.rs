@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_rule::Key;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::admin::effect::{counts_while_exempt, why_ban_is_idle};
 use crate::admin::keys::item;
@@ -13,8 +13,8 @@ use crate::admin::known::{Known, Listed};
 use crate::admin::quota::Quota;
 use crate::admin::reader::Reader;
 
-use crate::admin::target::{command_name, reference};
 use crate::admin::Admin;
+use crate::admin::target::{command_name, reference};
 use crate::instance::Limit;
 use crate::internal::survey::{Question, Survey};
 

@@ -10,7 +10,7 @@ pub(super) mod state;
 
 use std::sync::LazyLock;
 
-use base64::prelude::{Engine as _, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use sha2::{Digest as _, Sha256};
 
 use super::Response;

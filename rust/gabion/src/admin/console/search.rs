@@ -1,8 +1,8 @@
 //! The console's search box: the state of a key under every rule that could count it.
 
-use gabion_rule::internal::network::Network;
+use gabion_rule::network::Network;
 use gabion_table::Mem;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::clients::Clients;
 use super::lists::row;
@@ -10,7 +10,7 @@ use crate::admin::derived::keys_from;
 use crate::admin::known::{Known, Listed};
 use crate::admin::query::Query;
 use crate::admin::reader::Reader;
-use crate::admin::target::{borrowed, is_counted, Counter, Target};
+use crate::admin::target::{Counter, Target, borrowed, is_counted};
 use crate::admin::unmask::{is_masked, sought};
 use crate::admin::usage::Meters;
 use crate::admin::{Admin, Request, Response};

@@ -4,11 +4,11 @@
 
 use std::time::Instant;
 
-use gabion_rule::internal::own_limits::{self, OwnLimit};
+use gabion_rule::own_limits::{self, OwnLimit};
 use gabion_rule::{Key, Rule};
-use gabion_table::in_flight::Slots as _;
 use gabion_table::Mem;
-use serde_json::{json, Value};
+use gabion_table::in_flight::Slots as _;
+use serde_json::{Value, json};
 
 use crate::admin::keys::{select, used};
 use crate::admin::query::Query;

@@ -1,7 +1,7 @@
 //! What the console asks for at each refresh.
 
 use gabion_rule::RuleIdx;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::clients::Clients;
 use super::{health, lists};
@@ -10,7 +10,7 @@ use crate::admin::keys::{coverage, select};
 use crate::admin::query::Query;
 use crate::admin::reader::Reader;
 use crate::admin::reply::merged;
-use crate::admin::{networks, Admin, Request, Response};
+use crate::admin::{Admin, Request, Response, networks};
 use crate::instance::Limit;
 use crate::internal::history::rule_id;
 use crate::internal::survey::Survey;

@@ -3,16 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_rule::internal::network::Network;
-use gabion_rule::internal::secret;
+use gabion_rule::network::Network;
+use gabion_rule::secret;
 use gabion_rule::{CounterIdentity, KeyHasher, RuleIdx};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::admin::inquiry::json_len;
 use crate::admin::Admin;
+use crate::admin::inquiry::json_len;
 use crate::denied::credential::may_be_credential;
-use crate::internal::history::{rule_id, Row, DAY_S};
+use crate::internal::history::{DAY_S, Row, rule_id};
 use crate::key_id::{id, id_in};
 
 /// The most spells, and the most events, of one member.
@@ -112,7 +112,7 @@ impl Sought {
     }
 
     /// Puts what matters most first: the latest of one key, or else the most frequent.
-    pub(super) fn rank(&self, row: &Row) -> impl Ord {
+    pub(super) fn rank(&self, row: &Row) -> impl Ord + use<> {
         Reverse(match self.hash {
             Some(_) => (row.last_s, row.count),
             None => (row.count, row.last_s),

@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::period::Period;
-use crate::admin::reply::{KeyUsage, UsagePage};
 use crate::admin::Response;
+use crate::admin::reply::{KeyUsage, UsagePage};
 use crate::internal::usage_csv;
 
 pub(super) struct Body {

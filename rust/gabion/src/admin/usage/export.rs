@@ -6,14 +6,14 @@ mod customers;
 
 use std::collections::BTreeSet;
 
-use gabion_rule::internal::attributes::with_given;
-use gabion_rule::internal::lists::list_of;
+use gabion_rule::attributes::given::with_given;
+use gabion_rule::lists::list_of;
 use gabion_rule::{Key, RuleIdx};
 
+use super::Meters;
 use super::body::Body;
 use super::gaps::Gaps;
-use super::period::{none_before, Period, SECOND_NS};
-use super::Meters;
+use super::period::{Period, SECOND_NS, none_before};
 use crate::admin::error::ErrorCode;
 use crate::admin::keys::select;
 use crate::admin::query::Query;

@@ -3,17 +3,17 @@
 use std::ops::Range;
 
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::dependencies;
-use gabion_rule::internal::lists::{list_of, Status};
+use gabion_rule::dependencies;
+use gabion_rule::lists::{Status, list_of};
 use gabion_rule::{RuleIdx, RuleTable};
-use gabion_table::internal::Loss;
 use gabion_table::Mem;
+use gabion_table::internal::Loss;
 use serde_json::Value;
 
-use super::period::{text_of, Period, SECOND_NS};
+use super::period::{Period, SECOND_NS, text_of};
 use crate::admin::reply::{GapReason, UsageGap, UsagePage};
 use crate::instance::{Instance, Limit, State, Summary};
-use crate::internal::history::{rule_id, Coverage, Lapse, Origin};
+use crate::internal::history::{Coverage, Lapse, Origin, rule_id};
 
 const MS_NS: u64 = 1_000_000;
 /// By this time after a period's end, a peer has published its last hits.

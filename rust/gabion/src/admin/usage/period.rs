@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use gabion_admit::internal::period::{self, Periods};
+use gabion_admit::period::{self, Periods};
 use gabion_table::Mem;
 use jiff::Timestamp;
 
-use crate::admin::query::Query;
 use crate::admin::Response;
+use crate::admin::query::Query;
 use crate::instance::Limit;
 
 pub(super) const SECOND_NS: u64 = 1_000_000_000;

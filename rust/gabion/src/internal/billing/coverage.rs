@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use gabion_rule::{flag_name, Key, RuleTable};
+use gabion_rule::{Key, RuleTable, flag_name};
 
-use super::pairs::{pair_of, Pairs, INTERRUPTED, LAPSES, VERSIONS};
+use super::pairs::{INTERRUPTED, LAPSES, Pairs, VERSIONS, pair_of};
 use super::store::unix_ms;
 use super::tracked::Tracked;
 use crate::internal::history::{Origin, RuleNotes};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use gabion_driver::internal::KnownKeys;
 use gabion_node::Node;
-use gabion_rule::{flag_name, CounterIdentity, Key, KeyHasher};
+use gabion_rule::{CounterIdentity, Key, KeyHasher, flag_name};
 use gabion_wire::internal::FormerKey;
 
 use super::names::Entry;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use gabion_driver::internal::{Billing, Circumstances, KnownKeys};
 use gabion_node::Node;
-use gabion_rule::internal::lists::list_of;
+use gabion_rule::lists::list_of;
 use gabion_rule::{KeyHasher, RuleTable};
 use gabion_table::RawMem;
 
-use super::lapses::{exchange_lost_names, exchange_unsaved, Misses};
+use super::lapses::{Misses, exchange_lost_names, exchange_unsaved};
 use super::pairs::Pairs;
 use super::sealing::Sealer;
 use super::store::Word;

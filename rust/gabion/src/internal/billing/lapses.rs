@@ -3,9 +3,9 @@
 
 use std::ops::RangeInclusive;
 
-use gabion_rule::{flag_name, Key};
+use gabion_rule::{Key, flag_name};
 
-use super::pairs::{pair_of, Pairs, LAPSES};
+use super::pairs::{LAPSES, Pairs, pair_of};
 use super::store::{Names, Word};
 use super::tracked::Tracked;
 use crate::internal::history::{History, Lapse, RuleNotes, SECOND_NS};
@@ -22,7 +22,10 @@ fn publish(pairs: &Pairs<'_>, lapse: Lapse<'_>, notes: &RuleNotes) {
 }
 
 /// The end and the start of each.
-fn all<'p>(pairs: &'p Pairs<'_>, lapse: Lapse<'_>) -> impl Iterator<Item = (u64, u64)> + 'p {
+fn all<'p>(
+    pairs: &'p Pairs<'_>,
+    lapse: Lapse<'_>,
+) -> impl Iterator<Item = (u64, u64)> + 'p + use<'p> {
     let subject = id_of(lapse, 0).a;
     let registers = pairs.node.former_keys();
     registers

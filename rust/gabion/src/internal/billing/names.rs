@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::internal::lists::Snapshot;
+use gabion_rule::lists::Snapshot;
 
 use super::store::{Id, Names, Stamp, Text, Word};
 use super::tracked::Tracked;

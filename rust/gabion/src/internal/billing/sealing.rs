@@ -4,7 +4,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use gabion_driver::internal::NameSource;
-use gabion_rule::internal::secret;
+use gabion_rule::secret;
 use gabion_rule::{CounterIdentity, Key, KeyHasher};
 
 use super::store::{Id, Name, Names, Stamp};

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use gabion_rule::internal::attributes::with_given;
-use gabion_rule::internal::own_limits::rows;
+use gabion_rule::attributes::given::with_given;
+use gabion_rule::own_limits::rows;
 use gabion_rule::{Key, Matching, RuleIdx};
 
-use super::names::{texts, Entry};
+use super::names::{Entry, texts};
 use super::store::{Id, Names, Text};
-use super::tracked::{periods_of, Tracked};
+use super::tracked::{Tracked, periods_of};
 use crate::internal::history::SECOND_NS;
 use crate::pipeline::{Rules, Store};
 use crate::sync::lock;

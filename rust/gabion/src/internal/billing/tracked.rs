@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use gabion_admit::internal::period::{Periods, DAY_NS};
+use gabion_admit::period::{DAY_NS, Periods};
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::lists::{entries_of, is_lookup, list_of, Snapshot};
-use gabion_rule::{flag_name, Rule, RuleIdx, RuleTable};
+use gabion_rule::lists::{Snapshot, entries_of, is_lookup, list_of};
+use gabion_rule::{Rule, RuleIdx, RuleTable, flag_name};
 use gabion_table::SubSpec;
 
-use crate::internal::history::{rule_id, SECOND_NS};
+use crate::internal::history::{SECOND_NS, rule_id};
 
 const HOUR_NS: u64 = DAY_NS / 24;
 /// Members notice one thing at slightly different times, and one report of it is enough.

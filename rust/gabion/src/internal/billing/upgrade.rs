@@ -5,9 +5,9 @@
 //! version that nobody has compared with a later one. This release keeps the first of those
 //! current, or a member would report a change that it has not seen after a rollback.
 
-use gabion_rule::{flag_name, Key};
+use gabion_rule::{Key, flag_name};
 
-use super::pairs::{pair_of, Pairs, VERSIONS};
+use super::pairs::{Pairs, VERSIONS, pair_of};
 use super::store::unix_ms;
 use super::tracked::Tracked;
 
@@ -68,10 +68,11 @@ impl Versions<'_> {
     /// Follows a sweep. `is_final` if no member of an earlier release is counting.
     pub(super) fn take_over(&mut self, is_final: bool) {
         let [latest, copy] = self.latest_ids().map(|id| self.pairs.get(id));
-        if let Some((_, version)) = latest.filter(|_| latest != copy) {
-            if version != self.digest && !self.lookup.has_replaced(version) {
-                self.raise(self.id_of(version), (self.pairs.now_s, UNSEEN));
-            }
+        if let Some((_, version)) = latest.filter(|_| latest != copy)
+            && version != self.digest
+            && !self.lookup.has_replaced(version)
+        {
+            self.raise(self.id_of(version), (self.pairs.now_s, UNSEEN));
         }
         for id in self.own_ids() {
             if let (Some(used_s), true) = (self.unseen_s(id), is_final) {

@@ -5,9 +5,9 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use super::FLUSH_MAX;
 use super::memory::{Count, Memory};
 use super::outbox::Outbox;
-use super::FLUSH_MAX;
 
 /// A parcel is one datagram, with an event on each line.
 const PARCEL_EVENTS: usize = 16;

@@ -2,7 +2,7 @@
 //! texts of keys that are charged later. All of it is in words that processes can share, and that
 //! a crash cannot leave locked. Each part is a cache of buckets, whose oldest entry gives way.
 
-use std::alloc::{handle_alloc_error, Layout};
+use std::alloc::{Layout, handle_alloc_error};
 use std::sync::OnceLock;
 
 use gabion_rule::Key;
@@ -12,7 +12,7 @@ use super::event::digest;
 use super::requests::Name;
 use super::stages::buckets_of;
 use crate::internal::masking::Disclosure;
-use crate::sampling::text::{Text, TEXT_BYTES};
+use crate::sampling::text::{TEXT_BYTES, Text};
 
 const WAYS: usize = 8;
 

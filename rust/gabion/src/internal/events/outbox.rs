@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use gabion_rule::internal::receiver::Receiver;
+use gabion_rule::receiver::Receiver;
 
 use super::memory::{Count, Failure, Memory};
 use crate::sync::lock;

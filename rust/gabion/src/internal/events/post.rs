@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use gabion_rule::internal::receiver::Receiver;
-use http::{header, Request};
+use gabion_rule::receiver::Receiver;
+use http::{Request, header};
 use http_body_util::{BodyExt as _, Full};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use url::Url;
 
+use super::Shared;
 use super::memory::Failure;
 use super::outbox::{Batch, Refusal};
-use super::Shared;
-use crate::internal::lookups::download::{self, bearer, describe, Https, Target, AGENT};
+use crate::internal::lookups::download::{self, AGENT, Https, Target, bearer, describe};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait for the body of an answer, which is read only to keep the connection.

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use gabion_pipeline::internal::thresholds::{Level, Period};
-use gabion_rule::internal::notify::Thresholds;
+use gabion_pipeline::thresholds::{Level, Period};
+use gabion_rule::notify::Thresholds;
 use gabion_rule::{Counted, Key, Rule, RuleIdx, RuleTable};
 
 use super::event::{digest, time_text};
 use super::memory::Stamp;
 use super::{Event, Events, Kind, Shared};
-use crate::internal::masking::{masked_key, Disclosure};
+use crate::internal::masking::{Disclosure, masked_key};
 use crate::key_id::unambiguous;
 use crate::pipeline::{Check, Finding, Store};
 use crate::sampling::text::Text;

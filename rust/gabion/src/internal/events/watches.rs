@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use gabion_pipeline::internal::thresholds::{Level, Period};
-use gabion_rule::internal::lists::revision;
+use gabion_pipeline::thresholds::{Level, Period};
 use gabion_rule::RuleTable;
+use gabion_rule::lists::revision;
 
+use super::Shared;
 use super::memory::Stamp;
 use super::queue::Queue;
 use super::requests::{Decided, Name, Sighting};
-use super::Shared;
 use crate::pipeline::{Check, Store};
 use crate::sync::lock;
 

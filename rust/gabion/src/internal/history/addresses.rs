@@ -4,13 +4,13 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Range;
 
-use gabion_pipeline::internal::caller::Caller;
-use gabion_rule::internal::manual::Kind;
-use gabion_rule::internal::network::Network;
+use gabion_pipeline::caller::Caller;
+use gabion_rule::manual::Kind;
+use gabion_rule::network::Network;
 use gabion_table::Mem as _;
 
 use super::{History, SECOND_NS};
-use crate::sampling::text::{fnv1a, FNV_START};
+use crate::sampling::text::{FNV_START, fnv1a};
 
 // Words of the header. Each has the second until which it holds, then a prefix length in 8 bits.
 const NO_ADDRESS: usize = 1;

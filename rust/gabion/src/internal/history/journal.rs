@@ -4,7 +4,7 @@
 use gabion_table::{Mem as _, RawMem};
 use serde_json::{Map, Value};
 
-use super::{id_of_name, load_text, raise, store_bytes, DAY_S};
+use super::{DAY_S, id_of_name, load_text, raise, store_bytes};
 use crate::sampling::text::name;
 
 /// Ring 0 has the commands, and ring 1 the member's own events. Rules take the others as they

@@ -4,15 +4,15 @@
 use std::fmt::Write as _;
 
 use arrayvec::ArrayString;
-use gabion_rule::internal::network::Network;
 use gabion_rule::Key;
+use gabion_rule::network::Network;
 use gabion_table::{Mem as _, RawMem};
 use serde::{Deserialize, Serialize};
 
-use super::{load_text, rule_id, store_bytes, Occasion, DAY_S, SECOND_NS};
+use super::{DAY_S, Occasion, SECOND_NS, load_text, rule_id, store_bytes};
 use crate::instance::OVERRIDE_DOMAIN;
 use crate::key_id::id;
-use crate::sampling::text::{name, TEXT_BYTES};
+use crate::sampling::text::{TEXT_BYTES, name};
 
 /// After a longer pause, a key begins another spell.
 pub(crate) const PAUSE_S: u64 = 3_600;

@@ -3,14 +3,14 @@
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-use gabion_rule::internal::network::{Network, Prefixes};
+use gabion_rule::network::{Network, Prefixes};
 use gabion_rule::{CounterIdentity, Key};
 use gabion_table::RawMem;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use crate::sampling::text::Text;
-use crate::sampling::{KeySample, KeySketches, KEYS_PER_RULE};
+use crate::sampling::{KEYS_PER_RULE, KeySample, KeySketches};
 
 /// What the sketch takes for its one rule.
 const IDENTITY: CounterIdentity = CounterIdentity(*b"client networks ");

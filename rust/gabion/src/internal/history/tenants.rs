@@ -1,9 +1,9 @@
 //! Notices a `fair_by` for which no request has a value, as when it is misspelt. spec: que-15
 
-use gabion_rule::internal::queue::{fair_by, Tenant};
+use gabion_rule::queue::{Tenant, fair_by};
 use gabion_rule::{RuleIdx, RuleTable};
 
-use super::{rule_id, History};
+use super::{History, rule_id};
 use crate::sampling::text::fnv1a;
 
 /// Fewer waiters may all be anonymous by chance.

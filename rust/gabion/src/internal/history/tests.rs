@@ -141,8 +141,8 @@ fn a_network_of_many_addresses_leads_among_many_networks() {
 // spec: ban-21
 #[test]
 fn a_ban_of_any_sampled_proxy_or_hop_is_doubted() {
-    use gabion_rule::internal::manual::Kind::{Ban, Exemption};
-    use gabion_rule::internal::network::network_in;
+    use gabion_rule::manual::Kind::{Ban, Exemption};
+    use gabion_rule::network::network_in;
 
     let history = History::default();
     let now_ns = gabion_driver::monotonic_ns();
@@ -173,10 +173,12 @@ fn a_ban_of_any_sampled_proxy_or_hop_is_doubted() {
         [[true; 2], [true, false]]
     );
     let scraper = network("203.0.113.0/24");
-    assert!(history
-        .caveat(Ban, scraper)
-        .unwrap()
-        .contains("last reload"));
+    assert!(
+        history
+            .caveat(Ban, scraper)
+            .unwrap()
+            .contains("last reload")
+    );
     let mut caller = Caller::default();
     caller.follow(network("203.0.113.7"));
     history.note_address(&caller, now_ns);

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use gabion_rule::internal::normal_form;
+use gabion_rule::normal_form;
 
 /// See [`normal_form::path`].
 pub fn normalized(target: &[u8]) -> Cow<'_, [u8]> {

@@ -10,11 +10,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::lists::{list_of, Followed, Location, Snapshot};
+use gabion_rule::lists::{Followed, Location, Snapshot, list_of};
 use gabion_table::internal::map_file;
 use serde::{Deserialize, Serialize};
 
-use super::directory::{absolute, hash, Directory, Lock, Watched};
+use super::directory::{Directory, Lock, Watched, absolute, hash};
 
 /// How long the files of a lookup's earlier settings are kept, for workers that still have those.
 const SUPERSEDED_AGE: Duration = Duration::from_secs(3_600);

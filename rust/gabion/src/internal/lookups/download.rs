@@ -6,14 +6,14 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use gabion_rule::internal::lists::Remote;
 use gabion_rule::DurationText;
+use gabion_rule::lists::Remote;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body::{Body, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::{connect::HttpConnector, Client};
+use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use url::Url;
 
@@ -89,10 +89,10 @@ async fn fetch(
             .header(header::USER_AGENT, AGENT)
             .header(header::ACCEPT, "text/plain, text/csv, */*;q=0.1")
             .header(header::ACCEPT_ENCODING, "gzip");
-        if let Some(token) = &token {
-            if target.url.origin() == first.origin() {
-                request = request.header(header::AUTHORIZATION, token);
-            }
+        if let Some(token) = &token
+            && target.url.origin() == first.origin()
+        {
+            request = request.header(header::AUTHORIZATION, token);
         }
         if let Some(etag) = etag {
             request = request.header(header::IF_NONE_MATCH, etag);

@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::time::Instant;
 
 use flate2::read::MultiGzDecoder;
-use gabion_rule::internal::lists::{Location, Source};
+use gabion_rule::lists::{Location, Source};
 
 use super::file::ListFile;
 use super::poller::{Need, Poller};
@@ -189,9 +189,11 @@ mod tests {
         let packed = gzip(&text);
         assert_eq!(unpack(packed.clone(), 800).unwrap(), text);
         assert_eq!(unpack(gzip(&packed), 800).unwrap(), text);
-        assert!(unpack(packed.clone(), 799)
-            .unwrap_err()
-            .contains("max_size"));
+        assert!(
+            unpack(packed.clone(), 799)
+                .unwrap_err()
+                .contains("max_size")
+        );
         let cut = packed[..packed.len() - 4].to_vec();
         assert!(unpack(cut, 800).unwrap_err().contains("truncated"));
     }

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use gabion_rule::internal::blocked_proxies::BlockList;
-use gabion_rule::internal::lists::{Followed, List, Snapshot, Status};
+use gabion_rule::blocked_proxies::BlockList;
+use gabion_rule::lists::{Followed, List, Snapshot, Status};
 
 use super::copy::{Found, Record, Store};
 use super::directory::Lock;
@@ -17,7 +17,7 @@ use super::log::{self, Log};
 use super::poller::Need;
 use super::reader::{Reader, Reading, Refusal};
 use super::staleness::Staleness;
-use super::{unix_ms, Occasion};
+use super::{Occasion, unix_ms};
 use crate::internal::events::Events;
 use crate::sync::lock;
 
@@ -425,10 +425,10 @@ impl Follower {
     }
 
     fn refuse(&mut self, Refusal { why, good_rows }: Refusal) {
-        if let Some(entries) = good_rows {
-            if !self.has_whole_list() {
-                self.activate(*entries);
-            }
+        if let Some(entries) = good_rows
+            && !self.has_whole_list()
+        {
+            self.activate(*entries);
         }
         self.log.failed(&why, &self.list);
         self.record.error = Some(why);
@@ -436,10 +436,10 @@ impl Follower {
 
     /// Saves the active entries, and exchanges them for the mapped file that processes share.
     fn save(&mut self) -> io::Result<()> {
-        if let Some(entries) = self.list.snapshot() {
-            if self.saved != Some(entries.digest()) || !self.store.has_copy() {
-                self.store.save_copy(&entries)?;
-            }
+        if let Some(entries) = self.list.snapshot()
+            && (self.saved != Some(entries.digest()) || !self.store.has_copy())
+        {
+            self.store.save_copy(&entries)?;
         }
         self.store.save_record(&self.record)?;
         self.adopt();
@@ -454,10 +454,10 @@ impl Follower {
         let record = &self.record;
         let mut warnings = record.warnings.clone();
         warnings.extend(self.blocked_proxy.clone());
-        if let Some((text, at_ms)) = &record.change {
-            if unix_ms().abs_diff(*at_ms) < CHANGE_SHOWN_MS {
-                warnings.push(text.clone());
-            }
+        if let Some((text, at_ms)) = &record.change
+            && unix_ms().abs_diff(*at_ms) < CHANGE_SHOWN_MS
+        {
+            warnings.push(text.clone());
         }
         let is_confirmed = confirmed_ms > 0 && !self.list.is_missing();
         self.list.set_status(Status {

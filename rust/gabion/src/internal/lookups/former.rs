@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use base64::prelude::{Engine as _, BASE64_STANDARD};
-use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::lists::{list_of, Followed, Snapshot};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use gabion_rule::RuleTable;
+use gabion_rule::attributes::Attribute;
+use gabion_rule::lists::{Followed, Snapshot, list_of};
 use serde::{Deserialize, Serialize};
 
 use super::copy::{name_in_policy, name_of};

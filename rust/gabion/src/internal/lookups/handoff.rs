@@ -10,11 +10,11 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gabion_rule::attributes::Derivation;
-use gabion_rule::internal::lists::{entries_of, followed, list_of, Snapshot, Status};
-use gabion_rule::internal::queue::TIMEOUT_MAX_NS;
 use gabion_rule::RuleTable;
-use rustix::fs::{fcntl_lock, memfd_create, FlockOperation, MemfdFlags};
+use gabion_rule::attributes::Derivation;
+use gabion_rule::lists::{Snapshot, Status, entries_of, followed, list_of};
+use gabion_rule::queue::TIMEOUT_MAX_NS;
+use rustix::fs::{FlockOperation, MemfdFlags, fcntl_lock, memfd_create};
 
 const CONFIRMED_AT: u64 = 8;
 const ENTRIES_AT: u64 = 16;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::lists::{entries_of, followed, list_of, Followed, Status};
 use gabion_rule::RuleTable;
+use gabion_rule::attributes::Attribute;
+use gabion_rule::lists::{Followed, Status, entries_of, followed, list_of};
 
 use super::{copy, unix_ms};
 use crate::internal::billing::{Names, Tracked};

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gabion_rule::internal::lists::{Followed, List};
+use gabion_rule::lists::{Followed, List};
 
-use super::text::Account;
 use super::Occasion;
+use super::text::Account;
 use crate::internal::events::{self, Event, Events, Kind};
 use crate::internal::masking::masked_message;
 
@@ -95,10 +95,11 @@ impl Log {
     }
 
     pub(super) fn failed(&mut self, why: &str, list: &List) {
-        if let Some((last, at)) = &self.failure {
-            if last == why && at.elapsed() < REPEAT {
-                return;
-            }
+        if let Some((last, at)) = &self.failure
+            && last == why
+            && at.elapsed() < REPEAT
+        {
+            return;
         }
         let earlier = self.failure.replace((why.to_owned(), Instant::now()));
         let effect = match list.snapshot() {

@@ -1,8 +1,8 @@
 //! Loads lookups for a command that ends, and keeps no copy.
 
-use gabion_rule::internal::blocked_proxies::BlockList;
-use gabion_rule::internal::lists::{followed, Followed, Location, Status};
 use gabion_rule::RuleTable;
+use gabion_rule::blocked_proxies::BlockList;
+use gabion_rule::lists::{Followed, Location, Status, followed};
 
 use super::feed::unpack;
 use super::file::read_file;

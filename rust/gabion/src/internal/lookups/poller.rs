@@ -3,10 +3,10 @@
 use std::io;
 use std::time::Duration;
 
-use gabion_rule::internal::lists::{Remote, Source};
+use gabion_rule::lists::{Remote, Source};
 use serde::{Deserialize, Serialize};
 
-use super::directory::{absolute, hash, Directory, Lock, Watched};
+use super::directory::{Directory, Lock, Watched, absolute, hash};
 use super::unix_ms;
 
 /// The first pause after a failure, unless `every` is shorter.

@@ -1,10 +1,10 @@
 //! Reads the text of a source for one lookup, and checks its entries against one policy.
 //! spec: lkp-5
 
-use gabion_rule::internal::lists::{is_only_tested, Followed, Snapshot, Source};
-use gabion_rule::internal::network::Prefixes;
-use gabion_rule::internal::own_limits::Checker;
 use gabion_rule::RuleTable;
+use gabion_rule::lists::{Followed, Snapshot, Source, is_only_tested};
+use gabion_rule::network::Prefixes;
+use gabion_rule::own_limits::Checker;
 
 use super::directory::hash;
 use super::text::{self, Account, Format, Parsed};

@@ -3,9 +3,9 @@
 use std::time::SystemTime;
 
 use gabion_driver::monotonic_ns;
-use gabion_rule::internal::lists::followed;
+use gabion_rule::lists::followed;
 use gabion_rule::{RuleError, RuleIdx, RuleTable};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::internal::masking::masked_message;
 use crate::throttle::Throttle;

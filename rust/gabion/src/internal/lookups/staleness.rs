@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use gabion_rule::internal::lists::{Followed, List, Snapshot};
+use gabion_rule::lists::{Followed, List, Snapshot};
 use serde::{Deserialize, Serialize};
 
 use super::copy::name_of;

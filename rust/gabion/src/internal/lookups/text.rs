@@ -14,9 +14,9 @@ mod table;
 
 use std::fmt;
 
-use gabion_rule::internal::lists::Snapshot;
-use gabion_rule::internal::network::Prefixes;
-use gabion_rule::internal::own_limits::Checker;
+use gabion_rule::lists::Snapshot;
+use gabion_rule::network::Prefixes;
+use gabion_rule::own_limits::Checker;
 
 use collect::Collector;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use gabion_rule::policy::Policy;
 use gabion_rule::{Clause, DescriptorPattern, Extensions, Rule, Test, ValuePattern};
 
-use super::{fingerprint, MASK};
+use super::{MASK, fingerprint};
 use crate::denied::credential::{credential_start, has_random_word};
 
 /// How much of a value identifies it in a name that is cut short.

@@ -1,14 +1,14 @@
 //! What an admitted request holds, and how it is charged when it ends.
 
-use gabion_pipeline::internal::prices::late_cost;
-use gabion_rule::internal::price::{Kind, Price};
+use gabion_pipeline::prices::late_cost;
+use gabion_rule::price::{Kind, Price};
 
-use crate::internal::http::CLIENT_CLOSED;
 use crate::internal::Flight;
+use crate::internal::http::CLIENT_CLOSED;
 use crate::limiter::attributes::{All, Attributes};
 use crate::limiter::policy::Policy;
 use crate::limiter::request::Request;
-use crate::limiter::{amounts, Limiter};
+use crate::limiter::{Limiter, amounts};
 use crate::pipeline::{Check, Descriptor, Entry};
 
 /// Names and values that outlive the caller's.

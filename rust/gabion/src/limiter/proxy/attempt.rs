@@ -4,23 +4,23 @@ use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;
 use std::time::Instant;
 
-use gabion_pipeline::internal::clients::Client;
-use gabion_pipeline::internal::lifecycle::Estimate;
-use gabion_pipeline::internal::run::Progress;
+use gabion_pipeline::clients::Client;
+use gabion_pipeline::lifecycle::Estimate;
+use gabion_pipeline::run::Progress;
 use gabion_rule::attributes::Resolver;
 use gabion_rule::{Dropped, Key, RuleIdx};
-use gabion_table::denied::DeniedKeys;
 use gabion_table::RawMem;
+use gabion_table::denied::DeniedKeys;
 use smallvec::SmallVec;
 
 use super::descriptors::as_a_whole;
 use super::frame::{Copies, EachHeader, Inputs, Read, Values};
 use super::{Attempt, Member, Parked, Request};
-use crate::limiter::admission::{owned_descriptor, OwnedRequest};
+use crate::limiter::admission::{OwnedRequest, owned_descriptor};
 use crate::limiter::attributes::Frame as _;
-use crate::limiter::run::{needs_report, Open, Prices, Select, SelectOne, Stay};
+use crate::limiter::run::{Open, Prices, Select, SelectOne, Stay, needs_report};
 use crate::limiter::workers::Turn;
-use crate::limiter::{request, Admission, Decision};
+use crate::limiter::{Admission, Decision, request};
 use crate::pipeline::{Check, Matched, Selector, Store};
 use crate::runtime::{Counters, Ruleset};
 

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::net::IpAddr;
 
-use gabion_rule::attributes::{Found, Resolver};
-use gabion_rule::internal::attributes::Scope;
-use gabion_rule::internal::network::address_in;
 use gabion_rule::RuleTable;
+use gabion_rule::attributes::given::Scope;
+use gabion_rule::attributes::{Found, Resolver};
+use gabion_rule::network::address_in;
 
 use super::frame::EachHeader;
-use crate::pipeline::internal::caller::Caller;
-use crate::pipeline::internal::clients::{is_forwarded, ADDRESS_NAMES};
+use crate::pipeline::caller::Caller;
+use crate::pipeline::clients::{ADDRESS_NAMES, is_forwarded};
 
 /// The most raw attributes that are read for a `client_address`, which has two inputs.
 const READS_MAX: usize = 4;

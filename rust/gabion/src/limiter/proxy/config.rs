@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use gabion_driver::StateFile;
-use gabion_rule::internal::price::Price;
 use gabion_rule::policy::{MapReader, Policy, Problems};
+use gabion_rule::price::Price;
 use gabion_rule::{Rule, RuleTable};
 
 use super::footprint::Footprint;
@@ -17,8 +17,8 @@ use crate::config::{self, Discovery, Gossip};
 use crate::exact::Timeout;
 use crate::internal::http::Needs;
 use crate::internal::masking::Disclosure;
-use crate::internal::member::{is_of_gossip, StartupSettings, Storage};
-use crate::internal::{lookups, RuleFiles};
+use crate::internal::member::{StartupSettings, Storage, is_of_gossip};
+use crate::internal::{RuleFiles, lookups};
 use crate::limiter::settings::{Loaded, Settings};
 use crate::runtime::{Counters, Error};
 use crate::settings::Tuning;

@@ -2,18 +2,18 @@
 
 use std::time::Instant;
 
-use gabion_rule::internal::program::Program;
+use gabion_rule::program::Program;
 use gabion_rule::{Dropped, RuleIdx};
 use smallvec::SmallVec;
 
-use super::frame::{Read, Values};
 use super::Member;
+use super::frame::{Read, Values};
+use crate::limiter::Decision;
 use crate::limiter::attributes::{All, Attributes, Frame};
 use crate::limiter::domain::Domain;
 use crate::limiter::request::Request;
 use crate::limiter::run::{SelectOne, Stay};
 use crate::limiter::workers::Turn;
-use crate::limiter::Decision;
 use crate::pipeline::{Descriptor, Entry, Matched, Selector};
 use crate::runtime::Ruleset;
 

@@ -2,7 +2,7 @@
 
 use std::sync::mpsc;
 
-use super::{loader, Member, Source};
+use super::{Member, Source, loader};
 use crate::internal::watch::Watch;
 use crate::limiter::inner::ReloadRequest;
 

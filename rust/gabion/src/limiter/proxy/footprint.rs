@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gabion_rule::RuleTable;
 use gabion_rule::attributes::Attributes;
-use gabion_rule::internal::attributes::{join, Part};
+use gabion_rule::attributes::given::{Part, join};
 use gabion_rule::limits::MAX_SOURCE_ATTRIBUTES;
 use gabion_rule::policy::{FlagSpec, Policy};
-use gabion_rule::RuleTable;
 use gabion_table::SubSpec;
 
 use crate::config;

@@ -6,15 +6,15 @@ use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
 
 use gabion_rule::attributes::{Found, Resolver, Source};
-use gabion_rule::{without_query, KeyEntries, RuleIdx};
+use gabion_rule::{KeyEntries, RuleIdx, without_query};
 
 use super::client;
 use crate::internal::http::Field;
 use crate::limiter::attributes::Frame;
 use crate::limiter::domain::Domain;
 use crate::limiter::policy::Policy;
-use crate::pipeline::internal::caller::Caller;
 use crate::pipeline::Entry;
+use crate::pipeline::caller::Caller;
 
 /// Gives an attribute by its name, and by its field if every request has it.
 pub trait Read<'v>: Fn(&str, Option<Field>) -> Option<Cow<'v, [u8]>> {}

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use gabion::internal::admin::reply::{ListedClient, NetworkList};
-use gabion::rule::internal::network::Network;
+use gabion::rule::network::Network;
 
 use crate::cli::columns::{duration, table};
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gabion::internal::http::CLIENT_CLOSED;
 use gabion::pipeline::{Batch, Descriptor, Rules};
-use gabion::rule::internal::in_flight::Report;
-use gabion::rule::internal::price::{self, Amount, Kind};
+use gabion::rule::in_flight::Report;
+use gabion::rule::price::{self, Amount, Kind};
 use gabion::rule::{Key, RuleIdx, RuleTable};
 
 use super::{are_mixed, attributes_of, hits_of, is_unserved, status_of};

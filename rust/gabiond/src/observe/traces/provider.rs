@@ -8,25 +8,25 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{Request, Response};
 use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use opentelemetry::KeyValue;
 use opentelemetry_http::{HttpClient, HttpError};
 use opentelemetry_otlp::{
     Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _, WithTonicConfig as _,
 };
+use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::resource::EnvResourceDetector;
 use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracerProvider,
 };
-use opentelemetry_sdk::Resource;
 use tokio::runtime::Handle;
 
 use crate::config::Traces as Settings;
 use crate::environment::{boolean, parsed, text};
 use crate::limits::{TRACE_EXPORT_EVERY, TRACE_EXPORT_PATIENCE};
-use crate::tls::client::{parse_url, Remote};
+use crate::tls::client::{Remote, parse_url};
 
 const GRPC_PORT: u16 = 4317;
 const HTTP_PORT: u16 = 4318;

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use super::attributes::{last_hop, significant, Attributes};
+use super::attributes::{Attributes, last_hop, significant};
 
 /// The fields that [`LoggedClient`] reads and writes. No log has the last.
 pub(super) const FIELDS: [&str; 6] = [
@@ -61,7 +61,14 @@ impl LoggedClient {
 
     /// Sets `remote_addr` and `logged_hops` from the other fields of a line.
     pub(super) fn apply(&mut self, fields: &mut [&[u8]]) {
-        let [address, caddy_client, caddy_peer, traefik_hops, traefik_peer, hops] = self.slots;
+        let [
+            address,
+            caddy_client,
+            caddy_peer,
+            traefik_hops,
+            traefik_peer,
+            hops,
+        ] = self.slots;
         if fields[address].contains(&b',') {
             fields[hops] = fields[address];
             let last = fields[hops].rsplit(|byte| *byte == b',').next();

@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 
 use memchr::memmem;
-use smallvec::{smallvec, SmallVec};
+use smallvec::{SmallVec, smallvec};
 
-use super::attributes::{significant, Attributes};
-use super::client::{first_address, ClientFrom, LoggedClient};
+use super::attributes::{Attributes, significant};
+use super::client::{ClientFrom, LoggedClient, first_address};
 use super::json;
-use super::template::{format_string, Template};
+use super::template::{Template, format_string};
 use super::time::Times;
 
 /// The common format, then what the combined format and nginx's packaged `main` add to it.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use super::attributes::{significant, Attributes};
+use super::attributes::{Attributes, significant};
 use super::wrapper::is_json_wrapper;
 use crate::replay::limits::JSON_DEPTH;
 
@@ -55,10 +55,10 @@ fn fill<'l>(
             if let Ok(nested) = serde_json::from_str(value) {
                 fill(&nested, name, depth + 1, attributes, fields);
             }
-        } else if let Some(slot) = attributes.slot(name) {
-            if value != "null" {
-                fields[slot] = text(value);
-            }
+        } else if let Some(slot) = attributes.slot(name)
+            && value != "null"
+        {
+            fields[slot] = text(value);
         }
     }
 }

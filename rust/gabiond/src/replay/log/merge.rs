@@ -12,10 +12,10 @@ use std::rc::Rc;
 
 use serde::Serialize;
 
-use super::format::{is_from_cloud, Parser, ENVOY_NAME};
+use super::format::{ENVOY_NAME, Parser, is_from_cloud};
 use super::lines::{Line, Lines};
 use super::pending::{Pending, Runs, Second};
-use super::skipped::{resembles_request, Cause, Skipped};
+use super::skipped::{Cause, Skipped, resembles_request};
 use super::source::{self, Source};
 use super::{Attributes, ClientFrom};
 use crate::replay::limits::{BATCH_LINES, CLOUD_DISORDER_NS, OPEN_LOGS, PENDING_BYTES};

@@ -15,7 +15,7 @@ mod wrapper;
 mod zstd;
 
 pub(super) use attributes::{
-    is_address, is_forwarded, last_hop, nginx_variable, unpack, Attributes,
+    Attributes, is_address, is_forwarded, last_hop, nginx_variable, unpack,
 };
 pub(super) use client::ClientFrom;
 pub(super) use format::is_built_in;

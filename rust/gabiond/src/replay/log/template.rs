@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::attributes::{significant, Attributes};
+use super::attributes::{Attributes, significant};
 
 static VARIABLE: LazyLock<Result<Regex, regex::Error>> =
     LazyLock::new(|| Regex::new(r"\$(\{\w+\}|\w+)(\$is_args\$\w+)?"));

@@ -1,7 +1,7 @@
 //! Parses timestamps: the Common Log Format's, ISO 8601, Go's, and Unix time.
 
 use jiff::tz::Offset;
-use jiff::{civil, Timestamp};
+use jiff::{Timestamp, civil};
 
 /// Remembers the last timestamp, since consecutive lines often share one.
 #[derive(Default)]

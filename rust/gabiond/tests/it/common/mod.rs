@@ -13,14 +13,14 @@ use std::time::UNIX_EPOCH;
 
 pub use calls::*;
 pub use gabion_server::protocol::{
-    descriptor, request, Code, RateLimitRequest, RateLimitResponse, RateLimitServiceClient, Unit,
+    Code, RateLimitRequest, RateLimitResponse, RateLimitServiceClient, Unit, descriptor, request,
 };
-use gabion_testkit::member::{launch, peers_up, Ports};
-use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::member::{Ports, launch, peers_up};
+use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::raw::Connection;
-pub use gabion_testkit::wait::{block_on, until, wait_for, PATIENCE};
+pub use gabion_testkit::wait::{PATIENCE, block_on, until, wait_for};
 pub use gabion_testkit::{AssertText, Scratch};
-pub use serde_json::{json, Value};
+pub use serde_json::{Value, json};
 use tonic::transport::Channel;
 
 /// Creates a directory with the layout of a mounted Kubernetes ConfigMap.

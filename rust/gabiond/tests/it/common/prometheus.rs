@@ -101,9 +101,11 @@ fn check_histogram(name: &str, family: &Family) {
         })
         .collect();
     buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
-    assert!(buckets
-        .windows(2)
-        .all(|w| w[0].0 < w[1].0 && w[0].1 <= w[1].1));
+    assert!(
+        buckets
+            .windows(2)
+            .all(|w| w[0].0 < w[1].0 && w[0].1 <= w[1].1)
+    );
     let last = buckets.last().unwrap();
     assert_eq!((last.0, last.1), (f64::INFINITY, value("_count")));
     assert!(value("_sum") >= 0.0);

@@ -194,9 +194,11 @@ fn a_withheld_key_is_named_by_those_who_have_counted_it_or_seen_it_leave() {
         let restarted = Pod::start(&["acme"], clock, &durable);
         await_usage(&restarted.member, [("acme", 0), (key, 5)]);
         let state = std::fs::read(disk.0.join("state")).unwrap();
-        assert!(!state
-            .windows(key.len())
-            .any(|bytes| bytes == key.as_bytes()));
+        assert!(
+            !state
+                .windows(key.len())
+                .any(|bytes| bytes == key.as_bytes())
+        );
     }
 }
 

@@ -1,6 +1,6 @@
 //! Rules whose key has more than the customer, or something else.
 
-use super::{clock_at, launch, list, ALL, MARCH_S};
+use super::{ALL, MARCH_S, clock_at, launch, list};
 use crate::common::*;
 
 const POLICY: &str = "attributes:

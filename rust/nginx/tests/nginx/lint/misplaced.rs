@@ -2,7 +2,7 @@
 //! Where requests can show the mistake, a warning is expected exactly if they do. spec: pol-25
 
 use super::*;
-use crate::server::{site, tcp_port, whole_file_check, AssertText as _, Nginx};
+use crate::server::{AssertText as _, Nginx, site, tcp_port, whole_file_check};
 use crate::stream::file;
 
 const LISTEN: &str = "listen 127.0.0.1:PORT;";

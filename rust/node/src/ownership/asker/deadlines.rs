@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use gabion_admit::exact::{Ending, Lapse, Ruling};
 use gabion_admit::Outcome;
+use gabion_admit::exact::{Ending, Lapse, Ruling};
 
-use super::{crowded_out, Asker};
+use super::{Asker, crowded_out};
 use crate::ownership::{Step, Times};
 
 impl Asker {

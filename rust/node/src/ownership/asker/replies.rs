@@ -1,11 +1,11 @@
 //! Follows what owners say about asks.
 
-use gabion_admit::exact::{Ending, Ruling};
 use gabion_admit::Verdict;
+use gabion_admit::exact::{Ending, Ruling};
 use gabion_wire::Message;
 
-use super::{reading, Ask, Asker, ClaimId, OF_ASKER};
-use crate::ownership::{ask_id, Step};
+use super::{Ask, Asker, ClaimId, OF_ASKER, reading};
+use crate::ownership::{Step, ask_id};
 
 /// What an owner has said about an ask.
 #[derive(Clone, Copy, Debug)]

@@ -5,7 +5,7 @@ use gabion_admit::exact::{Claim, Hold};
 use gabion_wire::Message;
 
 use super::Asker;
-use crate::ownership::{send, Step};
+use crate::ownership::{Step, send};
 
 /// Marks the tokens of these confirmations, whose other bits are an ask's id. Those of the ledger
 /// count up from 0.

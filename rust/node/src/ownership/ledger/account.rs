@@ -8,10 +8,10 @@ use gabion_wire::Message;
 
 use super::debts::Debts;
 use super::schedule::{Entry, Schedule};
-use super::{slot_id, AskId};
+use super::{AskId, slot_id};
 use crate::limits::SECOND;
 use crate::ownership::ask_id::{self, Tag};
-use crate::ownership::{send, Books, Step};
+use crate::ownership::{Books, Step, send};
 
 /// An ask does not wait for room for its tenant's debt if that would take longer.
 const DEBT_WAIT_MAX_NS: u64 = 60 * SECOND;

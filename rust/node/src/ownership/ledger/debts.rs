@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use gabion_admit::exact::Counter;
-use gabion_rule::internal::queue::Tenant;
+use gabion_rule::queue::Tenant;
 
 use crate::limits::SECOND;
 

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use gabion_rule::internal::queue::Tenant;
+use gabion_rule::queue::Tenant;
 
-use super::rotation::Rotation;
 use super::AskId;
+use super::rotation::Rotation;
 use crate::ownership::ask_id::Tag;
 
 /// An estimate looks at this many tenants, and as many members. It takes one hit for each other.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_rule::internal::queue::Tenant;
+use gabion_rule::queue::Tenant;
 
 use super::marks::MarkId;
 

@@ -1,12 +1,12 @@
 //! Follows what owners say about the asks of waiters. spec: que-2, que-10, que-11, que-13
 
 use gabion_admit::exact::Ruling;
-use gabion_admit::internal::queue::Exit;
+use gabion_admit::queue::Exit;
 use gabion_admit::{Outcome, Reading};
 
-use super::line::Line;
-use super::waiter::{LineId, Turn, NEVER};
 use super::Queuer;
+use super::line::Line;
+use super::waiter::{LineId, NEVER, Turn};
 use crate::ownership::asker::Reply;
 
 impl Queuer<'_, '_> {

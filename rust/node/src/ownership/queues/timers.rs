@@ -1,9 +1,9 @@
 //! Ends the waits that no reply has ended. spec: que-2, que-4, que-9
 
 use gabion_admit::exact::{Ending, Lapse};
-use gabion_admit::internal::queue::Exit;
+use gabion_admit::queue::Exit;
 
-use super::waiter::{Turn, NEVER};
+use super::waiter::{NEVER, Turn};
 use super::{Queuer, Queues};
 
 impl Queues {

@@ -1,8 +1,8 @@
 //! One request in the queues, and the turns that it has had. spec: que-5
 
-use gabion_admit::exact::{Claim, Counter, Hold, Lapse, Ruling};
-use gabion_admit::internal::queue::{mark_id, Exit, Place, Queueing};
 use gabion_admit::Reading;
+use gabion_admit::exact::{Claim, Counter, Hold, Lapse, Ruling};
+use gabion_admit::queue::{Exit, Place, Queueing, mark_id};
 
 use super::line::Position;
 use super::marks::MarkId;

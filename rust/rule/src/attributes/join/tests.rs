@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::attributes::{Found, Resolver};
-use crate::policy::{parse_limits, Policy};
+use crate::policy::{Policy, parse_limits};
 use crate::{RuleIdx, RuleTable};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
@@ -132,7 +132,7 @@ fn joined_lookups_are_declared_alike_and_share_no_list() {
 
     let list = |attributes: &Attributes, name| {
         let attribute = attributes.unscoped().named(name).unwrap();
-        Arc::clone(crate::internal::lists::list_of(attribute).unwrap())
+        Arc::clone(crate::lists::list_of(attribute).unwrap())
     };
     assert!(list(running, "b").contains([10, 1, 2, 3].into()));
     assert!(!Arc::ptr_eq(&list(running, "b"), &list(parsed, "b")));

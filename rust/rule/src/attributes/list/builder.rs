@@ -8,9 +8,9 @@ use std::net::IpAddr;
 use siphasher::sip::SipHasher13;
 
 use super::snapshot::{
-    bucket_of, text_at, Snapshot, HASH_RECORD_BYTES, HAS_NETWORKS, HEADER_BYTES,
-    INDEX_RECORD_BYTES, IPV4_RECORD_BYTES, IPV6_RECORD_BYTES, IS_PARTIAL, LENGTH_BYTES, MAGIC,
-    NO_VALUE, VERSION,
+    HAS_NETWORKS, HASH_RECORD_BYTES, HEADER_BYTES, INDEX_RECORD_BYTES, IPV4_RECORD_BYTES,
+    IPV6_RECORD_BYTES, IS_PARTIAL, LENGTH_BYTES, MAGIC, NO_VALUE, Snapshot, VERSION, bucket_of,
+    text_at,
 };
 use crate::attributes::networks::parse_network;
 use crate::error::RuleError;

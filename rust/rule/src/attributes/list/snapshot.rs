@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use siphasher::sip::SipHasher13;
 
 use crate::attributes::address::parse_hop;
-use crate::internal::network::Network;
-use crate::internal::price::Weight;
+use crate::network::Network;
+use crate::price::Weight;
 
 pub(super) const MAGIC: [u8; 8] = *b"gabionlk";
 pub(super) const VERSION: u32 = 1;
@@ -270,7 +270,10 @@ impl Snapshot {
     }
 
     /// The ranges of a section that have a value.
-    fn ranges<const N: usize>(&self, section: &Range<usize>) -> impl Iterator<Item = &[u8; N]> {
+    fn ranges<const N: usize>(
+        &self,
+        section: &Range<usize>,
+    ) -> impl Iterator<Item = &[u8; N]> + use<'_, N> {
         let bytes = self.bytes().get(section.clone()).unwrap_or_default();
         let (ranges, _) = bytes.as_chunks::<N>();
         ranges.iter().filter(|record| offset_of(*record).is_some())

@@ -1,7 +1,7 @@
 //! Remembers which keys requests have sought while a list was stale. spec: use-14
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use siphasher::sip::SipHasher13;
 

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use super::hash::MixedMap;
-use super::mem::{replay, Op, Replayed};
+use super::mem::{Op, Replayed, replay};
 use super::search::Program;
 
 /// What follows a history.

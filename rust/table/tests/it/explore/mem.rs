@@ -5,7 +5,7 @@
 //! operation without one stops the code by unwinding, and is what the worker wants to do next.
 
 use std::cell::RefCell;
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 /// One step on the shared memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -166,11 +166,7 @@ impl ExploreMem {
             old,
             new,
         });
-        if now == old {
-            Ok(now)
-        } else {
-            Err(now)
-        }
+        if now == old { Ok(now) } else { Err(now) }
     }
 
     /// See [`Op::Or`]. Returns what the word held.

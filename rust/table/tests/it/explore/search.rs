@@ -19,10 +19,10 @@
 
 use std::fmt;
 
-use super::hash::{mix2, MixedSet};
+use super::hash::{MixedSet, mix2};
 use super::histories::{Histories, Next};
-use super::mem::{on_scratch, Op};
-use super::trace::{render, Step};
+use super::mem::{Op, on_scratch};
+use super::trace::{Step, render};
 
 /// One operation of a program: what it is called, and the code. The result is its outcome.
 pub type Operation = (String, Box<dyn Fn() -> Vec<u64>>);

@@ -3,14 +3,14 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 
 use gabion_admit::Outcome;
 use gabion_rule::{Key, Mode, RuleIdx};
 use gabion_table::{Charge, Fault, Geometry, Mem, RowState, RowView, SubSpec, Table};
 
-use super::mem::{on_memory, plant, writes, ExploreMem};
+use super::mem::{ExploreMem, on_memory, plant, writes};
 use super::search::{Limits, Program, Report, Search, View, Violation};
 
 /// The position of the state in a narrow head, and the value of *pending*.

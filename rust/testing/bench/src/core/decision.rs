@@ -5,17 +5,17 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{fence, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use gabion_admit::Outcome;
 use gabion_rule::{CounterIdentity, KeyHasher, Mode};
 use gabion_table::{Charge, Mem, Table};
 
+use crate::BenchError;
 use crate::limits::{COUNTED_DECISIONS, DECISION_INSTRUCTIONS_MAX};
 use crate::report::{Bar, Figure};
 use crate::rig::{self, SECOND_NS};
 use crate::system::output;
-use crate::BenchError;
 
 /// The first number after `mark`, ignoring thousands separators.
 fn number_behind(text: &str, mark: &str) -> Option<f64> {

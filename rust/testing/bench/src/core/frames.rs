@@ -5,13 +5,13 @@ use std::time::Instant;
 
 use gabion_rule::Key;
 use gabion_wire::{
-    decode, Ack, Auth, Digest, FrameWriter, Header, KeyRing, Receiver, Scope, Section, WriteError,
-    MAX_FRAME_BYTES,
+    Ack, Auth, Digest, FrameWriter, Header, KeyRing, MAX_FRAME_BYTES, Receiver, Scope, Section,
+    WriteError, decode,
 };
 
-use crate::limits::{LONE_ROW_BYTES_MAX, ROW_BYTES_MAX};
-use crate::report::{percentile, Bar, Figure};
 use crate::BenchError;
+use crate::limits::{LONE_ROW_BYTES_MAX, ROW_BYTES_MAX};
+use crate::report::{Bar, Figure, percentile};
 
 /// A header as after a day at 100 frames per second, in 2026.
 fn header() -> Header {

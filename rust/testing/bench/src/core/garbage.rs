@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 
 use gabion_node::{Config, Input, Node, Now, Tunables};
 use gabion_wire::{
-    Auth, FrameWriter, Header, Hello, KeyRing, Receiver, Scope, FLAG_INTRODUCTION, MAX_FRAME_BYTES,
+    Auth, FLAG_INTRODUCTION, FrameWriter, Header, Hello, KeyRing, MAX_FRAME_BYTES, Receiver, Scope,
 };
 
-use super::decision::{instructions, per_operation, CALLGRIND};
-use crate::report::Figure;
+use super::decision::{CALLGRIND, instructions, per_operation};
 use crate::BenchError;
+use crate::report::Figure;
 
 const CLUSTER: u32 = 7;
 /// The kinds of garbage, and what they are called.

@@ -12,15 +12,11 @@ use gabion_testkit::Scratch;
 
 use crate::report::{Bar, Figure};
 use crate::system::output;
-use crate::{site, BenchError};
+use crate::{BenchError, site};
 
 /// The most time that a check may take, as a multiple of governor's.
 fn ratio_max(threads: &str) -> f64 {
-    if threads == "1" {
-        1.5
-    } else {
-        1.0
-    }
+    if threads == "1" { 1.5 } else { 1.0 }
 }
 
 /// Runs `program`, and reports each of its cases.

@@ -13,17 +13,17 @@ use gabion_pump::Pump;
 use gabion_rule::{Key, Mode};
 use gabion_sim::rng::Rng;
 use gabion_table::{Charge, Mem, RawMem, Table};
-use gabion_wire::{Scope, MAX_FRAME_BYTES};
+use gabion_wire::{MAX_FRAME_BYTES, Scope};
 use serde::{Deserialize, Serialize};
 
 use crate::core::peer::FakePeer;
 use crate::limits::{
-    BLOCKS, BLOCK_DECISIONS, FEW_KEYS, MANY_KEYS_P99_RATIO_MAX, MANY_KEYS_RSS_BYTES_MAX,
+    BLOCK_DECISIONS, BLOCKS, FEW_KEYS, MANY_KEYS_P99_RATIO_MAX, MANY_KEYS_RSS_BYTES_MAX,
     ROWS_PER_100_KEYS,
 };
-use crate::report::{percentile, Bar, Figure};
+use crate::report::{Bar, Figure, percentile};
 use crate::rig::{self, SECOND_NS};
-use crate::{system, BenchError};
+use crate::{BenchError, system};
 
 const CLUSTER: u32 = 7;
 const WINDOW_NS: u64 = 3_600 * SECOND_NS;

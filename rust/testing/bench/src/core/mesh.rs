@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gabion_admit::Outcome;
-use gabion_driver::{monotonic_ns, spawn, DriverHandle};
+use gabion_driver::{DriverHandle, monotonic_ns, spawn};
 use gabion_rule::{Key, Mode};
 use gabion_sim::rng::Rng;
 use gabion_table::{Charge, RawMem, Table};
 use gabion_testkit::member::free_udp_ports;
-use gabion_testkit::wait::{avoid_midnight, poll, PATIENCE};
+use gabion_testkit::wait::{PATIENCE, avoid_midnight, poll};
 
+use crate::BenchError;
 use crate::limits::{
     ARRIVAL_PATIENCE, COLD_HITS, COLD_MS_MAX, HOT_HITS, HOT_P99_MS_MAX, HOT_PAUSE,
     IDLE_BYTES_PER_S_MAX, IDLE_WATCH, MESH_MEMBERS,
 };
-use crate::report::{percentile, Bar, Figure};
+use crate::report::{Bar, Figure, percentile};
 use crate::rig::{self, SECOND_NS};
-use crate::BenchError;
 
 /// Rule 0: limit 2,000, more than half of it used beforehand, so that every hit is urgent.
 const HOT: u16 = 0;

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use gabion_node::{Input, Node, Now};
 use gabion_rule::Key;
 use gabion_wire::{
-    decode, FrameWriter, Header, Hello, ReplayWindow, Scope, Section, WriteError,
-    FLAG_INTRODUCTION, MAX_FRAME_BYTES,
+    FLAG_INTRODUCTION, FrameWriter, Header, Hello, MAX_FRAME_BYTES, ReplayWindow, Scope, Section,
+    WriteError, decode,
 };
 
 /// A stub of a member.

@@ -2,13 +2,13 @@
 //!
 //! A figure's name ends in `: ` and the name of its curve, by which tools/figures finds it.
 
-use gabion_sim::config::{Fault, Keys, Load, MS, SECOND};
 use gabion_sim::World;
+use gabion_sim::config::{Fault, Keys, Load, MS, SECOND};
 
-use super::setup::{check, hit_each, lag_us, prime, sized_for, wait_known, world, CONNECTED_NS};
 use super::Scenario;
-use crate::report::{percentile, Figure};
+use super::setup::{CONNECTED_NS, check, hit_each, lag_us, prime, sized_for, wait_known, world};
 use crate::BenchError;
+use crate::report::{Figure, percentile};
 
 /// A limit that these scenarios never reach.
 const HIGH_LIMIT: u32 = 100;

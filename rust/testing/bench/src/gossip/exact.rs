@@ -1,12 +1,12 @@
 //! Simulated targets for `pace: exact`, each beside the figure for `fast`.
 
-use gabion_sim::config::{Arrival, Fault, Keys, Load, SimRule, WorldConfig, MS, SECOND};
-use gabion_sim::swarm::fixed;
 use gabion_sim::World;
+use gabion_sim::config::{Arrival, Fault, Keys, Load, MS, SECOND, SimRule, WorldConfig};
+use gabion_sim::swarm::fixed;
 
-use super::setup::{check, world, CONNECTED_NS};
-use crate::report::{Bar, Figure};
+use super::setup::{CONNECTED_NS, check, world};
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 const SEEDS: u64 = 3;
 

@@ -6,10 +6,10 @@
 //! process.
 
 use gabion_node::Fanout;
-use gabion_sim::flock::{measure as cost_of, Cost, Work};
+use gabion_sim::flock::{Cost, Work, measure as cost_of};
 
-use crate::report::{Bar, Figure};
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 /// Keys of the burst.
 const BURST_KEYS: u32 = 2_000;

@@ -1,11 +1,11 @@
 //! Packet rates and replication lag in a large full mesh where each member has its own hot row.
 
-use gabion_sim::config::{Arrival, Keys, Load, Target, MS, SECOND};
 use gabion_sim::World;
+use gabion_sim::config::{Arrival, Keys, Load, MS, SECOND, Target};
 
 use super::setup;
-use crate::report::{percentile, Bar, Figure};
 use crate::BenchError;
+use crate::report::{Bar, Figure, percentile};
 
 /// The time by which all members have connected.
 const CONNECTED_NS: u64 = 5 * SECOND;

@@ -20,13 +20,13 @@ use std::path::{Path, PathBuf};
 
 use gabion_rule::Pace;
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
+use crate::BenchError;
 use crate::core::mesh;
 use crate::limits::CLUSTER_LOADS;
 use crate::report::{Figure, Report};
-use crate::served::{cluster, gossip_cost, ServedOptions};
-use crate::BenchError;
+use crate::served::{ServedOptions, cluster, gossip_cost};
 
 /// The scenarios that check the performance targets.
 const STANDARD: &str = include_str!("../../scenarios/gossip.json");

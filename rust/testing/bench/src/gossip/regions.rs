@@ -1,13 +1,13 @@
 //! The excess and the latency of a simulated cluster that spans three regions.
 
-use gabion_sim::config::{SimRule, MS, SECOND};
+use gabion_sim::World;
+use gabion_sim::config::{MS, SECOND, SimRule};
 use gabion_sim::network::{Delay, LinkDelay};
 use gabion_sim::swarm::{bucket, fixed};
-use gabion_sim::World;
 
 use super::setup::{check, world};
-use crate::report::Figure;
 use crate::BenchError;
+use crate::report::Figure;
 
 const MEMBERS: usize = 9;
 const PER_REGION: usize = 3;

@@ -4,7 +4,7 @@ use gabion_node::Progress;
 use gabion_sim::config::{MS, SECOND};
 use gabion_sim::differential::{Trial, Workload};
 use gabion_sim::swarm::fixed;
-use gabion_sim::year::{Year, FULL_WEEK, GROWTH_MAX};
+use gabion_sim::year::{FULL_WEEK, GROWTH_MAX, Year};
 
 use super::setup::{sized_for, world};
 use crate::report::{Bar, Figure};

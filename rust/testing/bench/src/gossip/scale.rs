@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use gabion_rule::Mode;
+use gabion_sim::World;
 use gabion_sim::config::{MS, SECOND};
 use gabion_sim::member::key;
 use gabion_sim::swarm::fixed;
-use gabion_sim::World;
 use gabion_table::Charge;
 
 use super::setup;
 use crate::report::{Bar, Figure};
-use crate::{system, BenchError};
+use crate::{BenchError, system};
 
 /// The time by which all members have connected.
 const CONNECTED_NS: u64 = 3 * SECOND;

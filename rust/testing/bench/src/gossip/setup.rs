@@ -1,9 +1,9 @@
 //! Builds and drives the simulated clusters that the scenarios share.
 
-use gabion_sim::config::{WorldConfig, MS, SECOND};
-use gabion_sim::network::{NetworkFault, CALM};
-use gabion_sim::swarm::fixed;
 use gabion_sim::World;
+use gabion_sim::config::{MS, SECOND, WorldConfig};
+use gabion_sim::network::{CALM, NetworkFault};
+use gabion_sim::swarm::fixed;
 
 use crate::BenchError;
 

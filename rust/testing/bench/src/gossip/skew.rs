@@ -3,17 +3,17 @@
 //! The same burst and steady load run with correct and with skewed clocks, so the difference is the
 //! cost of skew. The load starts after all members have connected.
 
+use gabion_sim::World;
 use gabion_sim::clock::{ClockFault, WORLD_UNIX_NS};
-use gabion_sim::config::{Fault, Keys, Load, WorldConfig, MS, SECOND};
+use gabion_sim::config::{Fault, Keys, Load, MS, SECOND, WorldConfig};
 use gabion_sim::member::key;
 use gabion_sim::rng::Rng;
 use gabion_sim::swarm::fixed;
-use gabion_sim::World;
 
-use super::setup;
 use super::Scenario;
-use crate::report::{Bar, Figure};
+use super::setup;
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 /// All members start before this time.
 const STARTED_NS: u64 = 5 * SECOND;

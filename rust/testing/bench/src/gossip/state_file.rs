@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gabion_driver::{
-    size_tunables, spawn_persistent, DriverHandle, KeySecret, Persistence, StateFile, StateStatus,
+    DriverHandle, KeySecret, Persistence, StateFile, StateStatus, size_tunables, spawn_persistent,
 };
 use gabion_rule::{Mode, RuleIdx};
 use gabion_table::{Charge, RawMem, Table};
 
-use crate::report::{percentile, Bar, Figure};
-use crate::rig::{self, SECOND_NS};
 use crate::BenchError;
+use crate::report::{Bar, Figure, percentile};
+use crate::rig::{self, SECOND_NS};
 
 const KEYS: u64 = 1_000_000;
 const TABLE_BYTES: u32 = 192 << 20;

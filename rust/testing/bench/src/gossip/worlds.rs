@@ -1,14 +1,14 @@
 //! Dispatches simulated scenarios, and implements burst, hot row, loss, new keys and healing.
 
+use gabion_sim::World;
 use gabion_sim::config::{Fault, Keys, Load, MS, SECOND};
 use gabion_sim::member::key;
 use gabion_sim::swarm::fixed;
-use gabion_sim::World;
 
-use super::setup::{check, hit_each, lag_us, prime, sized_for, wait_known, world, CONNECTED_NS};
-use super::{curves, full_mesh, scale, skew, PaceWord, Scenario};
-use crate::report::{percentile, Bar, Figure};
+use super::setup::{CONNECTED_NS, check, hit_each, lag_us, prime, sized_for, wait_known, world};
+use super::{PaceWord, Scenario, curves, full_mesh, scale, skew};
 use crate::BenchError;
+use crate::report::{Bar, Figure, percentile};
 
 /// The window of a burst, which ends well before the window does.
 const WINDOW_NS: u64 = 20 * SECOND;

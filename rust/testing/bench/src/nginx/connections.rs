@@ -1,11 +1,11 @@
 //! `gabion_limit_conn` with a peer against `limit_conn`: CPU per request, on random keys.
 
+use super::NginxOptions;
 use super::keys::turn;
 use super::rates::location;
 use super::server::{Launch, Server};
-use super::NginxOptions;
-use crate::report::{median, Bar, Figure};
 use crate::BenchError;
+use crate::report::{Bar, Figure, median};
 
 const ZONE: &str = "limit_conn_zone $args zone=z:10m;";
 const LIMIT: &str = "limit_conn z 100;";

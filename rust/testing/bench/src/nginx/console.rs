@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use gabion_testkit::http;
 
-use super::keys::{fill_at, wait_for_all, KEYS};
-use super::server::Server;
 use super::NginxOptions;
-use crate::report::{Bar, Figure};
+use super::keys::{KEYS, fill_at, wait_for_all};
+use super::server::Server;
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 const RULES: u64 = 1_000;
 const REFRESH: Duration = Duration::from_secs(2);

@@ -7,10 +7,10 @@ use std::time::Duration;
 use gabion_testkit::wait::PATIENCE;
 use gabion_testkit::{http, procfs};
 
-use super::server::{Launch, Server};
 use super::NginxOptions;
-use crate::report::{Bar, Figure};
+use super::server::{Launch, Server};
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 const RATE: u32 = 100;
 const OFFERED: u32 = 4 * RATE;

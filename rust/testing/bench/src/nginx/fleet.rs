@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 
 use gabion_testkit::raw::Connection;
 
+use super::NginxOptions;
 use super::keys::{self, FLUSH, KEYS};
 use super::rates::location;
 use super::server::{Launch, Server};
-use super::NginxOptions;
+use crate::BenchError;
 use crate::limits::{
     FLEET_CPU_RATIO_MAX, FLEET_REQUESTS_PER_SECOND, FLEET_SIZES, NGINX_CONNECTIONS,
     RECEIVER_CPU_RATIO_MAX,
 };
-use crate::report::{median, Bar, Figure};
-use crate::BenchError;
+use crate::report::{Bar, Figure, median};
 
 /// Rules that every release has, each with the name of its algorithm.
 const RULES: [(&str, &str); 2] = [

@@ -1,9 +1,9 @@
 //! Resident memory of many zones that get no traffic, with gossip on.
 
-use super::server::Server;
 use super::NginxOptions;
-use crate::report::{Bar, Figure};
+use super::server::Server;
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 const ZONES: usize = 200;
 const RESIDENT_MAX_MIB: f64 = 32.0;

@@ -7,18 +7,18 @@
 //! The heap's layout moves the counts by about 200 instructions. The rules of these locations only
 //! count, which is the fast path; a rule with `ban` does more.
 
-use gabion_testkit::raw::Connection;
 use gabion_testkit::Scratch;
+use gabion_testkit::raw::Connection;
 
-use super::rates::{self, location, Case, RULES};
-use super::server::{Launch, Server};
 use super::NginxOptions;
+use super::rates::{self, Case, RULES, location};
+use super::server::{Launch, Server};
+use crate::BenchError;
 use crate::callgrind::instrument;
 use crate::limits::{
     NGINX_COUNTED_REQUESTS, NGINX_PREFIXED_INSTRUCTIONS_MAX, NGINX_REQUEST_INSTRUCTIONS_MAX,
 };
 use crate::report::{Bar, Figure};
-use crate::BenchError;
 
 /// Keeps the profile's lines independent of each other.
 const CALLGRIND: [&str; 4] = [

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use gabion_testkit::raw::Connection;
 
+use super::NginxOptions;
 use super::rates::location;
 use super::server::{Launch, Server};
-use super::NginxOptions;
-use crate::limits::{NGINX_PREFIXED_RATIO_MIN, NGINX_TO_LIMIT_REQ_RATIO_MIN};
-use crate::report::{median, Bar, Figure};
 use crate::BenchError;
+use crate::limits::{NGINX_PREFIXED_RATIO_MIN, NGINX_TO_LIMIT_REQ_RATIO_MIN};
+use crate::report::{Bar, Figure, median};
 
 pub(super) const KEYS: u64 = 1_000_000;
 const PIPELINED: u64 = 100;

@@ -1,13 +1,13 @@
 //! What whole policies add to a request: an ordinary site's, beside the same limits in nginx's own
 //! directives, and those of the two registry examples.
 
-use gabion_testkit::{port, Scratch};
+use gabion_testkit::{Scratch, port};
 
-use super::server::{Launch, Server};
 use super::NginxOptions;
+use super::server::{Launch, Server};
 use crate::callgrind::{self, Work};
-use crate::report::{median, Bar, Figure};
-use crate::{site, BenchError};
+use crate::report::{Bar, Figure, median};
+use crate::{BenchError, site};
 
 const COUNTED_REQUESTS: u64 = 4_000;
 const CONNECTIONS: usize = 8;

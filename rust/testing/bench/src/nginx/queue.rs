@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use super::delay::{growth_kb, open_clients, resident_kb, DELAYED};
-use super::server::{Launch, Server};
 use super::NginxOptions;
-use crate::report::{Bar, Figure};
+use super::delay::{DELAYED, growth_kb, open_clients, resident_kb};
+use super::server::{Launch, Server};
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 const BYTES_MAX: f64 = 1_000.0;
 const MEASURED: Duration = Duration::from_secs(10);

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::server::{Launch, Server};
 use super::NginxOptions;
+use super::server::{Launch, Server};
+use crate::BenchError;
 use crate::limits::{
     EXACT_LIMIT, HOT_KEY_RATIO_MIN, HOT_KEY_WORKERS, NGINX_FOUR_RULES_RATIO_MIN,
     NGINX_ONE_RULE_RATIO_MIN, NGINX_PREFIXED_RATIO_MIN, NGINX_REJECTION_RATIO_MIN,
     NGINX_TO_LIMIT_REQ_RATIO_MIN,
 };
-use crate::report::{median, Bar, Figure};
-use crate::BenchError;
+use crate::report::{Bar, Figure, median};
 
 pub(super) const RULES: &str = "
     limit_req_zone $binary_remote_addr zone=admits:10m rate=100000000r/s;

@@ -6,14 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use gabion_testkit::member::{free_udp_ports, peers_up};
-use gabion_testkit::nginx::{launch, TEMP_PATHS};
+use gabion_testkit::nginx::{TEMP_PATHS, launch};
 use gabion_testkit::process::Process;
-use gabion_testkit::wait::{retry, PATIENCE};
-use gabion_testkit::{http, port, procfs, RunDir};
+use gabion_testkit::wait::{PATIENCE, retry};
+use gabion_testkit::{RunDir, http, port, procfs};
 
 use super::NginxOptions;
 use crate::limits::NGINX_CONNECTIONS;
-use crate::{system, BenchError};
+use crate::{BenchError, system};
 
 /// A running nginx. Its master and workers end with it.
 pub(super) struct Server {

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use gabion_server::protocol::Code;
 use gabion_testkit::wait::PATIENCE;
 
-use super::load::{connect, hits, Client};
-use super::{members, ServedOptions};
-use crate::report::{percentile, Bar, Figure};
+use super::load::{Client, connect, hits};
+use super::{ServedOptions, members};
 use crate::BenchError;
+use crate::report::{Bar, Figure, percentile};
 
 const MEMBERS: usize = 8;
 const BANS: usize = 1_000;

@@ -7,21 +7,21 @@ use std::process::Command;
 use std::time::Duration;
 
 use gabion_sim::rng::mix;
-use gabion_testkit::envoy_config::{self as config, module_filter, ANY_PORT};
-use gabion_testkit::member::{config_text, free_udp_ports, module_text, Member};
+use gabion_testkit::envoy_config::{self as config, ANY_PORT, module_filter};
+use gabion_testkit::member::{Member, config_text, free_udp_ports, module_text};
 use gabion_testkit::process::Process;
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::{avoid_midnight, retry};
-use gabion_testkit::{http, port, RunDir};
+use gabion_testkit::{RunDir, http, port};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::load::{self, Client};
-use super::{lds, ServedOptions};
-use crate::report::{Bar, Figure};
+use super::{ServedOptions, lds};
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 const RELOADS: u64 = 100;
 const DRAIN_S: u64 = 5;

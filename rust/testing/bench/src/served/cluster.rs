@@ -3,10 +3,10 @@
 //! Open loop: calls go out on schedule, whatever the answers do. Each load has a key of its own;
 //! all run in the same window.
 
-use super::{load, members, ServedOptions};
+use super::{ServedOptions, load, members};
+use crate::BenchError;
 use crate::limits::{CLUSTER_ADMITTED_MIN_PERCENT, CLUSTER_LIMIT, CLUSTER_LOADS, CLUSTER_MEMBERS};
 use crate::report::{Bar, Figure};
-use crate::BenchError;
 
 /// Measures the standard number of members.
 ///

@@ -19,15 +19,15 @@ use gabion_testkit::procfs;
 use gabion_testkit::raw::Connection;
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::retry;
-use gabion_testkit::{http, port, RunDir, Scratch};
+use gabion_testkit::{RunDir, Scratch, http, port};
 use serde_json::json;
 
 use super::ratio::one_rule;
-use super::{churn, teams, versus, ServedOptions};
+use super::{ServedOptions, churn, teams, versus};
 use crate::callgrind::{self, Work};
-use crate::report::{median, Bar, Figure, Report};
-use crate::system::{cpu_seconds, Core};
-use crate::{site, BenchError};
+use crate::report::{Bar, Figure, Report, median};
+use crate::system::{Core, cpu_seconds};
+use crate::{BenchError, site};
 use limiter::Limiter;
 
 const CONNECTIONS: u64 = 32;

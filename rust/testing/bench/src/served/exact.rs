@@ -1,9 +1,9 @@
 //! One member, one key, many clients: exactly the limit is admitted.
 
-use super::{load, members, ServedOptions};
+use super::{ServedOptions, load, members};
+use crate::BenchError;
 use crate::limits::{EXACT_CALLS, EXACT_LIMIT, EXACT_TIMES};
 use crate::report::{Bar, Figure};
-use crate::BenchError;
 
 /// Runs it several times, each with a fresh key.
 ///

@@ -6,15 +6,15 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use gabion_loader::schedule::{Arrivals, Schedule};
-use gabion_server::protocol::{descriptor, request, Code};
+use gabion_server::protocol::{Code, descriptor, request};
 use tokio::task::JoinSet;
-use tokio::time::{sleep_until, Instant};
+use tokio::time::{Instant, sleep_until};
 
 use super::load::Client;
 use super::queue::connect_to_owners;
-use super::{members, ServedOptions};
-use crate::report::{percentile, Bar, Figure};
+use super::{ServedOptions, members};
 use crate::BenchError;
+use crate::report::{Bar, Figure, percentile};
 
 const MEMBERS: usize = 8;
 const LIMIT_PER_S: u32 = 10;

@@ -6,9 +6,9 @@ use gabion_sim::rng::Rng;
 use gabion_testkit::member::Member;
 use tokio::task::JoinSet;
 
-use super::{load, ServedOptions};
+use super::{ServedOptions, load};
 use crate::report::{Bar, Figure};
-use crate::{system, BenchError};
+use crate::{BenchError, system};
 
 const LOAD_S: u32 = 10;
 const BUCKET: &str = "rate: 50r/s, burst: 100";

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use gabion_testkit::wait::PATIENCE;
 
-use super::load::{connect, hits, Client};
-use super::{members, ServedOptions};
-use crate::report::{percentile, Bar, Figure};
-use crate::system::cpu_seconds;
+use super::load::{Client, connect, hits};
+use super::{ServedOptions, members};
 use crate::BenchError;
+use crate::report::{Bar, Figure, percentile};
+use crate::system::cpu_seconds;
 
 const MEMBERS: usize = 3;
 /// Long enough for the drivers to rest.

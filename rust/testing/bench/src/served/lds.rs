@@ -6,8 +6,8 @@ use gabion_testkit::envoy::{self, Envoy};
 use gabion_testkit::envoy_config as config;
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::retry;
-use gabion_testkit::{http, RunDir};
-use serde_json::{json, Value};
+use gabion_testkit::{RunDir, http};
+use serde_json::{Value, json};
 
 use crate::BenchError;
 

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use gabion_loader::mix::MixSpec;
 use gabion_loader::report::Report;
-use gabion_loader::run::{run, Plan};
+use gabion_loader::run::{Plan, run};
 use gabion_loader::schedule::{Arrivals, Schedule};
 use gabion_loader::template::{HitsField, Shape};
 use gabion_server::protocol::{
-    descriptor, request, Code, RateLimitRequest, RateLimitServiceClient,
+    Code, RateLimitRequest, RateLimitServiceClient, descriptor, request,
 };
 use gabion_testkit::member::Member;
 use gabion_testkit::wait::PATIENCE;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::limits::{PACED_CONCURRENCY, RATIO_CONNECTIONS};
 use crate::BenchError;
+use crate::limits::{PACED_CONCURRENCY, RATIO_CONNECTIONS};
 
 pub(crate) type Client = RateLimitServiceClient<Channel>;
 
@@ -73,7 +73,7 @@ pub(crate) fn offer(
     key: u64,
     calls: u64,
     seconds: f64,
-) -> impl std::future::Future<Output = Result<Report, BenchError>> + 'static {
+) -> impl std::future::Future<Output = Result<Report, BenchError>> + 'static + use<> {
     let targets: Result<_, _> = members
         .iter()
         .map(|m| m.envoy.to_string().parse())

@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use gabion_testkit::member::Member;
 use gabion_testkit::wait::retry;
-use gabion_testkit::{procfs, RunDir};
+use gabion_testkit::{RunDir, procfs};
 
-use super::{single, ServedOptions};
-use crate::report::{Bar, Figure};
+use super::{ServedOptions, single};
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 const POLICY: &str = "attributes: {plan: {lookup: {from: key, file: plans.csv, copy_dir: .}}}
 limits:

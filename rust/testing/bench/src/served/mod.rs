@@ -24,11 +24,11 @@ pub mod versus;
 use std::path::PathBuf;
 use std::process::Command;
 
-use gabion_testkit::member::{start_cluster, ClusterSpec, Member};
 use gabion_testkit::RunDir;
+use gabion_testkit::member::{ClusterSpec, Member, start_cluster};
 
-use crate::report::Report;
 use crate::BenchError;
+use crate::report::Report;
 
 /// What the measurements on processes need.
 #[derive(Clone, Debug)]

@@ -7,24 +7,24 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use gabion_server::protocol::{descriptor, request, Code};
-use gabion_testkit::member::{free_udp_ports, Member};
+use gabion_server::protocol::{Code, descriptor, request};
+use gabion_testkit::RunDir;
+use gabion_testkit::member::{Member, free_udp_ports};
 use gabion_testkit::process::without_settings;
 use gabion_testkit::wait::{avoid_midnight, retry};
-use gabion_testkit::RunDir;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::load::{connect, Client};
-use super::versus::{self, Programs};
 use super::ServedOptions;
+use super::load::{Client, connect};
+use super::versus::{self, Programs};
+use crate::BenchError;
 use crate::limits::{
     OWNER_ATTEMPTS, OWNER_BURSTS, OWNER_CPU_RATIO_MAX, OWNER_FLOOD_CALLS, OWNER_LIMIT,
     OWNER_MEMBERS, OWNER_PER_S, PACED_KEYS, PACED_ROUND, PACED_ROUNDS, REFERENCE_P99_MAX,
 };
-use crate::report::{median, percentile, Bar, Figure, Report};
-use crate::system::{cpu_seconds, Core};
-use crate::BenchError;
+use crate::report::{Bar, Figure, Report, median, percentile};
+use crate::system::{Core, cpu_seconds};
 
 /// The descriptor keys of the exact rule and of the fast one. The reference service limits only the
 /// first, so a call with the second does not reach Redis.

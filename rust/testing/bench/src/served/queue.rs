@@ -10,10 +10,10 @@ use gabion_testkit::wait::retry;
 use prost_types::value::Kind;
 use tokio::task::JoinSet;
 
-use super::load::{connect, hits, Client};
-use super::{members, ServedOptions};
-use crate::report::{Bar, Figure};
+use super::load::{Client, connect, hits};
+use super::{ServedOptions, members};
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 const MEMBERS: usize = 8;
 const SLOTS: usize = 4;

@@ -3,17 +3,17 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use gabion_server::protocol::{descriptor, request, RateLimitRequest};
+use gabion_server::protocol::{RateLimitRequest, descriptor, request};
 use gabion_testkit::{RunDir, Scratch};
 
-use super::side::{compare, Side, Targets, KEY};
-use super::{load, single, ServedOptions};
+use super::side::{KEY, Side, Targets, compare};
+use super::{ServedOptions, load, single};
 use crate::limits::{
     BASELINE_CPU_RATIO_MAX, MANY_RULES, MANY_RULES_COST_MAX, RATIO_ROUNDS, RESIDENT_MB_MAX,
 };
 use crate::report::{Bar, Figure};
 use crate::system::Core;
-use crate::{site, BenchError};
+use crate::{BenchError, site};
 
 /// A rule that admits all.
 fn rule(name: &str, key: &str) -> String {

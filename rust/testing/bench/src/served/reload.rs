@@ -2,20 +2,20 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use gabion_testkit::{http, RunDir};
+use gabion_testkit::{RunDir, http};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{load, single, ServedOptions};
+use super::{ServedOptions, load, single};
+use crate::BenchError;
 use crate::limits::{
-    MANY_RULES, RELOADS, RELOAD_ANSWER_MS_MAX, RELOAD_CLIENTS, RELOAD_MS_MAX, RELOAD_PAUSE,
+    MANY_RULES, RELOAD_ANSWER_MS_MAX, RELOAD_CLIENTS, RELOAD_MS_MAX, RELOAD_PAUSE, RELOADS,
 };
 use crate::report::{Bar, Figure};
-use crate::BenchError;
 
 /// `n` rules, of which requests match the first.
 fn rules(n: u64, rate: u64) -> String {

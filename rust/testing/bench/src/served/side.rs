@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use gabion_server::protocol::RateLimitRequest;
 use gabion_testkit::member::Member;
-use gabion_testkit::{procfs, RunDir};
+use gabion_testkit::{RunDir, procfs};
 use prost::Message as _;
 
 use super::load;
+use crate::BenchError;
 use crate::limits::{
     PACED_KEYS, PACED_ROUND, PACED_ROUNDS, RATIO_CONNECTIONS, RATIO_ROUND, RATIO_STREAMS,
 };
-use crate::report::{median, percentile, Bar, Figure};
-use crate::system::{cpu_seconds, output, Core};
-use crate::BenchError;
+use crate::report::{Bar, Figure, median, percentile};
+use crate::system::{Core, cpu_seconds, output};
 
 const METHOD: &str = "envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 /// One of the site's paying users.

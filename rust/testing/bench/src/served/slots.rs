@@ -6,9 +6,9 @@ use gabion_testkit::wait::retry;
 use tokio::task::JoinSet;
 
 use super::load::{connect, remaining};
-use super::{members, ServedOptions};
-use crate::report::{Bar, Figure};
+use super::{ServedOptions, members};
 use crate::BenchError;
+use crate::report::{Bar, Figure};
 
 const SLOTS: u64 = 100_000;
 const CLIENTS: u64 = 16;

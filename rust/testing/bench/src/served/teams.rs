@@ -10,12 +10,12 @@ use gabion_testkit::envoy::Envoy;
 use gabion_testkit::envoy_config::{self as config, ANY_PORT};
 use gabion_testkit::raw::Connection;
 use gabion_testkit::upstream::Upstream;
-use gabion_testkit::{procfs, RunDir};
-use serde_json::{json, Value};
+use gabion_testkit::{RunDir, procfs};
+use serde_json::{Value, json};
 
 use super::lds;
-use crate::report::{median, Bar, Figure};
 use crate::BenchError;
+use crate::report::{Bar, Figure, median};
 
 const TEAMS: u64 = 1_000;
 const UPDATES: u64 = 7;
@@ -27,11 +27,7 @@ const LIMIT_HEADER: &str = "x-ratelimit-limit";
 
 /// Only the first team changes its limit.
 fn limit(team: u64, update: u64) -> u64 {
-    if team == 0 {
-        1_000 + update
-    } else {
-        1_000
-    }
+    if team == 0 { 1_000 + update } else { 1_000 }
 }
 
 fn policy(team: u64, limit: u64) -> String {

@@ -8,16 +8,16 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 
 use gabion_testkit::process::Process;
-use gabion_testkit::wait::{retry, PATIENCE};
-use gabion_testkit::{port, RunDir};
+use gabion_testkit::wait::{PATIENCE, retry};
+use gabion_testkit::{RunDir, port};
 
 use super::ratio::one_rule;
-use super::side::{compare, Side, Targets, KEY};
-use super::{load, single, ServedOptions};
+use super::side::{KEY, Side, Targets, compare};
+use super::{ServedOptions, load, single};
+use crate::BenchError;
 use crate::limits::{REFERENCE_P99_MAX, REFERENCE_RATIO_MIN, REFERENCE_ROUNDS};
 use crate::report::{Bar, Figure};
 use crate::system::Core;
-use crate::BenchError;
 
 /// The rule of [`one_rule`], as the reference service writes it.
 const RULES: &str = "domain: bench\ndescriptors:\n  - key: key\n    rate_limit:\n      \

@@ -14,13 +14,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use gabion_testkit::cluster::Launcher;
-use gabion_testkit::envoy::{self, render, Envoy};
+use gabion_testkit::envoy::{self, Envoy, render};
 use gabion_testkit::member::Member;
-use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::procfs::children;
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::poll;
-use gabion_testkit::{port, source_root, RunDir};
+use gabion_testkit::{RunDir, port, source_root};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 

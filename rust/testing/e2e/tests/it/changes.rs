@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use gabion::{Cluster, KeyRing, Limiter};
-use gabion_envoy_e2e::doors::{wire, Programs};
+use gabion_envoy_e2e::doors::{Programs, wire};
 use gabion_testkit::member::free_udp_ports;
-use gabion_testkit::nginx::{launch, TEMP_PATHS};
+use gabion_testkit::nginx::{TEMP_PATHS, launch};
 use gabion_testkit::process::Process;
 use gabion_testkit::wait::{avoid_midnight, block_on, wait_for};
-use gabion_testkit::{port, Scratch};
-use serde_json::{json, Value};
+use gabion_testkit::{Scratch, port};
+use serde_json::{Value, json};
 
 use crate::module::proxy::{Backend, Proxy};
 

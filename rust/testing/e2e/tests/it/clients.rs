@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use gabion_envoy_e2e::start_alone;
+use gabion_testkit::RunDir;
 use gabion_testkit::envoy::{self, Envoy};
 use gabion_testkit::process::Process;
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::wait_for;
-use gabion_testkit::RunDir;
 
 const GABIOND: &str = "envoy_bind: 127.0.0.1:0
 admin_bind: 127.0.0.1:0

@@ -1,11 +1,11 @@
 //! Real Envoy, two real members: statuses, headers, hits, and what happens when members fail.
 
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use gabion_envoy_e2e::{ask, check_config, Edge, PATIENCE};
-use gabion_loader::run::{run, Live, Plan};
+use gabion_envoy_e2e::{Edge, PATIENCE, ask, check_config};
+use gabion_loader::run::{Live, Plan, run};
 use gabion_loader::schedule::Schedule;
 use gabion_loader::template::Shape;
 
@@ -46,10 +46,12 @@ async fn one_limit_over_two_members_as_a_client_sees_it() {
             (200, "upstream\n"),
             "request {i}"
         );
-        assert!(reply
-            .header("x-ratelimit-limit")
-            .unwrap()
-            .starts_with("12, 12;w=86400"));
+        assert!(
+            reply
+                .header("x-ratelimit-limit")
+                .unwrap()
+                .starts_with("12, 12;w=86400")
+        );
         let left = 9 - i;
         edge.agree(&[("route", "api")], left).await.unwrap();
         assert_eq!(

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::checks::Checks;
-use crate::lab::{most_admitted, one, rule, until, when, Lab, LabSpec, Programs};
-use crate::limits::{HEAL_MAX, PATIENCE};
-use crate::net::{cut, Fault};
 use crate::LabError;
+use crate::checks::Checks;
+use crate::lab::{Lab, LabSpec, Programs, most_admitted, one, rule, until, when};
+use crate::limits::{HEAL_MAX, PATIENCE};
+use crate::net::{Fault, cut};
 
 /// A limit that the load does not exhaust before the partition heals.
 const WIDE: u64 = 2_000;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use gabion_loader::mix::MixSpec;
 
-use crate::checks::Checks;
-use crate::lab::{most_admitted, one, rule, Lab, LabSpec, Programs};
-use crate::limits::{PATIENCE, STORM, STORM_PER_S};
-use crate::net::{address, GOSSIP_PORT};
-use crate::storm;
 use crate::LabError;
+use crate::checks::Checks;
+use crate::lab::{Lab, LabSpec, Programs, most_admitted, one, rule};
+use crate::limits::{PATIENCE, STORM, STORM_PER_S};
+use crate::net::{GOSSIP_PORT, address};
+use crate::storm;
 
 /// Garbage at a gabiond, beside an nginx.
 pub(super) async fn garbage_at_the_gossip_port(

@@ -1,10 +1,10 @@
 //! An attacker who has captured frames and can spoof a member's address.
 
+use crate::LabError;
 use crate::checks::Checks;
-use crate::lab::{one, rule, until, when, Lab, LabSpec, Programs};
+use crate::lab::{Lab, LabSpec, Programs, one, rule, until, when};
 use crate::limits::PATIENCE;
 use crate::relay::LinkFaults;
-use crate::LabError;
 
 const LIMIT: u64 = 1_000;
 

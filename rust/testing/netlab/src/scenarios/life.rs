@@ -1,9 +1,9 @@
 //! Crashes, restarts and clock skew.
 
-use crate::checks::Checks;
-use crate::lab::{most_admitted, one, rule, until, when, Lab, LabSpec, Programs};
-use crate::limits::{HEAL_MAX, PATIENCE};
 use crate::LabError;
+use crate::checks::Checks;
+use crate::lab::{Lab, LabSpec, Programs, most_admitted, one, rule, until, when};
+use crate::limits::{HEAL_MAX, PATIENCE};
 
 const LIMIT: u64 = 2_000;
 

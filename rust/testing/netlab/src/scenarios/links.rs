@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::LabError;
 use crate::checks::Checks;
-use crate::lab::{one, rule, Lab, LabSpec, Programs};
+use crate::lab::{Lab, LabSpec, Programs, one, rule};
 use crate::limits::HEAL_MAX;
 use crate::net::Fault;
 use crate::relay::LinkFaults;
-use crate::LabError;
 
 const LIMIT: u64 = 2_000;
 /// Requests per second, over all members.

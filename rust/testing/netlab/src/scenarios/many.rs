@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use crate::LabError;
 use crate::checks::Checks;
-use crate::lab::{rule, until, when, Lab, LabSpec, Programs};
+use crate::lab::{Lab, LabSpec, Programs, rule, until, when};
 use crate::limits::{IDLE_BYTES_PER_S_MAX, PATIENCE};
 use crate::net::cut;
-use crate::LabError;
 
 /// How long idle traffic is measured.
 const WATCH: Duration = Duration::from_secs(5);

@@ -1,9 +1,9 @@
 //! gabiond and nginx in one cluster.
 
-use crate::checks::Checks;
-use crate::lab::{one, rule, Lab, LabSpec, Programs};
-use crate::limits::HEAL_MAX;
 use crate::LabError;
+use crate::checks::Checks;
+use crate::lab::{Lab, LabSpec, Programs, one, rule};
+use crate::limits::HEAL_MAX;
 
 const LIMIT: u64 = 2_000;
 

@@ -17,10 +17,10 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
+use crate::LabError;
 use crate::checks::Checks;
 use crate::lab::Programs;
 use crate::limits::SCENARIO_S_MAX;
-use crate::LabError;
 
 type Work<'a> = Pin<Box<dyn Future<Output = Result<(), LabError>> + 'a>>;
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 use gabion_oracle::{Kind, Policy, Summary};
 use tokio::time::sleep;
 
+use crate::LabError;
 use crate::checks::Checks;
-use crate::lab::{rule, until, Lab, LabSpec, Programs};
+use crate::lab::{Lab, LabSpec, Programs, rule, until};
 use crate::limits::PATIENCE;
 use crate::relay::LinkFaults;
-use crate::LabError;
-use traffic::{unix_ns, Traffic};
+use traffic::{Traffic, unix_ns};
 
 const DAY_S: u64 = 86_400;
 /// Members report each other as unreachable for about this long after they meet.

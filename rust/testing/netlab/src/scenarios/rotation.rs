@@ -1,9 +1,9 @@
 //! Gossip key rotation without interruption.
 
-use crate::checks::Checks;
-use crate::lab::{one, rule, Lab, LabSpec, Programs};
-use crate::limits::{HEAL_MAX, PATIENCE};
 use crate::LabError;
+use crate::checks::Checks;
+use crate::lab::{Lab, LabSpec, Programs, one, rule};
+use crate::limits::{HEAL_MAX, PATIENCE};
 
 const LIMIT: u64 = 4_000;
 /// The old and the new key, as written in a key file.

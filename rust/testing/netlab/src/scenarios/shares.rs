@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::checks::Checks;
-use crate::lab::{one, Lab, LabSpec, Programs};
-use crate::net::{cut, Fault};
 use crate::LabError;
+use crate::checks::Checks;
+use crate::lab::{Lab, LabSpec, Programs, one};
+use crate::net::{Fault, cut};
 
 const MEMBERS: usize = 3;
 /// Hits per window; each member has a third, rounded down.

@@ -1,9 +1,9 @@
 //! Single situations that broke other limiters.
 
-use crate::checks::Checks;
-use crate::lab::{most_admitted, one, rule, until, when, Lab, LabSpec, Programs};
-use crate::limits::{HEAL_MAX, PATIENCE};
 use crate::LabError;
+use crate::checks::Checks;
+use crate::lab::{Lab, LabSpec, Programs, most_admitted, one, rule, until, when};
+use crate::limits::{HEAL_MAX, PATIENCE};
 
 /// The log message for a duplicate node id.
 const SHARED_NODE_ID: &str = "two members share one node id";

@@ -9,11 +9,11 @@ use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
 use gabion_rule::{Algorithm, RuleIdx};
 
 use super::policy;
+use crate::World;
 use crate::adapter::check;
 use crate::clock::WORLD_UNIX_NS;
-use crate::config::{Fault, SimRule, WorldConfig, MS, SECOND};
+use crate::config::{Fault, MS, SECOND, SimRule, WorldConfig};
 use crate::member;
-use crate::World;
 
 /// Time for members to meet and stop reporting each other as unreachable.
 const WARM_UP_NS: u64 = 3 * SECOND;

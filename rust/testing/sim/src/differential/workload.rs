@@ -6,7 +6,7 @@ use gabion_rule::{Algorithm, RuleIdx, Sliding};
 
 use super::Trial;
 use crate::clock::ClockFault;
-use crate::config::{SimRule, WorldConfig, MS, SECOND};
+use crate::config::{MS, SECOND, SimRule, WorldConfig};
 use crate::rng::{Rng, Zipf};
 use crate::swarm::{bucket, fixed, sliding};
 

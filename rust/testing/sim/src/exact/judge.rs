@@ -7,12 +7,12 @@ use gabion_oracle::exact::{Attempt, Demand, ExactHistory, Reply};
 use gabion_oracle::{Charge, Finding, History, Kind as Wrong, Request, Rule};
 use gabion_rule::Algorithm;
 
-use super::{Incident, Kind, Run, Tally, NOTICED_NS, REPORT_NS};
+use super::{Incident, Kind, NOTICED_NS, REPORT_NS, Run, Tally};
+use crate::Violation;
 use crate::clock::WORLD_UNIX_NS;
 use crate::config::{MS, SECOND};
 use crate::differential::policy;
 use crate::world::parked::Passage;
-use crate::Violation;
 
 /// The time within which hits are replicated: the heartbeat, two turns and a link.
 const REPLICATED_NS: u64 = 600 * MS;

@@ -5,8 +5,8 @@ use std::fmt;
 use gabion_admit::exact::Hold;
 use gabion_rule::{RuleIdx, Sliding};
 
-use crate::config::{Fault, SimRule, WorldConfig, MS, SECOND};
-use crate::network::{NetworkFault, CALM};
+use crate::config::{Fault, MS, SECOND, SimRule, WorldConfig};
+use crate::network::{CALM, NetworkFault};
 use crate::rng::Rng;
 use crate::swarm::{bucket, fixed, sliding};
 use crate::world::parked::{Call, Response};

@@ -14,11 +14,11 @@ mod plan;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use gabion_pipeline::internal::leases::{Custody, Lease};
-use gabion_pipeline::internal::lifecycle::{End, Lifecycle};
+use gabion_pipeline::leases::{Custody, Lease};
+use gabion_pipeline::lifecycle::{End, Lifecycle};
 use gabion_pump::internal::Instruction;
-use gabion_rule::internal::in_flight::Report;
-use gabion_rule::internal::queue::Tenant;
+use gabion_rule::in_flight::Report;
+use gabion_rule::queue::Tenant;
 use gabion_rule::{Holds, Key};
 use gabion_table::in_flight::{InUse, Slots as _};
 use gabion_wire::internal::Release;
@@ -27,7 +27,7 @@ use crate::config::{Fault, MS, SECOND};
 use crate::member::key;
 use crate::world::holding::Holding;
 use crate::{Violation, World};
-use plan::{Action, Plan, Visit, USERS};
+use plan::{Action, Plan, USERS, Visit};
 
 /// How soon a parked request sees its ruling, and a member that stops takes its next step.
 const STEP_NS: u64 = 2 * MS;

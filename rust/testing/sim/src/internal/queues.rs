@@ -1,9 +1,9 @@
 //! Gives the rules of a simulated cluster queues.
 
-use gabion_pipeline::internal::lifecycle::Charging;
+use gabion_pipeline::lifecycle::Charging;
 use gabion_pump::internal::Instruction;
-use gabion_rule::internal::queue::{Queue, Tenant};
 use gabion_rule::Holds;
+use gabion_rule::queue::{Queue, Tenant};
 
 use crate::slots::Holders;
 

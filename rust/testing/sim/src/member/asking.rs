@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use gabion_admit::exact::Timeout;
-use gabion_pipeline::internal::lifecycle::{Catalog, Ended, Host};
+use gabion_pipeline::lifecycle::{Catalog, Ended, Host};
 use gabion_pipeline::{Check, Store};
 use gabion_pump::internal::Instruction;
 use gabion_pump::{Command, Grants, InFlight};
-use gabion_rule::internal::in_flight::Part;
-use gabion_rule::internal::queue::{Queue, Tenant};
+use gabion_rule::in_flight::Part;
+use gabion_rule::queue::{Queue, Tenant};
 use gabion_rule::{Holds, Key, Meter, RuleIdx};
-use gabion_table::in_flight::{SlotTable, Slots};
 use gabion_table::RawMem;
+use gabion_table::in_flight::{SlotTable, Slots};
 
-use super::{identity_of, rules_of, Member, SimTable};
+use super::{Member, SimTable, identity_of, rules_of};
 use crate::adapter::check;
 use crate::config::WorldConfig;
 use crate::mem::SimMem;

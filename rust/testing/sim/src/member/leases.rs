@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use gabion_node::Now;
-use gabion_pipeline::internal::leases::{Lease, LeaseBook};
-use gabion_pipeline::internal::lifecycle::{Charging, Lifecycle};
+use gabion_pipeline::leases::{Lease, LeaseBook};
+use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_pipeline::{Finding, Store as _};
-use gabion_pump::internal::{Fate, Instruction, Lessor};
 use gabion_pump::Command;
-use gabion_rule::internal::in_flight::{Report, Transfer};
+use gabion_pump::internal::{Fate, Instruction, Lessor};
 use gabion_rule::Key;
+use gabion_rule::in_flight::{Report, Transfer};
 use gabion_wire::internal::Release;
 
-use super::asking::{instruction, Adapter};
 use super::Member;
+use super::asking::{Adapter, instruction};
 
 /// A lease's number is also the ticket of its grants. Its times are cluster times.
 #[derive(Debug)]

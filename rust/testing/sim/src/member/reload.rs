@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use gabion_pump::internal::Reload;
 
-use super::{limiters, make_table, node_tunables, signing_keys, sub_specs, Member};
+use super::{Member, limiters, make_table, node_tunables, signing_keys, sub_specs};
 use crate::config::WorldConfig;
 
 impl Member {

@@ -1,6 +1,6 @@
 //! A member's driver rests while it has no requests, as in production. spec: pmp-18
 
-use gabion_pipeline::internal::idle::Plan;
+use gabion_pipeline::idle::Plan;
 use gabion_pipeline::wake::Sleep;
 
 use super::Member;

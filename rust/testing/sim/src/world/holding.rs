@@ -2,14 +2,14 @@
 
 use gabion_admit::exact::{Ending, Ruling};
 use gabion_node::internal::Waiter;
-use gabion_pipeline::internal::lifecycle::{Decided, End, Lifecycle, Terms};
 use gabion_pipeline::Batch;
-use gabion_pump::internal::Instruction;
+use gabion_pipeline::lifecycle::{Decided, End, Lifecycle, Terms};
 use gabion_pump::Command;
-use gabion_rule::internal::queue::Tenant;
+use gabion_pump::internal::Instruction;
+use gabion_rule::queue::Tenant;
 use gabion_rule::{Key, RuleIdx};
 
-use super::{World, BATCH_NS};
+use super::{BATCH_NS, World};
 use crate::member::asking::instruction;
 
 /// A request that goes through the life cycle at one member.

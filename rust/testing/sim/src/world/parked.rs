@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use gabion_admit::exact::{Claim, Hold, Lapse, Ruling, Timeout};
 use gabion_admit::Outcome;
-use gabion_pipeline::exact::Waited;
-use gabion_pipeline::internal::lifecycle::{reports, Charging, Decided, End, Lifecycle, Terms};
-use gabion_pipeline::wake::HitWeight;
+use gabion_admit::exact::{Claim, Hold, Lapse, Ruling, Timeout};
 use gabion_pipeline::Batch;
+use gabion_pipeline::exact::Waited;
+use gabion_pipeline::lifecycle::{Charging, Decided, End, Lifecycle, Terms, reports};
+use gabion_pipeline::wake::HitWeight;
 use gabion_pump::Command;
 use gabion_rule::{Counted, RuleIdx};
 
-use super::{Answer, Event, World, BATCH_NS};
+use super::{Answer, BATCH_NS, Event, World};
 use crate::adapter::check;
 use crate::clock::WORLD_UNIX_NS;
 use crate::config::SECOND;

@@ -4,7 +4,7 @@ use gabion_admit::{Outcome, Plan};
 use gabion_rule::{Key, RuleIdx};
 
 use super::parked::Call;
-use super::{head_ahead, Answer, World};
+use super::{Answer, World, head_ahead};
 use crate::adapter::check;
 use crate::config::Plant;
 use crate::member;

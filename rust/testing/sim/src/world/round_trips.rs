@@ -1,8 +1,8 @@
 //! How many round trips a request under several exact rules takes.
 
-use super::parked::Call;
 use super::World;
-use crate::config::{WorldConfig, MS, SECOND};
+use super::parked::Call;
+use crate::config::{MS, SECOND, WorldConfig};
 use crate::swarm::fixed;
 
 const ROUND_TRIP_NS: u64 = 150 * MS;

@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 use gabion_node::{Progress, Slot, Tunables};
 use gabion_wire::Tombstone;
 
-use super::tenants::{rules, Tenants};
-use super::weeks::{Outcome, Tally, Week};
 use super::Year;
-use crate::config::{Fault, WorldConfig, MS, SECOND};
-use crate::network::{NetworkFault, CALM};
-use crate::rng::Rng;
+use super::tenants::{Tenants, rules};
+use super::weeks::{Outcome, Tally, Week};
 use crate::World;
+use crate::config::{Fault, MS, SECOND, WorldConfig};
+use crate::network::{CALM, NetworkFault};
+use crate::rng::Rng;
 
 /// A deployment replaces a quarter of the members at a time, as Kubernetes does by default.
 const WAVES: usize = 4;

@@ -6,16 +6,16 @@ use gabion_oracle::{BoundReport, Finding, History, Request, Rule};
 use gabion_rule::RuleIdx;
 
 use super::weeks::Tally;
-use super::{Year, DAY, HOUR};
+use super::{DAY, HOUR, Year};
+use crate::World;
 use crate::adapter::check;
 use crate::clock::WORLD_UNIX_NS;
-use crate::config::{SimRule, MS};
+use crate::config::{MS, SimRule};
 use crate::differential::policy;
 use crate::member;
 use crate::rng::Rng;
 use crate::swarm::{bucket, fixed};
 use crate::truth::Life;
-use crate::World;
 
 pub(super) const RULE_NAMES: [&str; 4] = ["month", "year", "bucket", "hour"];
 /// The short rule. Tenants use the ones before it.

@@ -4,8 +4,8 @@ use std::fmt;
 
 use gabion_oracle::{Finding, Kind};
 
-use super::tenants::RULE_NAMES;
 use super::DAY;
+use super::tenants::RULE_NAMES;
 use crate::clock::WORLD_UNIX_NS;
 
 /// The target: how many times its value in the first week a figure may have in the last.

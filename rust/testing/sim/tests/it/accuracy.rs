@@ -1,10 +1,10 @@
 //! Over-admission, replication lag and traffic.
 
-use gabion_sim::config::{Keys, Load, WorldConfig, MS, SECOND};
+use gabion_sim::World;
+use gabion_sim::config::{Keys, Load, MS, SECOND, WorldConfig};
 use gabion_sim::member::key;
 use gabion_sim::network::CALM;
 use gabion_sim::swarm::fixed;
-use gabion_sim::World;
 
 const HOUR: u64 = 3_600 * SECOND;
 

@@ -1,9 +1,9 @@
 //! Compares the reported bound with the actual over-admission.
 
-use gabion_sim::config::{Keys, Load, WorldConfig, MS, SECOND};
+use gabion_sim::World;
+use gabion_sim::config::{Keys, Load, MS, SECOND, WorldConfig};
 use gabion_sim::member::key;
 use gabion_sim::swarm::fixed;
-use gabion_sim::World;
 
 /// The largest bound that any member reports now.
 fn reported(world: &World) -> u64 {

@@ -1,9 +1,9 @@
 //! `pace: exact`: the first seeds of the campaign, its injected bugs, and scripted cases.
 
-use gabion_sim::config::{Fault, Keys, Load, SimRule, WorldConfig, MS, SECOND};
-use gabion_sim::exact::{run, Bug, Tally};
+use gabion_sim::config::{Fault, Keys, Load, MS, SECOND, SimRule, WorldConfig};
+use gabion_sim::exact::{Bug, Tally, run};
 use gabion_sim::swarm::{bucket, fixed};
-use gabion_sim::{scenario, World};
+use gabion_sim::{World, scenario};
 use gabion_wire::Message;
 
 const HOUR: u64 = 3_600 * SECOND;

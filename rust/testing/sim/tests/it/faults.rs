@@ -1,9 +1,9 @@
 //! Each kind of fault on its own, with explicit expected counts.
 
-use gabion_sim::config::{Fault, WorldConfig, MS, SECOND};
+use gabion_sim::World;
+use gabion_sim::config::{Fault, MS, SECOND, WorldConfig};
 use gabion_sim::network::{Delay, LinkDelay};
 use gabion_sim::swarm::fixed;
-use gabion_sim::World;
 
 use crate::scenarios::{hits, settled, views};
 

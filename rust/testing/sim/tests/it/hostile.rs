@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use gabion_sim::config::{WorldConfig, MS, SECOND};
+use gabion_sim::World;
+use gabion_sim::config::{MS, SECOND, WorldConfig};
 use gabion_sim::member::key;
 use gabion_sim::swarm::fixed;
-use gabion_sim::World;
 
 const HOUR: u64 = 3_600 * SECOND;
 

@@ -2,7 +2,7 @@
 
 use gabion_oracle::{Kind, Summary};
 use gabion_rule::Sliding;
-use gabion_sim::config::{Plant, SimRule, WorldConfig, MS, SECOND};
+use gabion_sim::config::{MS, Plant, SECOND, SimRule, WorldConfig};
 use gabion_sim::differential::{Trial, Workload};
 use gabion_sim::rng::Rng;
 use gabion_sim::swarm::{bucket, fixed, sliding};
@@ -274,11 +274,13 @@ fn a_rate_raised_by_restart_applies_from_then_on() {
     trial.roll_out();
     trial.complete_operations();
     assert!((36..=41).contains(&burst(&mut trial, 0, 100)));
-    assert!(trial
-        .finish()
-        .findings
-        .iter()
-        .all(|finding| finding.kind != Kind::WrongDenial));
+    assert!(
+        trial
+            .finish()
+            .findings
+            .iter()
+            .all(|finding| finding.kind != Kind::WrongDenial)
+    );
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! The excess of each pace under a burst of ten times the limit.
 
 use gabion_rule::Pace;
-use gabion_sim::config::{WorldConfig, MS, SECOND};
+use gabion_sim::World;
+use gabion_sim::config::{MS, SECOND, WorldConfig};
 use gabion_sim::member::key;
 use gabion_sim::network::NetworkFault;
 use gabion_sim::swarm::fixed;
-use gabion_sim::World;
 
 const MEMBERS: usize = 16;
 const LIMIT: u32 = 1_000;

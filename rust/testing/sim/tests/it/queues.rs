@@ -3,10 +3,10 @@
 mod rates;
 mod slots;
 
-use gabion_rule::internal::queue::Queue;
 use gabion_rule::Holds;
-use gabion_sim::config::{SimRule, WorldConfig, MS, SECOND};
-use gabion_sim::network::{NetworkFault, CALM};
+use gabion_rule::queue::Queue;
+use gabion_sim::config::{MS, SECOND, SimRule, WorldConfig};
+use gabion_sim::network::{CALM, NetworkFault};
 use gabion_sim::rng::Rng;
 use gabion_sim::slots::Holders;
 use gabion_sim::swarm::fixed;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use gabion_node::Note;
-use gabion_sim::config::{Fault, WorldConfig, MS, SECOND};
-use gabion_sim::swarm::fixed;
 use gabion_sim::World;
+use gabion_sim::config::{Fault, MS, SECOND, WorldConfig};
+use gabion_sim::swarm::fixed;
 
 const HOUR: u64 = 3_600 * SECOND;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use gabion_sim::config::{Plant, WorldConfig};
 use gabion_sim::run::{run_caught, run_seed};
 use gabion_sim::scenario::{parse, read, text, write};
-use gabion_sim::shrink::{shrink, TRIES};
+use gabion_sim::shrink::{TRIES, shrink};
 use gabion_sim::swarm;
 
 /// The injected bugs whose scenarios are shrunk, covering most checkers.

@@ -1,7 +1,7 @@
 //! Slots in use across a simulated cluster. The oracle is a count of the requests in flight.
 
-use gabion_sim::config::{Fault, WorldConfig, MS, SECOND};
-use gabion_sim::network::{NetworkFault, CALM};
+use gabion_sim::config::{Fault, MS, SECOND, WorldConfig};
+use gabion_sim::network::{CALM, NetworkFault};
 use gabion_sim::rng::Rng;
 use gabion_sim::slots::Holders;
 use gabion_sim::swarm::fixed;

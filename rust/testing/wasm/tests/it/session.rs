@@ -1,7 +1,7 @@
 //! Commands, seeking, export and replay.
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation)]
 
-use gabion_sim::{scenario, World};
+use gabion_sim::{World, scenario};
 use gabion_wasm::session::Session;
 use serde_json::Value;
 
@@ -212,9 +212,11 @@ fn a_command_given_after_seeking_back_replays_exactly() {
     session.live().forget_later();
     let info: Value = serde_json::from_str(&session.info()).unwrap();
     let recorded = info["recorded"].as_array().unwrap();
-    assert!(recorded
-        .iter()
-        .all(|held| held["at_ns"].as_u64().unwrap() <= 2 * SECOND));
+    assert!(
+        recorded
+            .iter()
+            .all(|held| held["at_ns"].as_u64().unwrap() <= 2 * SECOND)
+    );
 }
 
 #[test]

@@ -5,7 +5,7 @@ use gabion_rule::{Mode, RuleIdx};
 use crate::admin::derived::is_for_listed_networks;
 use crate::instance::{Instance, Limit};
 use crate::internal::history::rule_id;
-use crate::pipeline::internal::activity::UNMATCHED_MIN;
+use crate::pipeline::activity::UNMATCHED_MIN;
 
 /// A rule's requests at this member.
 #[derive(Clone, Copy)]

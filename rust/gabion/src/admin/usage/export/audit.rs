@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use gabion_rule::internal::lists::{list_of, Location};
-use gabion_rule::internal::own_limits::limit_from;
+use gabion_rule::lists::{Location, list_of};
+use gabion_rule::own_limits::limit_from;
 use gabion_rule::{Key, Mode, Overdraft};
 
 use super::counters::STRANGER;
 use super::{Candidate, Customers};
+use crate::admin::Admin;
 use crate::admin::usage::gaps::Gaps;
 use crate::admin::usage::period::Period;
-use crate::admin::usage::{limit_of, Meters, Quota};
-use crate::admin::Admin;
+use crate::admin::usage::{Meters, Quota, limit_of};
 use crate::instance::Limit;
 use crate::internal::billing::is_billed;
 
@@ -102,10 +102,10 @@ impl<A: Admin> Meters<'_, A> {
         if unlisted.is_empty() {
             return;
         }
-        if let Some(list) = list_of(customers.attribute) {
-            if let Some(Location::Url(_)) = list.source.as_ref().map(|own| &own.location) {
-                gaps.of_pending_poll(name, &list.status());
-            }
+        if let Some(list) = list_of(customers.attribute)
+            && let Some(Location::Url(_)) = list.source.as_ref().map(|own| &own.location)
+        {
+            gaps.of_pending_poll(name, &list.status());
         }
         let most = match stranger {
             Some(_) => self.limit_without_entry(&rule.limit, from),

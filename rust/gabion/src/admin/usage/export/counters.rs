@@ -2,13 +2,13 @@
 
 use std::cell::Cell;
 
-use gabion_rule::internal::attributes::{excludes, with_given};
+use gabion_rule::attributes::given::{excludes, with_given};
 use gabion_rule::{Key, KeyHasher, Matching, RuleIdx};
 
 use super::customers::{Column, Customer, Customers};
-use crate::admin::usage::period::SECOND_NS;
-use crate::admin::usage::Meters;
 use crate::admin::Admin;
+use crate::admin::usage::Meters;
+use crate::admin::usage::period::SECOND_NS;
 use crate::instance::Limit;
 use crate::internal::billing::counts_by;
 use crate::pipeline::Entry;

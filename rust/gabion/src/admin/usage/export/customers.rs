@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::attributes::Scope;
-use gabion_rule::internal::lists::{entries_of, is_lookup, list_of, Snapshot};
+use gabion_rule::attributes::given::Scope;
+use gabion_rule::lists::{Snapshot, entries_of, is_lookup, list_of};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Rule, RuleTable};
 
+use crate::admin::Response;
 use crate::admin::commands::hint;
 use crate::admin::error::ErrorCode;
-use crate::admin::Response;
 use crate::internal::billing::{Entry, FormerEntries, Names, Tracked};
 
 /// Where the entries of a member's lookups are.

@@ -4,7 +4,7 @@ use gabion_table::Mem as _;
 
 use super::RuleNotes;
 use crate::internal::history::History;
-use crate::stats::{RuleCounts, LEFT_OUT};
+use crate::stats::{LEFT_OUT, RuleCounts};
 
 /// Tells these slots from the others.
 const TAG: u64 = u64::from_be_bytes(*b"presence");

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use gabion_rule::internal::network::Prefixes;
+use gabion_rule::network::Prefixes;
 
 use gabion_rule::attributes::Networks;
 use smallvec::SmallVec;

@@ -1,10 +1,10 @@
 //! Checks keys and values, whatever format they came in, and builds the entries.
 
-use gabion_rule::internal::lists::{BadLine, Builder, BARE_VALUE};
+use gabion_rule::lists::{BARE_VALUE, BadLine, Builder};
 
-use super::header::{position, Header};
+use super::header::{Header, position};
 use super::remarks::{Remark, Remarks};
-use super::{addresses, Account, Fault, Format, Parsed, Unit};
+use super::{Account, Fault, Format, Parsed, Unit, addresses};
 use crate::denied::credential::credential_start;
 use crate::internal::masking::MASK;
 use crate::sampling::text::is_unprintable;

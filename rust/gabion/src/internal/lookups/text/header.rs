@@ -1,7 +1,7 @@
 //! Finds the header row of a table, and in it the columns of the keys and the values.
 
 use super::rows::{Csv, Line, Lines, Row, Separator};
-use super::{addresses, Format};
+use super::{Format, addresses};
 
 /// A header may follow this many lines of titles.
 const TITLE_LINES_MAX: usize = 12;

@@ -9,11 +9,11 @@ use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 use serde_json_path::JsonPath;
 
+use super::Format;
 use super::collect::Collector;
 use super::header::{are_ends, position};
 use super::remarks::Remark;
-use super::rows::{trim, Line, Lines};
-use super::Format;
+use super::rows::{Line, Lines, trim};
 
 struct Selection<'f> {
     format: &'f Format,

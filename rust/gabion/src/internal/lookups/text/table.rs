@@ -1,11 +1,11 @@
 //! Reads the rows of a table or of a plain list.
 
-use super::addresses;
-use super::collect::{is_null, Collector};
-use super::header::{is_comment, Extent, Header};
-use super::remarks::Remark;
-use super::rows::{without_comment, Csv, Line, Lines, Row, Separator};
 use super::Format;
+use super::addresses;
+use super::collect::{Collector, is_null};
+use super::header::{Extent, Header, is_comment};
+use super::remarks::Remark;
+use super::rows::{Csv, Line, Lines, Row, Separator, without_comment};
 
 struct Table<'f> {
     format: &'f Format,

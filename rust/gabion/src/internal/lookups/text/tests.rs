@@ -324,11 +324,12 @@ fn a_line_that_would_demote_a_customer_is_refused() {
 fn the_good_rows_of_a_faulty_text_are_kept_apart() {
     let text = "user,plan\nann,pro\nbob,gold\ncy,\"5\ndan,7\nann,9\n";
     let all = parsed(text, &checked("TIERS, limit_from: plan"));
-    assert!(all
-        .fault
-        .unwrap()
-        .to_string()
-        .ends_with("2 more rows are bad"));
+    assert!(
+        all.fault
+            .unwrap()
+            .to_string()
+            .ends_with("2 more rows are bad")
+    );
     assert!(all.entries.is_partial());
     assert_eq!(shown(&all.entries), "ann=pro|dan=7");
     for (text, is_plausible) in [

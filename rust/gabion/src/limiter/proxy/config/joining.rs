@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_rule::attributes::Attributes;
-use gabion_rule::internal::attributes::{join, Part};
+use gabion_rule::attributes::given::{Part, join};
 use gabion_rule::policy::Policy;
 
 use super::{Config, NO_RULES};

@@ -3,17 +3,17 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use gabion_testkit::envoy_config::{filter, module_filter, ANY_PORT};
-use gabion_testkit::member::{config_text, free_udp_ports, module_text, Member};
-use gabion_testkit::process::Process;
 use gabion_testkit::RunDir;
-use serde_json::{json, Value};
+use gabion_testkit::envoy_config::{ANY_PORT, filter, module_filter};
+use gabion_testkit::member::{Member, config_text, free_udp_ports, module_text};
+use gabion_testkit::process::Process;
+use serde_json::{Value, json};
 
+use crate::BenchError;
 use crate::served::ratio::one_rule;
 use crate::served::{single, versus};
-use crate::site::{USERS, USER_HEADER};
+use crate::site::{USER_HEADER, USERS};
 use crate::system::Core;
-use crate::BenchError;
 
 /// The parts of a variant that depend on its limiter.
 #[derive(Default)]

@@ -9,8 +9,8 @@ mod registry;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 
-use gabion_envoy_e2e::doors::{wire, Answer, Doors};
 use gabion_envoy_e2e::AnyError;
+use gabion_envoy_e2e::doors::{Answer, Doors, wire};
 
 fn main() -> ExitCode {
     let name = std::env::args().nth(1).unwrap_or_default();

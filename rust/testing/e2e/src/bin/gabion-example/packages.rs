@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use gabion_envoy_e2e::doors::{until, wire, Answer, Cluster, Doors, Programs};
 use gabion_envoy_e2e::AnyError;
+use gabion_envoy_e2e::doors::{Answer, Cluster, Doors, Programs, until, wire};
 
 use crate::{check, explain, heading, introduce, print, proxies};
 

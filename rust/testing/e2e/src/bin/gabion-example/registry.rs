@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use gabion_envoy_e2e::doors::{until, wire, Cluster, Doors, Programs};
 use gabion_envoy_e2e::AnyError;
+use gabion_envoy_e2e::doors::{Cluster, Doors, Programs, until, wire};
 
 use crate::{burst, check, explain, heading, introduce, print, proxies};
 

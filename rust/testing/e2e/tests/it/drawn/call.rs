@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use gabion_testkit::raw::{Connection, Response};
 use gabion_testkit::wait::PATIENCE;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::fleet::Fleet;
 use super::policy::{EDGE, SITE};
-use super::scenario::{Location, Member, Port, Request, DENIED_LATER, UNANSWERED};
+use super::scenario::{DENIED_LATER, Location, Member, Port, Request, UNANSWERED};
 
 pub(super) struct Call {
     id: u64,

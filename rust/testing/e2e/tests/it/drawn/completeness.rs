@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::internal::admin::{Method, Route, ROUTES};
+use gabion::internal::admin::{Method, ROUTES, Route};
 use gabion::rule::options::OPTIONS;
 use gabion_testkit::process::without_settings;
-use gabion_testkit::{source_root, Scratch};
+use gabion_testkit::{Scratch, source_root};
 
 use super::draw;
 use super::draw::rules::FEATURES;
-use super::draw::steps::{operation_of, OPERATIONS};
+use super::draw::steps::{OPERATIONS, operation_of};
 use super::fleet::files;
 use super::ideal::{Ideal, Verdict};
-use super::scenario::{word, Member, Scenario, Step};
+use super::scenario::{Member, Scenario, Step, word};
 
 /// Options that the generator leaves out, and why.
 const NOT_DRAWN: [(&str, &str); 5] = [

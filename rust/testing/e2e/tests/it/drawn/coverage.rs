@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::draw::rules::{can_share_a_rule, FEATURES, UNRELEASED};
-use super::draw::steps::{operation_of, OPERATIONS};
+use super::draw::rules::{FEATURES, UNRELEASED, can_share_a_rule};
+use super::draw::steps::{OPERATIONS, operation_of};
 use super::ideal::Ideal;
 use super::policy::Rule;
 use super::scenario::Scenario;

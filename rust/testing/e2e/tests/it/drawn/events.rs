@@ -9,7 +9,7 @@ use super::draw::CREDENTIAL;
 use super::ideal::select::Check;
 use super::ideal::{Ideal, Outcome, Verdict};
 use super::reports::is_key_of;
-use super::run::{about, Finding};
+use super::run::{Finding, about};
 use super::scenario::{Request, Step};
 
 /// The day on which a period starts or ends, numbered from 1970.

@@ -6,8 +6,8 @@ use super::draw::CREDENTIAL;
 use super::ideal::counter::Span;
 use super::ideal::periods::first_day;
 use super::ideal::select::Check;
-use super::reports::{items, Reports};
-use super::run::{about, Finding};
+use super::reports::{Reports, items};
+use super::run::{Finding, about};
 use super::scenario::{Client, Member};
 
 impl Reports<'_> {

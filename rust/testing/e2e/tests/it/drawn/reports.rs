@@ -7,13 +7,13 @@ use serde_json::Value;
 
 use super::call::entries;
 use super::draw::CREDENTIAL;
-use super::fleet::files::PROBE_LIMIT;
 use super::fleet::Fleet;
-use super::ideal::select::{check_of, Check};
+use super::fleet::files::PROBE_LIMIT;
+use super::ideal::select::{Check, check_of};
 use super::ideal::{Ideal, Outcome};
-use super::policy::{Mode, Rule, EDGE};
-use super::run::{about, Finding};
-use super::scenario::{word, Client, Member, Release, Request, Standing};
+use super::policy::{EDGE, Mode, Rule};
+use super::run::{Finding, about};
+use super::scenario::{Client, Member, Release, Request, Standing, word};
 
 /// What a step can have changed.
 pub(super) enum Scope {

@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 use gabion_testkit::raw::Response;
 use gabion_testkit::wait::poll;
 
-use super::call::{probe, Call, Seen};
+use super::call::{Call, Seen, probe};
 use super::events::Expected;
-use super::fleet::files::PROBE_LIMIT;
 use super::fleet::Fleet;
+use super::fleet::files::PROBE_LIMIT;
 use super::ideal::{Ideal, Outcome, Pacing, Verdict};
 use super::policy::Term;
-use super::policy::{Rule, FLAG};
+use super::policy::{FLAG, Rule};
 use super::reports::{self, Reports, Scope};
-use super::scenario::{word, Member, Port, Request, Scenario, Standing, Step, DAY_S};
+use super::scenario::{DAY_S, Member, Port, Request, Scenario, Standing, Step, word};
 use history::Denials;
 
 /// How much too early a delayed request may go on.

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::policy::{compact, Customer, Customers, Mode, Policy, Rule, Term};
+use super::policy::{Customer, Customers, Mode, Policy, Rule, Term, compact};
 
 pub(super) const DAY_S: u64 = 86_400;
 /// How long before midnight a late run starts: longer than a run, and within a queue's timeout.

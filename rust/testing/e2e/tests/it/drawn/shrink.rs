@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::ideal::Ideal;
-use super::policy::{compact, Entry, Rule};
+use super::policy::{Entry, Rule, compact};
 use super::run::Finding;
 use super::scenario::{Scenario, Setup};
 

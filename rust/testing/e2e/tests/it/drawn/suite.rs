@@ -9,7 +9,7 @@ use gabion_testkit::wait::PATIENCE;
 use super::coverage::Coverage;
 use super::draw;
 use super::ideal::Ideal;
-use super::run::{run, Finding};
+use super::run::{Finding, run};
 use super::scenario::Scenario;
 use super::shrink::Shrinker;
 

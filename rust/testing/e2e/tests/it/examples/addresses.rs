@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use gabion_envoy_e2e::doors::{until, wire, Cluster, Doors};
+use gabion_envoy_e2e::doors::{Cluster, Doors, until, wire};
 
 use crate::examples::common::{checked, denied_by, name, policy, registry};
 

@@ -2,14 +2,14 @@
 
 use std::process::Command;
 
-use gabion_envoy_e2e::doors::{wire, Programs};
+use gabion_envoy_e2e::doors::{Programs, wire};
 use gabion_testkit::member::free_udp_ports;
-use gabion_testkit::nginx::{free_tcp_port, Nginx, NginxSpec};
+use gabion_testkit::nginx::{Nginx, NginxSpec, free_tcp_port};
 use gabion_testkit::process::Process;
 use gabion_testkit::wait::{avoid_midnight, block_on, until};
-use gabion_testkit::{source_root, RunDir};
+use gabion_testkit::{RunDir, source_root};
 
-use crate::examples::sharing::{assert_shared, Adapter, ADMIN_LOCATION, NGINX_ADMIN};
+use crate::examples::sharing::{ADMIN_LOCATION, Adapter, NGINX_ADMIN, assert_shared};
 
 #[test]
 fn an_axum_service_shares_a_limit_with_nginx() {

@@ -2,17 +2,17 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::sync::mpsc::{channel, Receiver};
 use std::sync::Barrier;
+use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
 
 use gabion::{Cluster, Limiter};
-use gabion_envoy_e2e::doors::{wire, Programs};
+use gabion_envoy_e2e::doors::{Programs, wire};
 use gabion_testkit::envoy::{self, Envoy};
-use gabion_testkit::member::{free_udp_ports, start_cluster, start_member, ClusterSpec, Member};
+use gabion_testkit::member::{ClusterSpec, Member, free_udp_ports, start_cluster, start_member};
 use gabion_testkit::nginx::{Nginx, NginxSpec};
-use gabion_testkit::wait::{avoid_midnight, block_on, wait_for, PATIENCE};
-use gabion_testkit::{source_root, RunDir};
+use gabion_testkit::wait::{PATIENCE, avoid_midnight, block_on, wait_for};
+use gabion_testkit::{RunDir, source_root};
 use serde_json::Value;
 
 use crate::examples::common::replaced;

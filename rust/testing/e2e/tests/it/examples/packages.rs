@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use gabion_envoy_e2e::doors::{until, wire, Cluster, Doors};
+use gabion_envoy_e2e::doors::{Cluster, Doors, until, wire};
 
 use crate::examples::common::{denied_by, name, packages, statuses};
-use crate::examples::sharing::{assert_shared, Adapter};
+use crate::examples::sharing::{Adapter, assert_shared};
 
 const FLAG: &str = "virtual_registries_skip_authenticated_throttles";
 const MAVEN: &str =

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use gabion::{Families, Limiter};
-use gabion_envoy_e2e::doors::{compare, wire, Answer, Cluster, Doors, Programs};
+use gabion_envoy_e2e::doors::{Answer, Cluster, Doors, Programs, compare, wire};
 use gabion_testkit::envoy::{self, Envoy};
-use gabion_testkit::envoy_config::{bootstrap, cluster, listener, module_filter, route, ANY_PORT};
+use gabion_testkit::envoy_config::{ANY_PORT, bootstrap, cluster, listener, module_filter, route};
 use gabion_testkit::port;
 use gabion_testkit::wait::block_on;
 use serde_json::json;

@@ -1,8 +1,8 @@
 //! The harness itself, with a rule that needs nothing of the examples' policies.
 
-use gabion_envoy_e2e::doors::{wire, Cluster, Doors, Programs};
+use gabion_envoy_e2e::doors::{Cluster, Doors, Programs, wire};
 
-use crate::examples::sharing::{assert_shared, with_admin, Adapter};
+use crate::examples::sharing::{Adapter, assert_shared, with_admin};
 
 const RULE: &str = "limits:\n- {name: per, domain: registry, rate: 3r/d, raw_body: later, \
                     descriptors: [{key: path}, {key: peer}]}\n";

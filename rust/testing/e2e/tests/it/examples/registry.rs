@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use gabion_envoy_e2e::doors::{until, wire, Cluster, Doors};
+use gabion_envoy_e2e::doors::{Cluster, Doors, until, wire};
 use gabion_loader::local::source_root;
 
 use crate::examples::common::{
-    checked, denied_by, name, printed, registry, registry_at, statuses, OCI_BODY,
+    OCI_BODY, checked, denied_by, name, printed, registry, registry_at, statuses,
 };
-use crate::examples::sharing::{assert_shared, Adapter};
+use crate::examples::sharing::{Adapter, assert_shared};
 
 /// Rates with negligible refill during a test, and a trusted local proxy.
 const NO_REFILL: &str = "global_rps = 0.001\nper_ip_rps = 0.001\nburst = 5\n\

@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use gabion_envoy_e2e::doors::Programs;
-use gabion_testkit::nginx::{free_tcp_port, launch, TEMP_PATHS};
+use gabion_testkit::nginx::{TEMP_PATHS, free_tcp_port, launch};
 use gabion_testkit::process::without_settings;
 use gabion_testkit::wait::block_on;
 use gabion_testkit::{AssertText as _, Scratch};

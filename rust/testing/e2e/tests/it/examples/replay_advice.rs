@@ -3,16 +3,16 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use gabion_envoy_e2e::doors::{wire, Programs};
-use gabion_testkit::envoy_config::{
-    bootstrap, cluster, filter, listener, module_filter, route, ANY_PORT,
-};
-use gabion_testkit::member::{launch as launch_gabiond, Ports};
-use gabion_testkit::nginx::{free_tcp_port, launch, TEMP_PATHS};
-use gabion_testkit::process::{without_settings, Process};
-use gabion_testkit::wait::block_on;
+use gabion_envoy_e2e::doors::{Programs, wire};
 use gabion_testkit::Scratch;
-use serde_json::{json, Value};
+use gabion_testkit::envoy_config::{
+    ANY_PORT, bootstrap, cluster, filter, listener, module_filter, route,
+};
+use gabion_testkit::member::{Ports, launch as launch_gabiond};
+use gabion_testkit::nginx::{TEMP_PATHS, free_tcp_port, launch};
+use gabion_testkit::process::{Process, without_settings};
+use gabion_testkit::wait::block_on;
+use serde_json::{Value, json};
 
 use crate::examples::replay::replay;
 use crate::module::proxy::{Backend, Proxy};

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_envoy_e2e::doors::{wire, Answer, Doors};
+use gabion_envoy_e2e::doors::{Answer, Doors, wire};
 use gabion_testkit::wait::wait_for;
 use serde_json::Value;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use gabion_envoy_e2e::doors::{until, wire};
 use gabion_envoy_e2e::start_alone;
 use gabion_loader::local::upstream::Upstream;
-use gabion_loader::local::{envoy, source_root, RunDir};
+use gabion_loader::local::{RunDir, envoy, source_root};
 use gabion_testkit::cluster::Launcher;
 use gabion_testkit::member::Member;
 use gabion_testkit::raw::Connection;

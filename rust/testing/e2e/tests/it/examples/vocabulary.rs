@@ -1,6 +1,6 @@
 //! Each policy keyword on both adapters, with the smallest policy that exercises it.
 
-use gabion_envoy_e2e::doors::{until, wire, Cluster, Doors};
+use gabion_envoy_e2e::doors::{Cluster, Doors, until, wire};
 
 use crate::examples::common::{checked, denied_by, policy, statuses};
 
@@ -290,10 +290,12 @@ fn signed_in_users_are_not_hit_by_the_anonymous_limit() {
         assert_eq!(denied.header(name), Some(value), "{denied:?}");
     }
     assert!(denied.number("retry-after") >= 1 && denied.number("x-ratelimit-reset") >= 1);
-    assert!(denied
-        .header("ratelimit")
-        .unwrap()
-        .starts_with("\"anonymous\";r=0;t="));
+    assert!(
+        denied
+            .header("ratelimit")
+            .unwrap()
+            .starts_with("\"anonymous\";r=0;t=")
+    );
 }
 
 #[test]

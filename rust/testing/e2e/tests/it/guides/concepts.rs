@@ -3,13 +3,13 @@
 use gabion::Limiter;
 use gabion_testkit::http::post;
 use gabion_testkit::wait::block_on;
-use gabion_testkit::{source_root, Scratch};
+use gabion_testkit::{Scratch, source_root};
 
 use super::envoy::module;
 use super::envoy_site::Gabiond;
 use super::nginx_site::Nginx;
 use super::page::per_day;
-use super::traffic::{ask, exhaust, ANN, BOB};
+use super::traffic::{ANN, BOB, ask, exhaust};
 use crate::module::proxy::Backend;
 
 fn policy() -> String {

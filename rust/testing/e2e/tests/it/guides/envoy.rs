@@ -2,15 +2,15 @@
 
 use std::net::SocketAddr;
 
+use gabion_testkit::Scratch;
 use gabion_testkit::port::reserve;
 use gabion_testkit::wait::wait_for;
-use gabion_testkit::Scratch;
 
-use super::envoy_site::{filters_of, whole, Gabiond, Parts};
+use super::envoy_site::{Gabiond, Parts, filters_of, whole};
 use super::page::blocks;
 use super::traffic::*;
 use crate::examples::common::replaced;
-use crate::examples::sharing::{assert_shared, Adapter};
+use crate::examples::sharing::{Adapter, assert_shared};
 use crate::module::proxy::{Backend, Proxy};
 
 blocks! {

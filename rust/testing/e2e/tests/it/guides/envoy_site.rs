@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use gabion_envoy_e2e::gabiond;
-use gabion_testkit::envoy::patient;
-use gabion_testkit::envoy_config::{cluster, socket, ANY_PORT};
-use gabion_testkit::member::{launch, Ports};
-use gabion_testkit::process::{without_settings, Process};
-use gabion_testkit::wait::block_on;
 use gabion_testkit::Scratch;
+use gabion_testkit::envoy::patient;
+use gabion_testkit::envoy_config::{ANY_PORT, cluster, socket};
+use gabion_testkit::member::{Ports, launch};
+use gabion_testkit::process::{Process, without_settings};
+use gabion_testkit::wait::block_on;
 
 use crate::module::proxy::Proxy;
 

@@ -7,11 +7,11 @@ use std::process::{Command, Output};
 use gabion_envoy_e2e::gabiond;
 use gabion_testkit::http::{get_json, post};
 use gabion_testkit::internal::ShiftedClock;
-use gabion_testkit::member::{launch, Ports};
-use gabion_testkit::process::{without_settings, Process};
-use gabion_testkit::wait::{block_on, wait_for, PATIENCE};
-use gabion_testkit::{source_root, Scratch};
-use serde_json::{json, Value};
+use gabion_testkit::member::{Ports, launch};
+use gabion_testkit::process::{Process, without_settings};
+use gabion_testkit::wait::{PATIENCE, block_on, wait_for};
+use gabion_testkit::{Scratch, source_root};
+use serde_json::{Value, json};
 
 use super::envoy_site::Gabiond;
 use super::page::blocks;

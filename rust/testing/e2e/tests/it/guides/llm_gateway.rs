@@ -8,8 +8,8 @@ use gabion_testkit::http::get_json;
 use gabion_testkit::process::Process;
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{avoid_midnight, block_on, wait_for};
-use gabion_testkit::{envoy, source_root, Scratch};
-use serde_json::{json, Value};
+use gabion_testkit::{Scratch, envoy, source_root};
+use serde_json::{Value, json};
 
 use super::nginx_site::Nginx;
 use crate::examples::common::replaced;

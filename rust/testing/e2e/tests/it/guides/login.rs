@@ -4,12 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 use gabion_testkit::process::Process;
-use gabion_testkit::{source_root, Scratch};
+use gabion_testkit::{Scratch, source_root};
 
 use super::envoy::await_calls;
-use super::envoy_site::{whole, Gabiond};
+use super::envoy_site::{Gabiond, whole};
 use super::page::{blocks, example, per_day};
-use super::traffic::{ask, Headers};
+use super::traffic::{Headers, ask};
 use crate::examples::common::replaced;
 use crate::module::proxy::Proxy;
 

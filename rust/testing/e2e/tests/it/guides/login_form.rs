@@ -5,7 +5,7 @@ use std::process::Command;
 
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::process::Process;
-use gabion_testkit::{source_root, Scratch};
+use gabion_testkit::{Scratch, source_root};
 
 use super::envoy_site::whole;
 use super::nginx_site::Nginx;

@@ -21,7 +21,7 @@ mod scraper;
 mod service;
 mod traffic;
 
-use page::{block, Block};
+use page::{Block, block};
 
 /// The configurations that are run elsewhere.
 const ELSEWHERE: &[Block] = &[

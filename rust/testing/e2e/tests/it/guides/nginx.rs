@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::mpsc::channel;
 
 use gabion_envoy_e2e::doors::wire;
+use gabion_testkit::Scratch;
 use gabion_testkit::port::reserve;
 use gabion_testkit::raw::Connection;
-use gabion_testkit::wait::{wait_for, PATIENCE};
-use gabion_testkit::Scratch;
+use gabion_testkit::wait::{PATIENCE, wait_for};
 
 use super::nginx_site::Nginx;
-use super::page::{blocks, Block};
+use super::page::{Block, blocks};
 use super::traffic::*;
 use crate::examples::common::replaced;
 use crate::examples::sharing::assert_shared;

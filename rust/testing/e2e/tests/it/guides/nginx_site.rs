@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::Command;
 
 use gabion_envoy_e2e::doors::Programs;
-use gabion_testkit::nginx::{launch, TEMP_PATHS};
-use gabion_testkit::port::reserve;
-use gabion_testkit::process::{without_settings, Process};
-use gabion_testkit::wait::block_on;
 use gabion_testkit::Scratch;
+use gabion_testkit::nginx::{TEMP_PATHS, launch};
+use gabion_testkit::port::reserve;
+use gabion_testkit::process::{Process, without_settings};
+use gabion_testkit::wait::block_on;
 
-use crate::examples::sharing::{Adapter, ADMIN_LOCATION, NGINX_ADMIN};
+use crate::examples::sharing::{ADMIN_LOCATION, Adapter, NGINX_ADMIN};
 
 const MODULE: &str = "modules/ngx_http_gabion_module.so";
 

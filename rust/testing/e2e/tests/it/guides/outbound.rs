@@ -8,8 +8,8 @@ use gabion_testkit::http::{get_json, post};
 use gabion_testkit::process::Process;
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{block_on, wait_for};
-use gabion_testkit::{source_root, Scratch};
-use serde_json::{json, Value};
+use gabion_testkit::{Scratch, source_root};
+use serde_json::{Value, json};
 
 use super::envoy_site::Gabiond;
 use super::nginx_site::Nginx;

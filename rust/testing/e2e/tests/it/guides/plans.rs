@@ -10,12 +10,12 @@ use gabion_testkit::http::{get_json, post};
 use gabion_testkit::process::Process;
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{block_on, wait_for};
-use gabion_testkit::{source_root, Scratch};
+use gabion_testkit::{Scratch, source_root};
 
 use super::envoy::module;
 use super::envoy_site::Gabiond;
 use super::nginx_site::Nginx;
-use super::page::{blocks, Block};
+use super::page::{Block, blocks};
 use super::traffic::exhaust;
 use crate::examples::common::replaced;
 use crate::module::proxy::Backend;

@@ -1,17 +1,17 @@
 //! The guide to queues.
 
-use gabion_testkit::envoy_config::{bootstrap, cluster, ANY_PORT};
+use gabion_testkit::envoy_config::{ANY_PORT, bootstrap, cluster};
 use gabion_testkit::http::get_json;
-use gabion_testkit::raw::{get_with, Connection};
+use gabion_testkit::raw::{Connection, get_with};
 use gabion_testkit::wait::{block_on, wait_for};
 
 use super::nginx_site::Nginx;
 use super::page::{blocks, example};
-use super::traffic::{ask, Silent, ANN};
+use super::traffic::{ANN, Silent, ask};
 use crate::examples::common::replaced;
 use crate::examples::sharing::NGINX_ADMIN;
-use crate::module::proxy::{plain_listener, Proxy};
-use crate::module::uploads::{assert_all_served, Upload, Windows};
+use crate::module::proxy::{Proxy, plain_listener};
+use crate::module::uploads::{Upload, Windows, assert_all_served};
 
 blocks! {
     POLICY: "queues", "size: 10";

@@ -4,8 +4,8 @@ use std::process::Command;
 
 use gabion_envoy_e2e::doors::wire;
 use gabion_envoy_e2e::gabiond;
-use gabion_testkit::wait::wait_for;
 use gabion_testkit::Scratch;
+use gabion_testkit::wait::wait_for;
 
 use super::nginx_site::Nginx;
 use super::page::blocks;

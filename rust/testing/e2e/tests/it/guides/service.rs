@@ -1,6 +1,6 @@
 //! The guides' configurations for a service that calls gabiond itself.
 
-use gabion_testkit::http::{post, Reply};
+use gabion_testkit::http::{Reply, post};
 use gabion_testkit::source_root;
 use gabion_testkit::wait::block_on;
 use serde_json::Value;

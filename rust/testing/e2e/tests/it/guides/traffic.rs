@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
-use gabion_envoy_e2e::doors::{wire, Answer};
+use gabion_envoy_e2e::doors::{Answer, wire};
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::until;
 

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{until, wait_for};
-use gabion_testkit::{port, Scratch};
+use gabion_testkit::{Scratch, port};
 
 use crate::module::listeners::{draining_for, following, gateway_of, publish};
-use crate::module::proxy::{plain_listener, Backend};
+use crate::module::proxy::{Backend, plain_listener};
 
 fn binding(names: &[&str]) -> String {
     let all = Vec::from_iter(names.iter().map(|name| format!("{name}: {{header: x-id}}")));

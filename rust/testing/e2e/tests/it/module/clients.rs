@@ -1,6 +1,6 @@
 //! Bans and exemptions of clients in the Envoy module.
 
-use crate::module::proxy::{allowing, Backend, Proxy};
+use crate::module::proxy::{Backend, Proxy, allowing};
 
 /// How many of four requests of a user pass.
 fn passed(proxy: &Proxy, user: &str, forwarded: &str) -> usize {

@@ -4,15 +4,15 @@ use std::process::Command;
 
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::envoy;
-use gabion_testkit::envoy_config::{listener, module_filter, route, ANY_PORT};
+use gabion_testkit::envoy_config::{ANY_PORT, listener, module_filter, route};
 use gabion_testkit::member::free_udp_ports;
 use gabion_testkit::wait::until;
-use gabion_testkit::{port, Scratch};
-use serde_json::{json, Value};
+use gabion_testkit::{Scratch, port};
+use serde_json::{Value, json};
 
 use crate::module::cluster::joining;
 use crate::module::listeners::{following, publish};
-use crate::module::proxy::{allowing, plain_listener, Backend, Proxy};
+use crate::module::proxy::{Backend, Proxy, allowing, plain_listener};
 
 fn http_filters(listener: &mut Value) -> &mut Vec<Value> {
     let manager = &mut listener["filter_chains"][0]["filters"][0]["typed_config"];
@@ -45,11 +45,13 @@ fn listener_updates_keep_counts_and_the_socket_and_a_rejected_one_changes_nothin
         &allowing(30).replace("burst", "brust"),
     )]);
     proxy.wait_for_stat("lds.update_rejected", 1);
-    assert!(proxy
-        .envoy
-        .process
-        .log_line("config_rejected")
-        .contains("did you mean burst?"));
+    assert!(
+        proxy
+            .envoy
+            .process
+            .log_line("config_rejected")
+            .contains("did you mean burst?")
+    );
     // The module accepts this filter, but Envoy rejects the next one.
     let mut broken = with(40);
     http_filters(&mut broken).insert(1, json!({"name": "no.such.filter"}));
@@ -90,11 +92,13 @@ fn a_rules_file_is_reloaded_when_it_changes_and_writes_need_the_token() {
     proxy.envoy.process.log_line("reloaded");
     assert_eq!(proxy.remaining("ann"), 18);
     dir.replace("policy.yaml", &policy(30).replace("key: user", "key: usr"));
-    assert!(proxy
-        .envoy
-        .process
-        .log_line("reload_refused")
-        .contains("usr, which is not bound"));
+    assert!(
+        proxy
+            .envoy
+            .process
+            .log_line("reload_refused")
+            .contains("usr, which is not bound")
+    );
     assert_eq!(proxy.remaining("ann"), 17);
     let bearer = [("authorization", "Bearer 0123456789abcdef")];
     assert_eq!(

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use gabion_testkit::wait::{avoid_midnight, wait_for};
 
-use crate::module::in_flight::{Held, HEAD};
+use crate::module::in_flight::{HEAD, Held};
 
 const RULES: &str = "
 admin_bind: 127.0.0.1:0

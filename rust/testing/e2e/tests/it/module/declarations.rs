@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::wait::{until, wait_for};
-use gabion_testkit::{port, Scratch};
+use gabion_testkit::{Scratch, port};
 use serde_json::Value;
 
 use crate::module::listeners::{draining_for, following, gateway_of, named, publish};
-use crate::module::proxy::{plain_listener, Backend, Proxy};
+use crate::module::proxy::{Backend, Proxy, plain_listener};
 
 fn policy(quota: u64) -> String {
     format!(

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::wait::wait_for;
-use gabion_testkit::{port, Scratch};
+use gabion_testkit::{Scratch, port};
 
 use crate::module::listeners::{draining_for, gateway_of, publish};
 use crate::module::proxy::Backend;

@@ -3,12 +3,12 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use gabion_testkit::envoy_config::{bootstrap, cluster, listener, module_filter, route, ANY_PORT};
+use gabion_testkit::envoy_config::{ANY_PORT, bootstrap, cluster, listener, module_filter, route};
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::wait_for;
 use serde_json::json;
 
-use crate::module::proxy::{per_user, plain_listener, Backend, Proxy};
+use crate::module::proxy::{Backend, Proxy, per_user, plain_listener};
 
 /// Envoy in front of an upstream that answers only when the test does.
 pub(crate) struct Held(pub(crate) Proxy, TcpListener);
@@ -93,12 +93,13 @@ fn a_reservation_holds_its_estimate_and_is_charged_the_real_cost() {
         client.receive().unwrap().number("x-ratelimit-remaining"),
         250
     );
-    assert!(held
-        .0
-        .envoy
-        .process
-        .log_line("cost_invalid")
-        .contains("many ***"));
+    assert!(
+        held.0
+            .envoy
+            .process
+            .log_line("cost_invalid")
+            .contains("many ***")
+    );
     let denied = held.0.as_user("ann");
     assert_eq!(denied.status, 429, "the estimate was charged");
 }

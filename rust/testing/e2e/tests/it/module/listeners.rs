@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::envoy_config::{listener, module_filter, route, typed};
 use gabion_testkit::wait::until;
-use gabion_testkit::{port, Scratch};
-use serde_json::{json, Value};
+use gabion_testkit::{Scratch, port};
+use serde_json::{Value, json};
 
 use crate::module::configuration::validate;
-use crate::module::proxy::{allowing, plain_listener, Backend, Proxy};
+use crate::module::proxy::{Backend, Proxy, allowing, plain_listener};
 
 /// Charges a hit at a listener, and returns what remains.
 pub(super) fn remaining(at: SocketAddr) -> u64 {
@@ -287,9 +287,10 @@ fn a_bad_rules_file_holds_back_only_its_own_filter() {
         teams.push(team("c", c));
         publish(&dir, &teams);
         assert_eq!([c, a].map(remaining), [9, 18]);
-        assert!(log
-            .log_line("keeps its last good rules")
-            .contains("reload_refused"));
+        assert!(
+            log.log_line("keeps its last good rules")
+                .contains("reload_refused")
+        );
         change("b", 30);
         assert_eq!([b, a].map(remaining), [28, 17]);
     }

@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use gabion_envoy_e2e::doors::{wire, Answer};
+use gabion_envoy_e2e::doors::{Answer, wire};
+use gabion_testkit::Scratch;
 use gabion_testkit::envoy::{self, Envoy};
-use gabion_testkit::envoy_config::{bootstrap, cluster, listener, module_filter, route, ANY_PORT};
+use gabion_testkit::envoy_config::{ANY_PORT, bootstrap, cluster, listener, module_filter, route};
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::wait_for;
-use gabion_testkit::Scratch;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
 /// A rule of the domain `edge` that counts `user`, with these options.

@@ -2,13 +2,13 @@
 
 use std::io::Write as _;
 
-use gabion_testkit::envoy_config::{listener, module_filter, route, ANY_PORT};
+use gabion_testkit::Scratch;
+use gabion_testkit::envoy_config::{ANY_PORT, listener, module_filter, route};
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::wait_for;
-use gabion_testkit::Scratch;
 use serde_json::json;
 
-use crate::module::in_flight::{Held, HEAD};
+use crate::module::in_flight::{HEAD, Held};
 use crate::module::proxy::per_user;
 
 /// On a slow machine, an ask that lapsed would be decided out of turn.

@@ -1,10 +1,10 @@
 //! The filters of `examples/envoy-module`, in a plain Envoy.
 
 use gabion::rule::policy::yaml::{self, Node, Value as Yaml};
-use gabion_testkit::envoy_config::{filter, listener, route, ANY_PORT};
+use gabion_testkit::envoy_config::{ANY_PORT, filter, listener, route};
 use gabion_testkit::wait::avoid_midnight;
-use gabion_testkit::{envoy, port, source_root, Scratch};
-use serde_json::{json, Value};
+use gabion_testkit::{Scratch, envoy, port, source_root};
+use serde_json::{Value, json};
 
 use crate::module::proxy::{Backend, Proxy};
 

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::envoy::render;
-use gabion_testkit::envoy_config::{filter, listener, module_filter, route, typed, ANY_PORT};
+use gabion_testkit::envoy_config::{ANY_PORT, filter, listener, module_filter, route, typed};
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{avoid_midnight, block_on};
 use gabion_testkit::{procfs, source_root};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::module::proxy::{allowing, per_user, plain_listener, Backend, Proxy};
+use crate::module::proxy::{Backend, Proxy, allowing, per_user, plain_listener};
 
 #[test]
 fn the_shipped_example_limits_and_reports() {
@@ -218,11 +218,13 @@ limits:
         [[200; 4]; 4]
     );
     proxy.envoy.process.log_line("/download would_deny trial");
-    assert!(proxy
-        .envoy
-        .process
-        .log_line("unknown_domain")
-        .contains("flies"));
+    assert!(
+        proxy
+            .envoy
+            .process
+            .log_line("unknown_domain")
+            .contains("flies")
+    );
     proxy.wait_for_stat("gabion_fail_open.cause.no_domain", 4);
     // The dry run saw each request once, although an upload has two descriptors.
     proxy.wait_for_stat("gabion_rule_allowed.domain.files.rule.trial", 1);
@@ -325,11 +327,13 @@ fn a_panic_admits_the_request_and_is_reported() {
     };
     let proxy = Proxy::start_with(&config.to_string(), plant);
     assert_eq!([0; 3].map(|_| proxy.as_user("ann").status), [200; 3]);
-    assert!(proxy
-        .envoy
-        .process
-        .log_line("planted by a test")
-        .contains("[error]"));
+    assert!(
+        proxy
+            .envoy
+            .process
+            .log_line("planted by a test")
+            .contains("[error]")
+    );
     proxy.wait_for_stat("gabion_fail_open.cause.internal", 3);
     let page = wire::ask(
         proxy.envoy.admin,

@@ -2,10 +2,10 @@
 
 use gabion_testkit::member::free_udp_ports;
 use gabion_testkit::wait::wait_for;
-use gabion_testkit::{port, Scratch};
+use gabion_testkit::{Scratch, port};
 
 use crate::module::cluster::joining;
-use crate::module::proxy::{allowing, plain_listener, Backend, Proxy};
+use crate::module::proxy::{Backend, Proxy, allowing, plain_listener};
 
 /// Only an exit or a successor makes it save.
 fn with_state_file(dir: &Scratch) -> String {
@@ -84,9 +84,10 @@ fn a_hot_restart_hands_over_counts_by_the_state_file() {
 fn a_hot_restart_with_neither_says_that_counts_are_lost() {
     let backend = Backend::start();
     let new = hot_restart(&backend, "");
-    assert!(new
-        .envoy
-        .process
-        .log_line("counts_not_handed_over")
-        .contains("[warning]"));
+    assert!(
+        new.envoy
+            .process
+            .log_line("counts_not_handed_over")
+            .contains("[warning]")
+    );
 }

@@ -4,10 +4,10 @@ use std::net::{SocketAddr, TcpListener};
 
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::wait::wait_for;
-use gabion_testkit::{port, Scratch};
+use gabion_testkit::{Scratch, port};
 
 use crate::module::listeners::{draining_for, following, gateway_of, publish};
-use crate::module::proxy::{allowing, Backend};
+use crate::module::proxy::{Backend, allowing};
 
 const ADMIN: &str = "admin_bind: 127.0.0.1:0\n";
 

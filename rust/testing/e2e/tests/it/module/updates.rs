@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::envoy_config::route;
 use gabion_testkit::wait::wait_for;
-use gabion_testkit::{port, Scratch};
+use gabion_testkit::{Scratch, port};
 use serde_json::Value;
 
 use crate::module::listeners::{draining_for, gateway, gateway_of, named, publish};

@@ -1,15 +1,15 @@
 //! Uploads that wait in a queue on one HTTP/2 connection.
 
 use bytes::Bytes;
-use gabion_testkit::envoy_config::{bootstrap, cluster, listener, module_filter, route, ANY_PORT};
-use gabion_testkit::wait::{wait_for, PATIENCE};
-use h2::client::{ResponseFuture, SendRequest};
+use gabion_testkit::envoy_config::{ANY_PORT, bootstrap, cluster, listener, module_filter, route};
+use gabion_testkit::wait::{PATIENCE, wait_for};
 use h2::SendStream;
+use h2::client::{ResponseFuture, SendRequest};
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 
-use crate::module::proxy::{per_user, Proxy};
+use crate::module::proxy::{Proxy, per_user};
 
 /// With 64 KiB each, they are more than a connection's window of 1 MiB.
 const WAITERS: usize = 24;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::operations::client::{timed, Client};
+use crate::operations::client::{Client, timed};
 use crate::operations::cluster::MEMBERS;
 use crate::operations::policy::{Rule, Source};
 

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use gabion_envoy_e2e::AnyError;
-use gabion_loader::rls::{should_rate_limit, Descriptor, Entry, RateLimitRequest, UInt64Value};
+use gabion_loader::rls::{Descriptor, Entry, RateLimitRequest, UInt64Value, should_rate_limit};
 use gabion_testkit::internal::ShiftedClock;
 use gabion_testkit::raw::{Connection, Response};
 use gabion_testkit::wait::block_on;
 use serde_json::Value;
 use tonic::transport::Endpoint;
 
-use crate::operations::cluster::{is_nginx, Addresses, MEMBERS};
+use crate::operations::cluster::{Addresses, MEMBERS, is_nginx};
 use crate::operations::config::ADMIN_TOKEN;
 use crate::operations::policy::{Rule, Source};
 

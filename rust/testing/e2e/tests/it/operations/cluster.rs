@@ -11,14 +11,14 @@ use gabion_envoy_e2e::doors::Programs;
 use gabion_envoy_e2e::{AnyError, PATIENCE};
 use gabion_testkit::envoy::{self, Envoy};
 use gabion_testkit::internal::ShiftedClock;
-use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::poll;
-use gabion_testkit::{member, nginx, port, procfs, RunDir};
+use gabion_testkit::{RunDir, member, nginx, port, procfs};
 use tokio::runtime::Runtime;
 
-use crate::operations::client::{call, Client};
-use crate::operations::config::{self, Shared, ADMIN_TOKEN};
+use crate::operations::client::{Client, call};
+use crate::operations::config::{self, ADMIN_TOKEN, Shared};
 use crate::operations::control_plane::ControlPlane;
 use crate::operations::plan::Route;
 use crate::operations::policy::{Rule, Source};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use gabion_testkit::envoy_config::{bootstrap, cluster, listener, typed, ANY_PORT};
+use gabion_testkit::envoy_config::{ANY_PORT, bootstrap, cluster, listener, typed};
 use gabion_testkit::nginx::TEMP_PATHS;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use crate::operations::cluster::{Addresses, Build, Release};
 use crate::operations::policy::{Rule, Source};

@@ -64,7 +64,7 @@ fn operations_leave_every_count_as_an_ideal_limiter_has_it() {
 
 /// Runs that take minutes or need earlier releases; `tools/operations-test` starts them.
 mod full_run {
-    use super::{check, plan, Release};
+    use super::{Release, check, plan};
 
     #[test]
     #[ignore = "run by tools/operations-test"]

@@ -10,11 +10,11 @@ use gabion_envoy_e2e::{AnyError, PATIENCE};
 use gabion_testkit::wait::poll;
 
 use crate::operations::background::{Background, Mode};
-use crate::operations::client::{timed, Client};
-use crate::operations::cluster::{Build, Cluster, Release, GABIONDS, MEMBERS, NGINXES};
+use crate::operations::client::{Client, timed};
+use crate::operations::cluster::{Build, Cluster, GABIONDS, MEMBERS, NGINXES, Release};
 use crate::operations::ledger::Entry;
 use crate::operations::plan::{Operation, Plan, Random, Route, Step};
-use crate::operations::policy::{initial_rules, Rule, Source, MARKER, STREAM};
+use crate::operations::policy::{MARKER, Rule, STREAM, Source, initial_rules};
 use traffic::{KEYS, TRACESTATE_MIN_BYTES};
 
 const ALL: [usize; 4] = [0, 1, 2, 3];

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use gabion_testkit::envoy_config::{
-    bootstrap, cluster, filter, listener, module_filter, route, socket, typed, ANY_PORT,
+    ANY_PORT, bootstrap, cluster, filter, listener, module_filter, route, socket, typed,
 };
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::ideal::{ESTIMATE, GUESSES, ONCE, SLOTS};
 

@@ -3,23 +3,23 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use axum::Router;
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use axum::Router;
 use gabion::{Cluster, Limiter, RateLimitLayer};
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::envoy_config::ANY_PORT;
-use gabion_testkit::member::{free_udp_ports, module_text, Member};
+use gabion_testkit::member::{Member, free_udp_ports, module_text};
 use gabion_testkit::process::without_settings;
-use gabion_testkit::wait::{block_on, PATIENCE};
-use gabion_testkit::{port, Scratch};
+use gabion_testkit::wait::{PATIENCE, block_on};
+use gabion_testkit::{Scratch, port};
 use hyper_util::rt::TokioIo;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::backend::Backend;
-use super::config::{limits, with_module, with_service, OF_STREAM, TIMEOUTS};
+use super::config::{OF_STREAM, TIMEOUTS, limits, with_module, with_service};
 use super::ideal::Adapter;
 use super::nginx::Nginx;
 use crate::module::proxy::Proxy;

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use gabion_envoy_e2e::doors::Programs;
-use gabion_testkit::nginx::{master, spawn, TEMP_PATHS};
+use gabion_testkit::nginx::{TEMP_PATHS, master, spawn};
 use gabion_testkit::process::signal;
 use gabion_testkit::procfs::children;
 use gabion_testkit::wait::{until, wait_for};
-use gabion_testkit::{port, Scratch};
+use gabion_testkit::{Scratch, port};
 
 use super::config::limits;
 use super::ideal::{ESTIMATE, SESSION};

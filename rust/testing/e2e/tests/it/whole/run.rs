@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use gabion_testkit::http::post;
 use gabion_testkit::raw::Connection;
-use gabion_testkit::wait::{block_on, poll, until, wait_for, PATIENCE};
+use gabion_testkit::wait::{PATIENCE, block_on, poll, until, wait_for};
 use serde_json::json;
 
-use super::fleet::{admin_json, Fleet};
-use super::ideal::{Adapter, Head, Ideal, Request, Route, GUESSES};
+use super::fleet::{Fleet, admin_json};
+use super::ideal::{Adapter, GUESSES, Head, Ideal, Request, Route};
 
 const USERS: [&str; 4] = ["ann", "bob", "cy", "dee"];
 /// Spellings that every adapter takes for `/task`.

@@ -5,9 +5,9 @@ use gabion_loader::rls::charge;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
+use crate::AnyError;
 use crate::cluster::{Cluster, MEMBERS};
 use crate::measure::connect;
-use crate::AnyError;
 
 /// The limit of both login rules.
 const LIMIT: usize = 5;

@@ -115,7 +115,7 @@ async fn demo(cli: &Cli) -> Result<(cluster::Cluster, bool), AnyError> {
 
 /// Waits for SIGINT or SIGTERM.
 async fn interrupt() {
-    use tokio::signal::unix::{signal, SignalKind};
+    use tokio::signal::unix::{SignalKind, signal};
     match signal(SignalKind::terminate()) {
         Ok(mut terminate) => {
             tokio::select! {

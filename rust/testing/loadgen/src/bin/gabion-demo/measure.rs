@@ -10,14 +10,14 @@ use gabion_loader::mix::MixSpec;
 use gabion_loader::progress;
 use gabion_loader::report::{Latencies, Report, Summary};
 use gabion_loader::rls::charge;
-use gabion_loader::run::{run, Live, Plan};
+use gabion_loader::run::{Live, Plan, run};
 use gabion_loader::schedule::{Arrivals, Schedule};
 use gabion_loader::target::Target;
 use gabion_loader::template::{HitsField, Shape};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::cluster::{Cluster, Served};
 use crate::AnyError;
+use crate::cluster::{Cluster, Served};
 
 /// How long the load lasts.
 pub(crate) const SECONDS: f64 = 10.0;

@@ -5,15 +5,15 @@ use std::path::Path;
 
 use gabion_loader::local::envoy::{self, Envoy};
 use gabion_loader::local::envoy_config::{
-    bootstrap, cluster, listener, module_filter, route, ANY_PORT,
+    ANY_PORT, bootstrap, cluster, listener, module_filter, route,
 };
 use gabion_loader::local::member::module_text;
 use gabion_loader::local::upstream::Upstream;
 use gabion_loader::local::{http, port};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::cluster::MEMBERS;
 use crate::AnyError;
+use crate::cluster::MEMBERS;
 
 const BINDINGS: &str = "
 bind: {route: off, probe: off, login_fast: off, login_exact: off,

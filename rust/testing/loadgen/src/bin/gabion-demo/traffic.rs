@@ -9,9 +9,9 @@ use gabion_loader::mix::SplitMix64;
 use gabion_loader::rls::charge;
 use tokio::time::MissedTickBehavior;
 
+use crate::AnyError;
 use crate::cluster::Cluster;
 use crate::measure::connect;
-use crate::AnyError;
 
 const TICKS_PER_S: u32 = 48;
 const SHOPPERS: u64 = 250;

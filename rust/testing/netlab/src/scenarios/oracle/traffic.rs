@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Limit;
+use crate::LabError;
 use crate::client::Client;
 use crate::lab::Lab;
-use crate::LabError;
 
 /// A phase outlasts the sliding windows, and exhausts a limit however slow the host is.
 const PHASE: Duration = Duration::from_secs(6);
@@ -165,7 +165,7 @@ impl Traffic {
         (member, client): (usize, OwnedRwLockReadGuard<Client>),
         rules: Vec<usize>,
         key: u32,
-    ) -> impl Future<Output = Result<Request, LabError>> {
+    ) -> impl Future<Output = Result<Request, LabError>> + use<> {
         let names: Vec<_> = rules.iter().map(|rule| self.names[*rule]).collect();
         let replication_ns = nanos(self.replication);
         async move {

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::config::{Fault, WorldConfig, MS, SECOND};
-use crate::network::{NetworkFault, CALM};
+use crate::config::{Fault, MS, SECOND, WorldConfig};
+use crate::network::{CALM, NetworkFault};
 use crate::rng::Rng;
 use crate::swarm::fixed;
 

@@ -5,10 +5,10 @@ pub(super) mod steps;
 
 use std::collections::BTreeSet;
 
-use super::ideal::counter::day_of_month;
 use super::ideal::Ideal;
-use super::policy::{Customer, Layout, Policy, Source, SITE};
-use super::scenario::{Member, Release, Scenario, Setup, Site, Stock, DAY_S, LATE_S};
+use super::ideal::counter::day_of_month;
+use super::policy::{Customer, Layout, Policy, SITE, Source};
+use super::scenario::{DAY_S, LATE_S, Member, Release, Scenario, Setup, Site, Stock};
 use crate::operations::plan::Random;
 
 /// A user that looks like an API key.
@@ -116,9 +116,10 @@ fn setup(dice: &mut Dice, earlier: Option<Release>) -> Setup {
         flag_is_boolean: dice.one_in(12),
         source: dice.pick(&[Source::Values, Source::File, Source::File, Source::Url]),
         omits_columns: dice.one_in(3),
-        blocked: vec![dice
-            .pick(&["198.51.100.0/24", "2001:db8::/32", "2001:db8:1::5"])
-            .into()],
+        blocked: vec![
+            dice.pick(&["198.51.100.0/24", "2001:db8::/32", "2001:db8:1::5"])
+                .into(),
+        ],
         nests_queues: dice.one_in(2),
         ..Policy::default()
     };

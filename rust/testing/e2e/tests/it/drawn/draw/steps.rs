@@ -1,10 +1,10 @@
 //! Draws requests, and operations between them. The ideal limiter sifts them as they are drawn.
 
-use super::{customer, rules, Dice, CREDENTIAL, USERS};
+use super::{CREDENTIAL, Dice, USERS, customer, rules};
 use crate::drawn::ideal::Ideal;
 use crate::drawn::policy::{Mode, Term};
 use crate::drawn::scenario::{
-    Change, Client, Location, Member, Port, Request, Standing, Step, DENIED_LATER, UNANSWERED,
+    Change, Client, DENIED_LATER, Location, Member, Port, Request, Standing, Step, UNANSWERED,
 };
 
 const ROUNDS: usize = 14;
@@ -392,10 +392,11 @@ impl Draw<'_> {
             steps.extend(reload(Change::Nothing));
         }
         for mut step in self.steps.iter().rev().take(12).cloned() {
-            if let Step::Give { term, .. } | Step::GiveNetwork { term, .. } = &mut step {
-                if term.take().is_some() && self.dice.one_in(2) {
-                    steps.push(step);
-                }
+            if let Step::Give { term, .. } | Step::GiveNetwork { term, .. } = &mut step
+                && term.take().is_some()
+                && self.dice.one_in(2)
+            {
+                steps.push(step);
             }
         }
         for step in self.dice.some(steps, 2) {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use gabion_testkit::envoy_config::{bootstrap, cluster, filter, listener, module_filter};
 use gabion_testkit::envoy_config::{route, typed};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::Node;
 use crate::drawn::scenario::word;

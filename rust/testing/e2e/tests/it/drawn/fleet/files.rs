@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use gabion_testkit::envoy_config::ANY_PORT;
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::drawn::ideal::Ideal;
-use crate::drawn::policy::{Customer, Layout, Policy, Source, EDGE, FLAG};
+use crate::drawn::policy::{Customer, EDGE, FLAG, Layout, Policy, Source};
 use crate::drawn::scenario::Member;
 
 pub(in crate::drawn) const LIST: &str = "customers.csv";

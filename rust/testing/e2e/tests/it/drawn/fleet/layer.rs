@@ -11,10 +11,10 @@ use std::time::Duration;
 use axum::Router;
 use gabion::{Builder, Cluster, KeyRing, RateLimitLayer};
 use gabion_testkit::wait::PATIENCE;
-use serde_json::{json, Value};
-use tokio::signal::unix::{signal, SignalKind};
+use serde_json::{Value, json};
+use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Node, EXACT_TIMEOUTS_MS, KEYS};
+use super::{EXACT_TIMEOUTS_MS, KEYS, Node};
 use crate::whole::fleet::forward;
 
 const SETTINGS: &str = "ORACLE_LAYER";

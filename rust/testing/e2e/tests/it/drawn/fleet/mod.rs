@@ -11,16 +11,16 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use gabion_envoy_e2e::doors::{wire, Answer, Programs};
+use gabion_envoy_e2e::doors::{Answer, Programs, wire};
 use gabion_testkit::internal::{ShiftedClock, Webhook};
-use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::procfs::children;
-use gabion_testkit::wait::{block_on, poll, PATIENCE};
-use gabion_testkit::{port, Scratch};
-use serde_json::{json, Value};
+use gabion_testkit::wait::{PATIENCE, block_on, poll};
+use gabion_testkit::{Scratch, port};
+use serde_json::{Value, json};
 
 use super::ideal::Ideal;
-use super::scenario::{word, Member, Port, Release, Request, Scenario, Step};
+use super::scenario::{Member, Port, Release, Request, Scenario, Step, word};
 use crate::whole::backend::Backend;
 use crate::whole::nginx::is_draining;
 use files::ListServer;

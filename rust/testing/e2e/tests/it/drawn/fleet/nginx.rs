@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use gabion_testkit::nginx::TEMP_PATHS;
 
-use super::{Node, EXACT_TIMEOUTS_MS};
-use crate::drawn::ideal::requests::INTERCEPTED;
+use super::{EXACT_TIMEOUTS_MS, Node};
 use crate::drawn::ideal::Ideal;
+use crate::drawn::ideal::requests::INTERCEPTED;
 use crate::drawn::policy::SITE;
 use crate::drawn::scenario::{Member, Stock};
 

@@ -110,17 +110,13 @@ fn counted(rule: &Rule, day: u64, hits: Span, today: u64) -> Span {
                 return Span {
                     least: hits.least * 49 / 50,
                     most: hits.most.saturating_sub(1),
-                }
+                };
             }
             _ => age < 2,
         },
         None => day / rule.period_days() == today / rule.period_days(),
     };
-    if is_counted {
-        hits
-    } else {
-        Span::default()
-    }
+    if is_counted { hits } else { Span::default() }
 }
 
 impl Counter {

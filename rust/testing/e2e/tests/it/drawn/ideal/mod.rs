@@ -15,7 +15,7 @@ mod stale;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::policy::{Customers, Policy, Rule, EDGE};
+use super::policy::{Customers, EDGE, Policy, Rule};
 use super::scenario::{Client, Member, Release, Request, Scenario, Setup, Site, Step};
 use super::scenario::{DAY_S, LATE_S};
 use counter::{Counter, Span};

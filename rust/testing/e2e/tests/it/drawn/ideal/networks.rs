@@ -1,7 +1,7 @@
 //! The bans and exemptions of networks. Follows `docs/spec/bans.md`.
 
-use super::select::{is_in, Check};
 use super::Ideal;
+use super::select::{Check, is_in};
 use crate::drawn::policy::Term;
 use crate::drawn::scenario::{Port, Request, Standing};
 

@@ -2,8 +2,8 @@
 
 use super::counter::{Counter, Span};
 use super::periods::first_day;
-use super::select::{applies, check_of, Attributes, Check};
-use super::{require, Ideal, Lease, Skip};
+use super::select::{Attributes, Check, applies, check_of};
+use super::{Ideal, Lease, Skip, require};
 use crate::drawn::policy::{Mode, Policy, Rule, Source, Term};
 use crate::drawn::scenario::{Change, Client, Member, Release, Standing, Step};
 

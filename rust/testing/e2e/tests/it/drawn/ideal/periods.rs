@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::counter::{day_of_month, Span};
-use super::select::Check;
 use super::Ideal;
+use super::counter::{Span, day_of_month};
+use super::select::Check;
 use crate::drawn::policy::Rule;
 
 /// When a customer last left the list.

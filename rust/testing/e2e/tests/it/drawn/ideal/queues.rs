@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use super::counter::Span;
 use super::requests::Ruling;
-use super::select::{limit_of, Check};
-use super::{require, Ideal, Lease, Open, Outcome, Skip, Verdict};
+use super::select::{Check, limit_of};
+use super::{Ideal, Lease, Open, Outcome, Skip, Verdict, require};
 use crate::drawn::policy::{Mode, Policy, Rule};
 use crate::drawn::scenario::{Member, Port, Request};
 pub(super) use turns::Balances;

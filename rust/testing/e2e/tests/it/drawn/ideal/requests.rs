@@ -2,10 +2,10 @@
 
 use super::counter::Span;
 use super::prices;
-use super::select::{select, Check};
-use super::{require, Hold, Ideal, Lease, Open, Outcome, Pacing, Skip, Verdict};
-use crate::drawn::policy::{Entry, Mode, Rule, EDGE, SITE};
-use crate::drawn::scenario::{Location, Member, Port, Request, Standing, Step, DENIED_LATER};
+use super::select::{Check, select};
+use super::{Hold, Ideal, Lease, Open, Outcome, Pacing, Skip, Verdict, require};
+use crate::drawn::policy::{EDGE, Entry, Mode, Rule, SITE};
+use crate::drawn::scenario::{DENIED_LATER, Location, Member, Port, Request, Standing, Step};
 
 /// The statuses for which nginx's location `error_page` redirects.
 pub(in crate::drawn) const INTERCEPTED: [u16; 2] = [401, 500];

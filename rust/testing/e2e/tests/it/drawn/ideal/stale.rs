@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::select::Check;
 use super::Ideal;
+use super::select::Check;
 use crate::drawn::policy::Rule;
 use crate::drawn::scenario::{Member, Request};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::drawn::ideal::{Outcome, Verdict};
 use crate::drawn::reports::Reports;
-use crate::drawn::run::{about, Finding};
+use crate::drawn::run::{Finding, about};
 use crate::drawn::scenario::{Member, Step};
 
 /// The denials since the last step that may have restarted a member.

@@ -7,7 +7,7 @@ mod workload;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use gabion_envoy_e2e::doors::{wire, Cluster, Doors, Programs};
+use gabion_envoy_e2e::doors::{Cluster, Doors, Programs, wire};
 use gabion_loader::local::RunDir;
 
 use crate::examples::common::replaced;

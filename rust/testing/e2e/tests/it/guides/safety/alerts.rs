@@ -10,13 +10,13 @@ use gabion_envoy_e2e::gabiond;
 use gabion_testkit::http::{get_json, post};
 use gabion_testkit::member::launch;
 use gabion_testkit::port::reserve;
-use gabion_testkit::process::{without_settings, Process};
+use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::wait::{block_on, wait_for};
-use gabion_testkit::{source_root, Scratch};
-use serde_json::{json, Value};
+use gabion_testkit::{Scratch, source_root};
+use serde_json::{Value, json};
 
 use super::check_each;
-use super::yaml::{all, texts_under, to_json, Settings};
+use super::yaml::{Settings, all, texts_under, to_json};
 
 /// The series that depend on how busy this machine is.
 const TIMED: [&str; 3] = ["_duration_", "_staleness_", "_clock_offset_"];

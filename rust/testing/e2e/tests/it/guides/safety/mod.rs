@@ -11,8 +11,8 @@ mod yaml;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::wait::wait_for;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use gabion_testkit::port::reserve;
 
-use super::sources::{self, local, Source};
+use super::sources::{self, Source, local};
 use super::*;
 use crate::examples::sharing::NGINX_ADMIN;
 use crate::guides::nginx_site::Nginx;

@@ -4,7 +4,7 @@ use std::fs::{read_dir, read_to_string};
 use std::path::{Path, PathBuf};
 
 use gabion_testkit::port::reserve;
-use gabion_testkit::{source_root, Scratch};
+use gabion_testkit::{Scratch, source_root};
 use rcgen::generate_simple_self_signed;
 
 use crate::guides::page::{block, example};

@@ -11,12 +11,12 @@ use gabion_testkit::member::launch;
 use gabion_testkit::port::reserve;
 use gabion_testkit::process::without_settings;
 use gabion_testkit::wait::block_on;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use super::sources::{self, local, Source};
+use super::sources::{self, Source, local};
 use super::*;
 use crate::guides::page::per_day;
-use crate::module::proxy::{plain_listener, Backend, Proxy};
+use crate::module::proxy::{Backend, Proxy, plain_listener};
 
 const POLICY_KEYS: [&str; 4] = ["limits", "flags", "attributes", "events"];
 const BINDS: [&str; 4] = ["envoy_bind", "admin_bind", "json_bind", "forward_auth_bind"];

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use gabion_envoy_e2e::AnyError;
 
-use super::{Run, ALL};
+use super::{ALL, Run};
 use crate::operations::client::timed;
-use crate::operations::cluster::{Release, MEMBERS};
+use crate::operations::cluster::{MEMBERS, Release};
 use crate::operations::ledger::Difference;
-use crate::operations::policy::{Source, MARKER, STREAM};
+use crate::operations::policy::{MARKER, STREAM, Source};
 
 /// Only a failing run waits this long. A debt from release 0.1.0 can wait a minute for the scrub
 /// before it is shared as a checkpoint. spec: pmp-7

@@ -6,10 +6,10 @@ use std::time::Duration;
 use gabion_envoy_e2e::AnyError;
 
 use super::Run;
-use crate::operations::client::{timed, Answer};
-use crate::operations::cluster::{Release, GABIONDS, MEMBERS};
+use crate::operations::client::{Answer, timed};
+use crate::operations::cluster::{GABIONDS, MEMBERS, Release};
 use crate::operations::config::TENANTS_PER_REQUEST;
-use crate::operations::policy::{Source, STREAM};
+use crate::operations::policy::{STREAM, Source};
 
 /// Each rule's keys, with the most requests that one round sends for them. The last two are used
 /// only at the start and at the end of a run, or by `burst`.

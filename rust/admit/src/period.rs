@@ -1,0 +1,154 @@
+//! The periods of fixed windows, which an export of usage names, and which rules hold quotas.
+//!
+//! The counts of a period are kept until the next one ends. spec: use-1
+
+use std::ops::Range;
+
+use gabion_rule::limits::CALENDAR_MONTH_NS;
+
+use crate::limits::SECOND_NS;
+use crate::{Plan, calendar};
+
+/// Counts that last for less than this are gone before anyone can export them.
+pub const SHORTEST_NS: u64 = 2 * SECOND_NS;
+/// One day.
+pub const DAY_NS: u64 = 86_400 * SECOND_NS;
+
+/// The periods of one fixed window. They are numbered like its epochs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Periods {
+    length_ns: u64,
+}
+
+impl Periods {
+    /// `None` unless the plan is a fixed window of at least [`SHORTEST_NS`].
+    pub fn of(plan: &Plan) -> Option<Periods> {
+        Periods::of_epochs(plan.epoch_ns(), plan.live_epochs())
+    }
+
+    /// The same from [`Plan::epoch_ns`] and [`Plan::live_epochs`], which is all that gossip knows.
+    pub fn of_epochs(epoch_ns: u64, live_epochs: u32) -> Option<Periods> {
+        let is_fixed = live_epochs == 1 || epoch_ns == CALENDAR_MONTH_NS;
+        (is_fixed && epoch_ns >= SHORTEST_NS).then_some(Periods {
+            length_ns: epoch_ns,
+        })
+    }
+
+    /// The number of the period that has this time.
+    pub fn at(self, now_ns: u64) -> u64 {
+        if self.length_ns == CALENDAR_MONTH_NS {
+            let (month, _) = calendar::split(now_ns);
+            return month;
+        }
+        now_ns / self.length_ns
+    }
+
+    /// When a period starts and ends.
+    pub fn span_ns(self, period: u64) -> Range<u64> {
+        self.start_ns(period)..self.start_ns(period.saturating_add(1))
+    }
+
+    /// When the counts of a period are dropped.
+    pub fn kept_until_ns(self, period: u64) -> u64 {
+        self.start_ns(period.saturating_add(2))
+    }
+
+    fn start_ns(self, period: u64) -> u64 {
+        let mean_ns = period.saturating_mul(self.length_ns);
+        // A peer can send any number.
+        if self.length_ns == CALENDAR_MONTH_NS && mean_ns < u64::MAX {
+            return calendar::start_ns(period);
+        }
+        mean_ns
+    }
+}
+
+/// A window's length, or the time in which a token bucket fills.
+pub fn length_ns(plan: &Plan) -> u64 {
+    if let Some(bucket) = plan.as_bucket() {
+        return bucket.ticks_to_ns(bucket.depth_ticks());
+    }
+    plan.as_window().map_or(0, |window| window.window_ns)
+}
+
+/// Which rule keeps its counts when memory is full. A rule above the lowest holds *quotas*.
+/// spec: use-4
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Priority {
+    /// One limit for all keys, over a day or less.
+    #[default]
+    Rate,
+    /// A window of less than a day, whose keys have limits of their own.
+    Plans,
+    /// A limit over more than a day, or a window of a day whose keys have limits of their own.
+    Long,
+    /// A window of more than a day, whose keys have limits of their own.
+    LongPlans,
+}
+
+impl Priority {
+    /// From the lowest to the highest.
+    pub const ALL: [Priority; 4] = [
+        Priority::Rate,
+        Priority::Plans,
+        Priority::Long,
+        Priority::LongPlans,
+    ];
+
+    /// A window whose keys have limits of their own is planned with the largest limit.
+    pub fn of(plan: &Plan) -> Priority {
+        let has_plans = plan.as_window().is_some() && plan.limit() == u32::MAX;
+        // A bucket's time is rounded up, and that of a day must not count as longer.
+        match (length_ns(plan) > DAY_NS + DAY_NS / 24, has_plans) {
+            (false, false) => Priority::Rate,
+            (false, true) if length_ns(plan) >= DAY_NS => Priority::Long,
+            (false, true) => Priority::Plans,
+            (true, false) => Priority::Long,
+            (true, true) => Priority::LongPlans,
+        }
+    }
+
+    /// Whether its rule holds quotas.
+    pub fn is_quota(self) -> bool {
+        self > Priority::Rate
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{GcraPlan, WindowPlan};
+    use gabion_rule::Sliding;
+
+    #[test]
+    fn a_period_is_an_epoch_of_its_plan_and_is_kept_through_the_next() {
+        // 2028-02-29T12:00:00Z
+        let now_ns = 1_835_438_400 * SECOND_NS;
+        for (window_ns, start_s, end_s, kept_s) in [
+            (DAY_NS, 1_835_395_200, 1_835_481_600, 1_835_568_000),
+            (
+                CALENDAR_MONTH_NS,
+                1_832_976_000,
+                1_835_481_600,
+                1_838_160_000,
+            ),
+        ] {
+            let plan = Plan::fixed_window(5, window_ns);
+            let periods = Periods::of(&plan).unwrap();
+            let period = periods.at(now_ns);
+            assert_eq!(period, plan.epoch_of(now_ns));
+            assert_eq!(
+                periods.span_ns(period),
+                start_s * SECOND_NS..end_s * SECOND_NS
+            );
+            assert_eq!(periods.kept_until_ns(period), kept_s * SECOND_NS);
+            assert_eq!(periods.kept_until_ns(u64::MAX), u64::MAX);
+        }
+        let sliding = Plan::Window(WindowPlan::new(5, DAY_NS, DAY_NS / 4, Sliding::Live));
+        let bucket = Plan::Gcra(GcraPlan::new(5, DAY_NS, 5, DAY_NS));
+        for plan in [sliding, bucket, Plan::fixed_window(5, SECOND_NS)] {
+            assert_eq!(Periods::of(&plan), None);
+            assert_eq!(Priority::of(&plan), Priority::Rate);
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! What an adapter and its driver exchange about a request that may wait in a queue. See
+//! `docs/spec/queues.md`.
+
+use gabion_rule::Key;
+use gabion_rule::queue::{Queue, Tenant};
+
+use crate::exact::{Claim, Ruling};
+use crate::{Plan, Reading, Verdict};
+
+/// The queue in which a claim waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Place {
+    /// Its size and timeout.
+    pub queue: Queue,
+    /// Whether every request asks the key's owner. Otherwise they must be told of waiters.
+    pub is_exact: bool,
+    /// Who the request takes turns as.
+    pub tenant: Tenant,
+    /// It orders a request's queues, whatever the request's tier.
+    pub rank: u64,
+}
+
+/// How a request waits.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Queueing {
+    /// One for each claim. At least one claim has a place.
+    pub places: Vec<Option<Place>>,
+    /// When the request arrived, in monotonic time. It sets the order, and the deadlines.
+    pub arrived_ns: u64,
+    /// Whether it has been in these queues before.
+    pub is_returning: bool,
+    /// Whether its own member found no quota for it at its last turn.
+    pub has_lacked_quota: bool,
+}
+
+impl Queueing {
+    /// How much longer the request can wait in any of its queues.
+    pub fn time_left_ns(&self, mono_ns: u64) -> u64 {
+        let places = self.places.iter().flatten();
+        let longest_ns = places.map(|place| place.queue.timeout_ns).max();
+        (self.arrived_ns + longest_ns.unwrap_or(0)).saturating_sub(mono_ns)
+    }
+}
+
+/// How a claim leaves its queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// It did not have to wait.
+    AtOnce,
+    /// It has had its turn after a wait.
+    Served,
+    /// Its time ran out.
+    TimedOut,
+    /// There was no room for it, or it would not have been served in time.
+    Full,
+}
+
+impl Exit {
+    /// The ruling that carries it. The reading has the key's requests that were ahead of this one,
+    /// as far as they are known: none, those that use the limit, or also a waiter. A denied request
+    /// is told to wait for `wait_ns`.
+    pub fn ruling(self, claim: &Claim, wait_ns: u64) -> Ruling {
+        let limit = claim.limit;
+        let taken = |waiters: u64| Reading {
+            limit,
+            remaining: 0,
+            reset_ns: wait_ns,
+            used: u64::from(limit) + waiters,
+        };
+        match self {
+            Exit::AtOnce => Ruling::Granted(Reading::unused(limit)),
+            Exit::Served => Ruling::Granted(taken(0)),
+            Exit::TimedOut => Ruling::Denied(Verdict::denied(taken(0), wait_ns)),
+            Exit::Full => Ruling::Denied(Verdict::denied(taken(1), wait_ns)),
+        }
+    }
+
+    /// The reverse of [`Exit::ruling`]. An owner's own grant leaves room for its hits, and so is
+    /// [`Exit::AtOnce`].
+    pub fn of(ruling: Ruling, claim: &Claim) -> Option<Exit> {
+        match ruling {
+            Ruling::Granted(reading) if reading.remaining > 0 => Some(Exit::AtOnce),
+            Ruling::Granted(_) => Some(Exit::Served),
+            Ruling::Denied(verdict) if verdict.reading.used > claim.limit.into() => {
+                Some(Exit::Full)
+            }
+            Ruling::Denied(_) => Some(Exit::TimedOut),
+            Ruling::Local(_) | Ruling::Unasked => None,
+        }
+    }
+}
+
+/// The least time in which a key with this `reading` admits `hits` more, in several requests.
+/// `wait_ns` gives that time for a single request of up to the limit. spec: que-11
+pub fn accrual_ns(
+    plan: &Plan,
+    reading: &Reading,
+    hits: u64,
+    now_ns: u64,
+    wait_ns: impl FnOnce(u32) -> u64,
+) -> u64 {
+    let short = hits.saturating_sub(reading.remaining.into());
+    if short == 0 {
+        return 0;
+    }
+    if let Some(bucket) = plan.as_bucket() {
+        let refill_ns =
+            |hits: u64| bucket.ticks_to_ns(hits.saturating_mul(1 << bucket.tick_shift()));
+        // The next hit is partly refilled, unless the bucket is full.
+        return match reading.reset_ns {
+            0 => refill_ns(short),
+            next_ns => refill_ns(short - 1).saturating_add(next_ns),
+        };
+    }
+    let Some(window) = plan.as_window() else {
+        return 0;
+    };
+    let limit = u64::from(reading.limit.max(1));
+    if plan.is_fixed_window() {
+        // Under a limit of 10, the first 10 hits that are short wait for this window's end, and the
+        // next 10 for one more.
+        let later_ns = ((short - 1) / limit).saturating_mul(window.window_ns);
+        return plan.epoch_rest_ns(now_ns).saturating_add(later_ns);
+    }
+    // Under a limit of 10, hit 23 is admitted when hit 13 has left the window, and that when hit 3
+    // has. A hit stays for the window's length, less up to one bucket.
+    let first = u32::try_from((hits - 1) % limit + 1).unwrap_or(u32::MAX);
+    let later_ns = ((hits - 1) / limit).saturating_mul(window.window_ns - window.bucket_ns);
+    wait_ns(first).saturating_add(later_ns)
+}
+
+/// The id in the slot table that has a weight while any member has waiters for a key. spec: que-3
+#[inline]
+pub fn mark_id(key: Key) -> u64 {
+    key.slot_id() ^ u64::from_be_bytes(*b"waiters!")
+}
+
+/// The key whose [`Key::slot_id`] is the complement of this one's. A rule that counts alone keeps
+/// its slots there.
+pub fn complement(key: Key) -> Key {
+    // The id is `a ^ (b << 16)`, of halves with 48 bits: `b` covers all but its lowest 16. So the
+    // zero key becomes 0xffff ^ 0xffff_ffff_ffff_0000, which is all ones.
+    Key::new(key.a ^ 0xffff, key.b ^ 0xffff_ffff_ffff)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exact::Hold;
+
+    #[test]
+    fn an_exit_survives_its_ruling() {
+        for limit in [1, 4, u32::MAX] {
+            let claim = Claim {
+                counter: (1, Key::new(2, 3)),
+                hits: 1,
+                limit,
+                hold: Hold::Slot,
+            };
+            for exit in [Exit::AtOnce, Exit::Served, Exit::TimedOut, Exit::Full] {
+                assert_eq!(Exit::of(exit.ruling(&claim, 7), &claim), Some(exit));
+            }
+            assert_eq!(Exit::of(Ruling::Unasked, &claim), None);
+        }
+    }
+
+    #[test]
+    fn a_complement_has_the_complement_of_the_id() {
+        let key = Key::new(0x1234_5678_9abc, 0xfedc_ba98_7654);
+        assert_eq!(complement(key).slot_id(), !key.slot_id());
+        assert_eq!(complement(complement(key)), key);
+    }
+}

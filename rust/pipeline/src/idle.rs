@@ -1,0 +1,222 @@
+//! Lets a driver rest while its member has no requests. spec: pmp-18
+//!
+//! The adapter notes each request in an [`Idle`], after its decision. A driver that rests does not
+//! poll the table, and the next request wakes it. That is cheaper than polling while requests are
+//! rarer than polls, and their hits are sent sooner. But a wake-up costs the request a system call,
+//! so the driver polls instead while requests are frequent.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst, fence};
+
+use crate::wake::{Allowance, POLL_MAX_NS, POLL_MIN_NS, Sleep};
+
+/// On average, requests wake a driver at most this often. It exceeds the interval between polls,
+/// so a driver whose polls all find requests does not rest.
+const WAKE_EVERY_NS: u64 = POLL_MAX_NS * 3 / 2;
+/// Random arrivals come in small clusters, so a driver saves up three wake-ups.
+const WAKE_CREDIT_NS: u64 = 3 * WAKE_EVERY_NS;
+/// The driver polls once more this long after the last request, for work that the pump spaces out,
+/// such as a round of denied keys. tokio wakes up to 64 ms before any timer, so a shorter time
+/// would add wake-ups between the requests of light traffic.
+const LAST_POLL_AFTER_NS: u64 = 250_000_000;
+/// The longest rest. A wake-up that is lost delays hits by no more than this.
+pub const REST_MAX_NS: u64 = 1_000_000_000;
+
+/// There has been a request since the start of the last poll.
+const ACTIVE: u64 = 0;
+const QUIET: u64 = 1;
+const RESTING: u64 = 2;
+
+impl Allowance {
+    /// Whether an adapter in this process reports all its requests.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_attached(&self) -> bool {
+        self.attached.load(SeqCst)
+    }
+}
+
+/// What an adapter and its driver share. Zeroed memory is a valid value, so processes can share it.
+#[derive(Debug, Default)]
+#[repr(C)]
+pub struct Idle {
+    state: AtomicU64,
+    /// When a request last ended a rest.
+    woken_ns: AtomicU64,
+}
+
+impl Idle {
+    /// Notes a request, or the end of one. Returns whether the caller must wake the driver, which
+    /// is true at most once per rest.
+    #[inline(always)]
+    pub fn note_request(&self, now_ns: impl FnOnce() -> u64) -> bool {
+        if self.state.load(SeqCst) == ACTIVE {
+            return false;
+        }
+        self.activate(now_ns)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn activate(&self, now_ns: impl FnOnce() -> u64) -> bool {
+        if self.state.load(SeqCst) == RESTING {
+            self.woken_ns.store(now_ns(), SeqCst);
+        }
+        self.state.swap(ACTIVE, SeqCst) == RESTING
+    }
+}
+
+/// The driver's side.
+#[derive(Debug, Default)]
+pub struct Rest {
+    /// The last poll that followed a request.
+    request_ns: u64,
+    /// When the wake-ups so far are paid for, at one per [`WAKE_EVERY_NS`].
+    paid_ns: u64,
+    /// The planned end of the current rest.
+    until_ns: Option<u64>,
+}
+
+/// The times that a rest is planned from.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    /// The present.
+    pub now_ns: u64,
+    /// How long the driver's own work lets it go without a poll.
+    pub longest_ns: u64,
+    /// Its next timer.
+    pub deadline_ns: Option<u64>,
+}
+
+impl Rest {
+    /// Call it before the table is read.
+    pub fn start_poll(&mut self, idle: &Idle, now_ns: u64) {
+        if idle.state.swap(QUIET, SeqCst) == ACTIVE {
+            self.request_ns = now_ns;
+            self.paid_ns = self.paid_ns.clamp(now_ns, now_ns + WAKE_CREDIT_NS) + WAKE_EVERY_NS;
+        }
+        // A request writes its row and then reads the state. Either that request sees the swap
+        // above, and prevents or ends the next rest, or this poll sees its row.
+        fence(SeqCst);
+    }
+
+    /// Lengthens a sleep, unless requests are frequent or one has come since the last poll.
+    pub fn begin(&mut self, idle: &Idle, sleep: Sleep, plan: Plan) -> Sleep {
+        let now_ns = plan.now_ns;
+        let mut poll_ns = now_ns.saturating_add(plan.longest_ns.min(REST_MAX_NS));
+        let last_poll_ns = self.request_ns + LAST_POLL_AFTER_NS;
+        if now_ns < last_poll_ns {
+            poll_ns = poll_ns.min(last_poll_ns);
+        }
+        let is_busy = self.paid_ns > now_ns + WAKE_CREDIT_NS;
+        if is_busy || poll_ns <= sleep.poll_ns {
+            return sleep;
+        }
+        if idle.state.compare_exchange(QUIET, RESTING, SeqCst, SeqCst) == Err(ACTIVE) {
+            return sleep;
+        }
+        let timer_ns = plan.deadline_ns.unwrap_or(u64::MAX);
+        let until_ns = poll_ns.min(timer_ns.max(now_ns + POLL_MIN_NS));
+        self.until_ns = Some(until_ns);
+        Sleep {
+            poll_ns,
+            until_ns,
+            wakeable: true,
+        }
+    }
+
+    /// Whether the current sleep is a rest.
+    pub fn is_resting(&self) -> bool {
+        self.until_ns.is_some()
+    }
+
+    /// Call it after any sleep. If that was a rest, returns how long ago it should have ended.
+    pub fn end(&mut self, idle: &Idle, now_ns: u64) -> Option<u64> {
+        let mut due_ns = self.until_ns.take()?;
+        if idle.state.load(SeqCst) == ACTIVE {
+            due_ns = due_ns.min(idle.woken_ns.load(SeqCst));
+        }
+        Some(now_ns.saturating_sub(due_ns))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: u64 = 1_000_000;
+
+    /// Polls at `now_ms`, in a driver that polls every 10 ms. Returns the length of the next sleep.
+    fn poll(rest: &mut Rest, idle: &Idle, now_ms: u64) -> u64 {
+        rest.end(idle, now_ms * MS);
+        rest.start_poll(idle, now_ms * MS);
+        sleep_ms(rest, idle, now_ms)
+    }
+
+    fn sleep_ms(rest: &mut Rest, idle: &Idle, now_ms: u64) -> u64 {
+        let now_ns = now_ms * MS;
+        let sleep = Sleep {
+            poll_ns: now_ns + 10 * MS,
+            until_ns: now_ns + 10 * MS,
+            wakeable: true,
+        };
+        let plan = Plan {
+            now_ns,
+            longest_ns: u64::MAX,
+            deadline_ns: None,
+        };
+        (rest.begin(idle, sleep, plan).until_ns - now_ns) / MS
+    }
+
+    #[test]
+    fn only_the_first_request_of_a_rest_wakes_the_driver() {
+        let idle = Idle::default();
+        let mut rest = Rest::default();
+        assert_eq!(poll(&mut rest, &idle, 0), 250);
+        assert_eq!(poll(&mut rest, &idle, 250), 1_000);
+        assert!(idle.note_request(|| 330 * MS));
+        assert!(!idle.note_request(|| 331 * MS));
+        assert_eq!(rest.end(&idle, 335 * MS), Some(5 * MS));
+        assert_eq!(poll(&mut rest, &idle, 335), 250);
+    }
+
+    #[test]
+    fn a_request_during_a_poll_prevents_a_rest() {
+        let idle = Idle::default();
+        let mut rest = Rest::default();
+        rest.start_poll(&idle, 0);
+        assert!(!idle.note_request(|| 0));
+        assert_eq!(sleep_ms(&mut rest, &idle, 0), 10);
+        assert_eq!(rest.end(&idle, 10 * MS), None);
+    }
+
+    #[test]
+    fn rare_requests_each_wake_the_driver_and_frequent_ones_do_not() {
+        for (every_ms, woken) in [(50, 200..=200), (15, 667..=667), (12, 0..=667), (1, 0..=4)] {
+            let idle = Idle::default();
+            let mut rest = Rest::default();
+            let mut due_ms = poll(&mut rest, &idle, 0);
+            let mut wakes = 0;
+            for now_ms in 1_000..11_000 {
+                if now_ms >= due_ms {
+                    due_ms = now_ms + poll(&mut rest, &idle, now_ms);
+                }
+                if (now_ms - 1_000) % every_ms == 0 && idle.note_request(|| now_ms * MS) {
+                    wakes += 1;
+                    due_ms = now_ms + poll(&mut rest, &idle, now_ms);
+                }
+            }
+            assert!(woken.contains(&wakes), "{wakes} at {every_ms} ms");
+        }
+    }
+
+    #[test]
+    fn only_the_time_beyond_a_rest_is_a_stall() {
+        let idle = Idle::default();
+        let mut rest = Rest::default();
+        poll(&mut rest, &idle, 0);
+        assert_eq!(rest.end(&idle, 50 * MS), Some(0));
+        poll(&mut rest, &idle, 250);
+        assert_eq!(rest.end(&idle, 1_400 * MS), Some(150 * MS));
+    }
+}

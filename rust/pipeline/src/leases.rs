@@ -1,0 +1,270 @@
+//! The requests in flight that callers in other processes will end, by number. spec: slt-9
+//!
+//! A lease that expires has freed its slots. It stays as a *record* if it still takes a cost.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion_admit::exact::Claim;
+use gabion_rule::in_flight::{Part, Transfer};
+
+use super::lifecycle::{Catalog as _, Charging, Host, Lifecycle};
+use super::standing_of;
+use crate::Check;
+
+/// How long a record is kept after its expiry.
+const RECORD_NS: u64 = 24 * 3_600 * 1_000_000_000;
+
+/// One lease.
+#[derive(Debug)]
+pub struct Lease<T> {
+    /// The request.
+    pub request: T,
+    /// When it expires.
+    pub expiry_ns: u64,
+    /// Whether it only waits for a cost, and holds nothing.
+    pub is_record: bool,
+    /// How this member came by it.
+    pub custody: Custody,
+}
+
+/// Whether a lease's release can be expected. spec: slt-15
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Custody {
+    /// This member gave it out, so every peer sends its release here.
+    Issued,
+    /// It was taken over, so only peers that look for it do.
+    Adopted,
+    /// It was taken over, and some peer does not look. It has freed its slots, and is charged its
+    /// estimate if it expires.
+    Unreachable,
+}
+
+/// Ends a request that another member has taken over. Charges the estimates of the reservations
+/// that are not among the `moved` parts.
+pub fn charge_unmoved(
+    request: &mut Lifecycle,
+    moved: &[Part],
+    host: &impl Host,
+    charging: &mut Charging<'_>,
+) {
+    // The items of a batch can share a key, and only some of them may have moved.
+    let moved = RefCell::new(moved.to_vec());
+    let cost_if_moved = |check: &Check| {
+        let name = host.catalog().counter_name(check.rule)?;
+        let mut moved = moved.borrow_mut();
+        let at = moved
+            .iter()
+            .position(|part| part.name == name && part.key == check.key)?;
+        moved.swap_remove(at);
+        Some(0)
+    };
+    request.finish(host, cost_if_moved, false, charging);
+}
+
+impl Lease<Lifecycle> {
+    /// Whether none of a lease's rules counts here, so that its costs would vanish.
+    pub fn is_foreign(transfer: &Transfer, host: &impl Host) -> bool {
+        let counts = |part: &Part| {
+            let check = host.catalog().check_of(part, 0);
+            check.is_some_and(|check| check.mode.counts() || standing_of(&check).is_some())
+        };
+        !transfer.parts.is_empty() && !transfer.parts.iter().any(counts)
+    }
+
+    /// Takes over another member's lease at this cluster time. Also returns the grants to register
+    /// with their owners.
+    pub fn adopt(transfer: &Transfer, host: &impl Host, now_ns: u64) -> (Self, Vec<Claim>) {
+        let (mut request, mut claims) = Lifecycle::adopt(&transfer.parts, host);
+        if transfer.expiry_ns <= now_ns {
+            request.expire(host.slots());
+            request.endings().for_each(drop);
+            claims.clear();
+        }
+        let lease = Lease {
+            is_record: !request.holds_any(),
+            request,
+            expiry_ns: transfer.expiry_ns.max(now_ns),
+            custody: Custody::Adopted,
+        };
+        (lease, claims)
+    }
+}
+
+/// Leases and records. Times are those of one clock.
+#[derive(Debug)]
+pub struct LeaseBook<T> {
+    all: BTreeMap<u64, Lease<T>>,
+    /// By expiry.
+    open: BTreeSet<(u64, u64)>,
+    records: BTreeSet<(u64, u64)>,
+    /// The open leases under [`Custody::Adopted`].
+    adopted: BTreeSet<u64>,
+    open_max: usize,
+    records_max: usize,
+}
+
+impl<T> LeaseBook<T> {
+    /// A book of this size. The oldest records make room for new ones.
+    pub fn new(open_max: usize, records_max: usize) -> Self {
+        LeaseBook {
+            all: BTreeMap::new(),
+            open: BTreeSet::new(),
+            records: BTreeSet::new(),
+            adopted: BTreeSet::new(),
+            open_max,
+            records_max,
+        }
+    }
+
+    /// Whether it can take another lease with this number.
+    pub fn has_room(&self, lease: u64) -> bool {
+        self.open.len() < self.open_max && !self.all.contains_key(&lease)
+    }
+
+    /// Adds a lease that it [has room](LeaseBook::has_room) for.
+    pub fn insert(&mut self, lease: u64, entry: Lease<T>) {
+        if entry.is_record {
+            self.records.insert((entry.expiry_ns, lease));
+        } else {
+            self.open.insert((entry.expiry_ns, lease));
+        }
+        if entry.custody == Custody::Adopted && !entry.is_record {
+            self.adopted.insert(lease);
+        }
+        self.all.insert(lease, entry);
+    }
+
+    /// Takes a lease or its record out.
+    pub fn remove(&mut self, lease: u64) -> Option<Lease<T>> {
+        let entry = self.all.remove(&lease)?;
+        if entry.is_record {
+            self.records.remove(&(entry.expiry_ns, lease));
+        } else {
+            self.open.remove(&(entry.expiry_ns, lease));
+        }
+        if entry.custody == Custody::Adopted {
+            self.adopted.remove(&lease);
+        }
+        Some(entry)
+    }
+
+    /// Takes everything out.
+    pub fn drain(&mut self) -> impl Iterator<Item = (u64, Lease<T>)> + use<T> {
+        self.open.clear();
+        self.records.clear();
+        self.adopted.clear();
+        std::mem::take(&mut self.all).into_iter()
+    }
+
+    /// Makes the adopted leases [unreachable](Custody::Unreachable), and returns their number.
+    /// `free` frees the slots of each.
+    pub fn free_adopted(&mut self, mut free: impl FnMut(u64, T) -> T) -> usize {
+        let adopted = std::mem::take(&mut self.adopted);
+        for &lease in &adopted {
+            if let Some(mut entry) = self.all.remove(&lease) {
+                entry.request = free(lease, entry.request);
+                entry.custody = Custody::Unreachable;
+                self.all.insert(lease, entry);
+            }
+        }
+        adopted.len()
+    }
+
+    /// Calls `expire` for each lease that is due. It returns the request if it still takes a cost.
+    pub fn expire(&mut self, now_ns: u64, mut expire: impl FnMut(u64, Lease<T>) -> Option<T>) {
+        while let Some(&(expiry_ns, lease)) = self.open.first() {
+            if expiry_ns > now_ns {
+                break;
+            }
+            let Some(entry) = self.remove(lease) else {
+                break;
+            };
+            let custody = entry.custody;
+            if let Some(request) = expire(lease, entry) {
+                let record = Lease {
+                    request,
+                    expiry_ns,
+                    is_record: true,
+                    custody,
+                };
+                self.insert(lease, record);
+            }
+        }
+        while let Some(&(expiry_ns, lease)) = self.records.first() {
+            if self.records.len() <= self.records_max
+                && now_ns.saturating_sub(expiry_ns) < RECORD_NS
+            {
+                break;
+            }
+            self.remove(lease);
+        }
+    }
+
+    /// Whether every lease has ended or expired.
+    pub fn is_idle(&self) -> bool {
+        self.open.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_outlast_their_expiry_until_they_are_old_or_too_many() {
+        let mut book = LeaseBook::new(4, 2);
+        for lease in 1..=4 {
+            let entry = Lease {
+                request: lease != 4,
+                expiry_ns: lease,
+                is_record: false,
+                custody: Custody::Issued,
+            };
+            book.insert(lease, entry);
+        }
+        assert!(!book.has_room(5));
+        book.expire(4, |_, entry| entry.request.then_some(true));
+        assert!(book.is_idle() && book.has_room(5) && !book.has_room(3));
+        assert!(book.remove(1).is_none(), "the oldest made room");
+        assert!(book.remove(4).is_none(), "it takes no cost");
+        book.expire(2 + RECORD_NS, |_, _| unreachable!());
+        assert!(book.remove(2).is_none());
+        assert!(book.remove(3).is_some_and(|lease| lease.is_record));
+        assert!(book.remove(3).is_none(), "a lease ends once");
+    }
+
+    // spec: slt-15
+    #[test]
+    fn only_open_adopted_leases_are_freed_and_they_stay_until_their_expiry() {
+        let mut book = LeaseBook::new(4, 4);
+        let kinds = [
+            (Custody::Issued, false),
+            (Custody::Adopted, false),
+            (Custody::Adopted, true),
+            (Custody::Adopted, false),
+        ];
+        for (lease, (custody, is_record)) in (1..).zip(kinds) {
+            let entry = Lease {
+                request: "held",
+                expiry_ns: 10,
+                is_record,
+                custody,
+            };
+            book.insert(lease, entry);
+        }
+        book.remove(4);
+        assert_eq!(book.free_adopted(|_, _| "freed"), 1);
+        assert_eq!(book.free_adopted(|_, _| "freed twice"), 0);
+        let mut expired = Vec::new();
+        book.expire(10, |lease, entry| {
+            expired.push((lease, entry.request, entry.custody));
+            None
+        });
+        let expected = [
+            (1, "held", Custody::Issued),
+            (2, "freed", Custody::Unreachable),
+        ];
+        assert_eq!(expired, expected);
+    }
+}

@@ -1,0 +1,374 @@
+//! The life cycle of one request, from its selected rules to its last charge. It does no I/O.
+//!
+//! Every adapter keeps one order: refuse, delay, queue, take. spec: que-14
+//!
+//! 0. If [`delay_first`] leaves only the rules with `delay`, the request takes steps 1 and 2 for
+//!    those, is delayed, and takes them again for the rest.
+//! 1. [`Lifecycle::begin`] follows each selection. If it returns claims, the adapter waits for
+//!    their owners, calls [`Lifecycle::resume`], and selects and begins again. Only a request
+//!    in a queue can get claims more than once.
+//! 2. The adapter decides the batch, and calls [`Lifecycle::conclude`].
+//! 3. [`Lifecycle::respond`] takes the status, as soon as that is known.
+//! 4. [`Lifecycle::finish`] takes the cost, and frees the slots.
+//!
+//! After every step the adapter passes [`Lifecycle::endings`] to its driver. A request that leaves
+//! at any other point is [abandoned](Lifecycle::abandon). spec: exa-7, slt-8, pol-16
+
+mod claims;
+mod delay;
+mod host;
+mod late;
+mod queue;
+mod quota;
+mod rehearsal;
+mod single;
+mod waiting;
+
+use gabion_admit::exact::{Claim, Ending, Hold, Ruling};
+use gabion_rule::in_flight::Part;
+use gabion_rule::own_limits::rows::is_kin;
+use gabion_rule::{Counted, Holds, Key, RuleIdx};
+use gabion_table::in_flight::{Slot, Slots};
+use smallvec::SmallVec;
+
+use crate::exact::ending;
+pub use crate::scaled::Plans;
+use crate::{Batch, Check, Summary};
+use claims::Claims;
+pub use claims::{Ended, reports};
+pub use delay::{First, delay_first};
+pub use host::{Catalog, Host, Present};
+pub use late::{Charging, divert};
+pub use queue::{Outcome as QueueOutcome, QueueTotals, Queued};
+pub use rehearsal::rehearse;
+pub use single::Single;
+use waiting::Wait;
+
+/// How an adapter learns that a request has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum End {
+    /// It sees the response.
+    #[default]
+    Seen,
+    /// The caller reports it, to any member.
+    Reported,
+    /// It never does. The adapter finishes the request as soon as it is admitted.
+    Unseen,
+}
+
+/// What an adapter knows about a request beyond its checks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Terms {
+    /// How its end becomes known.
+    pub end: End,
+    /// Whether there is a driver to ask. Otherwise the local table is the only one.
+    pub can_ask: bool,
+    /// What its reservations hold.
+    pub estimate: Estimate,
+}
+
+impl Terms {
+    /// How long the checks that are charged after the response are held.
+    fn hold(self) -> Hold {
+        match self.end {
+            End::Seen => Hold::Response,
+            End::Reported => Hold::Report,
+            End::Unseen => Hold::Decision,
+        }
+    }
+
+    fn claims(self, batch: &mut Batch, host: &impl Host, now_ns: u64) -> Vec<Claim> {
+        let names = &|check: &Check| host.exact_name(check);
+        let mut claims = batch.claims(names, self.hold(), host, now_ns);
+        if self.estimate == Estimate::Hits {
+            claims.retain(|claim| !claim.hold.outlasts_decision() || is_charged(batch, claim));
+        }
+        claims
+    }
+}
+
+/// Whether a check of the claim's key does more than read. One whose price is 0 does.
+fn is_charged(batch: &Batch, claim: &Claim) -> bool {
+    let (_, key) = claim.counter;
+    batch
+        .checks
+        .iter()
+        .any(|check| is_kin(check.key, key) && (check.hits > 0 || check.is_priced()))
+}
+
+/// What the reservations of a request hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Estimate {
+    /// The request's hits. With 0 hits it only reads.
+    #[default]
+    Hits,
+    /// This many hits.
+    All(u64),
+    /// The hits that the adapter has given each check.
+    Each,
+}
+
+impl Estimate {
+    /// Gives it to the checks that reserve.
+    #[inline]
+    pub fn apply(self, batch: &mut Batch) {
+        if let Estimate::All(hits) = self {
+            for check in batch.checks.iter_mut().filter(|check| check.reserves()) {
+                check.assume(hits);
+            }
+        }
+    }
+}
+
+/// The outcome of a decision, without the batch that it borrows.
+#[derive(Clone, Copy, Debug)]
+pub struct Decided {
+    is_denied: bool,
+    is_denied_by_quotas: bool,
+    now_ns: u64,
+}
+
+impl Decided {
+    /// That of a decision at `now_ns`.
+    #[inline]
+    pub fn of(summary: &Summary<'_>, now_ns: u64) -> Self {
+        Decided {
+            is_denied: summary.denied,
+            is_denied_by_quotas: summary.denied_by_quotas,
+            now_ns,
+        }
+    }
+
+    fn summary(self, batch: &Batch) -> Summary<'_> {
+        let mut summary = Summary::new(self.is_denied, &batch.checks, &batch.charges);
+        summary.denied_by_quotas = self.is_denied_by_quotas;
+        summary
+    }
+}
+
+/// A check that the end of the request completes.
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    part: Part,
+    /// The rule's index when the request began. A reload may have changed it.
+    rule: RuleIdx,
+    /// [`Holds::Nothing`] for a rule that counts the status.
+    holds: Holds,
+    legacy_key: Option<Key>,
+    /// Whether the status is one that the rule does not charge.
+    is_waived: bool,
+}
+
+/// One request. It holds nothing by default.
+#[derive(Debug, Default)]
+pub struct Lifecycle {
+    end: End,
+    claims: Claims,
+    slots: SmallVec<[Slot; 1]>,
+    pending: SmallVec<[Pending; 1]>,
+    has_responded: bool,
+    /// Set once it has been sent to a queue.
+    wait: Option<Box<Wait>>,
+    queued: Option<Queued>,
+}
+
+impl Lifecycle {
+    /// Prepares a batch for its decision at `now_ns`, or returns the claims to wait for.
+    #[must_use]
+    pub fn begin(
+        &mut self,
+        batch: &mut Batch,
+        host: &impl Host,
+        terms: Terms,
+        now_ns: u64,
+    ) -> Option<Vec<Claim>> {
+        self.end = terms.end;
+        batch.takes_slots = true;
+        terms.estimate.apply(batch);
+        if self.wait.is_some() || queue::has_any(batch, host) {
+            return self.begin_queued(batch, host, terms, now_ns);
+        }
+        if self.is_resumed() || !terms.can_ask {
+            self.claims.apply(batch, host, now_ns);
+            return None;
+        }
+        self.ask(batch, host, terms, now_ns)
+    }
+
+    /// Makes the claims of a batch without a queue.
+    fn ask(
+        &mut self,
+        batch: &mut Batch,
+        host: &impl Host,
+        terms: Terms,
+        now_ns: u64,
+    ) -> Option<Vec<Claim>> {
+        let claims = terms.claims(batch, host, now_ns);
+        self.claims = Claims::new(&claims);
+        (!claims.is_empty()).then_some(claims)
+    }
+
+    /// Prepares a request that has been delayed for the rest of its rules. Pass the
+    /// [`Lifecycle::endings`] on first.
+    pub fn go_on(&mut self) {
+        self.claims = Claims::default();
+    }
+
+    /// Takes the rulings, in the order of the claims. A claim without one has timed out.
+    pub fn resume(&mut self, rulings: impl IntoIterator<Item = Ruling>) {
+        self.claims.rule(rulings);
+    }
+
+    /// Whether the request has had to wait, so that a selection is its second.
+    #[inline]
+    pub fn is_resumed(&self) -> bool {
+        !self.claims.is_empty()
+    }
+
+    /// Whether its claims have been ruled on. If that stops being true, it has started over, and
+    /// the adapter must return the earlier grants.
+    #[inline]
+    pub fn is_ruled(&self) -> bool {
+        self.claims.is_ruled()
+    }
+
+    /// Takes over what the batch's decision has left, and ends the claims that it settles.
+    pub fn conclude(&mut self, batch: &mut Batch, host: &impl Host, decided: Decided) {
+        self.slots.extend(batch.slots.drain(..));
+        let summary = decided.summary(batch);
+        let has_waited = self.wait.is_some();
+        let names = &|check: &Check| waiting::name_of(check, host, has_waited);
+        self.claims.end(host.slots(), |claim| match claim.hold {
+            Hold::Response if !summary.denied => None,
+            Hold::Report if !summary.denied => Some(Ending::Running),
+            _ => Some(ending(claim.counter, names, &summary, decided.now_ns)),
+        });
+        if summary.denied {
+            return self.abandon(host.slots());
+        }
+        let sees_status = self.end == End::Seen;
+        for check in &batch.checks {
+            let outlasts_decision = if check.holds() {
+                check.is_held()
+            } else {
+                let awaits_status = check.counted == Counted::Read && sees_status;
+                awaits_status && check.mode.counts() && check.hits > 0
+            };
+            if !outlasts_decision {
+                continue;
+            }
+            if let Some(pending) = Pending::under(check, host) {
+                self.pending.push(pending);
+            }
+        }
+    }
+
+    /// The slots and reservations of a batch that was admitted without a life cycle.
+    pub fn of_admitted(batch: &mut Batch) -> Self {
+        let holding = batch.checks.iter().filter(|check| check.is_held());
+        Lifecycle {
+            pending: holding
+                .map(|check| Pending::of(check, check.meter.name))
+                .collect(),
+            slots: batch.slots.drain(..).collect(),
+            ..Lifecycle::default()
+        }
+    }
+
+    /// Takes over claims that are held already.
+    pub fn hold(&mut self, claims: &[Claim]) {
+        self.claims = Claims::new(claims);
+    }
+
+    /// Frees the slots and returns the grants. What was not charged yet never is.
+    pub fn abandon(&mut self, slots: Option<&dyn Slots>) {
+        self.pending.clear();
+        self.expire(slots);
+    }
+
+    /// Frees the slots and returns the grants, but still takes a cost. spec: slt-9
+    pub fn expire(&mut self, slots: Option<&dyn Slots>) {
+        self.claims.end(slots, |_| Some(Ending::Unused));
+        for slot in self.slots.drain(..) {
+            if let Some(table) = slots {
+                table.release(slot);
+            }
+        }
+        self.pending.retain(|each| each.holds != Holds::Slot);
+    }
+
+    /// Removes the endings that the owners have yet to be told.
+    pub fn endings(&mut self) -> impl Iterator<Item = Ended> + '_ {
+        self.claims.take_endings()
+    }
+
+    /// Whether the request's end changes nothing any more.
+    #[inline]
+    pub fn is_over(&self) -> bool {
+        self.pending.is_empty() && !self.holds_any()
+    }
+
+    /// Whether it has a slot or a grant.
+    #[inline]
+    pub fn holds_any(&self) -> bool {
+        !self.slots.is_empty() || self.claims.is_open()
+    }
+
+    /// Whether [`Lifecycle::respond`] would make a difference.
+    pub fn awaits_status(&self) -> bool {
+        !self.has_responded && self.pending.iter().any(|each| each.holds != Holds::Slot)
+    }
+
+    /// The rules that have yet to see its end, by their index when it began.
+    pub fn pending_rules(&self) -> impl Iterator<Item = RuleIdx> + '_ {
+        self.pending.iter().map(|each| each.rule)
+    }
+
+    /// Whether [`Lifecycle::finish`] needs a cost.
+    pub fn awaits_cost(&self) -> bool {
+        self.pending
+            .iter()
+            .any(|each| each.holds == Holds::Reservation && !each.is_waived)
+    }
+}
+
+impl Check {
+    /// Whether an admitted request has a slot for it, or a cost to settle.
+    fn is_held(&self) -> bool {
+        self.holds() && self.hits > 0 || self.reserves()
+    }
+}
+
+impl Pending {
+    fn of(check: &Check, name: u64) -> Self {
+        Pending {
+            part: Part {
+                name,
+                key: check.key,
+                hits: check.hits,
+                limit: check.kept_limit(),
+                plan: None,
+            },
+            rule: check.rule,
+            holds: check.meter.holds,
+            legacy_key: None,
+            is_waived: false,
+        }
+    }
+
+    fn under(check: &Check, host: &impl Host) -> Option<Self> {
+        let name = if check.meter.is_plain() {
+            host.catalog().counter_name(check.rule)?
+        } else {
+            check.meter.name
+        };
+        let table = host.counters(check.zone);
+        let is_legacy = table.is_some_and(|table| table.needs_legacy_key(check.index));
+        let mut pending = Pending::of(check, name);
+        pending.part.plan = host.catalog().plan_of(check);
+        if is_legacy {
+            pending.legacy_key = host.legacy_key(check);
+        }
+        Some(pending)
+    }
+}

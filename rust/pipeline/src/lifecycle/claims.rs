@@ -1,0 +1,284 @@
+//! The claims of one request: their rulings, their endings, and what stands in for a silent owner.
+
+use std::collections::BTreeSet;
+
+use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
+use gabion_admit::queue::{Place, complement};
+use gabion_admit::{Reading, Verdict};
+use gabion_rule::{Counted, Key};
+use gabion_table::in_flight::{Slot, Slots, Want};
+
+use super::{Decided, Host};
+use crate::exact::{Names, ending};
+use crate::metered::HELD_WAIT_NS;
+use crate::{Batch, Check};
+
+/// A claim that has ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Ended {
+    /// Its position among the request's claims.
+    pub index: usize,
+    /// The claim.
+    pub claim: Claim,
+    /// What became of it.
+    pub how: Ending,
+    /// With [`Ending::Running`], the slot that counts the attempt. The driver frees it once the
+    /// response is reported.
+    pub attempt: Option<Slot>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum State {
+    Open,
+    Ended(Ending),
+    /// The adapter has taken its ending.
+    Reported,
+}
+
+#[derive(Debug)]
+struct Asked {
+    claim: Claim,
+    place: Option<Place>,
+    ruling: Ruling,
+    /// Counts the request among this member's attempts in flight. spec: exa-16
+    attempt: Option<Slot>,
+    state: State,
+    is_ruled: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Claims(Vec<Asked>);
+
+impl Claims {
+    pub(super) fn new(claims: &[Claim]) -> Self {
+        Claims::placed(claims.iter().map(|claim| (*claim, None)))
+    }
+
+    /// Claims of which some may wait in a queue.
+    pub(super) fn placed(claims: impl Iterator<Item = (Claim, Option<Place>)>) -> Self {
+        let asked = claims.map(|(claim, place)| Asked {
+            claim,
+            place,
+            ruling: Ruling::Local(Lapse::Timeout),
+            attempt: None,
+            state: State::Open,
+            is_ruled: false,
+        });
+        Claims(asked.collect())
+    }
+
+    pub(super) fn places(&self) -> Vec<Option<Place>> {
+        self.0.iter().map(|asked| asked.place).collect()
+    }
+
+    /// The longest timeout of their queues.
+    pub(super) fn longest_wait_ns(&self) -> u64 {
+        let places = self.0.iter().filter_map(|asked| asked.place);
+        places.map(|own| own.queue.timeout_ns).max().unwrap_or(0)
+    }
+
+    pub(super) fn rulings(&self) -> impl Iterator<Item = Ruling> + '_ {
+        self.0.iter().map(|asked| asked.ruling)
+    }
+
+    /// The claims that have a queue, with their rulings.
+    pub(super) fn of_queues(&self) -> impl Iterator<Item = (Claim, Ruling)> + '_ {
+        let placed = self.0.iter().filter(|asked| asked.place.is_some());
+        placed.map(|asked| (asked.claim, asked.ruling))
+    }
+
+    pub(super) fn is_denied(&self) -> bool {
+        self.rulings()
+            .any(|ruling| matches!(ruling, Ruling::Denied(_)))
+    }
+
+    pub(super) fn is_ruled(&self) -> bool {
+        self.0.first().is_some_and(|asked| asked.is_ruled)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.0.iter().any(|asked| asked.state == State::Open)
+    }
+
+    pub(super) fn rule(&mut self, rulings: impl IntoIterator<Item = Ruling>) {
+        for (asked, ruling) in self.0.iter_mut().zip(rulings) {
+            asked.ruling = ruling;
+        }
+        for asked in &mut self.0 {
+            asked.is_ruled = true;
+        }
+    }
+
+    /// Makes the batch's next decision follow the rulings.
+    pub(super) fn apply(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) {
+        self.apply_by(&|check: &Check| host.exact_name(check), batch, host, now_ns);
+    }
+
+    /// As [`Claims::apply`], for claims on the counters that `names` has.
+    pub(super) fn apply_by(
+        &mut self,
+        names: Names<'_>,
+        batch: &mut Batch,
+        host: &impl Host,
+        now_ns: u64,
+    ) {
+        batch.apply(names, &[]);
+        if self.is_empty() {
+            return;
+        }
+        if !self.is_denied() {
+            for asked in &mut self.0 {
+                asked.count_attempt(batch, host, now_ns);
+            }
+        }
+        let rulings = self.0.iter().map(|asked| (asked.of_check(), asked.ruling));
+        batch.apply(names, &Vec::from_iter(rulings));
+    }
+
+    /// The endings that `how` has for the open claims.
+    pub(super) fn endings_by(
+        &self,
+        how: impl Fn(&Claim) -> Option<Ending>,
+    ) -> Vec<(Claim, Ending)> {
+        let open = self.0.iter().filter(|asked| asked.state == State::Open);
+        Vec::from_iter(open.filter_map(|asked| Some((asked.claim, how(&asked.claim)?))))
+    }
+
+    /// Ends each open claim for which `how` has an ending.
+    pub(super) fn end(
+        &mut self,
+        slots: Option<&dyn Slots>,
+        how: impl Fn(&Claim) -> Option<Ending>,
+    ) {
+        for asked in self.0.iter_mut().filter(|asked| asked.state == State::Open) {
+            let Some(how) = how(&asked.claim) else {
+                continue;
+            };
+            asked.state = State::Ended(how);
+            if how == Ending::Running {
+                continue;
+            }
+            if let (Some(attempt), Some(table)) = (asked.attempt.take(), slots) {
+                table.release(attempt);
+            }
+        }
+    }
+
+    pub(super) fn take_endings(&mut self) -> impl Iterator<Item = Ended> + '_ {
+        self.0.iter_mut().enumerate().filter_map(|(index, asked)| {
+            let State::Ended(how) = asked.state else {
+                return None;
+            };
+            asked.state = State::Reported;
+            Some(Ended {
+                index,
+                claim: asked.claim,
+                how,
+                attempt: asked.attempt.take(),
+            })
+        })
+    }
+}
+
+impl Asked {
+    /// The claim with its check's key. That differs in the queue of a rule that counts alone.
+    fn of_check(&self) -> Claim {
+        let mut claim = self.claim;
+        if self.place.is_some() && claim.hold == Hold::Confirm {
+            let (name, key) = claim.counter;
+            claim.counter = (name, complement(key));
+        }
+        claim
+    }
+
+    /// Counts a request whose status will be charged. While the owner does not know of it or of
+    /// another attempt here, it is denied if the attempts in flight could use up the rest of the
+    /// limit. A reservation has its own slot.
+    fn count_attempt(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) {
+        let Claim { counter, hits, .. } = self.claim;
+        let is_own = |check: &Check| awaited_counter(check, host) == Some(counter);
+        if !self.claim.hold.outlasts_decision() || !batch.checks.iter().any(is_own) {
+            return;
+        }
+        let Some(slots) = host.slots() else {
+            return;
+        };
+        let (name, key) = counter;
+        let is_lapsed = matches!(self.ruling, Ruling::Local(_));
+        let want = Want {
+            id: attempt_id(key, is_lapsed),
+            name,
+            weight: hits,
+            room: u64::MAX,
+            is_enforced: false,
+            is_shared: false,
+        };
+        // An attempt is charged before its slot is freed, so in this order none is missed.
+        let Ok((attempt, alike)) = slots.take(&want) else {
+            return;
+        };
+        self.attempt = Some(attempt);
+        let unlike = slots.read(attempt_id(key, !is_lapsed)).own;
+        if !is_lapsed && unlike == 0 {
+            // The owner knows of every attempt here.
+            return;
+        }
+        let others = alike.own + unlike;
+        let mut findings = batch.preview(host, now_ns).findings();
+        let Some(found) = findings.find(|found| is_own(found.check)) else {
+            return;
+        };
+        let scale = u64::from(found.check.scale.max(1));
+        let found = found.charge;
+        let is_crowded =
+            others + u64::from(hits) > u64::from(found.verdict.reading.remaining) * scale;
+        if is_crowded && others > 0 && found.fail_open.is_none() {
+            let reading = Reading {
+                remaining: 0,
+                reset_ns: HELD_WAIT_NS,
+                ..found.verdict.reading
+            };
+            self.ruling = Ruling::Denied(Verdict::denied(reading, HELD_WAIT_NS));
+        }
+    }
+}
+
+/// The slot id that counts a key's attempts. It is the complement of the key's own id, with the
+/// lowest bit flipped for those that were admitted without the owner.
+fn attempt_id(key: Key, is_lapsed: bool) -> u64 {
+    !key.slot_id() ^ u64::from(is_lapsed)
+}
+
+/// The counter of an exact check that is charged by the status of its response.
+fn awaited_counter(check: &Check, host: &impl Host) -> Option<Counter> {
+    if check.counted != Counted::Read || check.holds() {
+        return None;
+    }
+    Some((host.exact_name(check)?, check.key))
+}
+
+/// What to tell the owners when a caller reports a response, under [`super::End::Reported`].
+/// `admitted` has the checks of the request that the response is for, and `charged` those that were
+/// just decided for the response. spec: exa-10
+pub fn reports(
+    admitted: &Batch,
+    charged: &Batch,
+    host: &impl Host,
+    decided: Decided,
+) -> Vec<(Counter, Ending)> {
+    let names = &|check: &Check| host.exact_name(check);
+    let summary = decided.summary(charged);
+    let counters: BTreeSet<Counter> = admitted
+        .checks
+        .iter()
+        .filter_map(|check| awaited_counter(check, host))
+        .collect();
+    counters
+        .into_iter()
+        .map(|counter| (counter, ending(counter, names, &summary, decided.now_ns)))
+        .collect()
+}

@@ -1,0 +1,85 @@
+//! Puts a request's delay before its queues and its slots. spec: que-14
+//!
+//! A delay follows from the charge of its token bucket. So those rules are decided first, and the
+//! others once the delay has passed.
+
+use gabion_rule::{Counted, Holds};
+
+use super::{Catalog as _, Host, queue, quota};
+use crate::metered::Sight;
+use crate::{Batch, Check, Finding};
+
+/// What a request does first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum First {
+    /// It is denied whatever it waits for. Decide the whole batch.
+    Refusal,
+    /// The batch has only the rules with `delay` now. Decide them, wait, and select the others.
+    Delay,
+    /// Its queues and slots.
+    Rest,
+}
+
+/// Previews a batch that has been selected, and finds what comes first. `is_queued_elsewhere` if
+/// the request has a queue that is not in the batch.
+#[cold]
+pub fn delay_first(
+    batch: &mut Batch,
+    host: &impl Host,
+    is_queued_elsewhere: bool,
+    now_ns: u64,
+) -> First {
+    queue::follow_present(batch, host);
+    let has_queue = queue::select(batch, host);
+    let is_refused = batch.is_refused(host, Sight::Own, now_ns);
+    let is_refused = is_refused || quota::too_late(batch, host, 0).is_some();
+    for check in &mut batch.checks {
+        check.is_seated = false;
+        check.is_queued = false;
+    }
+    if is_refused {
+        return First::Refusal;
+    }
+    // Requests that a queue lets go together would otherwise be delayed with their slots.
+    let must_be_first = has_queue || is_queued_elsewhere;
+    let comes_first = batch
+        .findings()
+        .any(|found| found.check.may_delay(host) && (must_be_first || is_delayed(found, host)));
+    if !comes_first {
+        return First::Rest;
+    }
+    batch.checks.retain(|check| check.may_delay(host));
+    First::Delay
+}
+
+/// Whether a previewed check is delayed. Only the owner knows that of an exact one.
+fn is_delayed(found: Finding<'_>, host: &impl Host) -> bool {
+    let check = found.check;
+    let undelayed = host.catalog().undelayed(check.rule).unwrap_or(0);
+    let mut excess = found.charge.verdict.reading.used;
+    if check.counted == Counted::Now {
+        excess = excess.saturating_add(check.hits).saturating_sub(1);
+    }
+    excess > undelayed.into() || host.exact_name(check).is_some()
+}
+
+impl Check {
+    /// Whether it has `delay`, and holds nothing while its request runs.
+    fn may_delay(&self, host: &impl Host) -> bool {
+        let holds_grant = self.counted == Counted::Read && host.exact_name(self).is_some();
+        let holds = self.meter.holds != Holds::Nothing || holds_grant;
+        self.is_enforced() && !holds && host.catalog().undelayed(self.rule).is_some()
+    }
+}
+
+impl Batch {
+    /// Whether the request has both a rule with `delay`, and a slot or a queue.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn may_delay_first(&self, host: &impl Host) -> bool {
+        let mut checks = self.checks.iter();
+        checks.clone().any(|check| check.may_delay(host))
+            && checks.any(|check| check.meter.holds == Holds::Slot || host.queue(check).is_some())
+    }
+}

@@ -1,0 +1,319 @@
+//! The steps after a request was admitted: its status, its cost, and its move to another member.
+
+use std::cell::Cell;
+use std::io::Write as _;
+
+use gabion_admit::exact::{Claim, Ending, Hold};
+use gabion_rule::in_flight::{Part, Report, Transfer};
+use gabion_rule::own_limits::rows::is_kin;
+use gabion_rule::{Holds, Key, Mode};
+use gabion_table::Table;
+use gabion_table::in_flight::{Slots, Want};
+
+use super::{Catalog as _, End, Host, Lifecycle, Pending};
+use crate::prices::Settlements;
+use crate::{Batch, Check, Finding, Store};
+
+/// The statuses of a request whose client hung up, in nginx and in Envoy.
+const HANG_UPS: [&[u8]; 3] = [b"499", b"0", b"000"];
+
+/// The time of a late charge, and who counts its findings.
+pub struct Charging<'c> {
+    /// Cluster time.
+    pub now_ns: u64,
+    /// Gets each finding. None of them denies.
+    pub record: &'c mut dyn FnMut(Finding<'_>),
+}
+
+/// A counter on which one call has several reservations. The first pays for all.
+struct SharedKey {
+    key: Key,
+    items: usize,
+    estimate: u64,
+    is_paid: Cell<bool>,
+}
+
+impl Lifecycle {
+    /// Charges the rules that count this status, each its `cost` or else its hits, and ends their
+    /// claims. Only the first call counts.
+    pub fn respond(
+        &mut self,
+        host: &impl Host,
+        status: &[u8],
+        cost: impl Fn(&Check) -> Option<u64>,
+        charging: &mut Charging<'_>,
+    ) {
+        if !self.awaits_status() {
+            return;
+        }
+        self.has_responded = true;
+        for each in &mut self.pending {
+            // A client could otherwise take its response without paying, by leaving early.
+            let is_due = each.holds == Holds::Reservation && HANG_UPS.contains(&status);
+            each.is_waived = !is_due && !each.charges_status(status, host);
+        }
+        let hits = |check: &Check| cost(check).unwrap_or(check.hits);
+        self.charge(host, Holds::Nothing, hits, charging);
+    }
+
+    /// Charges each reservation its `cost`, or else its estimate unless no upstream received the
+    /// request. Then frees everything.
+    pub fn finish(
+        &mut self,
+        host: &impl Host,
+        cost: impl Fn(&Check) -> Option<u64>,
+        is_unserved: bool,
+        charging: &mut Charging<'_>,
+    ) {
+        let hits = |check: &Check| {
+            let cost = cost(check);
+            if is_unserved {
+                return cost.unwrap_or(0);
+            }
+            if let Some(keys) = host.counters(check.zone).and_then(Table::denied_keys) {
+                Settlements::count(keys, check.meter.name, cost.is_some());
+            }
+            cost.unwrap_or(check.hits)
+        };
+        self.charge(host, Holds::Reservation, hits, charging);
+        self.abandon(host.slots());
+    }
+
+    /// Responds if the report has a status, and finishes.
+    pub fn settle(&mut self, host: &impl Host, report: &Report, charging: &mut Charging<'_>) {
+        if let Some(status) = report.status {
+            self.respond_with(host, status, |_| None, charging);
+        }
+        let shared = if report.costs.is_empty() {
+            Vec::new()
+        } else {
+            self.shared_keys()
+        };
+        let cost = |check: &Check| {
+            let name = host.catalog().counter_name(check.rule)?;
+            let shared = shared.iter().find(|own| is_kin(own.key, check.key));
+            let total =
+                shared.and_then(|own| report.total_of(name, check.key, own.items, own.estimate));
+            let (Some(shared), Some(total)) = (shared, total) else {
+                return report.cost_of(name, check.key, check.hits);
+            };
+            Some(if shared.is_paid.replace(true) {
+                0
+            } else {
+                total
+            })
+        };
+        self.finish(host, cost, report.is_unserved, charging);
+    }
+
+    fn shared_keys(&self) -> Vec<SharedKey> {
+        let mut all = Vec::<SharedKey>::new();
+        for key in self.pending.iter().map(|each| each.part.key) {
+            let same = self
+                .pending
+                .iter()
+                .filter(|each| is_kin(each.part.key, key));
+            let items = same.clone().count();
+            if items > 1 && !all.iter().any(|own| is_kin(own.key, key)) {
+                all.push(SharedKey {
+                    key,
+                    items,
+                    estimate: same.map(|each| each.part.hits).fold(0, u64::saturating_add),
+                    is_paid: Cell::new(false),
+                });
+            }
+        }
+        all
+    }
+
+    /// As [`Lifecycle::respond`], for a status that is a number.
+    pub fn respond_with(
+        &mut self,
+        host: &impl Host,
+        status: u16,
+        cost: impl Fn(&Check) -> Option<u64>,
+        charging: &mut Charging<'_>,
+    ) {
+        let mut digits = [0; 5];
+        let mut rest = &mut digits[..];
+        let length = write!(rest, "{status}").map_or(0, |()| 5 - rest.len());
+        self.respond(host, &digits[..length], cost, charging);
+    }
+
+    /// Charges the pending checks of one kind, and then ends their claims.
+    fn charge(
+        &mut self,
+        host: &impl Host,
+        holds: Holds,
+        hits: impl Fn(&Check) -> u64,
+        charging: &mut Charging<'_>,
+    ) {
+        if !self.pending.iter().any(|each| each.holds == holds) {
+            return;
+        }
+        let mut batch = Batch::default();
+        for (at, each) in self.pending.iter().enumerate() {
+            if each.holds != holds || each.is_waived {
+                continue;
+            }
+            if let Some(check) = host.catalog().late_check(&each.part, each.rule) {
+                batch.checks.push(Check {
+                    descriptor: at,
+                    ..check.settled(Some(hits(&check)))
+                });
+            }
+        }
+        let now_ns = charging.now_ns;
+        let endings = self
+            .claims
+            .endings_by(|claim| self.ending_of(claim, holds, &batch, now_ns));
+        batch.checks.retain(|check| {
+            let mut part = self.pending[check.descriptor].part;
+            part.hits = check.hits;
+            !host.diverts(check, &part)
+        });
+        let store = Late {
+            host,
+            pending: &self.pending,
+        };
+        batch.decide(&store, now_ns, |finding, _| (charging.record)(finding));
+        self.claims.end(host.slots(), |claim| {
+            let (_, ending) = endings.iter().find(|(ended, _)| ended == claim)?;
+            Some(*ending)
+        });
+        self.pending.retain(|each| each.holds != holds);
+    }
+
+    /// How a claim ends when `batch` charges the pending checks of one kind. `None` if it is for
+    /// none of them.
+    fn ending_of(&self, claim: &Claim, holds: Holds, batch: &Batch, now_ns: u64) -> Option<Ending> {
+        let (_, key) = claim.counter;
+        let mut due = self.pending.iter().filter(|each| each.holds == holds);
+        if !due.any(|each| is_kin(each.part.key, key)) {
+            return None;
+        }
+        let checks = batch.checks.iter().filter(|check| is_kin(check.key, key));
+        let weight = checks.map(Check::weight).fold(0, u32::saturating_add);
+        Some(match (weight, holds) {
+            (0, _) => Ending::Unused,
+            (_, Holds::Reservation) => Ending::Settled(now_ns, weight),
+            _ => Ending::Charged(now_ns),
+        })
+    }
+
+    /// How many slots and reservations it has, which can be more than its [parts](Self::parts).
+    pub fn held(&self) -> usize {
+        let all = self.pending.iter();
+        all.filter(|each| each.holds != Holds::Nothing).count()
+    }
+
+    /// What another member needs to take the request over. Slots come first, since a reservation
+    /// that finds no room can be charged its estimate instead.
+    pub fn parts(&self) -> Vec<Part> {
+        [Holds::Slot, Holds::Reservation]
+            .into_iter()
+            .flat_map(|holds| self.pending.iter().filter(move |each| each.holds == holds))
+            .map(|each| each.part)
+            .take(Transfer::PARTS_MAX)
+            .collect()
+    }
+
+    /// Takes over a request that another member admitted, whatever the limits. Also returns the
+    /// grants to register with their owners.
+    pub(crate) fn adopt(parts: &[Part], host: &impl Host) -> (Self, Vec<Claim>) {
+        let mut life = Lifecycle {
+            end: End::Reported,
+            ..Lifecycle::default()
+        };
+        let mut claims = Vec::new();
+        for part in parts {
+            let check = host.catalog().late_check(part, 0);
+            // Release 0.3 sends no plan.
+            let plan = part.plan.or_else(|| host.catalog().plan_of(&check?));
+            life.pending.push(Pending {
+                part: Part { plan, ..*part },
+                rule: check.map_or(0, |check| check.rule),
+                // It owes its cost even if the rule does not reserve here, or has yet to be loaded.
+                holds: match check {
+                    Some(check) if check.holds() => check.meter.holds,
+                    _ => Holds::Reservation,
+                },
+                legacy_key: None,
+                is_waived: false,
+            });
+            let Some(check) = check.filter(Check::holds) else {
+                continue;
+            };
+            let want = Want {
+                is_enforced: false,
+                ..check.want(host, check.limit_in_units().into())
+            };
+            let slots = if want.weight > 0 { host.slots() } else { None };
+            if let Some(table) = slots
+                && let Ok((slot, _)) = table.take(&want)
+            {
+                life.slots.push(slot);
+            }
+            let is_granted = check.reserves() && check.hits > 0 && check.mode == Mode::Enforce;
+            if !is_granted {
+                continue;
+            }
+            if let Some(name) = host.exact_name(&check) {
+                claims.push(Claim {
+                    counter: (name, check.slot_key()),
+                    hits: want.weight,
+                    limit: check.limit_in_units(),
+                    hold: Hold::Response,
+                });
+            }
+        }
+        life.hold(&claims);
+        (life, claims)
+    }
+}
+
+impl Pending {
+    /// Whether its rule charges a response with this status. True if a reload has removed the rule.
+    fn charges_status(&self, status: &[u8], host: &impl Host) -> bool {
+        let catalog = host.catalog();
+        let Some(check) = catalog.check_of(&self.part, self.rule) else {
+            return true;
+        };
+        catalog.charges(check.rule, status) && (check.holds() || !host.is_exempt(&check))
+    }
+}
+
+/// Passes on the hits of a check whose counters have moved. spec: slt-14
+#[cold]
+pub fn divert(check: &Check, host: &impl Host) {
+    if let Some(Pending { mut part, .. }) = Pending::under(check, host) {
+        part.hits = check.hits;
+        host.diverts(check, &part);
+    }
+}
+
+/// The host of a late charge, whose checks have the position of a [`Pending`] as their descriptor.
+struct Late<'l, H> {
+    host: &'l H,
+    pending: &'l [Pending],
+}
+
+impl<H: Host> Store for Late<'_, H> {
+    type Mem = H::Mem;
+
+    fn counters(&self, zone: u16) -> Option<&Table<H::Mem>> {
+        self.host.counters(zone)
+    }
+
+    fn legacy_key(&self, check: &Check) -> Option<Key> {
+        self.pending.get(check.descriptor)?.legacy_key
+    }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        self.host.slots()
+    }
+
+    fn is_shared(&self, check: &Check) -> bool {
+        self.host.is_shared(check)
+    }
+}

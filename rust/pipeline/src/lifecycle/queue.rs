@@ -1,0 +1,305 @@
+//! Finds the checks that have a queue, takes their slots, and counts their waits. See
+//! `docs/spec/queues.md`.
+//!
+//! A decision that found such a key full would have to deny. So these slots are taken before it,
+//! and their checks are *seated*: the decision leaves them alone.
+
+use gabion_admit::exact::{Claim, Hold, Ruling};
+use gabion_admit::queue::{Exit, Place, complement, mark_id};
+use gabion_rule::queue::Queue;
+use gabion_rule::{Holds, Mode, RuleIdx};
+use gabion_table::denied::DeniedKeys;
+use gabion_table::in_flight::{Refusal, Slots};
+use smallvec::SmallVec;
+
+use super::{Catalog as _, Host, Present, quota};
+use crate::own_limit::Standing;
+use crate::{Batch, Check};
+
+/// What became of a request that met a full key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It had its turn after a wait.
+    Served,
+    /// Its time ran out.
+    TimedOut,
+    /// The queue had no room for it, or could not have served it in time.
+    Full,
+    /// It would have waited, but the rule is a dry run.
+    WouldWait,
+}
+
+impl Outcome {
+    /// All values, with their stable names.
+    pub const ALL: [(Outcome, &'static str); 4] = [
+        (Outcome::Served, "served"),
+        (Outcome::TimedOut, "timeout"),
+        (Outcome::Full, "full"),
+        (Outcome::WouldWait, "would_wait"),
+    ];
+
+    /// Its stable name.
+    pub fn name(self) -> &'static str {
+        let (_, name) = Outcome::ALL[self as usize];
+        name
+    }
+}
+
+/// One request's time in a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Queued {
+    /// The rule.
+    pub rule: RuleIdx,
+    /// How it ended.
+    pub outcome: Outcome,
+    /// How long it took.
+    pub waited_ns: u64,
+}
+
+/// The running totals of one rule's queue at this member.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QueueTotals {
+    /// In the order of [`Outcome::ALL`].
+    pub outcomes: [u64; Outcome::ALL.len()],
+    /// The sum of their waits, in microseconds.
+    pub waited_us: u64,
+}
+
+/// The name of a rule's total with this index: that of an outcome, or the next for the time.
+fn total_name(rule_name: u64, index: usize) -> u64 {
+    rule_name.wrapping_add(index as u64 + 1)
+}
+
+impl QueueTotals {
+    /// Those of the rule whose counters have this name.
+    pub fn read(keys: &DeniedKeys, name: u64) -> Self {
+        QueueTotals {
+            outcomes: std::array::from_fn(|index| keys.total(total_name(name, index))),
+            waited_us: keys.total(total_name(name, Outcome::ALL.len())),
+        }
+    }
+}
+
+impl Queued {
+    /// Describes a check's time in its queue, and adds that to the totals.
+    pub(super) fn count(
+        check: &Check,
+        outcome: Outcome,
+        waited_ns: u64,
+        host: &impl Host,
+    ) -> Queued {
+        let table = host.counters(check.zone);
+        let keys = table.and_then(|table| table.denied_keys());
+        if let (Some(keys), Some(name)) = (keys, host.catalog().counter_name(check.rule)) {
+            keys.add_to_total(total_name(name, outcome as usize), 1);
+            keys.add_to_total(total_name(name, Outcome::ALL.len()), waited_ns / 1_000);
+        }
+        if matches!(outcome, Outcome::Served | Outcome::TimedOut) {
+            host.note_wait(check, host.tenant(check), waited_ns);
+        }
+        Queued {
+            rule: check.rule,
+            outcome,
+            waited_ns,
+        }
+    }
+}
+
+/// The queue of a check that takes a slot or quota. Any newer configuration has the last word.
+pub(super) fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
+    if check.is_passive() || (check.hits == 0 && !check.reserves()) {
+        return None;
+    }
+    let own = host.queue(check)?;
+    match host.present(check) {
+        Some(Present::Enforced { queue, .. }) => queue,
+        Some(Present::Gone) => None,
+        None => Some(own),
+    }
+}
+
+pub(super) fn is_enforced(check: &Check) -> bool {
+    check.mode == Mode::Enforce && !check.is_trial
+}
+
+/// Whether any check has a queue.
+#[inline]
+pub(super) fn has_any(batch: &Batch, host: &impl Host) -> bool {
+    let mut checks = batch.checks.iter();
+    host.catalog().any_queues() && checks.any(|check| host.queue(check).is_some())
+}
+
+/// Gives the checks that have a queue the limits of any newer configuration. spec: que-8
+pub(super) fn follow_present(batch: &mut Batch, host: &impl Host) {
+    for check in &mut batch.checks {
+        if !is_enforced(check) || host.queue(check).is_none() {
+            continue;
+        }
+        match host.present(check) {
+            Some(Present::Gone) => check.waive(Standing::Exempt),
+            Some(Present::Enforced {
+                limit: Some(limit), ..
+            }) => *check = check.limited(limit, limit),
+            _ => {}
+        }
+    }
+}
+
+/// Marks the enforced checks that have a queue, as seated if it is for a slot. Returns whether
+/// there are any.
+pub(super) fn select(batch: &mut Batch, host: &impl Host) -> bool {
+    let mut has_any = false;
+    for check in &mut batch.checks {
+        let has_queue = is_enforced(check) && queue_of(check, host).is_some();
+        let is_for_slot = check.meter.holds == Holds::Slot;
+        check.is_seated = has_queue && is_for_slot;
+        check.is_queued = has_queue && !is_for_slot;
+        has_any |= has_queue;
+    }
+    has_any
+}
+
+/// Where a check waits.
+pub(super) fn place_of(check: &Check, host: &impl Host) -> Option<Place> {
+    Some(Place {
+        queue: queue_of(check, host)?,
+        is_exact: check.is_exact,
+        tenant: host.tenant(check),
+        rank: host.catalog().queue_rank(check.rule),
+    })
+}
+
+/// A rule that counts alone is judged by its own member.
+pub(super) fn claim_of(check: &Check, host: &impl Host) -> Claim {
+    let (key, hold) = if host.is_shared(check) {
+        (check.key, Hold::Slot)
+    } else {
+        (complement(check.key), Hold::Confirm)
+    };
+    Claim {
+        counter: (check.meter.name, key),
+        hits: check.weight(),
+        limit: check.limit_in_units(),
+        hold,
+    }
+}
+
+/// Whether a claim, which may be for several descriptors, is that of a check.
+pub(super) fn is_for(claim: &Claim, check: &Check, host: &impl Host) -> bool {
+    let own = claim_of(check, host);
+    (own.counter, own.limit) == (claim.counter, claim.limit)
+}
+
+/// The claims of the seated checks.
+pub(super) fn claims(batch: &Batch, host: &impl Host) -> Vec<(Claim, Option<Place>)> {
+    let mut claims = Vec::<(Claim, Option<Place>)>::new();
+    for check in batch.checks.iter().filter(|check| check.is_seated) {
+        match claims
+            .iter_mut()
+            .find(|(claim, _)| is_for(claim, check, host))
+        {
+            Some((claim, _)) => claim.hits += check.weight(),
+            None => claims.push((claim_of(check, host), place_of(check, host))),
+        }
+    }
+    claims
+}
+
+/// Who else can keep a check from its slot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rivals {
+    /// Peers' slots, and the waiters of any member. spec: que-3
+    All,
+    /// Only this member's slots, since the request has had its turn.
+    Own,
+}
+
+/// Takes the slots of all seated checks, or of none.
+pub(super) fn seat(batch: &mut Batch, host: &impl Host, rivals: Rivals) -> bool {
+    let Some(table) = host.slots() else {
+        return true;
+    };
+    let mut taken = SmallVec::<[_; 2]>::new();
+    let mut is_seated = true;
+    for check in batch.checks.iter_mut().filter(|check| check.is_seated) {
+        let Some(room) = room_for(check, table, host, rivals) else {
+            is_seated = false;
+            break;
+        };
+        match table.take(&check.want(host, room)) {
+            Ok((slot, _)) => taken.push(slot),
+            Err(Refusal::Full) => check.is_seated = false, // the decision fails open
+            Err(Refusal::NoRoom(_)) => {
+                is_seated = false;
+                break;
+            }
+        }
+    }
+    if is_seated {
+        batch.slots.extend(taken);
+    } else {
+        for slot in taken {
+            table.release(slot);
+        }
+    }
+    is_seated
+}
+
+/// The weight that this member may hold of a check's key; `None` if the check must join the queue.
+fn room_for(check: &Check, table: &dyn Slots, host: &impl Host, rivals: Rivals) -> Option<u64> {
+    if rivals == Rivals::Own {
+        return Some(check.full_limit);
+    }
+    if check.is_exact {
+        return None;
+    }
+    let (_, key) = claim_of(check, host).counter;
+    let has_waiters = table.read(mark_id(key)).remote > 0;
+    if has_waiters {
+        return None;
+    }
+    let remote = table.read(check.slot_id(host)).remote;
+    Some(check.full_limit.saturating_sub(remote))
+}
+
+/// Counts how each claim left its queue, and returns the exit that explains the request's verdict.
+pub(super) fn count_exits(
+    rulings: impl Iterator<Item = (Claim, Ruling)>,
+    batch: &Batch,
+    host: &impl Host,
+    waited: Waited,
+) -> Option<Queued> {
+    let mut shown: Option<Queued> = None;
+    for (claim, ruling) in rulings {
+        let outcome = match Exit::of(ruling, &claim) {
+            Some(Exit::TimedOut) => Outcome::TimedOut,
+            Some(Exit::Full) => Outcome::Full,
+            Some(Exit::Served) => Outcome::Served,
+            Some(Exit::AtOnce) if waited.has_restarted => Outcome::Served,
+            Some(Exit::AtOnce) | None => continue,
+        };
+        let mut checks = batch.checks.iter();
+        let own = checks.find(|check| match check.meter.holds {
+            Holds::Slot => check.holds() && is_for(&claim, check, host),
+            _ => quota::is_for(&claim, check, host),
+        });
+        let Some(check) = own else {
+            continue;
+        };
+        let queued = Queued::count(check, outcome, waited.for_ns, host);
+        // The last that was not served, or else the last.
+        if outcome != Outcome::Served || shown.is_none_or(|shown| shown.outcome == Outcome::Served)
+        {
+            shown = Some(queued);
+        }
+    }
+    shown
+}
+
+/// How long a request has waited.
+#[derive(Clone, Copy)]
+pub(super) struct Waited {
+    pub(super) for_ns: u64,
+    /// Whether that includes an earlier wait.
+    pub(super) has_restarted: bool,
+}

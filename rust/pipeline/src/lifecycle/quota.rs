@@ -1,0 +1,84 @@
+//! The checks of windows and token buckets that wait in a queue. spec: que-10
+//!
+//! They are exact, so they have claims like any other. Those wait at the owner instead of being
+//! denied there.
+
+use gabion_admit::exact::Claim;
+use gabion_admit::queue::Place;
+use gabion_rule::Counted;
+use gabion_rule::own_limits::rows::is_kin;
+
+use super::Host;
+use super::queue::{Outcome, Queued, place_of, queue_of};
+use crate::metered::{HELD_WAIT_NS, Sight};
+use crate::stats::Said;
+use crate::{Batch, Check, Finding};
+
+/// Whether a claim is that of a check which waits for quota.
+pub(super) fn is_for(claim: &Claim, check: &Check, host: &impl Host) -> bool {
+    let (name, key) = claim.counter;
+    check.is_queued && is_kin(check.key, key) && host.exact_name(check) == Some(name)
+}
+
+/// Where a claim waits, if it is for quota in a queue.
+pub(super) fn place(claim: &Claim, batch: &Batch, host: &impl Host) -> Option<Place> {
+    let check = batch
+        .checks
+        .iter()
+        .find(|check| is_for(claim, check, host))?;
+    place_of(check, host)
+}
+
+/// The least time until a denied check fits. Requests in flight may end at any moment.
+pub(super) fn least_wait_ns(found: Finding<'_>) -> u64 {
+    match found.charge.verdict.retry_after_ns {
+        HELD_WAIT_NS if found.check.reserves() => 0,
+        wait_ns => wait_ns,
+    }
+}
+
+/// The checks of a previewed batch that lack quota by this member's counts.
+fn lacking(batch: &Batch) -> impl Iterator<Item = Finding<'_>> {
+    let denials = batch
+        .findings()
+        .filter(|found| found.said() == Said::Denied);
+    denials.filter(|found| batch.awaits_quota(*found))
+}
+
+/// Whether a request that has had its turns lacks quota all the same.
+pub(super) fn is_lacking(batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
+    if !batch.checks.iter().any(|check| check.is_queued) {
+        return false;
+    }
+    batch.apply(&|check: &Check| host.exact_name(check), &[]);
+    batch.preview_with(host, Sight::Own, now_ns);
+    lacking(batch).next().is_some()
+}
+
+/// A check of a previewed batch that even an empty queue could not serve in time. spec: que-11
+pub(super) fn too_late<'b>(
+    batch: &'b Batch,
+    host: &impl Host,
+    waited_ns: u64,
+) -> Option<&'b Check> {
+    let mut late = lacking(batch).filter(|found| {
+        let timeout_ns = queue_of(found.check, host).map_or(0, |queue| queue.timeout_ns);
+        least_wait_ns(*found).saturating_add(waited_ns) > timeout_ns
+    });
+    Some(late.next()?.check)
+}
+
+/// Counts the denial of a check that is [`too_late`].
+pub(super) fn refuse(check: &Check, waited_ns: u64, host: &impl Host) -> Queued {
+    Queued::count(check, Outcome::Full, waited_ns, host)
+}
+
+/// Lets only the owner decide the checks whose counters have moved. spec: que-8
+pub(super) fn trust_grants(batch: &mut Batch, host: &impl Host) {
+    for check in &mut batch.checks {
+        let is_charged_now = check.counted == Counted::Now && !check.holds();
+        if check.is_queued && is_charged_now && host.has_moved(check) {
+            check.counted = Counted::Late;
+        }
+    }
+}

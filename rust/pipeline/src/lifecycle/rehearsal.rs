@@ -1,0 +1,91 @@
+//! Lets the requests of a dry run pass that would have waited instead of being denied.
+//! spec: que-7
+
+use gabion_admit::exact::Ruling;
+use gabion_rule::Holds;
+use gabion_rule::queue::Queue;
+use gabion_table::in_flight::Want;
+
+use super::queue::{Outcome, Queued, queue_of};
+use super::{Catalog as _, Host, quota};
+use crate::Batch;
+use crate::stats::Said;
+
+/// Prepares the decision of the dry runs that have a queue. Returns the last that would wait.
+pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queued> {
+    let mut queued = None;
+    for at in 0..batch.checks.len() {
+        let check = &batch.checks[at];
+        if !check.is_dry_run() {
+            continue;
+        }
+        let Some(queue) = queue_of(check, host) else {
+            continue;
+        };
+        let would_wait = match check.meter.holds {
+            Holds::Slot => take_slot(batch, at, queue, host),
+            _ => take_quota(batch, at, queue, host, now_ns),
+        };
+        if would_wait {
+            queued = Some(Queued::count(
+                &batch.checks[at],
+                Outcome::WouldWait,
+                0,
+                host,
+            ));
+        }
+    }
+    queued
+}
+
+/// Seats a check that would wait for a slot, and returns whether it would.
+fn take_slot(batch: &mut Batch, at: usize, queue: Queue, host: &impl Host) -> bool {
+    let Some(table) = host.slots() else {
+        return false;
+    };
+    let check = &mut batch.checks[at];
+    let in_use = table.read(check.slot_id(host));
+    let excess = (in_use.own + in_use.remote + 1).saturating_sub(check.full_limit);
+    let ahead = excess.min(in_use.own + 1);
+    if !(1..=queue.size.into()).contains(&ahead) {
+        return false;
+    }
+    let want = Want {
+        is_enforced: false,
+        ..check.want(host, check.full_limit)
+    };
+    let Ok((slot, _)) = table.take(&want) else {
+        return false;
+    };
+    batch.slots.push(slot);
+    check.is_seated = true;
+    true
+}
+
+/// Grants a check that would wait for quota, and returns whether it would.
+fn take_quota(batch: &mut Batch, at: usize, queue: Queue, host: &impl Host, now_ns: u64) -> bool {
+    batch.checks[at].is_queued = true;
+    batch.preview(host, now_ns);
+    let Some(found) = batch.findings().nth(at) else {
+        return false;
+    };
+    let reading = found.charge.verdict.reading;
+    let hits = found.check.hits.max(1);
+    let excess = reading
+        .used
+        .saturating_add(hits)
+        .saturating_sub(found.limit());
+    let would_wait = found.said() == Said::WouldDeny
+        && batch.awaits_quota(found)
+        && quota::least_wait_ns(found) <= queue.timeout_ns
+        && excess.div_ceil(hits) <= queue.size.into();
+    let is_empty = found.said() == Said::WouldDeny && reading.remaining == 0;
+    let is_empty_bucket = is_empty && host.catalog().is_bucket(found.check.rule);
+    let check = &mut batch.checks[at];
+    check.is_queued = would_wait;
+    check.is_turned_away = !would_wait && is_empty_bucket && !check.holds();
+    if would_wait {
+        batch.rulings.push((at, Ruling::Granted(reading)));
+    }
+    would_wait
+}

@@ -1,0 +1,300 @@
+//! The beginning of a request under a rule with a queue. See `docs/spec/queues.md`.
+
+use gabion_admit::Outcome;
+use gabion_admit::exact::{Claim, Hold, Ruling};
+use gabion_admit::queue::{Place, Queueing};
+use gabion_rule::Counted;
+use gabion_rule::own_limits::rows::is_kin;
+
+use super::claims::Claims;
+use super::queue::{self, Queued, Rivals, Waited};
+use super::{Catalog as _, Host, Lifecycle, Terms, quota, rehearse};
+use crate::finding::hits_with;
+use crate::metered::Sight;
+use crate::{Batch, Check};
+
+/// A lapse that comes sooner is not the driver's, so asking again would end in the same way.
+const LAPSE_MIN_NS: u64 = 10_000_000;
+
+/// A request that has been sent to a queue. Times are cluster time.
+#[derive(Debug)]
+pub(super) struct Wait {
+    arrived_ns: u64,
+    /// When its current claims were made.
+    asked_ns: u64,
+    /// Its arrival in monotonic time, once that is known. It is its place in every line.
+    place_ns: Option<u64>,
+    /// See [`Queueing::has_lacked_quota`].
+    has_lacked_quota: bool,
+}
+
+impl Lifecycle {
+    /// [`Lifecycle::begin`] for a batch with a queue, or a request that comes from one.
+    #[cold]
+    pub(super) fn begin_queued(
+        &mut self,
+        batch: &mut Batch,
+        host: &impl Host,
+        terms: Terms,
+        now_ns: u64,
+    ) -> Option<Vec<Claim>> {
+        // An exempt key takes no slot.
+        batch.follow_manual(host, now_ns);
+        queue::follow_present(batch, host);
+        let must_enter = match &self.wait {
+            Some(_) => !self.take_turns(batch, host, now_ns),
+            None => terms.can_ask && !self.is_resumed(),
+        };
+        if must_enter {
+            self.claims = Claims::default();
+            if let Some(claims) = self.enter(batch, host, terms, now_ns) {
+                return Some(claims);
+            }
+        } else if self.wait.is_none() {
+            self.claims.apply(batch, host, now_ns);
+        }
+        self.queued = self.queued.or(rehearse(batch, host, now_ns));
+        None
+    }
+
+    fn waited_ns(&self, now_ns: u64) -> u64 {
+        let wait = self.wait.as_deref();
+        wait.map_or(0, |wait| now_ns.saturating_sub(wait.arrived_ns))
+    }
+
+    /// Seats or refuses the request, or returns the claims that it must wait for. spec: que-1
+    fn enter(
+        &mut self,
+        batch: &mut Batch,
+        host: &impl Host,
+        terms: Terms,
+        now_ns: u64,
+    ) -> Option<Vec<Claim>> {
+        let has_queue = queue::select(batch, host);
+        let is_returning = self.wait.is_some();
+        if !has_queue && !is_returning {
+            return self.ask(batch, host, terms, now_ns);
+        }
+        let others = terms.claims(batch, host, now_ns);
+        if self.is_refused(batch, host, terms, now_ns) {
+            return None;
+        }
+        // One that has waited must not overtake those that come back with it.
+        let is_returning = is_returning && has_queue;
+        if others.is_empty() && !is_returning && queue::seat(batch, host, Rivals::All) {
+            return None;
+        }
+        let claims = placed_claims(batch, others, host, is_returning, now_ns);
+        self.claims = Claims::placed(claims.iter().copied());
+        let wait = self.wait.get_or_insert_with(|| {
+            Box::new(Wait {
+                arrived_ns: now_ns,
+                asked_ns: now_ns,
+                place_ns: None,
+                has_lacked_quota: false,
+            })
+        });
+        wait.asked_ns = now_ns;
+        Some(claims.into_iter().map(|(claim, _)| claim).collect())
+    }
+
+    /// Whether the request is denied without a wait. Its decision then denies it.
+    fn is_refused(
+        &mut self,
+        batch: &mut Batch,
+        host: &impl Host,
+        terms: Terms,
+        now_ns: u64,
+    ) -> bool {
+        if !batch.is_refused(host, Sight::sure_of(terms.hold()), now_ns) {
+            let waited_ns = self.waited_ns(now_ns);
+            let Some(check) = quota::too_late(batch, host, waited_ns) else {
+                return false;
+            };
+            self.queued = Some(quota::refuse(check, waited_ns, host));
+        }
+        // The denial may end before the decision, which must not then admit it out of turn.
+        for (at, (check, charge)) in batch.checks.iter().zip(&batch.charges).enumerate() {
+            let never_fits = hits_with(&batch.checks, check)
+                > check
+                    .full_limit()
+                    .unwrap_or(charge.verdict.reading.limit.into());
+            if charge.verdict.outcome == Outcome::Denied && check.is_enforced() && !never_fits {
+                batch.rulings.push((at, Ruling::Denied(charge.verdict)));
+            }
+        }
+        true
+    }
+
+    /// Follows the rulings. Returns false if the request must enter its queues again: it has been
+    /// recalled, or another request has taken its slot or its quota.
+    fn take_turns(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
+        let Some(wait) = self.wait.as_deref() else {
+            return true;
+        };
+        let waited = Waited {
+            for_ns: now_ns.saturating_sub(wait.arrived_ns),
+            has_restarted: wait.asked_ns != wait.arrived_ns,
+        };
+        let has_lapsed = now_ns.saturating_sub(wait.asked_ns) >= LAPSE_MIN_NS;
+        if self.claims.rulings().all(|own| own == Ruling::Unasked) {
+            return false;
+        }
+        queue::select(batch, host);
+        let is_granted = {
+            let mut rulings = self.claims.of_queues().map(|(_, ruling)| ruling);
+            rulings.all(|ruling| matches!(ruling, Ruling::Granted(_)))
+        };
+        let is_denied = self.claims.is_denied();
+        let has_time = waited.for_ns < self.claims.longest_wait_ns();
+        if is_granted && !is_denied {
+            if has_time && !self.covers(batch, host) {
+                return false;
+            }
+            quota::trust_grants(batch, host);
+        }
+        let lacks_quota = !is_denied && quota::is_lacking(batch, host, now_ns);
+        if lacks_quota || (!is_denied && !queue::seat(batch, host, Rivals::Own)) {
+            if (is_granted || has_lapsed) && has_time {
+                if let Some(wait) = &mut self.wait {
+                    wait.has_lacked_quota = lacks_quota && is_granted;
+                }
+                return false;
+            }
+            for check in &mut batch.checks {
+                check.is_seated = false;
+            }
+        }
+        let names = &|check: &Check| name_of(check, host, true);
+        self.claims.apply_by(names, batch, host, now_ns);
+        self.queued = queue::count_exits(self.claims.of_queues(), batch, host, waited);
+        true
+    }
+
+    /// Whether the request's turns are for the slots that it needs now.
+    fn covers(&self, batch: &Batch, host: &impl Host) -> bool {
+        let mut seated = batch.checks.iter().filter(|check| check.is_seated);
+        seated.all(|check| {
+            let mut claims = self.claims.of_queues().map(|(claim, _)| claim);
+            claims.any(|claim| queue::is_for(&claim, check, host))
+        })
+    }
+
+    /// Whether any claim of [`Lifecycle::begin`] has a queue.
+    pub fn is_queued(&self) -> bool {
+        self.wait.is_some() && self.claims.places().iter().any(Option::is_some)
+    }
+
+    /// How the claims of [`Lifecycle::begin`] wait, if any has a queue.
+    pub fn queueing(&mut self, mono_ns: u64) -> Option<Queueing> {
+        let wait = self.wait.as_deref_mut()?;
+        let places = self.claims.places();
+        if places.iter().all(Option::is_none) {
+            return None;
+        }
+        Some(Queueing {
+            places,
+            is_returning: wait.place_ns.is_some(),
+            has_lacked_quota: std::mem::take(&mut wait.has_lacked_quota),
+            arrived_ns: *wait.place_ns.get_or_insert(mono_ns),
+        })
+    }
+
+    /// The request's time in a queue, if it met a full key.
+    #[inline]
+    pub fn queued(&self) -> Option<Queued> {
+        self.queued
+    }
+}
+
+/// All claims of a previewed batch that must wait, sorted. `exact` has those of its exact checks.
+fn placed_claims(
+    batch: &Batch,
+    exact: Vec<Claim>,
+    host: &impl Host,
+    is_returning: bool,
+    now_ns: u64,
+) -> Vec<(Claim, Option<Place>)> {
+    let mut unplaced = confirmations(batch, &exact, host, now_ns);
+    if is_returning {
+        unplaced.extend(claims_of_moved(batch, host, now_ns));
+    }
+    let mut claims = queue::claims(batch, host);
+    claims.extend(
+        exact
+            .into_iter()
+            .map(|claim| (claim, quota::place(&claim, batch, host))),
+    );
+    claims.extend(unplaced.into_iter().map(|claim| (claim, None)));
+    claims.sort_unstable_by_key(|(claim, _)| *claim);
+    claims
+}
+
+/// The wire name under which a check has claims.
+pub(super) fn name_of(check: &Check, host: &impl Host, has_waited: bool) -> Option<u64> {
+    match host.exact_name(check) {
+        None if has_waited && is_judged_by_driver(check, host) => {
+            host.catalog().counter_name(check.rule)
+        }
+        name => name,
+    }
+}
+
+/// Whether only the driver has the counts of a check that is charged at its decision.
+fn is_judged_by_driver(check: &Check, host: &impl Host) -> bool {
+    let is_charged_now = check.counted == Counted::Now && !check.holds() && check.hits > 0;
+    is_charged_now && check.is_enforced() && host.has_moved(check)
+}
+
+/// The claims with which a waiter's other rules are decided by their present counts. spec: que-8
+fn claims_of_moved<'b>(
+    batch: &'b Batch,
+    host: &'b impl Host,
+    now_ns: u64,
+) -> impl Iterator<Item = Claim> + 'b {
+    batch.findings().filter_map(move |found| {
+        let check = found.check;
+        if host.exact_name(check).is_some() {
+            return None;
+        }
+        let name = name_of(check, host, true)?;
+        let ask = found.ask(host, false, now_ns);
+        Some(Claim {
+            counter: (name, ask.row),
+            hits: ask.hits,
+            limit: ask.limit,
+            hold: Hold::Confirm,
+        })
+    })
+}
+
+/// Peers' slots can fill another rule during the wait, so they are looked at afterwards.
+fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host, now_ns: u64) -> Vec<Claim> {
+    let mut all = Vec::<Claim>::new();
+    for found in batch.findings() {
+        let check = found.check;
+        let holds = check.holds() && check.is_enforced() && check.hits > 0;
+        if !holds || check.is_seated || !host.is_shared(check) {
+            continue;
+        }
+        let name = check.meter.name;
+        let mut counters = claims.iter().map(|claim| claim.counter);
+        if !counters.any(|(other, row)| other == name && is_kin(row, check.key)) {
+            let ask = found.ask(host, true, now_ns);
+            let counter = (name, ask.row);
+            match all
+                .iter_mut()
+                .find(|own| own.counter == counter && own.limit == ask.limit)
+            {
+                Some(claim) => claim.hits = claim.hits.saturating_add(ask.hits),
+                None => all.push(Claim {
+                    counter,
+                    hits: ask.hits,
+                    limit: ask.limit,
+                    hold: Hold::Confirm,
+                }),
+            }
+        }
+    }
+    all
+}

@@ -1,0 +1,311 @@
+//! The request path: the one function with which every adapter decides a request.
+//!
+//! Most requests meet only enforced rules that count hits, and are admitted. [`Batch::run`] selects
+//! their rules, charges them in one table call and counts them, in little enough code that a proxy
+//! pays few cache misses for it. Any other request leaves the function early, and its adapter
+//! continues with the same batch. No rule is selected twice, and no key is hashed twice.
+//!
+//! Only the rules that apply to a request can make it leave. For example, a queue on `/export`
+//! costs the requests for other paths nothing.
+
+use std::cmp::Reverse;
+use std::hint::cold_path;
+
+use gabion_admit::headers::Shown;
+use gabion_rule::billed::may_be_billed;
+use gabion_rule::{Applies, Counted, Dropped, Mode, RuleIdx, RuleTable};
+use gabion_table::limits::CHARGES_MAX;
+use gabion_table::{Charge, Mem, Table};
+
+use crate::bans::MS_NS;
+pub use crate::charge::Charged;
+use crate::finding::count_outcome;
+use crate::stats::{Counter, is_near};
+use crate::{Batch, Check, Cost, Finding, Rules, Selector, Store, Summary, waits};
+
+/// How far [`Batch::run`] has taken a request.
+#[derive(Debug)]
+pub enum Progress<T> {
+    /// Every rule has admitted the request, and it is counted.
+    Admitted(T),
+    /// The table has denied the request, or could not count it. [`Batch::report`] is next.
+    Charged(Charged),
+    /// Nothing is charged yet, because the request needs its [life cycle](super::lifecycle).
+    Selected,
+}
+
+/// A rule that charges one hit to each value of one entry, and needs nothing else. Where it is the
+/// only rule, selection comes down to hashing the value.
+#[derive(Clone, Copy, Debug)]
+pub struct Sole {
+    /// Its index.
+    pub rule: RuleIdx,
+    /// See [`Rules::locate`].
+    pub location: (u16, RuleIdx),
+    limit: Option<u32>,
+}
+
+impl Sole {
+    /// `None` for any other kind of rule. `limit` replaces the rule's own.
+    pub fn of(
+        table: &RuleTable,
+        rule: RuleIdx,
+        location: (u16, RuleIdx),
+        limit: Option<u32>,
+    ) -> Option<Sole> {
+        let is_sole = table.value_hasher(rule).is_some()
+            && !table.is_rare(rule)
+            && !may_be_billed(table, rule);
+        is_sole.then_some(Sole {
+            rule,
+            location,
+            limit,
+        })
+    }
+}
+
+impl Batch {
+    /// Selects a request's rules as [`Batch::select`] does, and decides them if they only count.
+    ///
+    /// `now_ns` gives the time in a zone. If the request is admitted, `count` gets each finding and
+    /// that time.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn run<R: Rules, F: FnMut(usize, RuleIdx, Dropped)>(
+        &mut self,
+        rules: &R,
+        store: &impl Store,
+        skipped: F,
+        select: impl FnOnce(&mut Selector<'_, R, F>),
+        now_ns: impl FnOnce(u16) -> u64,
+        count: impl FnMut(Finding<'_>, u64),
+    ) -> Progress<Summary<'_>> {
+        let is_rare = self.select(
+            rules,
+            skipped,
+            #[inline(always)]
+            |selector| {
+                select(selector);
+                selector.is_rare()
+            },
+        );
+        if is_rare {
+            cold_path();
+            return Progress::Selected;
+        }
+        let checks = &*self.checks;
+        self.charges.clear();
+        let Some(zone) = checks.first().map(|first| first.zone) else {
+            cold_path();
+            return Progress::Admitted(Summary::default());
+        };
+        let (Some(table), ..=CHARGES_MAX) = (store.counters(zone), checks.len()) else {
+            cold_path();
+            return Progress::Selected;
+        };
+        let has_many_rows = table.has_many_rows();
+        for check in checks {
+            let Some(charge) = plain_charge(check, zone, table) else {
+                cold_path();
+                return Progress::Selected;
+            };
+            if has_many_rows {
+                // The lines arrive while the clock is read, and the misses of several keys overlap.
+                cold_path();
+                table.prefetch_key(check.index, check.key);
+            }
+            self.charges.push(charge);
+        }
+        let now_ns = now_ns(zone);
+        if has_exceptions(table) && is_exception((store, table), checks, now_ns) {
+            return Progress::Selected;
+        }
+        admit(table, checks, &mut self.charges, now_ns, count)
+    }
+
+    /// The check of a sole rule for a value.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn sole_check(
+        &mut self,
+        rules: &impl Rules,
+        sole: Sole,
+        generation: u32,
+        value: &[u8],
+    ) -> Option<Check> {
+        let counter = (sole.rule, generation);
+        let applies = Applies {
+            rule: sole.rule,
+            key: self
+                .key_states
+                .key(rules.table(), rules.hasher(), counter, value)?,
+            limit: sole.limit,
+            counted: Counted::Now,
+        };
+        Some(Check::new(applies, sole.location, Mode::Enforce, Cost::ONE))
+    }
+
+    /// [`Batch::run`], compiled for the check of a sole rule in `table`. The batch gets the check
+    /// only if the request is not admitted here. `is_rare` is as [`Selector::mark_rare`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn run_sole<S: Store>(
+        &mut self,
+        (store, table): (&S, &Table<S::Mem>),
+        (check, is_rare): (Check, bool),
+        now_ns: impl FnOnce() -> u64,
+        count: impl FnMut(Finding<'_>, u64),
+    ) -> Progress<Shown> {
+        let charge = plain_charge(&check, check.zone, table);
+        let (Some(charge), false) = (charge, is_rare) else {
+            self.hold(check);
+            return Progress::Selected;
+        };
+        let now_ns = now_ns();
+        if has_exceptions(table) && is_exception((store, table), self.hold(check), now_ns) {
+            return Progress::Selected;
+        }
+        let mut charges = [charge];
+        match admit(table, &[check], &mut charges, now_ns, count) {
+            Progress::Admitted(_) => Progress::Admitted(shown_of(&charges[0])),
+            Progress::Charged(charged) => {
+                self.hold(check);
+                self.charges.clear();
+                let [charge] = charges;
+                self.charges.push(charge);
+                Progress::Charged(charged)
+            }
+            Progress::Selected => Progress::Selected,
+        }
+    }
+
+    /// Makes `check` the only one.
+    #[inline(always)]
+    fn hold(&mut self, check: Check) -> &[Check] {
+        cold_path();
+        self.checks.clear();
+        self.checks.push(check);
+        &self.checks
+    }
+}
+
+/// Charges all checks in one table call, and counts them if that admits the request.
+#[inline(always)]
+fn admit<'b>(
+    table: &Table<impl Mem>,
+    checks: &'b [Check],
+    charges: &'b mut [Charge],
+    now_ns: u64,
+    mut count: impl FnMut(Finding<'_>, u64),
+) -> Progress<Summary<'b>> {
+    let denied = table.denies(charges, now_ns);
+    if denied || charges.iter().any(|charge| charge.fail_open.is_some()) {
+        cold_path();
+        waits::extend_hopeless(checks, charges);
+        return Progress::Charged(Charged::in_one_call(denied, now_ns));
+    }
+    let mut summary = Summary::new(false, checks, charges);
+    let mut least_room = (u64::MAX, Reverse(0));
+    for finding in summary.findings() {
+        count(finding, now_ns);
+        // Among rules that have counted a request, this is the order of `Finding::tighter`.
+        let reading = &finding.charge.verdict.reading;
+        let room = (reading.remaining.into(), Reverse(reading.reset_ns));
+        if room < least_room {
+            least_room = room;
+            summary.enforced = Some(finding);
+        }
+    }
+    Progress::Admitted(summary)
+}
+
+/// The charge of a check whose rule only counts. `None` if the check needs more all the same,
+/// because of its request or of an upgrade from release 0.1.
+#[inline(always)]
+fn plain_charge(check: &Check, zone: u16, table: &Table<impl Mem>) -> Option<Charge> {
+    let hits = u32::try_from(check.hits).ok()?;
+    let index = check.index;
+    if check.zone != zone || check.refund {
+        return None;
+    }
+    if table.has_legacy_rows(index) {
+        return None;
+    }
+    if let (Some(limit), Some(keys)) = (check.limit, table.denied_keys()) {
+        keys.note_limit(check.key, limit);
+    }
+    let mut charge = Charge::new(index, check.key, hits, Mode::Enforce, 0);
+    charge.limit = check.limit;
+    Some(charge)
+}
+
+/// Whether any request may need [`is_exception`]. In most tables none ever does.
+#[inline(always)]
+fn has_exceptions(table: &Table<impl Mem>) -> bool {
+    table.has_exceptions()
+        || table
+            .denied_keys()
+            .is_some_and(|keys| keys.has_exceptions())
+}
+
+/// Whether a rule has refunds or legacy keys, or an operator has banned or exempted a key or the
+/// client.
+#[cold]
+#[inline(never)]
+fn is_exception<S: Store>(
+    (store, table): (&S, &Table<S::Mem>),
+    checks: &[Check],
+    now_ns: u64,
+) -> bool {
+    let mut rules = checks.iter().map(|check| check.index);
+    if table.has_exceptions()
+        && rules.any(|rule| table.has_refunds(rule) || table.needs_legacy_key(rule))
+    {
+        return true;
+    }
+    let Some(keys) = table.denied_keys() else {
+        return false;
+    };
+    if checks.iter().any(|check| keys.may_be_manual(check.key)) {
+        return true;
+    }
+    let now_ms = now_ns / MS_NS;
+    let is_held = |check| store.client_in_key(check, keys, now_ms).is_some();
+    keys.has_clients() && (store.client(keys, now_ms).is_some() || checks.iter().any(is_held))
+}
+
+#[inline(always)]
+fn shown_of(admitted: &Charge) -> Shown {
+    Shown {
+        reading: admitted.verdict.reading,
+        denied_for_ns: None,
+    }
+}
+
+impl Finding<'_> {
+    /// [`Finding::shown`] for a finding that [`Batch::run`] has admitted.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn shown_admitted(self) -> Shown {
+        shown_of(self.charge)
+    }
+
+    /// [`Finding::count`] for a finding that [`Batch::run`] has admitted.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn count_admitted(self, add: impl Fn(Counter, u64)) {
+        let reading = &self.charge.verdict.reading;
+        count_outcome(Counter::Allowed, is_near(reading.used, reading.limit), &add);
+        add(Counter::Hits, self.charge.hits.into());
+    }
+}

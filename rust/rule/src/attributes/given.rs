@@ -1,0 +1,111 @@
+//! The scopes of attributes, and their values for the admin API, which may be given derived ones.
+
+pub use crate::attributes::join::{Part, join};
+pub use crate::attributes::scope::Scope;
+use crate::attributes::{Derivation, Found, Resolver, Source};
+use crate::condition::{Alternative, Forms};
+use crate::request::Values;
+use crate::table::{RuleIdx, RuleTable};
+
+/// The entries that an operator has given.
+pub struct Given<'g> {
+    table: &'g RuleTable,
+    entries: &'g [(&'g [u8], &'g [u8])],
+}
+
+impl<'g> Given<'g> {
+    fn find(&self, name: &[u8]) -> Option<&'g [u8]> {
+        let (_, value) = self.entries.iter().find(|(key, _)| *key == name)?;
+        Some(value)
+    }
+}
+
+impl<'g> Source<'g> for Given<'g> {
+    fn raw(&self, slot: u16) -> Found<'g> {
+        let name = self.table.sources().name(slot);
+        self.find(name).map_or(Found::Absent, Found::of)
+    }
+
+    fn is_for_request(&self) -> bool {
+        false
+    }
+}
+
+/// Calls `f` with the attributes that follow from `entries`.
+pub fn with_given<T>(
+    table: &RuleTable,
+    entries: &[(&[u8], &[u8])],
+    f: impl for<'v> FnOnce(&Resolver<'v, Given<'v>>) -> T,
+) -> T {
+    let given = Given { table, entries };
+    let values = Resolver::new(table.attributes(), &given);
+    for (index, attribute) in table.attributes().attributes().iter().enumerate() {
+        if let Some(value) = given.find(attribute.name.as_bytes()) {
+            values.assume(index, value);
+        }
+    }
+    f(&values)
+}
+
+/// The name of the first `client_address`, and of one that can give a request another client.
+pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
+    let mut all = table.attributes().attributes().iter().filter_map(|own| {
+        let Derivation::ClientAddress {
+            peer,
+            forwarded,
+            trusted_proxies,
+            ..
+        } = &own.derivation
+        else {
+            return None;
+        };
+        // Prefixes only group the address that was found.
+        let mut proxies = trusted_proxies.clone();
+        proxies.ipv4_prefix = 0;
+        Some((&*own.name, (peer, forwarded, proxies)))
+    });
+    let (first, inputs) = all.next()?;
+    let (other, _) = all.find(|(name, own)| *name != first && *own != inputs)?;
+    Some((first, other))
+}
+
+/// Whether a rule's conditions exclude every request whose attribute `known` has its value here.
+pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl Values) -> bool {
+    let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
+        return false;
+    };
+    if depends_only_on(table.scope(rule), &rule.only_if, known)
+        && step.only_if.holds(values, Forms::Any) == Some(false)
+    {
+        return true;
+    }
+    depends_only_on(table.scope(rule), &rule.except_if, known)
+        && step.except_if.holds(values, Forms::Given) == Some(true)
+}
+
+/// Whether there are conditions, and the attribute `known` decides them all.
+fn depends_only_on(scope: Scope<'_>, list: &[Alternative], known: &[u8]) -> bool {
+    let mut clauses = list.iter().flat_map(|alternative| &alternative.clauses);
+    !list.is_empty() && clauses.all(|clause| scope.follows(&clause.key, known))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::parse_limits;
+
+    // spec: pol-23
+    #[test]
+    fn no_other_spelling_of_an_excepted_path_is_excluded() {
+        let text = "limits: [{name: r, domain: d, match: request, rate: 1r/h, \
+                    descriptors: [{key: path}], except_if: [{path: /health}]}]";
+        let table = RuleTable::build(parse_limits("test", text).unwrap().rules).unwrap();
+        for (path, is_excluded) in [("/health", true), ("//health", false), ("/a", false)] {
+            let given = [(&b"path"[..], path.as_bytes())];
+            let found = with_given(&table, &given, |values| {
+                excludes(&table, 0, b"path", values)
+            });
+            assert_eq!(found, is_excluded, "{path}");
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! The hook through which a request under a billed rule names its customer. spec: use-7
+//!
+//! A name is needed only once in a period, and writing one takes a lookup and two hashes. So each
+//! counter gets a *mark* at its first request, and later requests only find that mark. Marks are a
+//! cache: losing one merely repeats the slower path, which finds the name written.
+
+use std::fmt;
+use std::hash::Hasher as _;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+
+use siphasher::sip::SipHasher13;
+
+use crate::attributes::{AttributeRef, Derivation};
+use crate::bindings::{Operand, UNBOUND};
+use crate::key::Key;
+use crate::request::Values;
+use crate::table::{RuleIdx, RuleTable};
+
+/// Part of every mark, so that a change forgets them all.
+static SALT: AtomicU32 = AtomicU32::new(1);
+
+/// Has the next request of each counter name its customer again, as after a change of a list.
+pub fn forget_marks() {
+    // Release: a request that sees the new salt also sees the new list.
+    SALT.fetch_add(1, Release);
+}
+
+/// The marks of a policy's counters, in sets of four.
+#[derive(Clone)]
+pub struct Marks(Arc<[[AtomicU32; 4]]>);
+
+impl Marks {
+    /// With room for twice this many counters, in 128 KiB to 4 MiB.
+    pub fn new(counters: usize) -> Marks {
+        let sets = (counters / 2).clamp(1 << 13, 1 << 18).next_power_of_two();
+        Marks((0..sets).map(|_| Default::default()).collect())
+    }
+
+    /// Marks a counter. Returns whether it had a mark already.
+    #[inline(always)]
+    fn test_and_set(&self, key: Key) -> bool {
+        #[allow(
+            clippy::cast_possible_truncation,
+            reason = "any bits of a hash will do"
+        )]
+        let (index, mark) = (key.a as usize, key.b as u32 ^ SALT.load(Acquire));
+        let Some(set) = self.0.get(index & (self.0.len() - 1)) else {
+            return false;
+        };
+        let is_marked = set.iter().any(|way| way.load(Relaxed) == mark);
+        if !is_marked {
+            push_front(set, mark);
+        }
+        is_marked
+    }
+}
+
+/// The oldest mark gives way.
+#[cold]
+fn push_front(set: &[AtomicU32; 4], mark: u32) {
+    set.iter().fold(mark, |newer, way| way.swap(newer, Relaxed));
+}
+
+/// Names the entry of one lookup that has this key, if there is one.
+pub type Namer = Box<dyn Fn(&[u8]) + Send + Sync>;
+
+/// What a billed rule does for each request.
+pub(crate) struct Billed {
+    marks: Marks,
+    /// Whether several customers can share a counter, as the API keys of an organisation do.
+    is_shared: bool,
+    /// For each lookup, the attribute that has its keys.
+    lookups: Vec<(Operand, AssertUnwindSafe<Namer>)>,
+}
+
+impl fmt::Debug for Billed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Billed")
+    }
+}
+
+impl Billed {
+    /// Gives each customer of a shared counter a mark of its own.
+    #[inline(never)]
+    fn key_of_customer(&self, counter: Key, values: &(impl Values + ?Sized)) -> Key {
+        let mut hasher = SipHasher13::new_with_keys(counter.a, counter.b);
+        for (from, _) in &self.lookups {
+            hasher.write(from.read(values).value().unwrap_or_default());
+        }
+        let hash = hasher.finish();
+        Key::new(hash >> 32, hash)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn name(&self, values: &(impl Values + ?Sized)) {
+        for (from, namer) in &self.lookups {
+            if let Some(key) = from.read(values).value() {
+                namer(key);
+            }
+        }
+    }
+}
+
+/// Has the requests of a rule call each namer with the attribute that it comes with. Only the first
+/// call for a rule has an effect.
+pub fn attach(table: &RuleTable, index: RuleIdx, marks: &Marks, namers: Vec<(&str, Namer)>) {
+    let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
+        return;
+    };
+    let is_in_key = |from: &str| {
+        let mut parts = rule.descriptors.iter();
+        parts.any(|part| part.key == from.as_bytes() && !part.shared)
+    };
+    let operand = |from: &[u8]| {
+        let position = table.scope(rule).position(from);
+        let derived = position.and_then(|at| u8::try_from(at).ok());
+        let raw = table.sources().find(from).map(AttributeRef::Source);
+        Operand::new(
+            from,
+            derived
+                .map(AttributeRef::Derived)
+                .or(raw)
+                .unwrap_or(UNBOUND),
+        )
+    };
+    let billed = Billed {
+        marks: marks.clone(),
+        is_shared: !namers.iter().all(|(from, _)| is_in_key(from)),
+        lookups: namers
+            .into_iter()
+            .map(|(from, namer)| (operand(from.as_bytes()), AssertUnwindSafe(namer)))
+            .collect(),
+    };
+    step.billed.get_or_init(|| Box::new(billed));
+}
+
+/// Names the customer of a request that a rule counts under `counter`, unless that has been done.
+#[inline(always)]
+pub fn name_customer(
+    table: &RuleTable,
+    rule: RuleIdx,
+    counter: Key,
+    values: &(impl Values + ?Sized),
+) {
+    let Some(billed) = table.step(rule).and_then(|step| step.billed.get()) else {
+        return;
+    };
+    let key = if billed.is_shared {
+        billed.key_of_customer(counter, values)
+    } else {
+        counter
+    };
+    if !billed.marks.test_and_set(key) {
+        billed.name(values);
+    }
+}
+
+/// Whether a part of a rule's key is looked up, so that the rule may be billed.
+pub fn may_be_billed(table: &RuleTable, index: RuleIdx) -> bool {
+    let Some(rule) = table.rule(index) else {
+        return false;
+    };
+    let is_in_key = |name: &str| {
+        rule.descriptors
+            .iter()
+            .any(|part| part.key == name.as_bytes())
+    };
+    let mut attributes = table.scope(rule).iter();
+    attributes.any(|attribute| match &attribute.derivation {
+        Derivation::Lookup { from, .. } => is_in_key(from),
+        _ => false,
+    })
+}

@@ -1,0 +1,234 @@
+//! Finds a block list that covers a trusted proxy, whose own requests are then denied.
+//! spec: lkp-9
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::dependencies;
+use super::lists::{List, list_of};
+use super::network::Network;
+use crate::attributes::scope::Scope;
+use crate::attributes::{Attribute, Attributes, Derivation, Networks};
+use crate::condition::{Alternative, Clause};
+use crate::rule::{Mode, Rule};
+use crate::table::RuleTable;
+use crate::tier::Tiers;
+
+/// Tells a policy's lists about the proxies that the adapter trusts, as nginx's realip does.
+pub fn trust(table: &RuleTable, proxies: &[Network]) {
+    let entries = Vec::from_iter(proxies.iter().map(Network::to_string));
+    if let Ok(networks) = Networks::parse("trusted_proxies", &entries) {
+        for list in table.attributes().attributes().iter().filter_map(list_of) {
+            list.adapter_proxies.get_or_init(|| networks.clone());
+        }
+    }
+}
+
+/// A list of networks, and the rules that may deny every request of an address in it.
+pub struct BlockList {
+    name: String,
+    list: Arc<List>,
+    attributes: Attributes,
+    /// Their `except_if` includes the `only_if` of the rules that override them.
+    rules: Vec<Rule>,
+}
+
+impl BlockList {
+    /// `None` unless the lookup has networks, and such a rule reads it.
+    pub fn of(table: &RuleTable, lookup: &Attribute) -> Option<BlockList> {
+        let list = list_of(lookup).filter(|list| list.has_networks)?;
+        let attributes = table.attributes().attributes();
+        let mut rules = Vec::new();
+        for (at, rule) in table.rules().iter().enumerate() {
+            let mut tiers = rule.tiers.iter().flat_map(Tiers::all);
+            let has_zero_tier = tiers.any(|tier| tier.rate.hits == 0);
+            let may_block =
+                rule.mode == Mode::DenyAll || rule.mode == Mode::Enforce && has_zero_tier;
+            if may_block
+                && table.scope(rule).has(lookup)
+                && dependencies::derived(rule, attributes).contains_key(&*lookup.name)
+            {
+                rules.push(with_overrides(table.rules(), at));
+            }
+        }
+        (!rules.is_empty()).then(|| BlockList {
+            name: lookup.name.clone(),
+            list: Arc::clone(list),
+            attributes: attributes.clone(),
+            rules,
+        })
+    }
+
+    /// A number that changes with the entries on which [`BlockList::warning`] depends.
+    pub fn revision(&self) -> u64 {
+        let mut revision = 0_u64;
+        for attribute in self.attributes.iter() {
+            let Some(list) = list_of(attribute) else {
+                continue;
+            };
+            let scope = self.attributes.unscoped();
+            let follows = scope.follows(attribute.name.as_bytes(), self.name.as_bytes());
+            if let (Some(entries), true) = (list.snapshot(), list.has_networks || follows) {
+                revision = revision.rotate_left(1) ^ entries.digest();
+            }
+        }
+        revision
+    }
+
+    /// The warning about the first trusted address that is denied. It reads the whole list.
+    pub fn warning(&self) -> Option<String> {
+        let entries = self.list.snapshot()?;
+        for rule in &self.rules {
+            let scope = self.attributes.scope(&rule.domain);
+            let proxies = Proxies::of(scope, self.list.adapter_proxies.get());
+            // Where two ranges overlap, one has the start of the other.
+            let mut starts = proxies.starts().into_iter().chain(entries.range_starts());
+            let denied = starts.find(|&address| {
+                let request = Request {
+                    scope,
+                    lookup: self.name.as_bytes(),
+                    address,
+                };
+                proxies.contain(address) && request.is_denied_by(rule)
+            });
+            if let Some(address) = denied {
+                let place = rule.place.as_ref();
+                let place = place.map_or(String::new(), |place| format!(" at {place}"));
+                return Some(format!(
+                    "it covers the trusted proxy {address}, so rule {}{place} denies that proxy's \
+                     own requests, such as health checks; remove your proxies from the list, or \
+                     name them in the rule's except_if",
+                    rule.name
+                ));
+            }
+        }
+        None
+    }
+}
+
+/// The rule at `at`, with an exception for each allow list that has a rule of its own.
+fn with_overrides(rules: &[Rule], at: usize) -> Rule {
+    let mut rule = rules[at].clone();
+    for (position, other) in rules.iter().enumerate() {
+        let overrides = other.replaces.contains(&rule.limiter) || other.last && position < at;
+        let admits = matches!(other.mode, Mode::Enforce | Mode::Unlimited);
+        if overrides && admits && other.domain == rule.domain {
+            rule.except_if.extend_from_slice(&other.only_if);
+        }
+    }
+    rule
+}
+
+/// The trusted proxies of the adapter and of each `client_address`.
+struct Proxies<'a> {
+    networks: Vec<&'a Networks>,
+    lists: Vec<&'a Arc<List>>,
+}
+
+impl<'a> Proxies<'a> {
+    fn of(scope: Scope<'a>, of_adapter: Option<&'a Networks>) -> Self {
+        let mut networks = Vec::from_iter(of_adapter);
+        let mut lists = Vec::new();
+        for attribute in scope.iter() {
+            if let Derivation::ClientAddress {
+                trusted_proxies, ..
+            } = &attribute.derivation
+            {
+                networks.push(trusted_proxies);
+                let names = trusted_proxies.lookups();
+                lists.extend(names.filter_map(|name| list_of(scope.named(name)?)));
+            }
+        }
+        // Trusting every address does not say which are proxies.
+        networks.retain(|own| !own.contains_text(b"0.0.0.0/0") && !own.contains_text(b"::/0"));
+        Proxies { networks, lists }
+    }
+
+    fn contain(&self, address: IpAddr) -> bool {
+        self.networks.iter().any(|own| own.contains(address))
+            || self.lists.iter().any(|own| own.contains(address))
+    }
+
+    fn starts(&self) -> Vec<IpAddr> {
+        let mut starts = Vec::from_iter(self.networks.iter().flat_map(|own| own.range_starts()));
+        for entries in self.lists.iter().filter_map(|list| list.snapshot()) {
+            starts.extend(entries.range_starts());
+        }
+        starts
+    }
+}
+
+/// A proxy's own request, of which only the address is known.
+struct Request<'a> {
+    scope: Scope<'a>,
+    /// The name of the block list.
+    lookup: &'a [u8],
+    address: IpAddr,
+}
+
+impl Request<'_> {
+    /// An attribute's value, which is empty if it is absent. `None` if the address does not say.
+    fn value(&self, name: &[u8]) -> Option<Vec<u8>> {
+        let is_address = match self.scope.named(name).map(|own| &own.derivation) {
+            Some(Derivation::Lookup { from, values }) => {
+                if self.scope.follows(from.as_bytes(), name) {
+                    return None; // the names of several policies can form a cycle
+                }
+                let key = self.value(from.as_bytes())?;
+                return Some(match values.list() {
+                    Some(list) => list.snapshot()?.get(&key).unwrap_or_default().into(),
+                    None => values.get(&key).unwrap_or_default().into(),
+                });
+            }
+            Some(Derivation::Capture { .. }) => false,
+            Some(Derivation::ClientAddress { .. }) => true,
+            None => {
+                matches!(name, b"peer" | b"remote_address") || self.scope.follows(self.lookup, name)
+            }
+        };
+        is_address.then(|| self.address.to_string().into())
+    }
+
+    /// The value that an attribute has because the address is in the block list.
+    fn listed_value(&self, name: &[u8]) -> Option<Vec<u8>> {
+        let value = self.value(name)?;
+        (self.scope.follows(name, self.lookup) && !value.is_empty()).then_some(value)
+    }
+
+    fn passes(&self, clause: &Clause) -> Option<bool> {
+        Some(clause.test.passes(&self.value(&clause.key)?))
+    }
+
+    fn may_meet(&self, alternative: &Alternative) -> bool {
+        let mut clauses = alternative.clauses.iter();
+        clauses.all(|clause| self.passes(clause) != Some(false))
+    }
+
+    /// An allow list that has not been loaded yet skips the rule.
+    fn is_excepted(&self, alternative: &Alternative) -> bool {
+        alternative.clauses.iter().all(|clause| {
+            let list = self.scope.named(&clause.key).and_then(list_of);
+            self.passes(clause) == Some(true) || list.is_some_and(|list| list.is_missing())
+        })
+    }
+
+    fn is_denied_by(&self, rule: &Rule) -> bool {
+        let met = Vec::from_iter(rule.only_if.iter().filter(|own| self.may_meet(own)));
+        if met.is_empty() && !rule.only_if.is_empty()
+            || rule.except_if.iter().any(|own| self.is_excepted(own))
+        {
+            return false;
+        }
+        if let Some(tiers) = &rule.tiers {
+            let value = self.listed_value(tiers.by());
+            let tier = value.and_then(|value| tiers.find(&value));
+            return tier.is_some_and(|tier| tier.rate.hits == 0);
+        }
+        let mut clauses = met.iter().flat_map(|own| &own.clauses);
+        clauses.any(|clause| self.listed_value(&clause.key).is_some())
+            || rule.descriptors.iter().any(|part| {
+                let value = self.listed_value(&part.key);
+                value.is_some_and(|value| part.value.matches(&value))
+            })
+    }
+}

@@ -1,0 +1,287 @@
+//! What a rule's verdicts depend on besides its own options: the derived attributes that it reads,
+//! and the declarations of its flags. spec: rule-13
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::attributes::{Attribute, Attributes, Derivation, LookupTable, Networks};
+use crate::condition::Test;
+use crate::control::Flag;
+use crate::price::{Kind, Price};
+use crate::rule::{Matching, Rule};
+use crate::{RuleIdx, RuleTable};
+
+/// The most entries of a list that one difference names.
+const SHOWN_MAX: usize = 5;
+
+/// A kind of setting, with its old and its new value.
+type Difference = (&'static str, String, String);
+
+/// The flags that a rule tests.
+pub(crate) fn flags(rule: &Rule) -> impl Iterator<Item = &Flag> {
+    let of_charge = rule.charge.iter().flat_map(|charge| &charge.switch);
+    rule.switch
+        .iter()
+        .chain(of_charge)
+        .map(|switch| &switch.flag)
+}
+
+/// The attributes of a rule's key and conditions, which decide what it counts.
+fn selecting(rule: &Rule) -> impl Iterator<Item = &[u8]> {
+    let alternatives = rule.only_if.iter().chain(&rule.except_if);
+    let clauses = alternatives.flat_map(|alternative| &alternative.clauses);
+    rule.descriptors
+        .iter()
+        .map(|part| &*part.key)
+        .chain(clauses.map(|clause| &*clause.key))
+}
+
+/// The attributes that decide a rule's usage: by its price, or by selecting it or a replacement.
+pub fn of_usage(table: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &[u8]> {
+    let price = Price::of(table.extensions(rule), Kind::Cost);
+    let all = table.rules().iter().zip(0..=RuleIdx::MAX);
+    all.filter(move |(_, other)| *other == rule || table.replaces(*other, rule))
+        .flat_map(|(other, _)| selecting(other))
+        .chain(price.into_iter().flat_map(Price::names).map(str::as_bytes))
+}
+
+/// The attributes that a rule names.
+fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
+    selecting(rule)
+        .chain(rule.tiers.iter().map(|tiers| tiers.by()))
+        .chain(rule.tiers.iter().filter_map(|tiers| tiers.limit_from()))
+        .chain(flags(rule).filter_map(|flag| flag.by.as_deref()))
+}
+
+/// Whether a rule tells the values of an attribute apart, and does not only test that it has one.
+pub(crate) fn reads_value(rule: &Rule, name: &[u8]) -> bool {
+    let alternatives = rule.only_if.iter().chain(&rule.except_if);
+    let clauses = alternatives.flat_map(|alternative| &alternative.clauses);
+    let tests = clauses.filter(|clause| match &clause.test {
+        Test::Like(patterns) if clause.key == name => patterns
+            .iter()
+            .all(|own| matches!(&*own.text(), b"" | b"*" | b"?*")),
+        _ => false,
+    });
+    named(rule).filter(|own| *own == name).count() > tests.count()
+}
+
+/// The attributes that a rule reads from its adapter, directly or through derived ones.
+pub fn raw<'a>(rule: &'a Rule, attributes: &'a Attributes) -> BTreeSet<&'a [u8]> {
+    let derived = derived(rule, attributes);
+    let inputs = derived.values().flat_map(|own| own.derivation.inputs());
+    let all = named(rule).chain(inputs.map(str::as_bytes));
+    all.filter(|name| !derived.keys().any(|own| own.as_bytes() == *name))
+        .collect()
+}
+
+/// The derived attributes that a rule reads, directly or through others, by name.
+pub fn derived<'a>(rule: &Rule, attributes: &'a Attributes) -> BTreeMap<&'a str, &'a Attribute> {
+    let mut found = BTreeMap::new();
+    if attributes.is_empty() || rule.matching != Matching::Request {
+        return found;
+    }
+    let scope = attributes.scope(&rule.domain);
+    let mut open = Vec::from_iter(named(rule));
+    while let Some(name) = open.pop() {
+        let Some(attribute) = scope.named(name) else {
+            continue;
+        };
+        if found.insert(&*attribute.name, attribute).is_none() {
+            open.extend(attribute.derivation.inputs().map(str::as_bytes));
+            open.extend(attribute.derivation.trusted_lookups().map(str::as_bytes));
+        }
+    }
+    found
+}
+
+/// The entries of a list of networks, whose order means nothing.
+pub(crate) fn entries(networks: &Networks) -> BTreeSet<&str> {
+    networks.entries().iter().map(String::as_str).collect()
+}
+
+/// Compares the rules of two policies.
+pub struct Comparison<'a> {
+    old: &'a Attributes,
+    new: &'a Attributes,
+    /// The differences so far, by an attribute's old and new position. A lookup can be long.
+    known: BTreeMap<[Option<usize>; 2], Vec<Difference>>,
+}
+
+impl<'a> Comparison<'a> {
+    /// Takes the derived attributes of the old policy and of the new one.
+    pub fn new(old: &'a Attributes, new: &'a Attributes) -> Self {
+        let known = BTreeMap::new();
+        Comparison { old, new, known }
+    }
+
+    /// How the dependencies of a rule have changed. The keys of a lookup are left out, since they
+    /// can be API keys.
+    pub fn differences(&mut self, old: &Rule, new: &Rule) -> Vec<Difference> {
+        let mut all = Vec::new();
+        for is in flags(new) {
+            if let Some(was) = flags(old).find(|was| was.name == is.name && *was != is) {
+                let difference = ("flag", flag_text(was), flag_text(is));
+                if !all.contains(&difference) {
+                    all.push(difference);
+                }
+            }
+        }
+        let mut names = derived(old, self.old);
+        names.append(&mut derived(new, self.new));
+        let scopes = [self.old.scope(&old.domain), self.new.scope(&new.domain)];
+        for name in names.into_keys() {
+            let [was, is] = scopes.map(|scope| Some(&scope.named(name)?.derivation));
+            all.extend_from_slice(
+                self.known
+                    .entry(scopes.map(|scope| scope.position(name.as_bytes())))
+                    .or_insert_with(|| compare(name, was, is)),
+            );
+        }
+        all
+    }
+}
+
+fn flag_text(flag: &Flag) -> String {
+    let Flag { name, default, by } = flag;
+    match by {
+        Some(by) => format!("{name} (default {default}, by {})", by.escape_ascii()),
+        None => format!("{name} (default {default})"),
+    }
+}
+
+fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec<Difference> {
+    let mut all = Vec::new();
+    let old_text = outline(was);
+    let new_text = outline(is);
+    if old_text != new_text {
+        let effect = match prefixes(was).zip(prefixes(is)) {
+            Some((old, new)) if old != new => {
+                ", which gives clients new keys, without their counts, bans and exemptions"
+            }
+            _ => "",
+        };
+        all.push((
+            "attribute",
+            format!("{name} ({old_text})"),
+            format!("{name} ({new_text}){effect}"),
+        ));
+    }
+    match was.zip(is) {
+        Some((Derivation::Lookup { values: old, .. }, Derivation::Lookup { values: new, .. }))
+            if old.pairs().next().is_some() && new.pairs().next().is_some() =>
+        {
+            all.extend(compare_lookups(name, old, new));
+        }
+        Some((
+            Derivation::ClientAddress {
+                trusted_proxies: old,
+                ..
+            },
+            Derivation::ClientAddress {
+                trusted_proxies: new,
+                ..
+            },
+        )) if entries(old) != entries(new) => {
+            let old_only = only_in(old, new);
+            all.push((
+                "trusted_proxies",
+                format!("of {name} {old_only}"),
+                only_in(new, old),
+            ));
+        }
+        _ => {}
+    }
+    all
+}
+
+/// The lengths to which a `client_address` cuts IPv4 and IPv6 addresses.
+fn prefixes(derivation: Option<&Derivation>) -> Option<(u8, u8)> {
+    match derivation? {
+        Derivation::ClientAddress {
+            trusted_proxies,
+            ipv6_prefix,
+            ..
+        } => Some((trusted_proxies.ipv4_prefix, *ipv6_prefix)),
+        _ => None,
+    }
+}
+
+/// A derivation without its lists.
+fn outline(derivation: Option<&Derivation>) -> String {
+    match derivation {
+        None => "not derived".to_owned(),
+        Some(Derivation::Lookup { from, values }) => {
+            let list = values.list();
+            let mut text = format!("lookup of {from}");
+            if list.is_some_and(|list| list.has_networks) {
+                text += " in networks";
+            }
+            if let Some(source) = list.and_then(|list| list.source.as_ref()) {
+                for (key, value) in crate::policy::lookup::settings(source) {
+                    let value = if key == "url" { source.shown() } else { value };
+                    text += &format!(", {key} {value}");
+                }
+            }
+            text
+        }
+        Some(Derivation::Capture { from, pattern }) => {
+            format!("capture {} of {from}", pattern.text().escape_ascii())
+        }
+        Some(Derivation::ClientAddress {
+            peer,
+            forwarded,
+            trusted_proxies,
+            ipv6_prefix,
+        }) => {
+            let text =
+                format!("client_address of {peer} and {forwarded}, ipv6_prefix {ipv6_prefix}");
+            match trusted_proxies.ipv4_prefix {
+                32 => text,
+                ipv4_prefix => format!("{text}, ipv4_prefix {ipv4_prefix}"),
+            }
+        }
+    }
+}
+
+/// The entries of `these` that `others` lacks. An ellipsis stands for the rest.
+fn only_in(these: &Networks, others: &Networks) -> String {
+    let all = entries(these);
+    let mut shown = Vec::from_iter(all.difference(&entries(others)).copied().take(SHOWN_MAX));
+    if shown.len() < all.len() {
+        shown.push("...");
+    }
+    format!("[{}]", shown.join(", "))
+}
+
+/// How many keys have moved from each value to each other.
+fn compare_lookups(name: &str, old: &LookupTable, new: &LookupTable) -> Vec<Difference> {
+    let keys = BTreeSet::from_iter(old.pairs().chain(new.pairs()).map(|(key, _)| key));
+    let mut moves = BTreeMap::<_, usize>::new();
+    for key in keys {
+        let was = old.get(key.as_bytes());
+        let is = new.get(key.as_bytes());
+        if was != is {
+            *moves.entry((was, is)).or_default() += 1;
+        }
+    }
+    let mut all = Vec::new();
+    for ((was, is), keys) in moves.iter().take(SHOWN_MAX) {
+        let was = was.unwrap_or("none").escape_debug();
+        let is = is.unwrap_or("none").escape_debug();
+        all.push((
+            "lookup",
+            format!("{name} of {}: {was}", count_keys(*keys)),
+            is.to_string(),
+        ));
+    }
+    let others: usize = moves.values().skip(SHOWN_MAX).sum();
+    if others > 0 {
+        let was = format!("{name} of {} more: ...", count_keys(others));
+        all.push(("lookup", was, "...".to_owned()));
+    }
+    all
+}
+
+fn count_keys(keys: usize) -> String {
+    format!("{keys} {}", if keys == 1 { "key" } else { "keys" })
+}

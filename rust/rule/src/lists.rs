@@ -1,0 +1,145 @@
+//! The lookups of a policy that follow a file or a URL.
+
+use std::sync::Arc;
+
+use super::{dependencies, price, queue};
+pub use crate::attributes::list::{BARE_VALUE, BadLine, Builder, Bytes, List, Snapshot, Status};
+pub use crate::attributes::list::{Location, Remote, Source};
+use crate::attributes::{Attribute, Attributes, Derivation};
+use crate::rate::Rate;
+use crate::rule::{Mode, Rule};
+use crate::table::{RuleIdx, RuleTable};
+use crate::tier::Tier;
+
+/// The list of a lookup that follows a source or has networks.
+pub fn list_of(attribute: &Attribute) -> Option<&Arc<List>> {
+    match &attribute.derivation {
+        Derivation::Lookup { values, .. } => values.list(),
+        _ => None,
+    }
+}
+
+/// Whether it is a lookup of any kind.
+pub fn is_lookup(attribute: &Attribute) -> bool {
+    matches!(attribute.derivation, Derivation::Lookup { .. })
+}
+
+/// A lookup that follows a source.
+#[derive(Clone, Copy)]
+pub struct Followed<'a> {
+    /// The attribute's name.
+    pub name: &'a str,
+    /// Its declaration.
+    pub attribute: &'a Attribute,
+    /// Its entries.
+    pub list: &'a Arc<List>,
+    /// Where they come from.
+    pub source: &'a Source,
+}
+
+impl<'a> Followed<'a> {
+    /// The attribute whose value is looked up.
+    pub fn from(self) -> &'a str {
+        self.attribute
+            .derivation
+            .inputs()
+            .next()
+            .unwrap_or_default()
+    }
+}
+
+/// The present entries of a lookup of any kind.
+pub fn entries_of(attribute: &Attribute) -> Option<Arc<Snapshot>> {
+    let Derivation::Lookup { values, .. } = &attribute.derivation else {
+        return None;
+    };
+    if let Some(list) = values.list() {
+        return list.snapshot();
+    }
+    // They are few, and only serve until a source has loaded, so a known secret will do.
+    let mut builder = Builder::new(false, [0; 16]);
+    for (key, value) in values.pairs() {
+        builder
+            .add(0, key.as_bytes(), value.as_bytes(), &|_| Ok(()))
+            .ok()?;
+    }
+    Some(builder.finish().ok()?.into())
+}
+
+/// Whether a policy only asks if a key is in a lookup, and never reads its value.
+pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, lookup: &Attribute) -> bool {
+    let name = &*lookup.name;
+    let mut rules = attributes.rules_seeing(lookup, rules);
+    let others = Vec::from_iter(
+        attributes
+            .iter()
+            .filter(|own| attributes.scope_of_inputs(own).has(lookup)),
+    );
+    let mut inputs = others.iter().flat_map(|own| own.derivation.inputs());
+    let reads = |rule: &Rule| {
+        let fair_by = queue::fair_by(attributes.extensions(rule));
+        let mut priced = price::all(attributes.extensions(rule)).flat_map(|(_, own)| own.names());
+        priced.any(|own| own == name)
+            || fair_by.is_some_and(|by| by == name)
+            || dependencies::reads_value(rule, name.as_bytes())
+    };
+    let mut trusted = others
+        .iter()
+        .flat_map(|own| own.derivation.trusted_lookups());
+    // A lookup that nothing names is there for a variable of nginx, which has its value.
+    let is_tested = trusted.any(|own| own == name)
+        || rules
+            .clone()
+            .any(|rule| dependencies::derived(rule, attributes).contains_key(name));
+    is_tested && !inputs.any(|input| input == name) && !rules.any(reads)
+}
+
+/// The lookups that follow a source, in the order of the policy.
+pub fn followed(attributes: &Attributes) -> impl Iterator<Item = Followed<'_>> {
+    attributes.iter().filter_map(|attribute| {
+        let list = list_of(attribute)?;
+        Some(Followed {
+            name: &attribute.name,
+            attribute,
+            list,
+            source: list.source.as_ref()?,
+        })
+    })
+}
+
+/// Whether a rule depends on a lookup that has never had entries.
+pub fn is_awaited_by(table: &RuleTable, rule: RuleIdx) -> bool {
+    let lists = table.step(rule).map_or(&[][..], |rule| &rule.lists);
+    lists.iter().any(|list| list.is_missing())
+}
+
+/// Whether a rule may allow more than another. Only then does it set that aside while it lacks a
+/// lookup's entries, since the other would limit those whom the list spares. spec: lkp-6
+pub(crate) fn may_spare(rule: &Rule, other: &Rule) -> bool {
+    match (rule.mode, other.mode) {
+        (Mode::DenyAll, _) => return false,
+        (Mode::Unlimited, _) | (_, Mode::DenyAll) => return true,
+        _ => {}
+    }
+    if rule.limit_from().is_some() || rule.is_concurrency() != other.is_concurrency() {
+        return true;
+    }
+    let exceeds = |own: Rate| {
+        let is_lower = |theirs: Rate| {
+            u128::from(theirs.hits) * u128::from(own.per_ns)
+                < u128::from(own.hits) * u128::from(theirs.per_ns)
+        };
+        is_lower(other.rate) || tiers(other).any(|tier| tier.is_finite() && is_lower(tier.rate))
+    };
+    exceeds(rule.rate) || tiers(rule).any(|tier| exceeds(tier.rate))
+}
+
+fn tiers(rule: &Rule) -> impl Iterator<Item = &Tier> {
+    rule.tiers.iter().flat_map(|tiers| tiers.all())
+}
+
+/// A number that changes with the entries of any list that follows a source.
+pub fn revision(attributes: &Attributes) -> u64 {
+    let copies = followed(attributes).filter_map(|lookup| lookup.list.snapshot());
+    copies.fold(0, |all, copy| all.rotate_left(1) ^ copy.digest())
+}

@@ -1,0 +1,527 @@
+//! The limit of one request under a rule with `tiers` or `limit_from`. spec: pol-14, pol-24
+//!
+//! A token bucket refills all its keys alike, so such a rule's bucket counts *parts* of its burst,
+//! and a key's rate sets how many parts a hit takes. With `rate: 10r/s, burst: 20` there are 2^28
+//! parts, which refill in 2 s. A key of 50r/s gets a burst of 100, and pays 2^28 / 100 parts a hit.
+
+pub mod buckets;
+mod nearest;
+mod plan;
+pub mod rows;
+#[cfg(test)]
+mod tests;
+
+use nearest::Nearest;
+pub use plan::Plan;
+
+use super::lists;
+use super::price::Weight;
+use crate::attributes::list::BARE_VALUE;
+use crate::attributes::{Attribute, Attributes, Derivation, Found};
+use crate::duration::shorten;
+use crate::error::RuleError;
+use crate::meter::limit_of;
+use crate::rate::Rate;
+use crate::request::Values;
+use crate::rule::{Algorithm, Rule};
+use crate::spec::calendar::nominal_ns;
+use crate::table::{RuleIdx, RuleTable};
+use crate::tier::{UNLIMITED, UNLIMITED_HITS};
+
+/// The parts of a burst. A debt of 16 bursts fits a counter.
+const PARTS_MAX: u64 = 1 << 28;
+/// Fewer parts are used if they would refill faster than this.
+const PARTS_PER_NS_MAX: u64 = 2;
+/// The fewest parts in a hit. Their number is rounded down, so this keeps a rate within 1 %.
+const PARTS_PER_HIT_MIN: u128 = 100;
+
+/// What one request may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OwnLimit {
+    /// Nothing.
+    Zero,
+    /// Any amount.
+    Unlimited,
+    /// Hits in the rule's window, or requests in flight.
+    Window {
+        /// In [`Rule::unit`]s, rounded up; `u32::MAX` if the key's ordinary row cannot hold it.
+        units: u32,
+        /// In hits.
+        hits: u64,
+    },
+    /// A token bucket.
+    Bucket {
+        /// In hits.
+        burst: u32,
+        /// The parts that one hit takes.
+        scale: u32,
+    },
+}
+
+/// What a rule's other limits are measured by.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Basis {
+    pub(crate) rate: Rate,
+    /// That of a plain number.
+    pub(crate) period_ns: u64,
+    pub(crate) algorithm: Algorithm,
+    pub(crate) unit: u32,
+    /// Whether members divide a limit among them. Only `limit_from` depends on it.
+    pub(crate) has_shares: bool,
+}
+
+fn parts_of(algorithm: &Algorithm) -> u32 {
+    let most = algorithm.period_ns().saturating_mul(PARTS_PER_NS_MAX);
+    u32::try_from(most.min(PARTS_MAX)).unwrap_or(u32::MAX)
+}
+
+impl Basis {
+    fn of(rule: &Rule, unit: u32) -> Basis {
+        Basis {
+            rate: rule.rate,
+            period_ns: rule.period_ns(),
+            algorithm: rule.algorithm,
+            unit,
+            has_shares: rule.pace != crate::Pace::Fast,
+        }
+    }
+
+    fn is_concurrency(&self) -> bool {
+        self.algorithm.window_ns() == Some(crate::limits::IN_FLIGHT_NS)
+    }
+
+    /// Reads `100r/m`, a number that takes the place of the rule's own, `0` or `unlimited`.
+    /// Allocates only for an error.
+    pub(crate) fn parse(&self, text: &str) -> Result<Rate, RuleError> {
+        let text = text.trim();
+        let per_ns = self.period_ns;
+        if text.eq_ignore_ascii_case(UNLIMITED) {
+            let hits = UNLIMITED_HITS;
+            return Ok(Rate { hits, per_ns });
+        }
+        if !self.is_concurrency() {
+            return Rate::parse_or_count(text, per_ns);
+        }
+        let slots: u32 = text.parse().map_err(|_| crate::options::not_slots(text))?;
+        Ok(Rate {
+            hits: slots.into(),
+            per_ns,
+        })
+    }
+
+    /// The limit that a rate gives. Allocates only for an error.
+    pub(crate) fn limit(&self, rate: Rate) -> Result<OwnLimit, RuleError> {
+        match (rate.hits, self.algorithm.window_ns()) {
+            (0, _) => Ok(OwnLimit::Zero),
+            (UNLIMITED_HITS, _) => Ok(OwnLimit::Unlimited),
+            (_, Some(window_ns)) => {
+                let units = limit_of(rate, window_ns, self.unit)?;
+                let hits = rate.limit_over(nominal_ns(rate, window_ns)?);
+                let hits = u64::try_from(hits).unwrap_or(u64::MAX);
+                Ok(OwnLimit::Window { units, hits })
+            }
+            (_, None) => self.bucket(rate),
+        }
+    }
+
+    /// The burst grows with the rate, so that every key's bucket fills in the same time.
+    fn burst_and_scale(&self, rate: Rate) -> (u128, u128) {
+        let own = self.rate.reduced();
+        let rate_of_key = rate.reduced();
+        // The key's burst is `over / under`.
+        let over = (u128::from(rate_of_key.hits) * u128::from(own.per_ns))
+            .saturating_mul(self.algorithm.limit().into());
+        let under = u128::from(own.hits) * u128::from(rate_of_key.per_ns);
+        let scale = under.saturating_mul(parts_of(&self.algorithm).into()) / over;
+        (over / under, scale)
+    }
+
+    fn bucket(&self, rate: Rate) -> Result<OwnLimit, RuleError> {
+        let (burst, scale) = self.burst_and_scale(rate);
+        let why = match (u32::try_from(burst), u32::try_from(scale)) {
+            (Ok(burst @ 1..), Ok(parts)) if scale >= PARTS_PER_HIT_MIN => {
+                return Ok(OwnLimit::Bucket {
+                    burst,
+                    scale: parts,
+                });
+            }
+            (Ok(0), _) => "its bucket would hold less than one hit; raise the rule's burst",
+            _ => "its bucket would be too large to count; lower the rule's burst, or use a window",
+        };
+        Err(RuleError::OutOfRange {
+            setting: "rate",
+            text: rate.to_string(),
+            why: why.to_owned(),
+        })
+    }
+
+    fn read(&self, value: &[u8]) -> Result<Nearest, RuleError> {
+        let text = String::from_utf8_lossy(value);
+        match text.trim().parse() {
+            Ok(hits) if hits != UNLIMITED_HITS && self.is_concurrency() => {
+                let per_ns = self.period_ns;
+                self.nearest(Rate { hits, per_ns })
+            }
+            _ => self.nearest(self.parse(&text)?),
+        }
+    }
+}
+
+/// Whether a rule is a token bucket that counts parts of its burst.
+pub fn is_scaled(rule: &Rule) -> bool {
+    rule.tiers.is_some() && rule.algorithm.burst().is_some()
+}
+
+/// The attribute whose value is a request's limit.
+pub fn limit_from(rule: &Rule) -> Option<&[u8]> {
+    rule.limit_from()
+}
+
+/// The algorithm that a rule's counters follow.
+pub fn counted_algorithm(rule: &Rule) -> Algorithm {
+    if is_scaled(rule) {
+        rule.algorithm.with_burst_in(parts_of(&rule.algorithm))
+    } else {
+        rule.algorithm
+    }
+}
+
+/// The limit of requests that have none of their own.
+pub fn default_of(rule: &Rule) -> OwnLimit {
+    let unit = rule.unit();
+    if is_scaled(rule)
+        && let Ok(bucket) = Basis::of(rule, unit).bucket(rule.rate)
+    {
+        return bucket;
+    }
+    OwnLimit::Window {
+        units: rule.algorithm.limit(),
+        hits: rule.limit_in_hits(rule.algorithm.limit(), unit),
+    }
+}
+
+/// The limits of a rule's tiers.
+pub(crate) fn of_tiers(rule: &Rule) -> impl Iterator<Item = OwnLimit> + '_ {
+    let basis = Basis::of(rule, rule.unit());
+    let tiers = rule.tiers.iter().flat_map(|tiers| tiers.all());
+    tiers.filter_map(move |tier| basis.limit(tier.rate).ok())
+}
+
+/// The most that any key can have, for a request whose lookup has no entries. Without tiers,
+/// `limit_from` has no such bound. spec: lkp-6
+#[cold]
+fn highest(rule: &Rule) -> OwnLimit {
+    if rule
+        .tiers
+        .as_ref()
+        .is_some_and(|tiers| tiers.all().is_empty())
+    {
+        return OwnLimit::Unlimited;
+    }
+    let size = |limit: &OwnLimit| match *limit {
+        OwnLimit::Zero => 0,
+        OwnLimit::Window { hits, .. } => hits,
+        OwnLimit::Bucket { burst, .. } => burst.into(),
+        OwnLimit::Unlimited => u64::MAX,
+    };
+    let all = of_tiers(rule).chain([default_of(rule)]);
+    all.max_by_key(size).unwrap_or(OwnLimit::Unlimited)
+}
+
+/// The limit of a request whose tier or `limit_from` cannot be read.
+#[cold]
+fn of_unreadable(table: &RuleTable, index: RuleIdx) -> Option<OwnLimit> {
+    let rule = table.rule(index)?;
+    lists::is_awaited_by(table, index).then(|| highest(rule))
+}
+
+/// The limit of the tier with this value, or else the rule's own.
+pub fn of_tier(rule: &Rule, value: &[u8]) -> OwnLimit {
+    let tier = rule.tiers.as_ref().and_then(|tiers| tiers.find(value));
+    let limit = tier.and_then(|tier| Basis::of(rule, rule.unit()).limit(tier.rate).ok());
+    limit.unwrap_or_else(|| default_of(rule))
+}
+
+/// The limit that a value of `limit_from` gives, unless it is none.
+pub fn of_value(rule: &Rule, value: &[u8]) -> Option<OwnLimit> {
+    Some(Basis::of(rule, rule.unit()).read(value).ok()?.limit)
+}
+
+/// The limit that a check has kept as one number: a window's units, or a bucket's scale.
+pub fn recall(rule: &Rule, kept: Option<u32>) -> OwnLimit {
+    match kept {
+        None | Some(0) => default_of(rule),
+        Some(u32::MAX) => OwnLimit::Unlimited,
+        Some(scale) if is_scaled(rule) => OwnLimit::Bucket {
+            burst: parts_of(&rule.algorithm) / scale,
+            scale,
+        },
+        Some(units) => OwnLimit::Window {
+            units,
+            hits: rule.limit_in_hits(units, rule.unit()),
+        },
+    }
+}
+
+/// The parts that a hit takes at the rule's own rate; 1 unless it [`is_scaled`].
+pub fn default_scale(rule: &Rule) -> u32 {
+    match default_of(rule) {
+        OwnLimit::Bucket { scale, .. } => scale,
+        _ => 1,
+    }
+}
+
+/// The number for [`recall`] that stands for the limit in a reading.
+pub fn kept_of(rule: &Rule, limit: u32) -> u32 {
+    if is_scaled(rule) && limit < u32::MAX {
+        parts_of(&rule.algorithm).checked_div(limit).unwrap_or(0)
+    } else {
+        limit
+    }
+}
+
+/// Whether [`crate::Applies::limit`] leaves a rule's limit to [`of_request`].
+#[inline]
+pub fn is_deferred(table: &RuleTable, rule: RuleIdx) -> bool {
+    table.step(rule).is_some_and(|step| step.defers_limit)
+}
+
+/// The limit of a request: that in its `limit_from`, or else its tier's, or else the rule's.
+/// `None` if an attribute cannot be read, unless a lookup is missing. `invalid` gets the reason if
+/// its `limit_from` has a value that is no limit, or one that the rule cannot count.
+pub fn of_request(
+    table: &RuleTable,
+    index: RuleIdx,
+    values: &(impl Values + ?Sized),
+    invalid: impl FnOnce(&RuleError),
+) -> Option<OwnLimit> {
+    let rule = table.rule(index)?;
+    let Some(tiers) = &rule.tiers else {
+        return Some(default_of(rule));
+    };
+    let bindings = table.step(index)?.bindings.as_ref()?;
+    let basis = Basis::of(rule, table.meter(index).map_or(1, |meter| meter.unit));
+    if let Some(name) = tiers.limit_from() {
+        match values.value(name, bindings.limit_from) {
+            Found::Failed => return of_unreadable(table, index),
+            Found::Value(value) if !tiers.is_tier_in_limit_from(value) => match basis.read(value) {
+                Ok(Nearest { limit, is_exact }) => {
+                    if !is_exact {
+                        invalid(&RuleError::LimitApproximated);
+                    }
+                    return Some(limit);
+                }
+                Err(error) => invalid(&error),
+            },
+            Found::Value(_) | Found::Absent => {}
+        }
+    }
+    let tier = match values.value(tiers.by(), bindings.tier) {
+        Found::Failed => return of_unreadable(table, index),
+        Found::Value(value) => tiers.find(value),
+        Found::Absent => None,
+    };
+    let limit = tier.and_then(|tier| basis.limit(tier.rate).ok());
+    Some(limit.unwrap_or_else(|| default_of(rule)))
+}
+
+/// Checks the values of one attribute against the rules that take their limit or tier from it.
+#[derive(Clone, Debug, Default)]
+pub struct Checker {
+    readers: Vec<Reader>,
+    has_weights: bool,
+}
+
+/// A rule that takes its limit or tier from the attribute.
+#[derive(Clone, Debug)]
+struct Reader {
+    rule: String,
+    /// The tiers that a value can name.
+    tiers: Vec<Vec<u8>>,
+    /// Present if a value can also be a limit.
+    basis: Option<Basis>,
+}
+
+impl Reader {
+    /// `None` if the rule takes neither from the attribute called `name`.
+    fn new(rule: &Rule, name: &[u8]) -> Option<Reader> {
+        if rule.matching != crate::Matching::Request {
+            return None;
+        }
+        let own = rule.tiers.as_ref()?;
+        let mut tiers = Vec::new();
+        if own.by() == name {
+            tiers.extend(own.all().iter().map(|tier| tier.value.clone()));
+        }
+        let basis = if own.limit_from() == Some(name) {
+            Some(Basis::of(rule, rule.unit()))
+        } else if tiers.is_empty() {
+            return None;
+        } else {
+            None
+        };
+        Some(Reader {
+            rule: rule.name.clone(),
+            tiers,
+            basis,
+        })
+    }
+
+    fn has_tier(&self, value: &[u8]) -> bool {
+        self.tiers
+            .binary_search_by(|own| own[..].cmp(value))
+            .is_ok()
+    }
+
+    /// Why the rule holds a key with this value only to the nearest limit, if it does.
+    fn why_approximated(&self, value: &[u8]) -> Option<String> {
+        let basis = self.basis?;
+        if self.has_tier(value) || basis.read(value).ok()?.is_exact {
+            return None;
+        }
+        let why = match basis.parse(&String::from_utf8_lossy(value)) {
+            Ok(rate) => basis.limit(rate).err(),
+            Err(error) => Some(error),
+        };
+        Some(match why {
+            Some(RuleError::LimitTooLarge { .. }) | None => {
+                format!("it is more than rule {} can count", self.rule)
+            }
+            Some(error) => format!("rule {} cannot take its limit from it: {error}", self.rule),
+        })
+    }
+
+    fn check(&self, value: &[u8]) -> Result<(), String> {
+        let rule = &self.rule;
+        if self.has_tier(value) {
+            return Ok(());
+        }
+        let error = match self.basis.map(|basis| basis.read(value)) {
+            Some(Ok(_)) => return Ok(()),
+            Some(Err(error)) => Some(error),
+            None => None,
+        };
+        let other_case = self
+            .tiers
+            .iter()
+            .find(|own| own.eq_ignore_ascii_case(value));
+        let is_word = !value.first().is_some_and(u8::is_ascii_digit) && !self.tiers.is_empty();
+        let shown = shorten(&String::from_utf8_lossy(value));
+        match (other_case, error) {
+            (Some(tier), _) => Err(format!(
+                "rule {rule} spells the tier {shown:?} as \"{}\"",
+                tier.escape_ascii()
+            )),
+            (None, Some(_)) if is_word => Err(format!(
+                "{shown:?} is neither a rate nor a tier of rule {rule}; add it to the rule's tiers"
+            )),
+            (None, Some(error)) => Err(format!(
+                "rule {rule} cannot take its limit from it: {error}"
+            )),
+            (None, None) => Ok(()),
+        }
+    }
+}
+
+impl Checker {
+    /// For the derived attribute called `name`.
+    pub fn new<'r>(rules: impl IntoIterator<Item = &'r Rule>, name: &str) -> Checker {
+        let readers = rules
+            .into_iter()
+            .filter_map(|rule| Reader::new(rule, name.as_bytes()))
+            .collect();
+        Checker {
+            readers,
+            has_weights: false,
+        }
+    }
+
+    /// The same for a whole policy, whose prices may take their weights from it.
+    pub fn of_table(table: &RuleTable, lookup: &Attribute) -> Checker {
+        let attributes = table.attributes().attributes();
+        let rules = attributes.rules_seeing(lookup, table.rules());
+        let mut options = rules.clone().map(|rule| attributes.extensions(rule));
+        Checker {
+            has_weights: options.any(|own| super::price::has_weights(own, &lookup.name)),
+            ..Checker::new(rules, &lookup.name)
+        }
+    }
+
+    /// Whether the values are part of a price.
+    pub fn has_weights(&self) -> bool {
+        self.has_weights
+    }
+
+    /// Whether the values are limits.
+    pub fn has_limits(&self) -> bool {
+        self.readers.iter().any(|reader| reader.basis.is_some())
+    }
+
+    /// Whether a value is a tier of some rule. `None` unless the values can only be tiers.
+    pub fn names_tier(&self, value: &[u8]) -> Option<bool> {
+        if self.readers.is_empty() || self.has_limits() {
+            return None;
+        }
+        Some(self.readers.iter().any(|reader| reader.has_tier(value)))
+    }
+
+    /// # Errors
+    /// The first rule that cannot use the value, and why.
+    pub fn check(&self, value: &[u8]) -> Result<(), String> {
+        if self.has_weights && Weight::parse(value).is_none() {
+            return Err(Weight::HINT.to_owned());
+        }
+        self.readers
+            .iter()
+            .try_for_each(|reader| reader.check(value))
+    }
+
+    /// Why some rule holds a key with this value only to the nearest limit that it can count.
+    pub fn why_approximated(&self, value: &[u8]) -> Option<String> {
+        let mut readers = self.readers.iter();
+        readers.find_map(|reader| reader.why_approximated(value))
+    }
+
+    /// A bare key is more likely a line that was cut off, or an error message, than a limit of 1.
+    ///
+    /// # Errors
+    /// The first rule that needs a value.
+    pub fn check_bare(&self) -> Result<(), String> {
+        if self.has_weights {
+            return Err("it has no value, and a price needs one".to_owned());
+        }
+        for reader in &self.readers {
+            if !reader.has_tier(BARE_VALUE.as_bytes()) {
+                let rule = &reader.rule;
+                return Err(format!("it has no value, and rule {rule} needs one"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks the values that are written in the policy, and reports the first bad one of each lookup.
+pub(crate) fn check_lookups(rules: &[Rule], attributes: &Attributes) -> Vec<RuleError> {
+    let mut errors = Vec::new();
+    for attribute in attributes.iter() {
+        let Derivation::Lookup { values, .. } = &attribute.derivation else {
+            continue;
+        };
+        let checker = Checker::new(attributes.rules_seeing(attribute, rules), &attribute.name);
+        if !checker.has_limits() {
+            continue;
+        }
+        for (_, value) in values.pairs() {
+            let why = checker.check(value.as_bytes()).err();
+            if let Some(why) = why.or_else(|| checker.why_approximated(value.as_bytes())) {
+                errors.push(RuleError::OutOfRange {
+                    setting: "values",
+                    text: shorten(value),
+                    why,
+                });
+                break;
+            }
+        }
+    }
+    errors
+}

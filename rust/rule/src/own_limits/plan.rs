@@ -1,0 +1,94 @@
+//! Prices the late charge of a token bucket with tiers, whose rates a reload may have changed since
+//! the request began. The parts that a hit takes mean something only under one rule. spec: slt-8
+
+use std::num::NonZeroU32;
+
+use super::{Basis, OwnLimit, default_scale, is_scaled, parts_of};
+use crate::rule::Rule;
+use crate::tier::Tier;
+
+/// Set in the plans of tiers. It is the sign of an `f32`, which no time has.
+const NAMED: u32 = 1 << 31;
+
+/// Where a request has its rate from, in terms that outlast a reload. Open requests are many, so
+/// it is one word: [`NAMED`] and a hash of a tier's name, or else the bits of an `f32` with the
+/// nanoseconds in which one hit refills. The tier `a` is `0xe40c_292c`, and one hit a second is
+/// `0x4e6e_6b28`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Plan(NonZeroU32);
+
+#[allow(clippy::cast_possible_truncation)] // an `f32` has 7 digits, and parts are clamped
+impl Plan {
+    /// That of the rule's own rate.
+    const DEFAULT: Plan = Plan(NonZeroU32::MAX);
+
+    /// The plan under which a hit takes `scale` parts: the rule's own, or else the first such
+    /// tier's, or else a rate from `limit_from`. `None` unless the rule [`is_scaled`].
+    pub fn of(rule: &Rule, scale: u32) -> Option<Plan> {
+        if !is_scaled(rule) {
+            return None;
+        }
+        if scale == default_scale(rule) {
+            return Some(Plan::DEFAULT);
+        }
+        if let Some(tier) = tiers(rule).find(|tier| scale_of(rule, tier) == Some(scale)) {
+            return Plan::from_bits(name_bits(tier));
+        }
+        let hit_ns = (f64::from(scale) * part_ns(rule)) as f32;
+        Plan::from_bits(hit_ns.to_bits())
+    }
+
+    /// The number for [`super::recall`] under a rule as it is now. `None` if that has no such tier
+    /// any more.
+    pub fn kept_under(self, rule: &Rule) -> Option<u32> {
+        let bits = self.to_bits();
+        if !is_scaled(rule) {
+            None
+        } else if self == Plan::DEFAULT {
+            Some(default_scale(rule))
+        } else if bits & NAMED != 0 {
+            scale_of(rule, tiers(rule).find(|tier| name_bits(tier) == bits)?)
+        } else {
+            let parts = f64::from(f32::from_bits(bits)) / part_ns(rule);
+            let most = parts_of(&rule.algorithm).into();
+            Some(parts.round().clamp(1.0, most) as u32)
+        }
+    }
+
+    /// Never 0.
+    pub fn to_bits(self) -> u32 {
+        self.0.get()
+    }
+
+    /// The inverse of [`Plan::to_bits`]; `None` for 0.
+    pub fn from_bits(bits: u32) -> Option<Plan> {
+        NonZeroU32::new(bits).map(Plan)
+    }
+}
+
+fn tiers(rule: &Rule) -> impl Iterator<Item = &Tier> {
+    rule.tiers.iter().flat_map(|tiers| tiers.all())
+}
+
+/// The parts that a tier's hit takes, as [`super::recall`] reads them.
+fn scale_of(rule: &Rule, tier: &Tier) -> Option<u32> {
+    match Basis::of(rule, rule.unit()).limit(tier.rate).ok()? {
+        OwnLimit::Bucket { scale, .. } => Some(scale),
+        OwnLimit::Unlimited => Some(u32::MAX),
+        OwnLimit::Zero | OwnLimit::Window { .. } => None,
+    }
+}
+
+/// The time in which one part refills.
+fn part_ns(rule: &Rule) -> f64 {
+    rule.algorithm.period_ns() as f64 / f64::from(parts_of(&rule.algorithm))
+}
+
+/// FNV-1a of a tier's name.
+fn name_bits(tier: &Tier) -> u32 {
+    let mut hash: u32 = 0x811c_9dc5;
+    for byte in &tier.value {
+        hash = (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+    }
+    hash | NAMED
+}

@@ -1,0 +1,134 @@
+//! Reads the prices of a rule from a policy.
+
+use super::{Factor, Kind, Price, Prices, Term, Weight, all};
+use crate::attributes::{Attributes, Derivation};
+use crate::extensions::Extensions;
+use crate::policy::yaml::{Node, nearest};
+use crate::policy::{MapReader, Problems};
+
+const TERMS_MAX: usize = 16;
+const FORMS: &str = "write a whole number in digits, an attribute, or attributes with their \
+                     weights, such as {input_tokens: 3, output_tokens: 15}";
+
+fn is_name(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c))
+}
+
+fn parse_term(attribute: &str, weight: &str) -> Result<Term, String> {
+    if !is_name(attribute) {
+        return Err(format!(
+            "{attribute:?} is not the name of an attribute; {FORMS}"
+        ));
+    }
+    let factor = match Weight::parse(weight.as_bytes()) {
+        Some(weight) => Factor::Fixed(weight),
+        None if is_name(weight) => Factor::Lookup(weight.to_owned()),
+        None => {
+            return Err(format!(
+                "{attribute}: {}, or the name of a lookup",
+                Weight::HINT
+            ));
+        }
+    };
+    let attribute = attribute.to_owned();
+    Ok(Term { attribute, factor })
+}
+
+fn parse(node: &Node) -> Result<Price, String> {
+    if let Some(text) = node.as_text().map(str::trim) {
+        return Ok(match text.replace('_', "").parse() {
+            Ok(hits) => Price::Fixed(hits),
+            Err(_) if ["true", "false"].contains(&text) => return Err(FORMS.to_owned()),
+            Err(_) => Price::Sum(vec![parse_term(text, "1")?]),
+        });
+    }
+    let mut terms = Vec::new();
+    for entry in node.as_map().unwrap_or_default() {
+        terms.push(parse_term(
+            &entry.key,
+            entry.value.as_text().unwrap_or_default(),
+        )?);
+    }
+    terms.sort_by(|one, other| one.attribute.cmp(&other.attribute));
+    match terms.len() {
+        0 => Err(FORMS.to_owned()),
+        1..=TERMS_MAX => Ok(Price::Sum(terms)),
+        _ => Err(format!("a price has at most {TERMS_MAX} attributes")),
+    }
+}
+
+fn read_one(map: &mut MapReader<'_, '_>, kind: Kind) -> Option<Price> {
+    match parse(map.node(kind.key())?) {
+        Ok(price) => Some(price),
+        Err(why) => {
+            map.problem(kind.key(), why);
+            None
+        }
+    }
+}
+
+/// Call it after `reserve` has been read, which an estimate implies.
+pub(crate) fn read(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) {
+    let prices = Prices {
+        estimate: read_one(map, Kind::Estimate),
+        cost: read_one(map, Kind::Cost),
+    };
+    if prices.estimate.is_some() && !extensions.reserve {
+        if map.has("reserve") {
+            map.problem(
+                "estimate",
+                "an estimate is reserved; remove it, or reserve: false",
+            );
+        }
+        extensions.reserve = true;
+    }
+    if prices != Prices::default() {
+        extensions.prices = Some(Box::new(prices));
+    }
+}
+
+/// Why `name` cannot give weights. Only a lookup has a highest one.
+fn check_lookup(name: &str, attributes: &Attributes) -> Result<(), String> {
+    let found = attributes.iter().find(|own| own.name == name);
+    let Some(Derivation::Lookup { values, .. }) = found.map(|own| &own.derivation) else {
+        let advice = match nearest(name, attributes.iter().map(|own| &*own.name)) {
+            Some(near) if near != name => format!("did you mean {near}?"),
+            _ => FORMS.to_owned(),
+        };
+        return Err(format!(
+            "the weight {name} is not a lookup of this file; {advice}"
+        ));
+    };
+    match values
+        .pairs()
+        .find(|(_, text)| Weight::parse(text.as_bytes()).is_none())
+    {
+        Some((_, text)) => Err(format!("lookup {name} has {text:?}, but {}", Weight::HINT)),
+        None => Ok(()),
+    }
+}
+
+/// Reports the lookups of the rule at `node` that cannot give its weights.
+pub(crate) fn check_weights(
+    node: &Node,
+    path: &str,
+    extensions: &Extensions,
+    attributes: &Attributes,
+    problems: &Problems,
+) {
+    for (kind, price) in all(extensions) {
+        for name in price.terms().iter().filter_map(Term::lookup) {
+            if let Err(why) = check_lookup(name, attributes) {
+                let key = kind.key();
+                problems.at(
+                    node.get(key).unwrap_or(node).pos,
+                    &format!("{path}.{key}"),
+                    why,
+                );
+            }
+        }
+    }
+}
