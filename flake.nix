@@ -22,13 +22,13 @@
       ];
       forAll = f: lib.genAttrs systems (system: f nixpkgs.legacyPackages.${system});
       version = (builtins.fromTOML (builtins.readFile ./Cargo.toml)).workspace.package.version;
-      servers = import ./tools/nix/servers.nix;
+      servers = import ./tools/ship/nix/servers.nix;
     in
     {
       packages = forAll (
         pkgs:
         let
-          gabion = import ./tools/nix/gabion.nix { inherit pkgs version; };
+          gabion = import ./tools/ship/nix/gabion.nix { inherit pkgs version; };
           module = name: server: {
             name = "module-${name}";
             value = gabion.module name server;
@@ -45,7 +45,7 @@
       devShells = forAll (
         pkgs:
         let
-          shells = import ./tools/nix/shells.nix {
+          shells = import ./tools/ship/nix/shells.nix {
             inherit pkgs;
             servers = servers { inherit pkgs; };
           };

@@ -2,8 +2,8 @@
 # shellcheck shell=bash
 
 . tools/lib
-. tools/features.sh
-. tools/prerequisites.sh
+. tools/common/features.sh
+. tools/common/prerequisites.sh
 
 # Property tests draw the same cases in every run; set another seed to draw others.
 export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"

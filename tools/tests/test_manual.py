@@ -29,15 +29,15 @@ class Staging(InADirectory):
         super().setUp()
         for path in ["README.md", "docs/install.md", "docs/book.toml", "docs/book.css"]:
             self.write(path)
-        (self.root / "tools").mkdir()
+        (self.root / "tools/ship").mkdir(parents=True)
         self.write("docs/SUMMARY.md", "[Home](../README.md)\n\n- [Install](install.md)\n")
         self.write("example/app.py", "print(1)\n")
-        shutil.copy(TOOLS / "manual_stage.py", self.root / "tools")
+        shutil.copy(TOOLS / "ship/manual_stage.py", self.root / "tools/ship")
         for words in [["init"], ["add", "--all"]]:
             subprocess.run(["git", *words], cwd=self.root, capture_output=True, check=True)
 
     def stage(self):
-        return self.run_script(self.root / "tools/manual_stage.py", "book")
+        return self.run_script(self.root / "tools/ship/manual_stage.py", "book")
 
     def staged(self, path):
         return (self.root / "book/src" / path).read_text()
@@ -72,7 +72,7 @@ class Links(InADirectory):
         self.write("site/a b.png")
         self.write("site/index.html", '<h1 id="top">')
         self.write("site/docs/a.html", f'<h1 id="own">{html}')
-        return self.run_script(TOOLS / "manual_links.py", "site")
+        return self.run_script(TOOLS / "ship/manual_links.py", "site")
 
     def test_links_that_lead_somewhere_pass(self):
         html = '<a href="../index.html#top"><a href="#own"><a href="https://example.com/a#b">'
@@ -91,4 +91,4 @@ class Links(InADirectory):
             self.assertEqual(self.check(f'<a {attribute}="{link}">'), expected)
 
     def test_an_empty_site_fails(self):
-        self.assertEqual(self.run_script(TOOLS / "manual_links.py", "site")[0], 1)
+        self.assertEqual(self.run_script(TOOLS / "ship/manual_links.py", "site")[0], 1)

@@ -1,4 +1,4 @@
-"""tools/release_tests.py, with a script in the place of a release's test program."""
+"""tools/compat/release_tests.py, with a script in the place of a release's test program."""
 
 import json
 import subprocess
@@ -7,7 +7,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-RUNNER = Path(__file__).resolve().parents[1] / "release_tests.py"
+RUNNER = Path(__file__).resolve().parents[1] / "compat/release_tests.py"
 PROGRAM = """
 import sys
 arguments = sys.argv[1:]

@@ -40,7 +40,7 @@ enum Suite {
         /// The table's example `callgrind_decide`.
         #[arg(long, default_value = "target/release/examples/callgrind_decide")]
         decide_example: PathBuf,
-        /// The program of `tools/versus-governor`.
+        /// The program of `tools/runners/versus-governor`.
         #[arg(long, default_value = "target/release/versus-governor")]
         governor: PathBuf,
     },

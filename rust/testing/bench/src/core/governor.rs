@@ -1,4 +1,4 @@
-//! `Limiter::check_key` beside governor's, as timed by the crate in `tools/versus-governor`.
+//! `Limiter::check_key` beside governor's, timed by the crate in `tools/runners/versus-governor`.
 //!
 //! That crate is built with Cargo's default release profile, and times the two in turns. The
 //! table's lookup and charge, mostly cache misses, take half to three quarters of a check, so the

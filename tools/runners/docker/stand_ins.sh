@@ -19,7 +19,7 @@ make_stand_ins() {
 }
 
 stand_in() {
-    docker build --network host -f tools/docker/stand-ins.Dockerfile --target "${@:2}" "$1"
+    docker build --network host -f tools/runners/docker/stand-ins.Dockerfile --target "${@:2}" "$1"
 }
 
 import_debian() {

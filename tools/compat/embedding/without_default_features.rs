@@ -1,5 +1,6 @@
-//! Written against commit b706ed4, with `default-features = false`. `tools/check-embedding` runs it
-//! against this tree, so change nothing here to make it compile.
+//! Written against commit b706ed4, with `default-features = false`.
+//! `tools/compat/check-embedding` runs it against this tree, so change nothing here to make it
+//! compile.
 
 use std::error::Error;
 use std::net::{SocketAddr, UdpSocket};

@@ -1,10 +1,10 @@
 # gabiond, the Envoy module, and the nginx module for a server of servers.nix.
 { pkgs, version }:
 let
-  src = pkgs.lib.cleanSource ../..;
+  src = pkgs.lib.cleanSource ../../..;
   common = {
     inherit src version;
-    cargoLock.lockFile = ../../Cargo.lock;
+    cargoLock.lockFile = ../../../Cargo.lock;
     # Tests start servers and measure waits; `./tools/test` and Bazel run them.
     doCheck = false;
     meta.license = pkgs.lib.licenses.mit;

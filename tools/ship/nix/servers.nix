@@ -3,7 +3,7 @@
 # module's bindings are made.
 { pkgs }:
 let
-  matrix = builtins.fromTOML (builtins.readFile ../../nginx-matrix/versions.toml);
+  matrix = builtins.fromTOML (builtins.readFile ../../../nginx-matrix/versions.toml);
   hasSource = row: row ? url && row ? sha256;
   rows = builtins.filter hasSource matrix.row;
 

@@ -1,6 +1,6 @@
 """Gathers the manual, and everything that it links to, into a book for mdBook.
 
-    python3 tools/manual_stage.py BOOK
+    python3 tools/ship/manual_stage.py BOOK
 
 Pages keep their paths in the repository. A linked source file or directory becomes a page below
 `files`, so the site needs no address of the repository. Fails if docs/SUMMARY.md lacks a page.
@@ -117,7 +117,7 @@ def stage(root: Path, out: Path) -> list[Path]:
 def main() -> int:
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    missing = stage(Path(__file__).resolve().parent.parent, Path(sys.argv[1]))
+    missing = stage(Path(__file__).resolve().parents[2], Path(sys.argv[1]))
     for page in missing:
         print(f"{page}: add this page to {SUMMARY}", file=sys.stderr)
     return 1 if missing else 0

@@ -1,4 +1,4 @@
-//! A proxy that has only the feature `exact`. `tools/check-embedding` runs it.
+//! A proxy that has only the feature `exact`. `tools/compat/check-embedding` runs it.
 
 use std::borrow::Cow;
 use std::sync::Arc;

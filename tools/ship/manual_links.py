@@ -1,6 +1,6 @@
 """Checks that the links, anchors and images of the built manual lead to something in the site.
 
-    python3 tools/manual_links.py SITE
+    python3 tools/ship/manual_links.py SITE
 
 tools/tidy checks the Markdown as GitHub reads it; mdBook derives paths and anchors in its own way.
 Links to other hosts are not followed.
