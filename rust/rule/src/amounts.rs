@@ -1,6 +1,9 @@
 //! Finds constant costs and estimates that a rule can never admit.
+//!
+//! A rule with `cost: 500` and a limit of 100 would deny every request. That is found when the
+//! configuration loads, by comparing the amount with the largest limit of the rule and its tiers.
 
-use super::own_limits::{self, OwnLimit};
+use super::own_limits::{self};
 use crate::rule::Rule;
 
 /// The most hits that any request may have under a rule; `None` if that has no bound.
@@ -8,21 +11,11 @@ fn largest_limit(rule: &Rule) -> Option<u64> {
     if !rule.mode.counts() || rule.limit_from().is_some() || rule.is_concurrency() {
         return None;
     }
-    let mut largest = most_hits(own_limits::default_of(rule))?;
+    let mut largest = own_limits::default_of(rule).most_hits()?;
     for limit in own_limits::of_tiers(rule) {
-        largest = largest.max(most_hits(limit)?);
+        largest = largest.max(limit.most_hits()?);
     }
     Some(largest)
-}
-
-/// The most hits that one request may have; `None` if that has no bound.
-fn most_hits(limit: OwnLimit) -> Option<u64> {
-    match limit {
-        OwnLimit::Zero => Some(0),
-        OwnLimit::Unlimited => None,
-        OwnLimit::Window { hits, .. } => Some(hits),
-        OwnLimit::Bucket { burst, .. } => Some(burst.into()),
-    }
 }
 
 /// A warning if `amount`, the value of `setting`, exceeds every limit of the rule.

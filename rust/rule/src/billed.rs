@@ -1,8 +1,14 @@
-//! The hook through which a request under a billed rule names its customer. spec: use-7
+//! The hook through which a request under a billed rule names its customer.
+//!
+//! Counter keys are hashes, so a usage export finds its customers through a lookup, such as a list
+//! of API keys. A rule that counts by such keys is *billed*. A customer may leave the list before
+//! the export runs, so the member records the lookup's entry, called a *name*, when the customer
+//! makes a request. This module only decides when to call the [`Namer`] that records it.
 //!
 //! A name is needed only once in a period, and writing one takes a lookup and two hashes. So each
 //! counter gets a *mark* at its first request, and later requests only find that mark. Marks are a
 //! cache: losing one merely repeats the slower path, which finds the name written.
+// spec: use-7
 
 use std::fmt;
 use std::hash::Hasher as _;
@@ -28,7 +34,8 @@ pub fn forget_marks() {
     SALT.fetch_add(1, Release);
 }
 
-/// The marks of a policy's counters, in sets of four.
+/// The marks of a policy's counters, in a four-way set-associative cache. One half of a key selects
+/// the set, and the other half is the mark.
 #[derive(Clone)]
 pub struct Marks(Arc<[[AtomicU32; 4]]>);
 
@@ -58,7 +65,7 @@ impl Marks {
     }
 }
 
-/// The oldest mark gives way.
+/// Adds a mark to a set, and evicts the oldest.
 #[cold]
 fn push_front(set: &[AtomicU32; 4], mark: u32) {
     set.iter().fold(mark, |newer, way| way.swap(newer, Relaxed));
@@ -105,8 +112,9 @@ impl Billed {
     }
 }
 
-/// Has the requests of a rule call each namer with the attribute that it comes with. Only the first
-/// call for a rule has an effect.
+/// Makes a rule billed. Each of `namers` comes with the name of the attribute that has its lookup's
+/// keys, and is called with a request's value of that attribute. Only the first call for a rule has
+/// an effect.
 pub fn attach(table: &RuleTable, index: RuleIdx, marks: &Marks, namers: Vec<(&str, Namer)>) {
     let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
         return;

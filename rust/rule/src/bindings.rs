@@ -17,9 +17,10 @@ use crate::tier::Tiers;
 // spec: pol-16
 pub(crate) const STATUS: &str = "status";
 
-/// An attribute that a rule reads.
+/// An attribute that a rule reads, with both ways to find it.
 #[derive(Debug)]
 pub(crate) struct Operand {
+    /// How a `match: request` rule finds the attribute.
     pub(crate) at: AttributeRef,
     /// A descriptor's entries are found by this name instead.
     pub(crate) name: Box<[u8]>,
@@ -81,10 +82,6 @@ impl Bound {
             scope,
             names,
         };
-        let charge_switch = rule
-            .charge
-            .as_ref()
-            .and_then(|charge| charge.switch.as_ref());
         let log_fields = rule.log.iter().flat_map(|log| &log.fields);
         let key_names = rule.descriptors.iter().map(|part| part.key.as_slice());
         let status = binder.bind(Some(STATUS.as_bytes()))?;
@@ -96,7 +93,7 @@ impl Bound {
             tier: binder.bind(rule.tiers.as_ref().map(Tiers::by))?,
             limit_from: binder.bind(rule.limit_from())?,
             flag_by: binder.bind(by(rule.switch.as_ref()))?,
-            charge_flag_by: binder.bind(by(charge_switch))?,
+            charge_flag_by: binder.bind(by(rule.charge_switch()))?,
             log: binder.bind_all(log_fields.map(|name| name.as_bytes()))?,
             fair_by: binder.bind(queue::fair_by(extensions).map(String::as_bytes))?,
             estimate: binder.price(Price::of(extensions, Kind::Estimate))?,
@@ -111,6 +108,7 @@ impl Bound {
     }
 }
 
+/// The attribute whose values a flag's percentage selects.
 fn by(switch: Option<&Switch>) -> Option<&[u8]> {
     switch?.flag.by.as_deref()
 }
@@ -122,6 +120,7 @@ struct Binder<'b> {
 }
 
 impl Binder<'_> {
+    /// Resolves a name, or gives [`UNBOUND`] if there is none or the rule reads a descriptor.
     fn bind(&mut self, name: Option<&[u8]>) -> Result<AttributeRef, RuleError> {
         match name {
             Some(name) if self.is_request => self.scope.reference(name, self.names),

@@ -1,5 +1,13 @@
-//! Finds a block list that covers a trusted proxy, whose own requests are then denied.
-//! spec: lkp-9
+//! Warns about a block list that covers a trusted proxy.
+//!
+//! A *block list* is a lookup of networks whose addresses a rule denies, with `mode: deny` or a
+//! tier of 0. If it covers a trusted proxy, that proxy's own requests, such as health checks, are
+//! denied.
+//!
+//! The check evaluates each such rule for an imagined request of which only the address is known.
+//! It tries the first address of each range in the list and among the proxies, since two ranges
+//! overlap only if one contains the start of the other.
+// spec: lkp-9
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,7 +20,6 @@ use crate::attributes::{Attribute, Attributes, Derivation, Networks};
 use crate::condition::{Alternative, Clause};
 use crate::rule::{Mode, Rule};
 use crate::table::RuleTable;
-use crate::tier::Tiers;
 
 /// Tells a policy's lists about the proxies that the adapter trusts, as nginx's realip does.
 pub fn trust(table: &RuleTable, proxies: &[Network]) {
@@ -39,16 +46,15 @@ impl BlockList {
         let list = list_of(lookup).filter(|list| list.has_networks)?;
         let attributes = table.attributes().attributes();
         let mut rules = Vec::new();
-        for (at, rule) in table.rules().iter().enumerate() {
-            let mut tiers = rule.tiers.iter().flat_map(Tiers::all);
-            let has_zero_tier = tiers.any(|tier| tier.rate.hits == 0);
+        for (index, rule) in table.rules().iter().enumerate() {
+            let has_zero_tier = rule.all_tiers().any(|tier| tier.rate.hits == 0);
             let may_block =
                 rule.mode == Mode::DenyAll || rule.mode == Mode::Enforce && has_zero_tier;
             if may_block
                 && table.scope(rule).has(lookup)
                 && dependencies::derived(rule, attributes).contains_key(&*lookup.name)
             {
-                rules.push(with_overrides(table.rules(), at));
+                rules.push(with_overrides(table.rules(), index));
             }
         }
         (!rules.is_empty()).then(|| BlockList {
@@ -68,7 +74,9 @@ impl BlockList {
             };
             let scope = self.attributes.unscoped();
             let follows = scope.follows(attribute.name.as_bytes(), self.name.as_bytes());
-            if let (Some(entries), true) = (list.snapshot(), list.has_networks || follows) {
+            if (list.has_networks || follows)
+                && let Some(entries) = list.snapshot()
+            {
                 revision = revision.rotate_left(1) ^ entries.digest();
             }
         }
@@ -106,11 +114,12 @@ impl BlockList {
     }
 }
 
-/// The rule at `at`, with an exception for each allow list that has a rule of its own.
-fn with_overrides(rules: &[Rule], at: usize) -> Rule {
-    let mut rule = rules[at].clone();
+/// A copy of the rule at `index`, with an exception for each rule that overrides it through
+/// `replaces` or `last`, as an allow list does.
+fn with_overrides(rules: &[Rule], index: usize) -> Rule {
+    let mut rule = rules[index].clone();
     for (position, other) in rules.iter().enumerate() {
-        let overrides = other.replaces.contains(&rule.limiter) || other.last && position < at;
+        let overrides = other.replaces.contains(&rule.limiter) || other.last && position < index;
         let admits = matches!(other.mode, Mode::Enforce | Mode::Unlimited);
         if overrides && admits && other.domain == rule.domain {
             rule.except_if.extend_from_slice(&other.only_if);
@@ -140,17 +149,17 @@ impl<'a> Proxies<'a> {
             }
         }
         // Trusting every address does not say which are proxies.
-        networks.retain(|own| !own.contains_text(b"0.0.0.0/0") && !own.contains_text(b"::/0"));
+        networks.retain(|set| !set.contains_text(b"0.0.0.0/0") && !set.contains_text(b"::/0"));
         Proxies { networks, lists }
     }
 
     fn contain(&self, address: IpAddr) -> bool {
-        self.networks.iter().any(|own| own.contains(address))
-            || self.lists.iter().any(|own| own.contains(address))
+        self.networks.iter().any(|set| set.contains(address))
+            || self.lists.iter().any(|list| list.contains(address))
     }
 
     fn starts(&self) -> Vec<IpAddr> {
-        let mut starts = Vec::from_iter(self.networks.iter().flat_map(|own| own.range_starts()));
+        let mut starts = Vec::from_iter(self.networks.iter().flat_map(|set| set.range_starts()));
         for entries in self.lists.iter().filter_map(|list| list.snapshot()) {
             starts.extend(entries.range_starts());
         }
@@ -169,7 +178,8 @@ struct Request<'a> {
 impl Request<'_> {
     /// An attribute's value, which is empty if it is absent. `None` if the address does not say.
     fn value(&self, name: &[u8]) -> Option<Vec<u8>> {
-        let is_address = match self.scope.named(name).map(|own| &own.derivation) {
+        let attribute = self.scope.named(name);
+        let is_address = match attribute.map(|attribute| &attribute.derivation) {
             Some(Derivation::Lookup { from, values }) => {
                 if self.scope.follows(from.as_bytes(), name) {
                     return None; // the names of several policies can form a cycle
@@ -195,16 +205,19 @@ impl Request<'_> {
         (self.scope.follows(name, self.lookup) && !value.is_empty()).then_some(value)
     }
 
+    /// Whether a clause holds; `None` if the address alone does not decide that.
     fn passes(&self, clause: &Clause) -> Option<bool> {
         Some(clause.test.passes(&self.value(&clause.key)?))
     }
 
+    /// Whether an alternative of `only_if` can hold. A clause on an unknown attribute may pass.
     fn may_meet(&self, alternative: &Alternative) -> bool {
         let mut clauses = alternative.clauses.iter();
         clauses.all(|clause| self.passes(clause) != Some(false))
     }
 
-    /// An allow list that has not been loaded yet skips the rule.
+    /// Whether an alternative of `except_if` is sure to spare the request. An allow list that has
+    /// not loaded yet also does, since the rule is then skipped.
     fn is_excepted(&self, alternative: &Alternative) -> bool {
         alternative.clauses.iter().all(|clause| {
             let list = self.scope.named(&clause.key).and_then(list_of);
@@ -212,10 +225,18 @@ impl Request<'_> {
         })
     }
 
+    /// Whether the rule denies the request because its address is in the block list.
     fn is_denied_by(&self, rule: &Rule) -> bool {
-        let met = Vec::from_iter(rule.only_if.iter().filter(|own| self.may_meet(own)));
+        let met = Vec::from_iter(
+            rule.only_if
+                .iter()
+                .filter(|condition| self.may_meet(condition)),
+        );
         if met.is_empty() && !rule.only_if.is_empty()
-            || rule.except_if.iter().any(|own| self.is_excepted(own))
+            || rule
+                .except_if
+                .iter()
+                .any(|exception| self.is_excepted(exception))
         {
             return false;
         }
@@ -224,7 +245,7 @@ impl Request<'_> {
             let tier = value.and_then(|value| tiers.find(&value));
             return tier.is_some_and(|tier| tier.rate.hits == 0);
         }
-        let mut clauses = met.iter().flat_map(|own| &own.clauses);
+        let mut clauses = met.iter().flat_map(|condition| &condition.clauses);
         clauses.any(|clause| self.listed_value(&clause.key).is_some())
             || rule.descriptors.iter().any(|part| {
                 let value = self.listed_value(&part.key);

@@ -1,4 +1,8 @@
 //! Sorts a descriptor's entries into canonical order: by key, stably and without allocating.
+//!
+//! Matching and key hashing both use this order, so that `a=1, b=2` and `b=2, a=1` match the same
+//! `match: all` rules and share a counter. The entries stay where they are, and only an array of
+//! their indexes is sorted.
 
 use crate::limits::MAX_DESCRIPTOR_ENTRIES;
 

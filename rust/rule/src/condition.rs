@@ -1,8 +1,16 @@
 //! Evaluates the `only_if` and `except_if` conditions on a request's attributes.
 //!
-//! A list holds if any alternative does, and an alternative holds if all its clauses do. The logic
-//! is three-valued: the result is unknown only if it depends on an attribute that could not be
-//! read, so the order of evaluation does not matter.
+//! A list has up to 16 alternatives, and holds if any of them does. An alternative has up to 16
+//! clauses, each of which tests one attribute, and holds if all of them do. A test is a pattern, a
+//! list of up to 256 patterns of which one must match, or `{networks: [...]}`. An absent attribute
+//! matches only `""`, and is in no network.
+//!
+//! An attribute can also be unreadable, such as an nginx variable that fails. The logic is
+//! therefore three-valued: the result is unknown only if it depends on such an attribute. The
+//! failure is ignored if another alternative holds, or if another clause of the same alternative
+//! fails, so the order of evaluation does not matter. A rule with an unknown result fails open: it
+//! is skipped, and counted as `predicate_failed`.
+// defines: pol-7, pol-9
 
 use std::fmt;
 use std::hint::cold_path;
@@ -17,7 +25,6 @@ use crate::error::RuleError;
 use crate::normal_form::Kind;
 
 /// A set of clauses that must all hold.
-// spec: pol-7
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alternative {
     /// The clauses; never empty.
@@ -141,7 +148,6 @@ impl Condition {
     }
 
     /// Whether any alternative holds; false for an empty list.
-    // spec: pol-7, pol-9
     #[inline(never)]
     pub(crate) fn holds(&self, values: &(impl Values + ?Sized), forms: Forms) -> Answer {
         let mut any = Some(false);
@@ -195,25 +201,15 @@ pub(crate) struct Shown<'a>(pub(crate) &'a [Alternative]);
 
 impl fmt::Display for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, alternative) in self.0.iter().enumerate() {
-            if at > 0 {
-                f.write_str(" or ")?;
-            }
-            write!(f, "{alternative}")?;
-        }
-        Ok(())
+        let texts = Vec::from_iter(self.0.iter().map(Alternative::to_string));
+        f.write_str(&texts.join(" or "))
     }
 }
 
 impl fmt::Display for Alternative {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, clause) in self.clauses.iter().enumerate() {
-            if at > 0 {
-                f.write_str(" and ")?;
-            }
-            write!(f, "{clause}")?;
-        }
-        Ok(())
+        let texts = Vec::from_iter(self.clauses.iter().map(Clause::to_string));
+        f.write_str(&texts.join(" and "))
     }
 }
 

@@ -7,9 +7,13 @@ use crate::limits::MAX_RULES;
 use crate::rule::Rule;
 
 /// Reports too many rules, duplicate counter identities, duplicate names and unknown names in
-/// `replaces`, in configuration order. A duplicate is reported once, at the later rule, with the
+/// `replaces`, in configuration order.
+///
+/// Two rules with one identity would charge the same counters. The limiter is part of the identity,
+/// so rules with different limiters never share counters, even if their settings are equal. A name
+/// must be unique only within its domain. A duplicate is reported once, at the later rule, with the
 /// locations of both.
-// spec: rule-12
+// defines: rule-12
 pub(crate) fn check_conflicts(rules: &[Rule]) -> Vec<RuleError> {
     if rules.len() > MAX_RULES {
         return vec![RuleError::TooManyRules {

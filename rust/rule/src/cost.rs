@@ -1,4 +1,7 @@
 //! Reads a cost from the text of a header or variable.
+//!
+//! [`parse`] gives whole hits. Prices need fractions, so they read the same texts as fixed-point
+//! numbers. Both saturate, so a huge cost is never read as a small one.
 
 use std::num::IntErrorKind;
 
@@ -14,7 +17,8 @@ pub fn parse(text: &[u8]) -> Option<u64> {
     Some(sum)
 }
 
-/// The same in units of the decimal place `places`. JSON writes small numbers as in `9e-05`.
+/// Like [`parse`], in units of the decimal place `places`: with 6 places, `0.15` is 150,000. An
+/// exponent is accepted, because JSON writes small numbers as in `9e-05`.
 pub(super) fn parse_scaled(text: &[u8], places: usize) -> Option<u128> {
     let mut sum = 0u128;
     for part in parts(text)? {
@@ -29,13 +33,14 @@ pub(super) fn parse_scaled(text: &[u8], places: usize) -> Option<u128> {
 pub(super) struct Scaled {
     /// Rounded down. It saturates.
     pub(super) units: u128,
+    /// Whether rounding down has dropped a digit other than 0.
     pub(super) has_rest: bool,
 }
 
 impl Scaled {
     /// Reads `3`, `0.15`, `.5` or `9e-05`.
     pub(super) fn parse(text: &str, places: usize) -> Option<Scaled> {
-        /// So many zeros saturate any other digit.
+        /// A `u128` has 39 digits, so this many zeros saturate any number but 0.
         const ZEROS_MAX: usize = 39;
         let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -48,6 +53,7 @@ impl Scaled {
             Err(error) if *error.kind() == IntErrorKind::PosOverflow => isize::MAX,
             Err(_) => return None,
         };
+        // The digits that are before the point once it has moved by `places` and the exponent.
         let length = (whole.len() + places).saturating_add_signed(exponent);
         let mut digits = whole.bytes().chain(fraction.bytes());
         let mut units = 0u128;
@@ -60,6 +66,7 @@ impl Scaled {
     }
 }
 
+/// Splits a list. nginx separates the values of several upstream attempts with `, ` or ` : `.
 fn parts(text: &[u8]) -> Option<impl Iterator<Item = &str>> {
     let parts = std::str::from_utf8(text).ok()?.split(", ");
     Some(parts.flat_map(|part| part.split(" : ")).map(str::trim))

@@ -7,7 +7,14 @@ use crate::limits::{
 };
 
 /// The body, headers or both that a rule sends when it denies a request.
-// spec: rule-31, pol-18
+///
+/// `raw_body` is the body, of 1 to 16,384 bytes, and `raw_body_type` is its media type, of 1 to 128
+/// visible ASCII characters. In nginx they override `gabion_reject_body`, which overrides error
+/// pages. `raw_headers` adds up to 16 headers, whose names and values have at most 1,024 bytes
+/// each. Framing headers and headers that Gabion sets are rejected.
+///
+/// A response changes no verdict, so it is in neither the counter identity nor the digest.
+// defines: rule-31, pol-18
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Denial {
     /// The body, 1 to [`MAX_RAW_BODY_BYTES`] bytes. `None` selects the adapter's default.
@@ -62,7 +69,6 @@ impl Denial {
     ///
     /// # Errors
     /// The header is invalid, reserved or a duplicate, or there are too many. It is not added.
-    // spec: pol-18
     pub fn add_header(&mut self, name: &str, value: &str) -> Result<(), RuleError> {
         if !is_header_name(name) {
             let why = "it is not a valid header name".to_owned();

@@ -1,17 +1,25 @@
-//! What members record and replicate about a key that was denied. See `docs/spec/bans.md`.
+//! The records that members keep and replicate about a key that was denied.
+//!
+//! [`Denials`] lets an operator list the keys that were denied lately. Under a rule with `ban`, a
+//! denial is also a *strike*, and enough strikes start a ban. Denials and bans belong to a key in a
+//! [`Scope`]. A ban is one [`Dated`] word, so members agree on the latest by taking the maximum.
 
 use crate::key::Key;
 
 /// How long a key is listed after its last denial.
 pub const RECENT_MS: u64 = 600_000;
-/// The longest sealed text of a key.
+/// The longest *sealed* text of a key, which is its descriptor encrypted under the counter secret.
 pub const SEALED_BYTES_MAX: usize = 127;
 /// How far in the future a time may be, because of another member's clock.
 const SKEW_MS: u64 = 60_000;
 const VALUE_BITS: u32 = 22;
 const VALUE_MAX: u32 = (1 << VALUE_BITS) - 1;
 
-/// A rule's counters in one reset generation. Dry runs and local rules have scopes of their own.
+/// Names a rule's counters in one reset generation, as the owner of their denials and bans.
+///
+/// A reset of the limiter, or a change that restarts its counters, gives a new scope and so ends
+/// its bans. Bit 0 is set for a rule that is not shared, and bit 1 for a dry run, so that a dry
+/// run's bans block nothing even at members that enforce the rule.
 // spec: ban-1
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Scope(pub u64);
@@ -20,7 +28,7 @@ impl Scope {
     const LOCAL: u64 = 1;
     const DRY_RUN: u64 = 2;
 
-    /// That of an enforced, shared rule whose counters have this name on the wire.
+    /// The scope of an enforced, shared rule whose counters have this name on the wire.
     #[inline]
     pub fn new(name: u64, generation: u32) -> Scope {
         let mixed = (u64::from(generation) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -52,7 +60,7 @@ impl Scope {
         self.0 & Self::DRY_RUN != 0
     }
 
-    /// Whether peers learn of them.
+    /// Whether its denials and bans are sent to peers.
     pub fn is_shared(self) -> bool {
         self.0 & Self::LOCAL == 0
     }
@@ -60,7 +68,14 @@ impl Scope {
 
 /// A number with a time, in one word. The later of two is the greater.
 ///
-/// The time is above the 22 bits of the number: 5 at 1 ms is `0x40_0005`.
+/// The upper 42 bits are milliseconds of cluster time, and the lower 22 the number: 5 at 1 ms is
+/// `0x40_0005`. The word has three uses:
+///
+/// | Use | Time | Number |
+/// |---|---|---|
+/// | A ban | Its start | Its length in seconds |
+/// | A reset of a key, which ends its ban | The reset | 0 |
+/// | Strikes | The first strike | How many there were |
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dated(pub u64);
 
@@ -83,7 +98,8 @@ impl Dated {
         u32::try_from(self.0 & u64::from(VALUE_MAX)).unwrap_or(0)
     }
 
-    /// Itself, or nothing if only a wrong clock can have written it.
+    /// This word, or an empty one if its time is so far ahead that only a wrong clock can have
+    /// written it. It would otherwise win every merge.
     #[inline]
     pub fn credible(self, now_ms: u64) -> Dated {
         if self.at_ms() <= now_ms + SKEW_MS {
@@ -93,7 +109,7 @@ impl Dated {
         }
     }
 
-    /// The end of a ban, whose value is its length in seconds. One of 0 seconds records a reset.
+    /// For a ban, the time at which it ends; 0 if the word records a reset.
     #[inline]
     pub fn until_ms(self) -> u64 {
         match self.value() {
@@ -102,12 +118,13 @@ impl Dated {
         }
     }
 
-    /// The time of the reset that a ban records; 0 if it is a real one.
+    /// The time of the reset that this word records; 0 if it is a ban.
     pub fn reset_ms(self) -> u64 {
         if self.value() == 0 { self.at_ms() } else { 0 }
     }
 
-    /// Whether these strikes count towards a ban of `seconds`, given the key's latest `ban`.
+    /// Whether these strikes count towards a ban of `seconds`. They do for that long from the first
+    /// strike, unless the key's latest `ban` or reset came after that strike.
     // spec: ban-3
     #[inline]
     pub fn counts(self, ban: Dated, seconds: u32, now_ms: u64) -> bool {
@@ -123,7 +140,7 @@ pub struct Denials {
     pub scope: Scope,
     /// The key.
     pub key: Key,
-    /// Cluster time of the latest.
+    /// Cluster time of the latest denial.
     pub last_ms: u64,
     /// How many there were.
     pub count: u64,
@@ -131,7 +148,7 @@ pub struct Denials {
     pub limit: u32,
     /// The rule's `ban`; 0 without one.
     pub ban_seconds: u32,
-    /// Those that count towards a ban, dated by the first.
+    /// The denials that count towards a ban, dated by the first.
     pub strikes: Dated,
     /// The key's text, encrypted under the counter secret; empty if it is unknown.
     pub sealed: Vec<u8>,

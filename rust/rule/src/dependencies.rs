@@ -1,11 +1,17 @@
-//! What a rule's verdicts depend on besides its own options: the derived attributes that it reads,
-//! and the declarations of its flags. spec: rule-13
+//! Finds what a rule's verdicts depend on besides its own options: the attributes that it reads,
+//! and the declarations of its flags.
+//!
+//! The digest that members compare covers these dependencies. After a reload, [`Comparison`]
+//! describes how they have changed, since a rule can behave differently although its own text is
+//! the same.
+// spec: rule-13
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::attributes::{Attribute, Attributes, Derivation, LookupTable, Networks};
 use crate::condition::Test;
 use crate::control::Flag;
+use crate::network::Prefixes;
 use crate::price::{Kind, Price};
 use crate::rule::{Matching, Rule};
 use crate::{RuleIdx, RuleTable};
@@ -18,21 +24,16 @@ type Difference = (&'static str, String, String);
 
 /// The flags that a rule tests.
 pub(crate) fn flags(rule: &Rule) -> impl Iterator<Item = &Flag> {
-    let of_charge = rule.charge.iter().flat_map(|charge| &charge.switch);
-    rule.switch
-        .iter()
-        .chain(of_charge)
-        .map(|switch| &switch.flag)
+    let switches = rule.switch.iter().chain(rule.charge_switch());
+    switches.map(|switch| &switch.flag)
 }
 
 /// The attributes of a rule's key and conditions, which decide what it counts.
 fn selecting(rule: &Rule) -> impl Iterator<Item = &[u8]> {
-    let alternatives = rule.only_if.iter().chain(&rule.except_if);
-    let clauses = alternatives.flat_map(|alternative| &alternative.clauses);
     rule.descriptors
         .iter()
         .map(|part| &*part.key)
-        .chain(clauses.map(|clause| &*clause.key))
+        .chain(rule.clauses().map(|clause| &*clause.key))
 }
 
 /// The attributes that decide a rule's usage: by its price, or by selecting it or a replacement.
@@ -53,24 +54,25 @@ fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Whether a rule tells the values of an attribute apart, and does not only test that it has one.
+/// It does if it names the attribute more often than in tests for presence.
 pub(crate) fn reads_value(rule: &Rule, name: &[u8]) -> bool {
-    let alternatives = rule.only_if.iter().chain(&rule.except_if);
-    let clauses = alternatives.flat_map(|alternative| &alternative.clauses);
-    let tests = clauses.filter(|clause| match &clause.test {
+    let tests = rule.clauses().filter(|clause| match &clause.test {
         Test::Like(patterns) if clause.key == name => patterns
             .iter()
-            .all(|own| matches!(&*own.text(), b"" | b"*" | b"?*")),
+            .all(|pattern| matches!(&*pattern.text(), b"" | b"*" | b"?*")),
         _ => false,
     });
-    named(rule).filter(|own| *own == name).count() > tests.count()
+    named(rule).filter(|used| *used == name).count() > tests.count()
 }
 
 /// The attributes that a rule reads from its adapter, directly or through derived ones.
 pub fn raw<'a>(rule: &'a Rule, attributes: &'a Attributes) -> BTreeSet<&'a [u8]> {
     let derived = derived(rule, attributes);
-    let inputs = derived.values().flat_map(|own| own.derivation.inputs());
+    let inputs = derived
+        .values()
+        .flat_map(|attribute| attribute.derivation.inputs());
     let all = named(rule).chain(inputs.map(str::as_bytes));
-    all.filter(|name| !derived.keys().any(|own| own.as_bytes() == *name))
+    all.filter(|name| !derived.keys().any(|key| key.as_bytes() == *name))
         .collect()
 }
 
@@ -149,12 +151,13 @@ fn flag_text(flag: &Flag) -> String {
     }
 }
 
+/// Describes how the declaration of one attribute has changed. `None` means that it is not derived.
 fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec<Difference> {
     let mut all = Vec::new();
     let old_text = outline(was);
     let new_text = outline(is);
     if old_text != new_text {
-        let effect = match prefixes(was).zip(prefixes(is)) {
+        let effect = match was.and_then(Prefixes::of).zip(is.and_then(Prefixes::of)) {
             Some((old, new)) if old != new => {
                 ", which gives clients new keys, without their counts, bans and exemptions"
             }
@@ -194,19 +197,7 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
     all
 }
 
-/// The lengths to which a `client_address` cuts IPv4 and IPv6 addresses.
-fn prefixes(derivation: Option<&Derivation>) -> Option<(u8, u8)> {
-    match derivation? {
-        Derivation::ClientAddress {
-            trusted_proxies,
-            ipv6_prefix,
-            ..
-        } => Some((trusted_proxies.ipv4_prefix, *ipv6_prefix)),
-        _ => None,
-    }
-}
-
-/// A derivation without its lists.
+/// Describes a derivation without its values or proxies, which are compared separately.
 fn outline(derivation: Option<&Derivation>) -> String {
     match derivation {
         None => "not derived".to_owned(),

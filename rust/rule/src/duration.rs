@@ -1,7 +1,16 @@
-//! Parses and prints durations such as `30s`, `2h30m` and `500ms`.
+//! Parses and prints durations such as `30s`, `2h30m` and `1.5h`.
 //!
-//! A unit is required and nothing is rounded, so a printed duration parses to the same value.
-//! The exceptions are the named windows, which parse only for the `window` and `bucket` settings.
+//! A duration is a sequence of decimal numbers, each with a unit: `y mo w d h m s ms us ns`. The
+//! longest unit comes first, and each appears at most once. A month has 30 days and a year 365.
+//! Units ignore case and may be spelled out, as in `5min` or `1 hour 30 minutes`. Only `M` is
+//! rejected, because it is ambiguous.
+//!
+//! A unit is required and a fraction of a nanosecond is rejected, so a printed duration parses to
+//! the same value. The exceptions are the named windows, which parse only for the `window` and
+//! `bucket` settings.
+//!
+//! The module also has the helpers that shorten a setting's text for an error message.
+// defines: rule-2
 
 use std::fmt;
 
@@ -12,7 +21,6 @@ use crate::limits::{CALENDAR_MONTH_NS, IN_FLIGHT_NS};
 use crate::scalar::Decimal;
 
 /// Units from long to short with their length in nanoseconds.
-// spec: rule-2
 const UNITS: [(&str, u64); 8] = [
     ("w", 604_800_000_000_000),
     ("d", 86_400_000_000_000),
@@ -27,6 +35,7 @@ const UNITS: [(&str, u64); 8] = [
 pub(crate) const CALENDAR_MONTH: &str = "calendar_month";
 /// The window of a `concurrency` rule, in its [`crate::RuleSpec`].
 pub(crate) const IN_FLIGHT: &str = "in_flight";
+/// Windows that are not a length of time. Each is stored as a reserved number of nanoseconds.
 const NAMED: [(&str, u64); 2] = [
     (CALENDAR_MONTH, CALENDAR_MONTH_NS),
     (IN_FLIGHT, IN_FLIGHT_NS),
@@ -64,8 +73,9 @@ pub(crate) fn unit_ns(name: &str) -> Option<u64> {
 /// [`RuleError::Malformed`] if the text does not follow the grammar, and [`RuleError::OutOfRange`]
 /// if the result overflows a `u64`.
 pub fn parse_duration_ns(setting: &'static str, text: &str) -> Result<u64, RuleError> {
-    let named = NAMED.into_iter().find(|(name, _)| *name == text);
-    if let (Some((_, ns)), "window" | "bucket") = (named, setting) {
+    if matches!(setting, "window" | "bucket")
+        && let Some((_, ns)) = NAMED.into_iter().find(|(name, _)| *name == text)
+    {
         return Ok(ns);
     }
     let malformed = |why: String| RuleError::Malformed {
@@ -146,22 +156,24 @@ impl fmt::Display for DurationText {
 
 /// Truncates text to 64 characters and escapes control characters, for use in a message.
 pub(crate) fn shorten(text: &str) -> String {
-    if text.chars().take(65).any(char::is_control) {
-        // Keep the message on one line.
-        let mut shown = String::new();
-        for c in text.chars().take(65) {
-            if c.is_control() {
-                shown.extend(c.escape_default());
-            } else {
-                shown.push(c);
-            }
+    let shown = escape_controls(text.chars().take(65));
+    match shown.char_indices().nth(64) {
+        Some((end, _)) => format!("{}...", &shown[..end]),
+        None => shown,
+    }
+}
+
+/// Escapes control characters, so that a message or a name stays on one line.
+pub(crate) fn escape_controls(text: impl Iterator<Item = char>) -> String {
+    let mut escaped = String::new();
+    for c in text {
+        if c.is_control() {
+            escaped.extend(c.escape_default());
+        } else {
+            escaped.push(c);
         }
-        return shorten(&shown);
     }
-    match text.char_indices().nth(64) {
-        Some((end, _)) => format!("{}...", &text[..end]),
-        None => text.to_owned(),
-    }
+    escaped
 }
 
 #[cfg(test)]

@@ -1,11 +1,25 @@
-//! Evaluates the steps of a program against one request.
+//! Evaluates a domain's rules against one request.
 //!
-//! Every adapter follows this order: phase (before or after the response), flag, conditions, key
-//! and tier, then `replaces`, then `last`. A rule that needs an unreadable attribute is skipped as
-//! [`Dropped::Unreadable`].
+//! Every adapter follows this order. For each set of attributes, a rule is skipped if it:
 //!
-//! An ordinary rule is evaluated from its [`Step`] alone. Phases, flags and keys of several values
-//! read the [`crate::Rule`], in functions that stay out of line.
+//! 1. is disabled,
+//! 2. belongs to the other phase (before or after the response),
+//! 3. is switched off by a flag,
+//! 4. fails `only_if`,
+//! 5. matches `except_if`, or
+//! 6. lacks an attribute of its key.
+//!
+//! The other rules *apply*. Replaced rules are then removed, followed by the rules after a `last`
+//! rule, and the rest are charged. `replaces` and `last` take effect whenever their rule applies,
+//! and not when it is skipped. A dry run or quota displaces only other dry runs and quotas, so that
+//! adding one changes no verdict. The exception is a limit of envoyproxy/ratelimit, which replaces
+//! any rule, as in that service.
+//!
+//! A rule that needs an unreadable attribute is skipped as [`Dropped::Unreadable`].
+//!
+//! An ordinary rule is evaluated from its compiled [`Step`] alone. Phases, flags and keys of
+//! several values read the [`crate::Rule`], in functions that stay out of line.
+// defines: pol-4
 
 use std::hint::cold_path;
 
@@ -52,7 +66,6 @@ impl RuleTable {
     /// order. See [`RuleTable::for_each_request_rule`].
     ///
     /// Unstable.
-    // spec: pol-4
     #[doc(hidden)]
     #[inline(always)]
     pub fn evaluate_all(
@@ -163,13 +176,15 @@ impl RuleTable {
         values: &(impl Values + ?Sized),
         environment: &mut impl Environment,
     ) -> Result<Applies, Dropped> {
+        // The rule has no bound attributes, so it cannot be evaluated against a request.
         if self.is_plain(rule) {
             return Err(Dropped::Unreadable);
         }
         self.run_step(rule, values, environment, &mut false)
     }
 
-    /// `lacks_status` spares the request's next rule a look at that attribute.
+    /// Evaluates one rule on its own. `lacks_status` remembers that the request has no `status`, so
+    /// that its next rule need not read that attribute again.
     #[inline(always)]
     fn run_step(
         &self,
@@ -182,6 +197,7 @@ impl RuleTable {
         let status = || values.value(STATUS.as_bytes(), step.status);
         *lacks_status = *lacks_status || matches!(status(), Found::Absent);
         let mut counted = Counted::Now;
+        // The common case, with no status, flag or `charge`, skips the cold function.
         if step.has_charge || step.has_flag || !*lacks_status {
             counted = self.check_phase_and_flag(rule, status(), values, environment)?;
         }
@@ -273,6 +289,7 @@ impl RuleTable {
         self.key_of_entries(rule, self.step(rule)?, &[(b"key", value)], environment)
     }
 
+    /// The counter key of a rule's entries. A single value takes the environment's faster path.
     #[inline(always)]
     fn key_of_entries(
         &self,
@@ -408,6 +425,7 @@ impl RuleTable {
         };
         match tiers.by.read(values) {
             Found::Failed => self.highest_tier(rule, step, tiers),
+            // The pipeline finds such a limit later, through `own_limits::of_request`.
             _ if step.defers_limit => {
                 if self.is_limit_unreadable(rule, values) {
                     return self.highest_tier(rule, step, tiers);
@@ -430,8 +448,10 @@ impl RuleTable {
         values.value(name, bindings.limit_from) == Found::Failed
     }
 
-    /// The limit of a request whose tier cannot be read. If that is for want of a lookup's entries,
-    /// it gets the benefit of the doubt. spec: lkp-6
+    /// The limit of a request whose tier cannot be read. If the cause is a lookup that has not
+    /// loaded, the request gets the highest limit that it could have. Otherwise the rule is
+    /// skipped.
+    // spec: lkp-6
     #[cold]
     fn highest_tier(
         &self,
@@ -450,9 +470,17 @@ impl RuleTable {
 }
 
 impl FlagTest<'_> {
-    /// Fails with [`Dropped::Flag`] unless the flag is as the rule wants it. `key` computes the
-    /// rule's key in reset generation 0, and is called only for a partial rollout without `by`.
-    // spec: ord-7, ord-9, pol-12
+    /// Fails with [`Dropped::Flag`] unless the flag is as the rule wants it.
+    ///
+    /// A rule applies while its `if_flag` is on or its `unless_flag` is off, and cannot have both.
+    /// The [`Environment`] reads each flag once per request, so all rules see the same value.
+    ///
+    /// A flag at a percentage selects some keys. With `by: ATTRIBUTE` it selects values of that
+    /// attribute, identically for all rules, and a request without the attribute has the flag on
+    /// only at 100%. Without `by`, it selects among the rule's own keys. Only then is `key` called,
+    /// to compute the rule's key in reset generation 0.
+    // defines: pol-12
+    // spec: ord-7, ord-9
     fn check(
         &self,
         values: &(impl Values + ?Sized),
@@ -479,6 +507,8 @@ impl FlagTest<'_> {
     }
 }
 
+/// Tests `only_if` and `except_if`. Only `only_if` also accepts a normal form, so that respelling a
+/// path can neither evade a rule nor gain an exception.
 // spec: pol-7, pol-9
 #[inline(always)]
 fn check_conditions(step: &Step, values: &(impl Values + ?Sized)) -> Result<(), Dropped> {

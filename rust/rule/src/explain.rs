@@ -12,7 +12,7 @@ use crate::condition::{Alternative, Condition, Forms};
 use crate::index::Index;
 use crate::precedence::covers;
 use crate::request::{Dropped, Values};
-use crate::rule::{DescriptorPattern, Matching, Mode, Rule};
+use crate::rule::{Matching, Mode, Rule};
 use crate::table::{RuleIdx, RuleTable};
 
 /// Why a rule does not apply to a descriptor.
@@ -222,13 +222,7 @@ impl RuleTable {
         }
         self.replaces(by, index).then_some(Behind::Replaced)
     }
-}
 
-fn keys_of(rule: &Rule) -> impl Iterator<Item = &[u8]> {
-    rule.descriptors.iter().map(|d| d.key.as_slice())
-}
-
-impl RuleTable {
     /// Describes why a rule does not apply to a request with these attributes.
     pub fn why_dropped(&self, index: RuleIdx, why: Dropped, values: &impl Values) -> String {
         let (Some(rule), Some(step)) = (self.rule(index), self.step(index)) else {
@@ -345,8 +339,7 @@ fn value_text(operand: &Operand, values: &impl Values) -> String {
 /// The first difference between a rule's patterns and a descriptor.
 fn first_mismatch(rule: &Rule, entries: &[(&[u8], &[u8])]) -> Option<Miss> {
     let sorted = Sorted::new(entries)?;
-    let mut patterns: Vec<&DescriptorPattern> = rule.descriptors.iter().collect();
-    patterns.sort_by(|a, b| a.key.cmp(&b.key));
+    let patterns = rule.sorted_descriptors();
     let has: Vec<&[u8]> = sorted.keys().collect();
     let wants: Vec<&[u8]> = patterns.iter().map(|d| d.key.as_slice()).collect();
     let missing = surplus(&wants, &has);
@@ -354,7 +347,8 @@ fn first_mismatch(rule: &Rule, entries: &[(&[u8], &[u8])]) -> Option<Miss> {
     if !missing.is_empty() || !extra.is_empty() {
         return Some(Miss::Keys { missing, extra });
     }
-    let in_order = entries.iter().map(|(key, _)| *key).eq(keys_of(rule));
+    let written = rule.descriptors.iter().map(|part| part.key.as_slice());
+    let in_order = entries.iter().map(|(key, _)| *key).eq(written);
     if rule.matching == Matching::Path && !in_order {
         return Some(Miss::Order);
     }

@@ -37,13 +37,13 @@ pub struct Extensions {
     pub ban_seconds: Option<u32>,
     /// The denials that start a ban, if that is not the first.
     pub ban_after: Option<u32>,
-    /// See [`queue::Queue`].
+    /// The three options of a queue, as written. See [`queue::Queue`].
     pub(crate) queue_size: Option<u32>,
     pub(crate) queue_timeout_ns: Option<u64>,
     pub(crate) queue_fair_by: Option<String>,
     /// Boxed, so that a rule without it pays for one comparison.
     pub(crate) notify: Option<Box<Thresholds>>,
-    /// Likewise.
+    /// `estimate` and `cost`. Boxed for the same reason as `notify`.
     pub(crate) prices: Option<Box<Prices>>,
 }
 
@@ -121,7 +121,7 @@ impl Extensions {
             ("pace", "slots have no shares; use fast or exact")
         } else if is_slot && rule.charge.is_some() {
             ("charge", late)
-        } else if rule.charge.iter().any(|charge| charge.switch.is_some()) {
+        } else if rule.charge_switch().is_some() {
             (
                 "charge",
                 "a reservation is always charged late; remove the flag",
@@ -147,7 +147,9 @@ impl Extensions {
         }
     }
 
-    /// Whether adapters that can wait ask the owners of the rule's keys. spec: exa-1
+    /// Whether a request asks its key's *owner* for quota before it is admitted, in adapters that
+    /// can wait. The owner is the one member that grants a key's quota.
+    // spec: exa-1
     pub fn asks_owner(&self, rule: &Rule) -> bool {
         let is_exact = self.exact || queue::is_for_rate(rule, self);
         (is_exact || rule.pace == Pace::Paced) && rule.mode == crate::Mode::Enforce

@@ -21,7 +21,7 @@ use crate::overdraft::Overdraft;
 use crate::own_limits::is_scaled;
 use crate::price;
 use crate::queue::{self, Queue};
-use crate::rule::{DescriptorPattern, Matching, Rule, ValuePattern};
+use crate::rule::{Matching, Rule, ValuePattern};
 
 /// Version of the encoding below. A change starts new counters everywhere.
 // spec: rule-12
@@ -167,12 +167,14 @@ pub(crate) fn stable_identities(rules: &[Rule]) -> Vec<CounterIdentity> {
     identities
 }
 
+/// Hashes what decides a rule's counters. The limit is left out, so changing it keeps the counts.
+/// Optional parts write nothing when they are absent, which keeps the identities of earlier
+/// releases.
 fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
     let mut out = Encoder::new(IDENTITY_KEY);
     out.text(rule.domain.as_bytes());
     out.text(rule.limiter.as_bytes());
-    let mut sorted: Vec<&DescriptorPattern> = rule.descriptors.iter().collect();
-    sorted.sort_by(|a, b| a.key.cmp(&b.key));
+    let sorted = rule.sorted_descriptors();
     out.number(sorted.len() as u64);
     for descriptor in sorted {
         out.text(&descriptor.key);
@@ -260,7 +262,9 @@ fn digest_of(rule: &Rule) -> LimitDigest {
     LimitDigest(out.finish())
 }
 
-// spec: rule-13
+/// Adds conditions, fallbacks, tiers, `charge` and `last` to a digest. They change verdicts, but
+/// not which counters the rule uses, so they are not in the identity.
+// spec: rule-13, pol-20
 fn encode_optional(rule: &Rule, out: &mut Encoder) {
     for (name, list) in [("only_if", &rule.only_if), ("except_if", &rule.except_if)] {
         for alternative in list {
@@ -333,6 +337,7 @@ fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDigest {
     LimitDigest(out.finish())
 }
 
+/// Adds a rule's queue to its digest, if it has one.
 fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
     let Some(queue) = Queue::of(extensions) else {
         return digest;
@@ -348,6 +353,8 @@ fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
     LimitDigest(out.finish())
 }
 
+/// Adds a rule's prices to its digest, if it has any. `of_attribute` gives the digest of a derived
+/// attribute.
 fn with_prices(
     digest: LimitDigest,
     extensions: &Extensions,
@@ -374,7 +381,7 @@ pub(crate) fn digests_of(rules: &[Rule], attributes: &Attributes) -> Vec<LimitDi
     let derivations = Vec::from_iter(
         attributes
             .iter()
-            .map(|own| derivation_digest(&own.derivation)),
+            .map(|attribute| derivation_digest(&attribute.derivation)),
     );
     rules
         .iter()
@@ -387,22 +394,18 @@ fn full_digest(rule: &Rule, attributes: &Attributes, derivations: &[u64]) -> Lim
     let scope = attributes.scope(&rule.domain);
     let of_attribute = |name: &str| Some(derivations[scope.position(name.as_bytes())?]);
     let extensions = attributes.extensions(rule);
-    let own = with_queue(extended_digest(rule, extensions), extensions);
-    let own = with_prices(own, extensions, of_attribute);
+    let digest = with_queue(extended_digest(rule, extensions), extensions);
+    let digest = with_prices(digest, extensions, of_attribute);
     let derived = dependencies::derived(rule, attributes);
     let has_flags = dependencies::flags(rule).next().is_some();
     if derived.is_empty() && !has_flags && extensions.ban_seconds.is_none() {
-        return own;
+        return digest;
     }
     let mut out = Encoder::new(DIGEST_KEY);
-    out.number(own.0);
+    out.number(digest.0);
     out.number(extensions.ban_seconds.unwrap_or(0).into());
     out.number(extensions.ban_after.unwrap_or(1).into());
-    let of_charge = rule
-        .charge
-        .as_ref()
-        .and_then(|charge| charge.switch.as_ref());
-    for switch in [rule.switch.as_ref(), of_charge] {
+    for switch in [rule.switch.as_ref(), rule.charge_switch()] {
         out.text(switch.map_or("", |switch| switch.word()).as_bytes());
     }
     for flag in dependencies::flags(rule) {

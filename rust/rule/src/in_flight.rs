@@ -1,5 +1,9 @@
-//! What a request in flight owes to its rules, in a form that outlives reloads and can move to
-//! another member. See `docs/spec/slots.md`.
+//! What a request in flight owes to its rules when it ends.
+//!
+//! Under a rule with `concurrency`, `reserve` or a deferred charge, a request has something to
+//! release or to pay at its end. A [`Part`] records that for one rule, and a [`Report`] says how
+//! the request ended. Rules are identified by their names on the wire and not by index, so these
+//! records outlive a reload, and a [`Transfer`] can move them to another member.
 
 use super::own_limits::Plan;
 use super::price::Amount;
@@ -16,7 +20,7 @@ pub struct Part {
     pub hits: u64,
     /// The limit of the request's tier.
     pub limit: Option<u32>,
-    /// Where it has its rate from, if the rule is a token bucket with tiers.
+    /// The tier or rate that the request had, if the rule is a token bucket with tiers.
     pub plan: Option<Plan>,
 }
 
@@ -29,28 +33,35 @@ pub struct Report {
     pub status: Option<u16>,
     /// Whether the proxy refused or failed it before any upstream received it.
     pub is_unserved: bool,
-    /// The rules that have another cost, by [`Part::name`], and single counters by
-    /// [`Report::name_of`]. At most [`Transfer::PARTS_MAX`].
+    /// Costs that override `cost`, each with an id: a [`Part::name`] for a whole rule,
+    /// [`Report::name_of`] for one counter, or [`Report::name_of_total`] for a batch. At most
+    /// [`Transfer::PARTS_MAX`].
     pub costs: Vec<(u64, Amount)>,
 }
 
 impl Report {
-    /// Names one counter of the rule with this name.
+    /// The id in `costs` of one counter of the rule with this name.
     pub fn name_of(name: u64, key: Key) -> u64 {
         name ^ key.a
     }
 
-    /// Names the sum of a batch's `items` on that counter, without the `unreported` ones.
+    /// The id in `costs` of the total of a batch whose `items` share one counter. The total leaves
+    /// out the `unreported` items, which gave no cost. Both numbers are mixed into the id, since an
+    /// entry has no other field for them.
     pub fn name_of_total(name: u64, key: Key, items: usize, unreported: usize) -> u64 {
         !Self::name_of(name, key) ^ ((items as u64) << 32) ^ unreported as u64
     }
 
-    /// What the `items` reservations on a counter pay together, if the report has as many.
-    /// `estimate` is the sum of theirs, of which an unreported item pays an equal share.
+    /// What the `items` reservations on a counter pay together; `None` unless the report has a
+    /// total for that many.
+    ///
+    /// `estimate` is the sum of their estimates, of which each unreported item pays an equal share.
+    /// With 4 items, an estimate of 400 and a reported total of 90 for 3 of them, they pay 190. The
+    /// number of unreported items is known only through the id, so each possible number is tried.
     pub fn total_of(&self, name: u64, key: Key, items: usize, estimate: u64) -> Option<u64> {
         (0..items).find_map(|unreported| {
             let name = Self::name_of_total(name, key, items, unreported);
-            let (_, reported) = self.costs.iter().find(|(own, _)| *own == name)?;
+            let (_, reported) = self.costs.iter().find(|(id, _)| *id == name)?;
             let assumed = estimate / items as u64 * unreported as u64;
             let rest = estimate - assumed;
             Some(reported.over(rest).unwrap_or(rest).saturating_add(assumed))
@@ -59,7 +70,7 @@ impl Report {
 
     /// The cost of a key under the rule with this name; `None` if that charges its estimate.
     pub fn cost_of(&self, name: u64, key: Key, estimate: u64) -> Option<u64> {
-        let find = |name| self.costs.iter().find(|(own, _)| *own == name);
+        let find = |name| self.costs.iter().find(|(id, _)| *id == name);
         match find(Self::name_of(name, key)).or_else(|| find(name)) {
             Some((_, amount)) => amount.over(estimate),
             None => self.cost,
@@ -75,7 +86,8 @@ impl Report {
     }
 }
 
-/// A lease on its way from a member that stops to one that stays.
+/// A lease on its way from a member that stops to one that stays. A *lease* is what one request
+/// holds in gabiond, under an id that the caller later releases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transfer {
     /// The lease's random number.

@@ -1,7 +1,10 @@
 //! The index over rules that match whole descriptors.
 //!
-//! Rules are grouped by domain and keys, then by signature: which positions are exact, any, or a
-//! prefix of a given length. A query costs one binary search per signature and does not allocate.
+//! Rules are grouped by domain and keys, then by *signature*: which positions are exact, any, or a
+//! prefix of a given length. For example, `user=ann` and `user=bob` have one signature, and
+//! `user=ad*` has another. Within a signature all rules compare the same parts of the values, so
+//! they can be sorted by those parts. A query costs one binary search per signature and does not
+//! allocate.
 
 use std::cmp::Ordering;
 

@@ -42,14 +42,18 @@ impl Key {
         }
     }
 
-    /// The key under which a rule counts that it has refunds. spec: bud-6
+    /// The fixed key that a rule's first refund also counts. Members read refunds only for rules
+    /// that have it, so other rules pay nothing.
+    // spec: bud-6
     #[doc(hidden)]
     pub const REFUND_MARK: Key = Key {
         a: 0,
         b: 0x7265_6675_6e64,
     };
 
-    /// The key under which this key's refunds are counted. spec: bud-5
+    /// The key under which this key's refunds are counted. Replicated counts only grow, so a refund
+    /// cannot be subtracted from the key's own count.
+    // spec: bud-5
     #[doc(hidden)]
     pub fn refunds(self) -> Key {
         Key::new(self.a + REFUNDS_OFFSET.a, self.b + REFUNDS_OFFSET.b)
@@ -64,7 +68,8 @@ impl Key {
         )
     }
 
-    /// The shorter name under which its slots are counted. spec: slt-2
+    /// The 64-bit id under which the key's requests in flight are counted.
+    // spec: slt-2
     #[doc(hidden)]
     #[inline]
     pub fn slot_id(self) -> u64 {

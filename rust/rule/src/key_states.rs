@@ -1,4 +1,8 @@
-//! Keeps the hash states that come before the values of counter keys.
+//! Speeds up the hashing of counter keys, by caching SipHash's state after the part that many
+//! requests have in common.
+//!
+//! The cache is direct-mapped by rule and by the length of the value. A miss only repeats the
+//! hashing, and gives the same key.
 
 use std::fmt;
 use std::hash::Hasher as _;

@@ -10,7 +10,12 @@
 //! is one instance in the cluster, and an *adapter* is the code that passes it requests, such as
 //! the nginx module. The *reference service* is envoyproxy/ratelimit.
 //!
-//! The clauses cited as `spec: rule-N` are in `docs/spec/rules.md`.
+//! A rule passes through these forms:
+//!
+//! 1. [`policy`] reads a file, or nginx reads a directive, into a [`RuleSpec`] of unchecked text.
+//! 2. [`RuleSpec::build`] validates the text and gives a [`Rule`].
+//! 3. [`RuleTable`] checks the rules against each other, indexes them, and compiles each into a
+//!    *step* and each domain into a *program*. Requests read only that table.
 
 #![forbid(unsafe_code)]
 
@@ -19,7 +24,6 @@ mod algorithm;
 #[doc(hidden)]
 pub mod amounts;
 pub mod attributes;
-mod ban;
 /// Unstable.
 #[doc(hidden)]
 pub mod billed;
@@ -69,7 +73,6 @@ pub mod network;
 /// Unstable.
 #[doc(hidden)]
 pub mod normal_form;
-mod notice;
 /// Unstable.
 #[doc(hidden)]
 pub mod notify;

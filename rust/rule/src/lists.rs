@@ -1,4 +1,21 @@
-//! The lookups of a policy that follow a file or a URL.
+//! Finds the lookups of a policy that follow a file or a URL, and says what rules do while one of
+//! them has not loaded.
+//!
+//! A lookup without a complete list takes the good rows of a faulty text, if there are at least
+//! `min_keys`, and marks them as *partial*. Of a key with two values, the first counts as good.
+//!
+//! Without any entries, the attribute is unreadable rather than absent, and the lookup is
+//! *awaited*. Rules then fail open:
+//!
+//! - A rule that reads its limit from the lookup applies the highest of its tiers and its own
+//!   limit, or `unlimited` if it has no tiers.
+//! - Other rules that read the lookup are skipped. Their `replaces` and `last` still apply, since a
+//!   general rule would otherwise limit the clients that the lookup would spare. That holds only
+//!   against a rule that may be stricter; see `may_spare`.
+//!
+//! Only a start makes a member wait for entries before it is ready, and a reload leaves it ready. A
+//! reload in the first 15 s, before the member has reported that it is ready, is part of the start.
+// defines: lkp-6
 
 use std::sync::Arc;
 
@@ -9,7 +26,6 @@ use crate::attributes::{Attribute, Attributes, Derivation};
 use crate::rate::Rate;
 use crate::rule::{Mode, Rule};
 use crate::table::{RuleIdx, RuleTable};
-use crate::tier::Tier;
 
 /// The list of a lookup that follows a source or has networks.
 pub fn list_of(attribute: &Attribute) -> Option<&Arc<List>> {
@@ -19,7 +35,7 @@ pub fn list_of(attribute: &Attribute) -> Option<&Arc<List>> {
     }
 }
 
-/// Whether it is a lookup of any kind.
+/// Whether the attribute is a lookup of any kind.
 pub fn is_lookup(attribute: &Attribute) -> bool {
     matches!(attribute.derivation, Derivation::Lookup { .. })
 }
@@ -66,28 +82,30 @@ pub fn entries_of(attribute: &Attribute) -> Option<Arc<Snapshot>> {
     Some(builder.finish().ok()?.into())
 }
 
-/// Whether a policy only asks if a key is in a lookup, and never reads its value.
+/// Whether a policy only tests that a key is in a lookup, and never reads its value: no rule,
+/// price, queue or other attribute does.
 pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, lookup: &Attribute) -> bool {
     let name = &*lookup.name;
     let mut rules = attributes.rules_seeing(lookup, rules);
     let others = Vec::from_iter(
         attributes
             .iter()
-            .filter(|own| attributes.scope_of_inputs(own).has(lookup)),
+            .filter(|other| attributes.scope_of_inputs(other).has(lookup)),
     );
-    let mut inputs = others.iter().flat_map(|own| own.derivation.inputs());
+    let mut inputs = others.iter().flat_map(|other| other.derivation.inputs());
     let reads = |rule: &Rule| {
         let fair_by = queue::fair_by(attributes.extensions(rule));
-        let mut priced = price::all(attributes.extensions(rule)).flat_map(|(_, own)| own.names());
-        priced.any(|own| own == name)
+        let mut priced =
+            price::all(attributes.extensions(rule)).flat_map(|(_, price)| price.names());
+        priced.any(|input| input == name)
             || fair_by.is_some_and(|by| by == name)
             || dependencies::reads_value(rule, name.as_bytes())
     };
     let mut trusted = others
         .iter()
-        .flat_map(|own| own.derivation.trusted_lookups());
+        .flat_map(|other| other.derivation.trusted_lookups());
     // A lookup that nothing names is there for a variable of nginx, which has its value.
-    let is_tested = trusted.any(|own| own == name)
+    let is_tested = trusted.any(|proxies| proxies == name)
         || rules
             .clone()
             .any(|rule| dependencies::derived(rule, attributes).contains_key(name));
@@ -113,8 +131,11 @@ pub fn is_awaited_by(table: &RuleTable, rule: RuleIdx) -> bool {
     lists.iter().any(|list| list.is_missing())
 }
 
-/// Whether a rule may allow more than another. Only then does it set that aside while it lacks a
-/// lookup's entries, since the other would limit those whom the list spares. spec: lkp-6
+/// Whether `rule` may allow more than `other`. Only then does `rule` displace `other` while it
+/// awaits a lookup.
+///
+/// That is so if `other` denies everything, counts in another unit (slots against hits), or has a
+/// lower rate than `rule` or one of its tiers. Rates are compared by cross-multiplying.
 pub(crate) fn may_spare(rule: &Rule, other: &Rule) -> bool {
     match (rule.mode, other.mode) {
         (Mode::DenyAll, _) => return false,
@@ -124,18 +145,17 @@ pub(crate) fn may_spare(rule: &Rule, other: &Rule) -> bool {
     if rule.limit_from().is_some() || rule.is_concurrency() != other.is_concurrency() {
         return true;
     }
-    let exceeds = |own: Rate| {
+    let exceeds = |rate: Rate| {
         let is_lower = |theirs: Rate| {
-            u128::from(theirs.hits) * u128::from(own.per_ns)
-                < u128::from(own.hits) * u128::from(theirs.per_ns)
+            u128::from(theirs.hits) * u128::from(rate.per_ns)
+                < u128::from(rate.hits) * u128::from(theirs.per_ns)
         };
-        is_lower(other.rate) || tiers(other).any(|tier| tier.is_finite() && is_lower(tier.rate))
+        is_lower(other.rate)
+            || other
+                .all_tiers()
+                .any(|tier| tier.is_finite() && is_lower(tier.rate))
     };
-    exceeds(rule.rate) || tiers(rule).any(|tier| exceeds(tier.rate))
-}
-
-fn tiers(rule: &Rule) -> impl Iterator<Item = &Tier> {
-    rule.tiers.iter().flat_map(|tiers| tiers.all())
+    exceeds(rule.rate) || rule.all_tiers().any(|tier| exceeds(tier.rate))
 }
 
 /// A number that changes with the entries of any list that follows a source.

@@ -30,8 +30,12 @@ const BUILT_IN_FIELDS: [&str; 15] = [
     "suppressed_lines",
 ];
 
-/// The custom message and fields of a rule's denial log lines.
-// spec: pol-21
+/// The custom message and fields of a rule's denial log lines, in every adapter.
+///
+/// `log: {message: TEXT, fields: [ATTRIBUTE, ...]}` starts each line with a message of 1 to 64
+/// bytes and up to 4 attributes. An absent attribute is omitted. A field's name has 1 to 32
+/// letters, digits, `_`, `-` or `.`. The option is in neither the counter identity nor the digest.
+// defines: pol-21
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogLine {
     /// The message. `None` selects the adapter's default.

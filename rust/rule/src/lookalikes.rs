@@ -1,7 +1,17 @@
 //! Warns about values that look like patterns but are compared as plain text, and suggests a fix.
 //!
-//! It also warns about pasted typographic characters, and about rules that need a response status
-//! and so can never deny. The warnings are notices: the rule is still accepted as written.
+//! Such a value would silently never match. The warning gives its location and what to write, and
+//! does not change its meaning: the rule is still accepted as written. The checks cover:
+//!
+//! - regular expressions, lists in one string, negations and comparisons;
+//! - stray spaces, misspelt methods and ranges of addresses;
+//! - typographic quotes, and invisible or full-width characters, also in keys and domains;
+//! - URLs, other routers' placeholders, and paths with a query or without a leading slash;
+//! - the notations of conditions, such as `4xx`, in descriptors, tiers, `known` and lookups, which
+//!   do not support them.
+//!
+//! A `match: request` rule that requires `status` also gets a warning, since it can never deny.
+// defines: attr-14
 
 use std::net::IpAddr;
 
@@ -28,12 +38,9 @@ enum Position {
 }
 
 /// The warnings about one rule.
-// spec: attr-14
 pub(crate) fn of_rule(rule: &Rule) -> impl Iterator<Item = Notice> + '_ {
     let mut found = Vec::new();
-    let alternatives = rule.only_if.iter().chain(&rule.except_if);
-    let clauses = alternatives.flat_map(|alternative| &alternative.clauses);
-    for clause in clauses.clone() {
+    for clause in rule.clauses() {
         if let Test::Like(patterns) = &clause.test {
             for pattern in patterns {
                 found.extend(warning(&clause.key, &pattern.text(), Position::Pattern));
@@ -65,7 +72,7 @@ pub(crate) fn of_rule(rule: &Rule) -> impl Iterator<Item = Notice> + '_ {
         }
     }
     let keys = rule.descriptors.iter().map(|entry| &entry.key);
-    for key in keys.chain(clauses.map(|clause| &clause.key)) {
+    for key in keys.chain(rule.clauses().map(|clause| &clause.key)) {
         if let Ok(key) = std::str::from_utf8(key) {
             found.extend(pasted_name("key", key));
         }
@@ -74,11 +81,7 @@ pub(crate) fn of_rule(rule: &Rule) -> impl Iterator<Item = Notice> + '_ {
     if rule.matching == Matching::Request && needs_status(rule) {
         found.push(NoticeKind::NeedsStatus);
     }
-    found.into_iter().map(|kind| Notice {
-        rule: rule.name.clone(),
-        place: rule.place.clone(),
-        kind,
-    })
+    found.into_iter().map(|kind| Notice::about(rule, kind))
 }
 
 /// The warning about a name with typographic or invisible characters.
@@ -144,14 +147,9 @@ fn misspelt_lookup(rule: &Rule, lookup: &str) -> Option<Notice> {
         .chain(tiers.limit_from())
         .map(|name| String::from_utf8_lossy(name).into_owned())
         .find(|name| name != lookup && nearest(name, [lookup]).is_some())?;
-    Some(Notice {
-        rule: rule.name.clone(),
-        place: rule.place.clone(),
-        kind: NoticeKind::MisspeltLookup {
-            written,
-            lookup: lookup.to_owned(),
-        },
-    })
+    let lookup = lookup.to_owned();
+    let kind = NoticeKind::MisspeltLookup { written, lookup };
+    Some(Notice::about(rule, kind))
 }
 
 /// Whether a rule applies only once there is a status, when it is too late to deny.
@@ -175,6 +173,7 @@ fn rejects_absent(test: &Test) -> bool {
     }
 }
 
+/// The warning about one value of the attribute `key`, with advice that fits where it is written.
 fn warning(key: &[u8], text: &[u8], position: Position) -> Option<NoticeKind> {
     let value = std::str::from_utf8(text).ok()?;
     let subject = Subject::of(key);
@@ -207,6 +206,7 @@ fn warning(key: &[u8], text: &[u8], position: Position) -> Option<NoticeKind> {
     })
 }
 
+/// What to write instead: patterns with the intended meaning, or else general advice.
 enum Suggestion {
     Patterns(Vec<String>),
     Advice(&'static str),
@@ -343,8 +343,8 @@ fn regex_as_patterns(text: &str) -> Option<Vec<String>> {
 fn expand(text: &str, open: char, separator: char, close: char) -> Option<Vec<String>> {
     let (before, rest) = text.split_once(open)?;
     let (group, after) = rest.split_once(close)?;
-    let each = group.split(separator);
-    Some(each.map(|one| format!("{before}{one}{after}")).collect())
+    let items = group.split(separator);
+    Some(items.map(|item| format!("{before}{item}{after}")).collect())
 }
 
 /// Splits a value that looks like a list written in one string.

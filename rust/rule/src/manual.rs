@@ -1,12 +1,17 @@
-//! Bans and exemptions that an operator has given by hand. spec: ban-12 to ban-14, ban-17
+//! Manual bans and exemptions, which an operator gives to one key or to the clients in a network.
+//!
+//! Each is replicated as a *register*: a value under a [`Name`], of which every member keeps the
+//! one with the greatest term. A later command therefore overrides an earlier one, in whichever
+//! order they arrive. Lifting a ban writes a later term of 0 seconds.
+// spec: ban-12 to ban-14, ban-17
 
 use super::network::Network;
 use crate::denied::{Dated, Scope};
 use crate::key::Key;
 
-/// The longest term.
+/// The longest that a ban or an exemption can last.
 pub const SECONDS_MAX: u32 = 30 * 86_400;
-/// The most that can be active at one time.
+/// The most bans and exemptions that can be active at one time.
 pub const ACTIVE_MAX: usize = 4_096;
 
 /// The longest reason.
@@ -33,7 +38,7 @@ pub enum Topic {
     Key,
     /// The clients in a network, under every rule.
     Client,
-    /// Why the one of either topic with the same kind, key and term was given.
+    /// The operator's reason for the ban or exemption that has the same kind, key and term.
     Reason,
 }
 
@@ -42,7 +47,7 @@ impl Topic {
     pub const ALL: [Topic; 3] = [Topic::Key, Topic::Client, Topic::Reason];
 }
 
-/// What tells registers apart.
+/// Identifies a register.
 pub type Name = (Topic, Kind, Key);
 
 /// One ban or exemption, or its lifting. Of two with one [`Name`], the greater term holds.
@@ -58,12 +63,13 @@ pub struct Manual {
     pub scope: Scope,
     /// When it was given, and for how many seconds. A lifting has 0.
     pub term: Dated,
-    /// As [`crate::denied::Denials::sealed`], or [`Network::to_bytes`], or an encrypted reason.
+    /// By topic: the key's encrypted text as in [`crate::denied::Denials::sealed`],
+    /// [`Network::to_bytes`], or the encrypted reason.
     pub sealed: Vec<u8>,
 }
 
 impl Manual {
-    /// One of the clients in `network`.
+    /// A ban or an exemption of the clients in `network`.
     pub fn of_client(kind: Kind, network: Network, term: Dated) -> Manual {
         Manual {
             topic: Topic::Client,

@@ -1,15 +1,18 @@
 //! Rules that do more than count hits: `concurrency`, `reserve`, and limits beyond 32 bits.
 //!
+//! Under the first two, a request holds a slot or its estimated cost until it ends.
+//!
 //! Counters have 32 bits, so a larger limit is counted in *units* of several hits. The limits in
-//! [`crate::Algorithm`] and [`crate::Tier`] are then in units, rounded up. See `docs/spec/slots.md`
-//! and `docs/spec/budgets.md`.
+//! [`crate::Algorithm`] and [`crate::Tier`] are then in units, rounded up. For example, a limit of
+//! 3 * 10^10 hits is counted as 3 * 10^8 units of 100 hits. The unit is part of the counter
+//! identity, so all members must choose it alike.
 
 use crate::error::RuleError;
 use crate::extensions::Extensions;
 use crate::limits::IN_FLIGHT_NS;
 use crate::rate::Rate;
 use crate::rule::{Mode, Rule};
-use crate::spec::calendar::nominal_ns;
+use crate::spec::nominal_ns;
 
 /// The most units in a limit beyond 32 bits. The rest of a counter is for overdrafts and refunds.
 pub(crate) const UNITS_MAX: u128 = 2_000_000_000;
@@ -43,7 +46,7 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// That of a rule which only counts hits.
+    /// The meter of a rule that only counts hits.
     pub const PLAIN: Meter = Meter::new(0, 1, Holds::Nothing);
 
     /// A meter with these fields.
@@ -77,7 +80,9 @@ fn hits_in(rate: Rate, window_ns: u64) -> u128 {
     nominal_ns(rate, window_ns).map_or(0, |ns| rate.limit_over(ns))
 }
 
-/// The unit of a rule with these rates. spec: bud-1
+/// The unit of a rule with these rates: 1 if every limit fits 32 bits, and otherwise the smallest
+/// of [`UNITS`] that makes the largest limit at most [`UNITS_MAX`] units.
+// spec: bud-1
 pub(crate) fn unit_for(rates: impl Iterator<Item = Rate>, window_ns: u64) -> u32 {
     let most = rates
         .map(|rate| hits_in(rate, window_ns))
@@ -135,8 +140,7 @@ impl Rule {
 
     /// The rule's own rate with its limit, then those of its tiers.
     fn limits(&self) -> impl Iterator<Item = (Rate, u32)> + '_ {
-        let tiers = self.tiers.iter().flat_map(|tiers| tiers.all());
-        let tiers = tiers.filter(|tier| tier.is_finite());
+        let tiers = self.all_tiers().filter(|tier| tier.is_finite());
         let own = (self.rate, self.algorithm.limit());
         std::iter::once(own).chain(tiers.map(|tier| (tier.rate, tier.limit)))
     }

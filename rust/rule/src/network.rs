@@ -1,4 +1,7 @@
-//! One IP network as an operator names it, and the prefixes by which clients are counted.
+//! One IP network as an operator names it in a ban or an exemption, and the prefixes by which
+//! clients are counted.
+//!
+//! The module also finds addresses in the values of a request, to test them against such networks.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -84,7 +87,9 @@ impl Network {
         (Network::of(first, length) == network).then_some(network)
     }
 
-    /// The name of its registers. It is the same under every counter secret. spec: wire-102
+    /// The key under which its bans and exemptions are replicated. It is the same under every
+    /// counter secret.
+    // spec: wire-102
     pub fn key(self) -> Key {
         let identity = CounterIdentity(*b"client network 1");
         KeyHasher::new([0; 16]).key(&identity, &[(b"network", &self.to_bytes())], 0)
@@ -139,7 +144,7 @@ pub fn address_in(value: &[u8]) -> Option<IpAddr> {
     parse_hop(value)
 }
 
-/// The same, or the network that a masked address is. Does not allocate.
+/// Like [`address_in`], but also reads a masked address such as `10.1.2.0/24`. Does not allocate.
 pub fn network_in(value: &[u8]) -> Option<Network> {
     let (address, length) = match value.iter().position(|byte| *byte == b'/') {
         Some(slash) => parse_block(&value[..slash], &value[slash + 1..])?,
@@ -187,7 +192,7 @@ impl Prefixes {
         ipv6: 128,
     };
 
-    /// Those of a `client_address`.
+    /// The prefixes of a `client_address`; `None` for any other derivation.
     pub fn of(derivation: &Derivation) -> Option<Prefixes> {
         match derivation {
             Derivation::ClientAddress {

@@ -1,5 +1,17 @@
-//! The one spelling of a path and of a host, so that respelling either evades no `only_if`.
-//! spec: pol-23
+//! Gives a path or a host one spelling, its *normal form*, so that a client cannot evade a rule's
+//! `only_if` by writing `/api/../%6cogin` for `/login`.
+//!
+//! In the `only_if` of a `match: request` rule, a test of the raw attribute `path` or `host` passes
+//! if it does for either the value or its normal form.
+//!
+//! - The normal form of a path is what the client asked for, decoded, without dot segments or
+//!   repeated slashes. nginx takes it from the request line if `path` is `$uri`.
+//! - The normal form of a host is in lower case, without a port, brackets or a final dot.
+//!
+//! Keys, captures, `except_if`, `replaces` and `last` use only the attribute's own value, so that
+//! no spelling gains an exemption. A normal form allocates only if it differs from the original and
+//! exceeds 1,024 bytes.
+// defines: pol-23
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -54,7 +66,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// That of the attribute called `name`.
+    /// The kind of the attribute called `name`, if it has a normal form.
     #[inline]
     pub(crate) fn of(name: &[u8]) -> Option<Kind> {
         match name {

@@ -1,4 +1,10 @@
-//! The rule option `notify`: the shares of a key's limit that are reported. spec: evt-1
+//! The rule option `notify`: the percentages of a key's limit at which an event is reported.
+//!
+//! The option is a set of whole percentages from 1 to 100. Each is written with `%`, since a bare
+//! number could also mean hits. It needs a window, because only a window has a quota that is used
+//! up within a period. It changes no verdict, so it is in neither the counter identity nor the
+//! digest.
+// defines: evt-1
 
 use std::fmt;
 
@@ -12,7 +18,7 @@ use crate::rule::Rule;
 pub struct Thresholds(u128);
 
 impl Thresholds {
-    /// Those of a rule.
+    /// The thresholds of the rule with these options; empty without `notify`.
     #[inline]
     pub fn of(extensions: &Extensions) -> Thresholds {
         extensions.notify.as_deref().copied().unwrap_or_default()
@@ -32,18 +38,18 @@ impl Thresholds {
         (1..=100).filter(move |percent| self.0 >> percent & 1 == 1)
     }
 
-    /// The highest one; `None` if the set is empty.
+    /// The highest threshold; `None` if the set is empty.
     pub fn highest(self) -> Option<u8> {
         self.0.checked_ilog2()?.try_into().ok()
     }
 
-    /// Those that are at most `percent`. With 2, the mask is `0b111`.
+    /// The thresholds that are at most `percent`. With 2, the mask is `0b111`.
     #[must_use]
     pub fn up_to(self, percent: u8) -> Thresholds {
         Thresholds(self.0 & ((2 << percent.min(100)) - 1))
     }
 
-    /// Those that exceed `percent`.
+    /// The thresholds that exceed `percent`.
     #[must_use]
     pub fn above(self, percent: u8) -> Thresholds {
         Thresholds(self.0 ^ self.up_to(percent).0)

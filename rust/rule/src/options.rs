@@ -3,7 +3,6 @@
 //!
 //! A new option takes a row here and a field in [`Extensions`].
 
-use crate::ban;
 use crate::duration::{DurationText, IN_FLIGHT, parse_duration_ns, shorten};
 use crate::error::{Notice, RuleError};
 use crate::extensions::Extensions;
@@ -19,6 +18,10 @@ use crate::rule::{Mode, Rule};
 use crate::scalar::parse_bool;
 use crate::spec::RuleSpec;
 
+const SECOND_NS: u64 = 1_000_000_000;
+const BAN_SECONDS_MAX: u64 = 30 * 86_400;
+const BAN_AFTER_MAX: u32 = 1_000_000;
+
 /// Gives a value of an option as YAML, or `None` if the rule has none.
 type Value = fn(&Rule, &Extensions) -> Option<String>;
 type Parse = fn(&mut Extensions, &str) -> Result<(), RuleError>;
@@ -29,8 +32,10 @@ pub struct RuleOption {
     /// Its name.
     pub key: &'static str,
     pub(crate) input: Input,
+    /// Whether an nginx directive accepts the option.
     in_directives: bool,
     value: Value,
+    /// The value that the option has if it is omitted.
     default: Value,
 }
 
@@ -109,7 +114,7 @@ pub static OPTIONS: &[RuleOption] = &[
     .yaml_only(),
     extension("delay", set_delay, |_, ext| yaml(ext.delay?)),
     extension("ban", set_ban, |_, ext| {
-        yaml(DurationText(u64::from(ext.ban_seconds?) * 1_000_000_000))
+        yaml(DurationText(u64::from(ext.ban_seconds?) * SECOND_NS))
     }),
     extension("ban_after", set_ban_after, |_, ext| yaml(ext.ban_after?)),
     extension("notify", set_notify, |_, ext| yaml(ext.notify.as_ref()?)),
@@ -186,6 +191,7 @@ const fn option(key: &'static str, input: Input, value: Value) -> RuleOption {
     }
 }
 
+/// An option whose text goes into a field of [`RuleSpec`].
 const fn spec(
     key: &'static str,
     field: fn(&mut RuleSpec) -> &mut Option<String>,
@@ -194,10 +200,12 @@ const fn spec(
     option(key, Input::Spec(field), value)
 }
 
+/// An option that is parsed into [`Extensions`].
 const fn extension(key: &'static str, parse: Parse, value: Value) -> RuleOption {
     option(key, Input::Extension(parse), value)
 }
 
+/// An option that has a YAML reader of its own.
 const fn structured(key: &'static str, value: Value) -> RuleOption {
     option(key, Input::Structured, value).yaml_only()
 }
@@ -328,8 +336,10 @@ impl Draft {
         if let Err(error) = result {
             self.errors.push(error);
         }
+        // A `Rule` cannot tell a written 1% from the default, so the extensions record that.
         let budget = self.spec.error_budget.as_deref().map(parse_ppm);
         self.extensions.error_budget_explicit = budget == Some(Ok(DEFAULT_ERROR_BUDGET_PPM));
+        // The released `Pace` has no variant for `exact`, so the rule keeps `fast` as its fallback.
         if option.key == "pace" {
             let exact = self.spec.pace.take_if(|pace| pace == crate::pace::EXACT);
             self.extensions.exact = exact.is_some();
@@ -348,7 +358,9 @@ impl Draft {
     /// Every error of the rule.
     pub fn build(&self) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
         let mut built = self.spec.build_all();
-        if let (Ok((_, notices)), Some(_)) = (&mut built, self.extensions.reference) {
+        if self.extensions.reference.is_some()
+            && let Ok((_, notices)) = &mut built
+        {
             drop_native_notices(notices);
         }
         let mut errors = match &built {
@@ -418,7 +430,10 @@ fn flag(rule: &Rule, key: &str) -> Option<String> {
     }
 }
 
-/// Replaces the settings of a rate, which have been read by now. spec: slt-1
+/// Stores `concurrency: N` as a rate of N hits in a window of a reserved length, so that the rule
+/// has an identity, tiers and statistics like any other. The settings of a rate come earlier in
+/// [`OPTIONS`], so any conflict with them is visible here.
+// spec: slt-1
 fn set_concurrency(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
     let slots = text.trim().parse().ok().filter(|slots: &u32| *slots > 0);
     let others = [
@@ -502,12 +517,28 @@ fn set_delay(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
 }
 
 fn set_ban(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
-    extensions.ban_seconds = Some(ban::parse_seconds(text)?);
+    let ns = parse_duration_ns("ban", text)?;
+    if ns % SECOND_NS != 0 || !(1..=BAN_SECONDS_MAX).contains(&(ns / SECOND_NS)) {
+        return Err(RuleError::OutOfRange {
+            setting: "ban",
+            text: shorten(text),
+            why: "it is a whole number of seconds from 1s to 30d".to_owned(),
+        });
+    }
+    extensions.ban_seconds = u32::try_from(ns / SECOND_NS).ok();
     Ok(())
 }
 
 fn set_ban_after(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
-    extensions.ban_after = Some(ban::parse_denials(text)?);
+    let Ok(denials @ 1..=BAN_AFTER_MAX) = text.trim().parse() else {
+        return Err(RuleError::Malformed {
+            setting: "ban_after",
+            text: shorten(text),
+            why: "it is not a number of denials".to_owned(),
+            hint: "a whole number from 1 to 1000000",
+        });
+    };
+    extensions.ban_after = Some(denials);
     Ok(())
 }
 

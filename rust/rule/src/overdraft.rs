@@ -5,7 +5,18 @@ use crate::error::RuleError;
 use crate::scalar::parse_bool;
 
 /// Whether a rule records a cost that crosses its limit.
-// spec: rule-34
+///
+/// A caller that learns a cost only afterwards first checks with 0 hits, and later reports the
+/// cost. The work is done by then, so the cost has to be recorded even if it does not fit.
+///
+/// Overdrafts work with every algorithm, but exclude `pace=paced` and `strict`, since a member
+/// cannot both stay within its share and overdraw it. The option is not in the counter identity,
+/// and only [`Overdraft::On`] changes the digest.
+///
+/// gabiond applies [`Overdraft::Reference`] to calls with an explicit cost, which is a
+/// `hits_addend` on any descriptor, or one above 1 on the request. Once the member has seen a check
+/// of the rule with 0 hits, it applies to all calls. Other denied calls charge nothing.
+// defines: rule-34
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Overdraft {
     /// A denied request charges nothing.

@@ -50,14 +50,7 @@ impl OverrideUnit {
 
     /// Its index in [`OverrideUnit::ALL`].
     pub fn index(self) -> usize {
-        match self {
-            OverrideUnit::Second => 0,
-            OverrideUnit::Minute => 1,
-            OverrideUnit::Hour => 2,
-            OverrideUnit::Day => 3,
-            OverrideUnit::Month => 4,
-            OverrideUnit::Year => 5,
-        }
+        self as usize
     }
 
     /// Its length in nanoseconds.

@@ -1,18 +1,23 @@
-//! The limit of one request under a rule with `tiers` or `limit_from`. spec: pol-14, pol-24
+//! Finds the limit of one request under a rule with `tiers` or `limit_from`.
+//!
+//! `limit_from` names an attribute whose value is itself a limit, and takes precedence over the
+//! tier. Either way the key keeps its counter, and only the limit that it is compared with differs.
+//! [`Checker`] validates the values of a lookup before requests use them as limits or tiers.
 //!
 //! A token bucket refills all its keys alike, so such a rule's bucket counts *parts* of its burst,
-//! and a key's rate sets how many parts a hit takes. With `rate: 10r/s, burst: 20` there are 2^28
-//! parts, which refill in 2 s. A key of 50r/s gets a burst of 100, and pays 2^28 / 100 parts a hit.
+//! and a key's rate sets how many parts a hit takes, which is its *scale*. With `rate: 10r/s,
+//! burst: 20` there are 2^28 parts, which refill in 2 s. A key of 50r/s gets a burst of 100, and
+//! pays 2^28 / 100 parts a hit.
+// spec: pol-14, pol-24
 
 pub mod buckets;
-mod nearest;
 mod plan;
 pub mod rows;
 #[cfg(test)]
 mod tests;
 
-use nearest::Nearest;
 pub use plan::Plan;
+use rows::Tally;
 
 use super::lists;
 use super::price::Weight;
@@ -20,11 +25,11 @@ use crate::attributes::list::BARE_VALUE;
 use crate::attributes::{Attribute, Attributes, Derivation, Found};
 use crate::duration::shorten;
 use crate::error::RuleError;
-use crate::meter::limit_of;
+use crate::meter::{UNITS_MAX, limit_of};
 use crate::rate::Rate;
 use crate::request::Values;
 use crate::rule::{Algorithm, Rule};
-use crate::spec::calendar::nominal_ns;
+use crate::spec::nominal_ns;
 use crate::table::{RuleIdx, RuleTable};
 use crate::tier::{UNLIMITED, UNLIMITED_HITS};
 
@@ -34,6 +39,16 @@ const PARTS_MAX: u64 = 1 << 28;
 const PARTS_PER_NS_MAX: u64 = 2;
 /// The fewest parts in a hit. Their number is rounded down, so this keeps a rate within 1 %.
 const PARTS_PER_HIT_MIN: u128 = 100;
+
+/// The most units in the limit of a coarse row.
+const COARSE_UNITS_MAX: u64 = 4_000_000_000;
+
+/// A limit that the rule can count, and whether it is the limit that was asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Nearest {
+    limit: OwnLimit,
+    is_exact: bool,
+}
 
 /// What one request may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,11 +73,23 @@ pub enum OwnLimit {
     },
 }
 
-/// What a rule's other limits are measured by.
+impl OwnLimit {
+    /// The most hits that one request may have; `None` if that has no bound.
+    pub(crate) fn most_hits(self) -> Option<u64> {
+        match self {
+            OwnLimit::Zero => Some(0),
+            OwnLimit::Unlimited => None,
+            OwnLimit::Window { hits, .. } => Some(hits),
+            OwnLimit::Bucket { burst, .. } => Some(burst.into()),
+        }
+    }
+}
+
+/// The settings of a rule that turn a tier's or a request's rate into an [`OwnLimit`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Basis {
     pub(crate) rate: Rate,
-    /// That of a plain number.
+    /// The period of a limit that is written as a plain number.
     pub(crate) period_ns: u64,
     pub(crate) algorithm: Algorithm,
     pub(crate) unit: u32,
@@ -70,6 +97,7 @@ pub(crate) struct Basis {
     pub(crate) has_shares: bool,
 }
 
+/// The parts in a full token bucket.
 fn parts_of(algorithm: &Algorithm) -> u32 {
     let most = algorithm.period_ns().saturating_mul(PARTS_PER_NS_MAX);
     u32::try_from(most.min(PARTS_MAX)).unwrap_or(u32::MAX)
@@ -126,16 +154,17 @@ impl Basis {
 
     /// The burst grows with the rate, so that every key's bucket fills in the same time.
     fn burst_and_scale(&self, rate: Rate) -> (u128, u128) {
-        let own = self.rate.reduced();
+        let rate_of_rule = self.rate.reduced();
         let rate_of_key = rate.reduced();
         // The key's burst is `over / under`.
-        let over = (u128::from(rate_of_key.hits) * u128::from(own.per_ns))
+        let over = (u128::from(rate_of_key.hits) * u128::from(rate_of_rule.per_ns))
             .saturating_mul(self.algorithm.limit().into());
-        let under = u128::from(own.hits) * u128::from(rate_of_key.per_ns);
+        let under = u128::from(rate_of_rule.hits) * u128::from(rate_of_key.per_ns);
         let scale = under.saturating_mul(parts_of(&self.algorithm).into()) / over;
         (over / under, scale)
     }
 
+    /// The token bucket for a rate, or an error if the rule's parts cannot express it.
     fn bucket(&self, rate: Rate) -> Result<OwnLimit, RuleError> {
         let (burst, scale) = self.burst_and_scale(rate);
         let why = match (u32::try_from(burst), u32::try_from(scale)) {
@@ -155,6 +184,7 @@ impl Basis {
         })
     }
 
+    /// Parses a value of `limit_from`. A number of slots beyond 32 bits is clamped, not rejected.
     fn read(&self, value: &[u8]) -> Result<Nearest, RuleError> {
         let text = String::from_utf8_lossy(value);
         match text.trim().parse() {
@@ -163,6 +193,62 @@ impl Basis {
                 self.nearest(Rate { hits, per_ns })
             }
             _ => self.nearest(self.parse(&text)?),
+        }
+    }
+
+    /// The limit that a rate gives, or else the nearest limit that the rule can count. Does not
+    /// allocate for a valid rate.
+    ///
+    /// A rule cannot count a limit below one hit, a limit beyond its coarse row (see [`rows`]), or
+    /// a burst with fewer than 100 parts in a hit. In a tier or in a lookup's `values`, such a
+    /// limit is a configuration error. In a list or a request, the nearest limit applies, with a
+    /// warning. A window then allows 1 hit, or the most that it can count. A bucket holds at least
+    /// 1 hit and a hit takes at least 1 part, so it can refill too fast.
+    // defines: pol-26
+    fn nearest(&self, rate: Rate) -> Result<Nearest, RuleError> {
+        match (rate.hits, self.algorithm.window_ns()) {
+            (0 | UNLIMITED_HITS, _) => Ok(Nearest {
+                limit: self.limit(rate)?,
+                is_exact: true,
+            }),
+            (_, Some(window_ns)) => {
+                Ok(self.nearest_window(rate.limit_over(nominal_ns(rate, window_ns)?)))
+            }
+            (_, None) => Ok(self.nearest_bucket(rate)),
+        }
+    }
+
+    /// Clamps a window's limit to what the rule can count. A limit that needs the key's coarse row,
+    /// since the ordinary row cannot hold it, has `u32::MAX` units.
+    // spec: bud-3
+    fn nearest_window(&self, wanted: u128) -> Nearest {
+        let most = if self.has_shares || self.is_concurrency() {
+            u64::from(u32::MAX - 1)
+        } else {
+            COARSE_UNITS_MAX * u64::from(Tally::Coarse.unit(self.unit))
+        };
+        let hits = u64::try_from(wanted).unwrap_or(u64::MAX).clamp(1, most);
+        let units = match u32::try_from(hits.div_ceil(self.unit.into())) {
+            Ok(units) if self.unit == 1 || u128::from(units) <= UNITS_MAX => units,
+            _ => u32::MAX,
+        };
+        Nearest {
+            limit: OwnLimit::Window { units, hits },
+            is_exact: u128::from(hits) == wanted,
+        }
+    }
+
+    /// A bucket holds at least one hit, and a hit takes at least one part.
+    fn nearest_bucket(&self, rate: Rate) -> Nearest {
+        let parts = parts_of(&self.algorithm).max(1);
+        let (burst, scale) = self.burst_and_scale(rate);
+        let limit = OwnLimit::Bucket {
+            burst: u32::try_from(burst).unwrap_or(u32::MAX).clamp(1, parts),
+            scale: u32::try_from(scale).unwrap_or(u32::MAX).clamp(1, parts),
+        };
+        Nearest {
+            limit,
+            is_exact: burst > 0 && scale >= PARTS_PER_HIT_MIN,
         }
     }
 }
@@ -203,8 +289,8 @@ pub fn default_of(rule: &Rule) -> OwnLimit {
 /// The limits of a rule's tiers.
 pub(crate) fn of_tiers(rule: &Rule) -> impl Iterator<Item = OwnLimit> + '_ {
     let basis = Basis::of(rule, rule.unit());
-    let tiers = rule.tiers.iter().flat_map(|tiers| tiers.all());
-    tiers.filter_map(move |tier| basis.limit(tier.rate).ok())
+    rule.all_tiers()
+        .filter_map(move |tier| basis.limit(tier.rate).ok())
 }
 
 /// The most that any key can have, for a request whose lookup has no entries. Without tiers,
@@ -218,12 +304,7 @@ fn highest(rule: &Rule) -> OwnLimit {
     {
         return OwnLimit::Unlimited;
     }
-    let size = |limit: &OwnLimit| match *limit {
-        OwnLimit::Zero => 0,
-        OwnLimit::Window { hits, .. } => hits,
-        OwnLimit::Bucket { burst, .. } => burst.into(),
-        OwnLimit::Unlimited => u64::MAX,
-    };
+    let size = |limit: &OwnLimit| limit.most_hits().unwrap_or(u64::MAX);
     let all = of_tiers(rule).chain([default_of(rule)]);
     all.max_by_key(size).unwrap_or(OwnLimit::Unlimited)
 }
@@ -247,7 +328,8 @@ pub fn of_value(rule: &Rule, value: &[u8]) -> Option<OwnLimit> {
     Some(Basis::of(rule, rule.unit()).read(value).ok()?.limit)
 }
 
-/// The limit that a check has kept as one number: a window's units, or a bucket's scale.
+/// Restores a limit from the one number that a request keeps for it: a window's units, or a
+/// bucket's scale. `None` and 0 mean the rule's own limit, and `u32::MAX` means unlimited.
 pub fn recall(rule: &Rule, kept: Option<u32>) -> OwnLimit {
     match kept {
         None | Some(0) => default_of(rule),
@@ -271,7 +353,8 @@ pub fn default_scale(rule: &Rule) -> u32 {
     }
 }
 
-/// The number for [`recall`] that stands for the limit in a reading.
+/// Converts a reported limit, which for a token bucket is its burst, to the number that [`recall`]
+/// takes.
 pub fn kept_of(rule: &Rule, limit: u32) -> u32 {
     if is_scaled(rule) && limit < u32::MAX {
         parts_of(&rule.algorithm).checked_div(limit).unwrap_or(0)
@@ -348,12 +431,12 @@ impl Reader {
         if rule.matching != crate::Matching::Request {
             return None;
         }
-        let own = rule.tiers.as_ref()?;
+        let declared = rule.tiers.as_ref()?;
         let mut tiers = Vec::new();
-        if own.by() == name {
-            tiers.extend(own.all().iter().map(|tier| tier.value.clone()));
+        if declared.by() == name {
+            tiers.extend(declared.all().iter().map(|tier| tier.value.clone()));
         }
-        let basis = if own.limit_from() == Some(name) {
+        let basis = if declared.limit_from() == Some(name) {
             Some(Basis::of(rule, rule.unit()))
         } else if tiers.is_empty() {
             return None;
@@ -369,7 +452,7 @@ impl Reader {
 
     fn has_tier(&self, value: &[u8]) -> bool {
         self.tiers
-            .binary_search_by(|own| own[..].cmp(value))
+            .binary_search_by(|tier| tier[..].cmp(value))
             .is_ok()
     }
 
@@ -404,7 +487,7 @@ impl Reader {
         let other_case = self
             .tiers
             .iter()
-            .find(|own| own.eq_ignore_ascii_case(value));
+            .find(|tier| tier.eq_ignore_ascii_case(value));
         let is_word = !value.first().is_some_and(u8::is_ascii_digit) && !self.tiers.is_empty();
         let shown = shorten(&String::from_utf8_lossy(value));
         match (other_case, error) {
@@ -424,7 +507,7 @@ impl Reader {
 }
 
 impl Checker {
-    /// For the derived attribute called `name`.
+    /// Checks the derived attribute called `name` against these rules.
     pub fn new<'r>(rules: impl IntoIterator<Item = &'r Rule>, name: &str) -> Checker {
         let readers = rules
             .into_iter()
@@ -436,13 +519,14 @@ impl Checker {
         }
     }
 
-    /// The same for a whole policy, whose prices may take their weights from it.
+    /// Checks a lookup against a whole policy, whose prices may also take their weights from it.
     pub fn of_table(table: &RuleTable, lookup: &Attribute) -> Checker {
         let attributes = table.attributes().attributes();
         let rules = attributes.rules_seeing(lookup, table.rules());
         let mut options = rules.clone().map(|rule| attributes.extensions(rule));
         Checker {
-            has_weights: options.any(|own| super::price::has_weights(own, &lookup.name)),
+            has_weights: options
+                .any(|extensions| super::price::has_weights(extensions, &lookup.name)),
             ..Checker::new(rules, &lookup.name)
         }
     }
@@ -465,6 +549,8 @@ impl Checker {
         Some(self.readers.iter().any(|reader| reader.has_tier(value)))
     }
 
+    /// Checks that every rule can use a value.
+    ///
     /// # Errors
     /// The first rule that cannot use the value, and why.
     pub fn check(&self, value: &[u8]) -> Result<(), String> {

@@ -64,7 +64,11 @@ impl Pace {
 }
 
 /// Combines `pace`, which must be absent or one of [`Pace::WORDS`], with `members`.
-// spec: rule-33
+///
+/// The default is `fast`. Only `strict` divides the limit into a fixed number of shares, so it
+/// requires `members` (1 to 65,535), and the other paces reject that option. [`check_pace`] checks
+/// the pace against the rest of the rule.
+// defines: rule-33
 pub(crate) fn pace_of(
     pace: Option<&str>,
     members_text: Option<&String>,
@@ -97,7 +101,9 @@ pub(crate) fn pace_of(
 }
 
 /// Rejects settings that are incompatible with `paced` or `strict`.
-// spec: rule-33
+///
+/// Both divide a window among the members, so they exclude `burst`. `strict` divides one limit, so
+/// it also excludes tiers, and needs at least [`HITS_PER_MEMBER_MIN`] hits for each member.
 pub(crate) fn check_pace(
     pace: Pace,
     has_burst: bool,

@@ -1,9 +1,14 @@
 //! Rule precedence: `replaces`, `unlimited` and path order. Lookups do not allocate.
 //!
-//! `replaces` exempts a request from the named limiters. One rule *covers* another if it matches
-//! every descriptor that the other does. An unlimited rule exempts the descriptors that it matches
-//! from the rules that cover that unlimited rule. A `match: path` rule hides later path rules that
-//! it covers.
+//! A rule's `replaces` lists up to 256 limiters of its domain. If the rule matches any descriptor,
+//! the rules with those limiters are removed from the whole request, even if the rule is itself
+//! replaced. Unlimited rules are never removed, and a dry run removes only dry runs. An unknown
+//! limiter is rejected, and so is the rule's own.
+//!
+//! One rule *covers* another if it matches every descriptor that the other does: `user=*` covers
+//! `user=admin`. An unlimited rule exempts the descriptors that it matches from the rules that
+//! cover that unlimited rule. A `match: path` rule hides later path rules that it covers.
+// defines: rule-21
 
 use std::collections::BTreeMap;
 
@@ -42,7 +47,6 @@ fn numbers(rules: &[Rule]) -> BTreeMap<(&str, &str), u32> {
 
 impl Replacing {
     /// Ignores unknown names, which [`unknown_replaced`] reports.
-    // spec: rule-21
     pub(crate) fn of(rules: &[Rule], extensions: &[Extensions]) -> Self {
         if rules.iter().all(|rule| rule.replaces.is_empty()) {
             return Self::default();
@@ -89,7 +93,6 @@ impl Replacing {
 
 /// An error, with the rule's index, for each name in `replaces` that is not a limiter of the
 /// domain.
-// spec: rule-21
 pub(crate) fn unknown_replaced(rules: &[Rule]) -> Vec<(usize, RuleError)> {
     if rules.iter().all(|rule| rule.replaces.is_empty()) {
         return Vec::new();
@@ -152,9 +155,13 @@ fn covers_value(wide: &ValuePattern, narrow: &ValuePattern) -> bool {
     }
 }
 
-/// Finds `match: path` rules that can never match because an earlier one covers them. Returns
-/// (later, earlier) pairs.
-// spec: rule-23
+/// Finds `match: path` rules that can never match, and returns (later, earlier) pairs for a notice
+/// that names both.
+///
+/// Only the first matching path rule applies. A rule is therefore unreachable if an earlier rule of
+/// its domain has the same keys in the same order, with patterns at least as broad. The search uses
+/// the index, so it costs one match for each rule.
+// defines: rule-23
 pub(crate) fn never_match(rules: &[Rule]) -> Vec<(usize, usize)> {
     let paths = Index::new(rules, is_enabled_path);
     let mut lookups_left = MAX_NEVER_MATCH_COMPARISONS;

@@ -1,4 +1,13 @@
-//! A rule's `cost` and `estimate`: a number, or a weighted sum of attributes. spec: prc-1
+//! Computes a rule's `cost` and `estimate`, its two *prices*, in hits.
+//!
+//! A price is a fixed number, or a sum of attributes times weights. With `{input_tokens: 3,
+//! output_tokens: 0.5}`, a request with 10 and 5 tokens comes to 32.5. A weight may also come from
+//! a lookup, such as a price for each model.
+//!
+//! Values and weights are in millionths, so the sum is exact in trillionths, and is rounded up only
+//! once: to 33 hits here. A request that a lookup does not list gets its highest weight. If a value
+//! is missing, the sum is only a lower bound; see [`Amount`].
+// spec: prc-1
 
 mod read;
 #[cfg(test)]
@@ -60,6 +69,7 @@ pub struct Term {
     factor: Factor,
 }
 
+/// A term's weight: a number, or the name of the lookup that gives it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Factor {
     Fixed(Weight),
@@ -81,14 +91,15 @@ impl Amount {
     pub fn plus(self, other: Amount) -> Amount {
         use Amount::{AtLeast, Exactly};
         match (self, other) {
-            (Exactly(own), Exactly(other)) => Exactly(own.saturating_add(other)),
-            (Exactly(own) | AtLeast(own), Exactly(other) | AtLeast(other)) => {
-                AtLeast(own.saturating_add(other))
+            (Exactly(hits), Exactly(other)) => Exactly(hits.saturating_add(other)),
+            (Exactly(hits) | AtLeast(hits), Exactly(other) | AtLeast(other)) => {
+                AtLeast(hits.saturating_add(other))
             }
         }
     }
 
-    /// The cost of a request; `None` if it pays this estimate.
+    /// The hits to charge; `None` if the request pays its `estimate`, since only a lower bound is
+    /// known and that is not higher.
     pub fn over(self, estimate: u64) -> Option<u64> {
         match self {
             Amount::AtLeast(hits) if hits <= estimate => None,
@@ -110,7 +121,7 @@ pub fn any(table: &RuleTable) -> bool {
 }
 
 impl Price {
-    /// That of a rule.
+    /// The price of this kind among a rule's options.
     pub fn of(extensions: &Extensions, kind: Kind) -> Option<&Price> {
         let prices = extensions.prices.as_ref()?;
         match kind {
@@ -119,7 +130,8 @@ impl Price {
         }
     }
 
-    /// The one that a rule reads before it admits a request.
+    /// The price that a rule reads before it admits a request: its estimate if it reserves, and
+    /// otherwise its cost, unless the charge waits for the response.
     pub fn on_arrival<'e>(rule: &Rule, extensions: &'e Extensions) -> Option<(Kind, &'e Price)> {
         let kind = match (extensions.reserve, &rule.charge) {
             (true, _) => Kind::Estimate,
@@ -178,6 +190,7 @@ pub(crate) fn has_weights(extensions: &Extensions, name: &str) -> bool {
     terms.any(|term| term.attribute == name || term.lookup() == Some(name))
 }
 
+/// Rejects a price on a `concurrency` rule, and a sum on a rule that cannot read attributes.
 pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleError> {
     for (kind, price) in all(extensions) {
         let second = kind.key();
@@ -247,6 +260,8 @@ pub fn of_some_terms(
     sum(table, rule, Kind::Cost, values, counts, invalid).unwrap_or(Amount::Exactly(0))
 }
 
+/// Adds up the terms that `counts` accepts, and passes each attribute that lacks a number to
+/// `invalid`. `None` unless the rule has such a price and it is a sum.
 fn sum(
     table: &RuleTable,
     rule: RuleIdx,
@@ -268,6 +283,7 @@ fn sum(
     let mut is_whole = true;
     for term in terms {
         let text = values.value(term.attribute.as_bytes(), references.next()?);
+        // The lookup, if any, that lacks this request and so gives its highest value.
         let mut unlisted = None;
         let units = match text.value() {
             Some(text) => cost::parse_scaled(text, weight::PLACES),
@@ -287,12 +303,14 @@ fn sum(
                     .or_else(|| highest(table, rule, name))
             }
         };
+        // Only now, so that `references` has advanced past this term.
         if !counts(&term.attribute) {
             continue;
         }
         let unknown = match (units, weight) {
             (None, _) => Some(&*term.attribute),
             (_, None) => term.lookup(),
+            // A partial list may lack its true highest value.
             _ => unlisted
                 .map(String::as_str)
                 .filter(|name| is_partial(table, rule, name)),

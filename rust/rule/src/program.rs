@@ -1,4 +1,8 @@
 //! Compiles each domain into a [`Program`] when the table is built.
+//!
+//! A program lists the rules that a request of the domain has to evaluate, so that the request path
+//! searches as little as possible. It has the `match: request` rules, and a shortcut for the common
+//! descriptor that has a single entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,7 +79,7 @@ impl Program {
         let found = match &*self.by_key {
             // Keys are short, so a loop is faster than a call of `memcmp`.
             [only] if only.key.len() == key.len() && only.key.iter().eq(key) => only,
-            all => &all[all.binary_search_by(|each| (*each.key).cmp(key)).ok()?],
+            all => &all[all.binary_search_by(|group| (*group.key).cmp(key)).ok()?],
         };
         Some(&found.rules)
     }
@@ -110,7 +114,9 @@ impl Programs {
             by_domain.insert(domain.as_bytes().into(), Arc::new(program));
         }
         Programs {
-            any_requests: by_domain.values().any(|each| each.has_request_rules()),
+            any_requests: by_domain
+                .values()
+                .any(|program| program.has_request_rules()),
             has_only_requests: rules.iter().all(|rule| rule.matching == Matching::Request),
             by_domain,
         }

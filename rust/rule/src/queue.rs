@@ -1,4 +1,8 @@
-//! The option `queue`. See `docs/spec/queues.md`.
+//! The option `queue`, under which a request waits for a slot or for quota instead of being denied.
+//!
+//! The waiting itself happens in other crates. This module parses and validates the option, ranks a
+//! request's queues so that every member takes them in the same order, and finds a request's
+//! *tenant*: the value of `fair_by`, among whose values a queue takes turns.
 
 use crate::attributes::value::Values;
 use crate::bindings::UNBOUND;
@@ -40,7 +44,7 @@ impl Queue {
         })
     }
 
-    /// Makes it one of a rule's options.
+    /// Stores this queue in a rule's options.
     pub fn add_to(self, fair_by: Option<String>, extensions: &mut Extensions) {
         extensions.queue_fair_by = fair_by;
         extensions.queue_size = Some(self.size);
@@ -48,45 +52,54 @@ impl Queue {
     }
 }
 
-/// Where a rule's queue comes among those of its kind. spec: que-5
+/// A number by which a request sorts its queues of one kind (rates, or slots). The lowest comes
+/// first.
 ///
-/// A request keeps its earlier turns while it waits, so a client's own limit must come before one
-/// that it shares. A rule is known to be shared if its tenants are the keys of another queue, or if
-/// its key is a constant. Otherwise the least rate that any of its keys can have decides.
+/// A request keeps its earlier turns while it waits, so a client's own limit must come before a
+/// limit that it shares. The number has three fields, from the most significant:
 ///
-/// Several rates can share one key among the same tenants, such as a vendor's calls and tokens. The
-/// one that holds most comes first, since a turn that is kept uses up the least of it.
+/// 1. Bit 63 is set if the rule is known to be shared: its tenants are the keys of another queue,
+///    or its key is a constant.
+/// 2. Bits 4 to 62 hold the least rate that any of its keys can have. Several rates can share one
+///    key among the same tenants, such as a vendor's calls and tokens, and all of them then count
+///    as the least.
+/// 3. Bits 0 to 3 count the rates of that group with a larger limit. The largest comes first, since
+///    a turn that is kept uses up the least of it.
 ///
-/// `template` gives the text from which nginx makes a rule's descriptor, by its position.
+/// For example, an unshared rule of 5 slots has the rank 5 * 16 = 80.
+///
+/// `template` gives the text from which nginx makes an entry of a rule's descriptor, by its
+/// position.
+// spec: que-5
 pub fn rank<'t>(
     table: &RuleTable,
-    at: RuleIdx,
+    index: RuleIdx,
     template: impl Fn(RuleIdx, usize) -> Option<&'t str>,
 ) -> u64 {
     const SHARED: u64 = 1 << 63;
-    const PLACES: u64 = 16;
-    let Some(rule) = table.rule(at) else {
+    const POSITIONS: u64 = 16;
+    let Some(rule) = table.rule(index) else {
         return 0;
     };
     let mut least = least_daily(rule);
-    let is_constant = |(position, own): (usize, &DescriptorPattern)| {
-        own.value == ValuePattern::Any
-            && template(at, position).is_some_and(|text| !text.contains('$'))
+    let is_constant = |(position, part): (usize, &DescriptorPattern)| {
+        part.value == ValuePattern::Any
+            && template(index, position).is_some_and(|text| !text.contains('$'))
     };
     let mut is_shared =
         !rule.descriptors.is_empty() && rule.descriptors.iter().enumerate().all(is_constant);
     let mut larger = 0;
-    if let Some(tenants) = fair_by(table.extensions(at)) {
+    if let Some(tenants) = fair_by(table.extensions(index)) {
         // In nginx it is a variable, whose name is a descriptor's by default.
         let key = tenants.trim_start_matches('$').as_bytes();
-        for (other_at, other) in (0..=RuleIdx::MAX).zip(table.rules()) {
-            let options = table.extensions(other_at);
+        for (other_index, other) in (0..=RuleIdx::MAX).zip(table.rules()) {
+            let options = table.extensions(other_index);
             if other.domain != rule.domain || Queue::of(options).is_none() {
                 continue;
             }
             let mut parts = other.descriptors.iter().enumerate();
-            is_shared |= parts.any(|(position, own)| {
-                own.key == key || template(other_at, position) == Some(tenants)
+            is_shared |= parts.any(|(position, part)| {
+                part.key == key || template(other_index, position) == Some(tenants)
             });
             let are_rates = !rule.is_concurrency() && !other.is_concurrency();
             if are_rates
@@ -98,7 +111,9 @@ pub fn rank<'t>(
             }
         }
     }
-    u64::from(is_shared) * SHARED + least.min(SHARED / PLACES - 1) * PLACES + larger.min(PLACES - 1)
+    u64::from(is_shared) * SHARED
+        + least.min(SHARED / POSITIONS - 1) * POSITIONS
+        + larger.min(POSITIONS - 1)
 }
 
 /// The least that any of a rule's keys can have: slots, or thousandths of a hit a day.
@@ -111,20 +126,21 @@ fn least_daily(rule: &Rule) -> u64 {
         Some(IN_FLIGHT_NS) => u128::from(rate.hits),
         _ => u128::from(rate.hits).saturating_mul(DAY_NS * 1_000) / u128::from(rate.per_ns.max(1)),
     };
-    let tiers = rule.tiers.iter().flat_map(|tiers| tiers.all());
-    let rates = tiers.filter(|tier| tier.is_finite()).map(|tier| tier.rate);
+    let tiers = rule.all_tiers().filter(|tier| tier.is_finite());
+    let rates = tiers.map(|tier| tier.rate);
     let least = rates.map(daily).fold(daily(rule.rate), u128::min);
     least.try_into().unwrap_or(u64::MAX)
 }
 
-/// Who a waiter takes turns as: a hash of its value of `fair_by`. spec: que-12
+/// The party as which a waiting request takes turns: a hash of its value of `fair_by`.
+// spec: que-12
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tenant(u32);
 
 impl Tenant {
     /// The length of the hash.
     pub const BITS: u32 = 26;
-    /// That of all waiters without a value.
+    /// The tenant of all requests without a value.
     pub const NONE: Tenant = Tenant(0);
 
     /// The tenant with this value. All members that share counters agree on it.
@@ -136,7 +152,7 @@ impl Tenant {
         Tenant::from_bits(key.a)
     }
 
-    /// That of a request under a rule.
+    /// The tenant of a request under a rule.
     pub fn of_request(
         table: &RuleTable,
         hasher: &KeyHasher,
@@ -146,7 +162,7 @@ impl Tenant {
         let Some(name) = fair_by(table.extensions(rule)) else {
             return Tenant::NONE;
         };
-        let bindings = table.step(rule).and_then(|own| own.bindings.as_ref());
+        let bindings = table.step(rule).and_then(|step| step.bindings.as_ref());
         let attribute = bindings.map_or(UNBOUND, |bindings| bindings.fair_by);
         let value = values.value(name.as_bytes(), attribute).value();
         Tenant::of(hasher, value.unwrap_or_default())
@@ -265,6 +281,7 @@ pub fn check_size(extensions: &Extensions) -> Result<(), RuleError> {
     Ok(())
 }
 
+/// Rejects the options that cannot be combined with a queue for a rate.
 pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleError> {
     check_size(extensions)?;
     if !is_for_rate(rule, extensions) {

@@ -1,7 +1,18 @@
 //! Parses and prints rates (`100r/s`, `0.5r/s`, `100/min`, `10r/30s`), and parses error budgets
 //! (`1%`, `50bps`).
 //!
-//! A rate is an exact ratio of integers. Converting it to a limit rounds down and cannot overflow.
+//! A rate is a count and a period, separated by `/` or ` per `, as in `100 requests per hour`.
+//!
+//! - The count is a decimal number of at most 18 digits. It may be followed by `k`, `M`, `G` or
+//!   `T`, which are powers of 1,000, and by a noun such as `r`, `hits`, `tokens` or `B`, which is
+//!   ignored.
+//! - The period is a unit or a whole duration.
+//! - `rps`, `qps`, `rpm`, `qpm`, `rph` and `rpd` abbreviate the noun and the period.
+//!
+//! A [`Rate`] is an exact ratio of integers, so nothing is rounded until it is converted to a
+//! limit. That conversion rounds down and cannot overflow. A rate of zero is rejected, because
+//! `mode=disabled`, `mode=deny` and `mode=unlimited` say what was meant.
+// defines: rule-1
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,7 +25,6 @@ use crate::limits::{MAX_ERROR_BUDGET_PPM, MAX_RATE_DIGITS, MAX_WINDOW_NS, MIN_BU
 use crate::scalar::{Decimal, is_digits};
 
 /// Units of a rate with their length in nanoseconds.
-// spec: rule-1
 const UNITS: [(&str, u64); 7] = [
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
@@ -58,6 +68,8 @@ impl Rate {
         self.period().map_or(self.per_ns, |period| period.unit_ns)
     }
 
+    /// Recovers the unit from `per_ns`, for printing: 5 hits per 10 s is the unit `s` with a power
+    /// of 1, and prints as `0.5r/s`. `None` if the period was a duration such as `30s`.
     fn period(&self) -> Option<Period> {
         // No unit is a power of ten times another one, so at most one fits.
         for (unit, unit_ns) in UNITS {
@@ -98,28 +110,8 @@ impl Rate {
         let ns = self.per_ns.div_ceil(self.hits.max(1));
         ns.div_ceil(1_000_000).saturating_mul(1_000_000)
     }
-}
 
-fn gcd(mut a: u64, mut b: u64) -> u64 {
-    while b != 0 {
-        let rest = a % b;
-        a = b;
-        b = rest;
-    }
-    a
-}
-
-impl FromStr for Rate {
-    type Err = RuleError;
-
-    fn from_str(text: &str) -> Result<Self, RuleError> {
-        Rate::parse_with_period(text).map(|(rate, _)| rate)
-    }
-}
-
-impl Rate {
     /// Parses a rate and also returns its period as written, which is the default window.
-    // spec: rule-1
     pub(crate) fn parse_with_period(text: &str) -> Result<(Rate, u64), RuleError> {
         let malformed = |why: &str| RuleError::Malformed {
             setting: "rate",
@@ -165,6 +157,33 @@ impl Rate {
             Some(hits) if hits == 0 || !has_period => Ok(Rate { hits, per_ns }),
             _ => text.parse(),
         }
+    }
+
+    /// Prints it with the period that it was written with, as `3r/70d` rather than `0.3r/w`.
+    pub(crate) fn text_over(self, period_ns: u64) -> String {
+        if period_ns == self.unit_ns() {
+            return self.to_string();
+        }
+        let power = (self.per_ns / period_ns).checked_ilog10().unwrap_or(0);
+        let digits = self.hits;
+        format!("{}r/{}", Shifted { digits, power }, DurationText(period_ns))
+    }
+}
+
+fn gcd(mut a: u64, mut b: u64) -> u64 {
+    while b != 0 {
+        let rest = a % b;
+        a = b;
+        b = rest;
+    }
+    a
+}
+
+impl FromStr for Rate {
+    type Err = RuleError;
+
+    fn from_str(text: &str) -> Result<Self, RuleError> {
+        Rate::parse_with_period(text).map(|(rate, _)| rate)
     }
 }
 
@@ -240,18 +259,6 @@ pub(crate) fn bounded_period(rate: Rate, period_ns: u64) -> Result<u64, RuleErro
     })
 }
 
-impl Rate {
-    /// Prints it with the period that it was written with, as `3r/70d` rather than `0.3r/w`.
-    pub(crate) fn text_over(self, period_ns: u64) -> String {
-        if period_ns == self.unit_ns() {
-            return self.to_string();
-        }
-        let power = (self.per_ns / period_ns).checked_ilog10().unwrap_or(0);
-        let digits = self.hits;
-        format!("{}r/{}", Shifted { digits, power }, DurationText(period_ns))
-    }
-}
-
 /// Prints `digits` divided by ten to this `power`.
 struct Shifted {
     digits: u64,
@@ -282,8 +289,12 @@ impl fmt::Display for Rate {
     }
 }
 
-/// Parses `1%`, `0.5%`, `100bps` or `10000ppm` into parts per million.
-// spec: rule-7
+/// Parses a rule's `error_budget` into parts per million: `1%`, `100bps` and `10000ppm` are all
+/// 10,000. The range is 0 to 100%, in steps of 1 ppm.
+///
+/// A rule without the option takes the member's `target_err_bps`, or else 1%. A written value
+/// always takes precedence, even if it is 1%, which `Extensions::error_budget_explicit` records.
+// defines: rule-7
 pub(crate) fn parse_ppm(text: &str) -> Result<u32, RuleError> {
     let setting = "error_budget";
     let malformed = |why: &str| RuleError::Malformed {

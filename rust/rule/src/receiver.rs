@@ -1,4 +1,8 @@
-//! The section `events` of a policy: where events are posted. spec: evt-7
+//! The section `events` of a policy, which names the webhook to which events are posted.
+//!
+//! This module reads and prints the section. A webhook's URL often holds a secret, so errors and
+//! `Debug` show at most its scheme, host and port.
+// spec: evt-7
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,6 +24,8 @@ pub struct Receiver {
 }
 
 impl Receiver {
+    /// A receiver without a token or certificates of its own.
+    ///
     /// # Errors
     /// What is wrong with the URL, without repeating it.
     pub fn new(url: &str) -> Result<Receiver, &'static str> {
@@ -33,12 +39,13 @@ impl Receiver {
         }
     }
 
-    /// That of a policy.
+    /// The receiver of the policy that has these attributes. It is stored with them because the
+    /// released `Policy` cannot gain a field.
     pub fn of(attributes: &Attributes) -> Option<&Receiver> {
         attributes.receiver.as_deref()
     }
 
-    /// Makes it that of a policy.
+    /// Makes this the receiver of the policy that has these attributes.
     pub fn add_to(self, attributes: &mut Attributes) {
         attributes.receiver = Some(self.into());
     }

@@ -1,8 +1,36 @@
-//! Translates a container registry's `[api.rate_limit]` TOML block into a policy.
+//! Translates the rate-limit block of a container registry's own configuration into a policy.
 //!
-//! The result is a `client_ip` attribute and four ordinary token-bucket rules: a global and a
-//! per-client one for `/v2/*` and `/auth/*`, and the same pair for `/admin/*`. It can be printed as
-//! YAML and loaded again.
+//! A rule file whose name ends in `.toml` is parsed as this block:
+//!
+//! ```text
+//! [api.rate_limit]
+//! enabled = true
+//! global_rps = 500.0
+//! per_ip_rps = 50.0
+//! burst = 100
+//! trusted_proxies = ["127.0.0.1", "::1"]
+//! ```
+//!
+//! The keys are at the top level or in `[api.rate_limit]`, in which case other tables are ignored.
+//! All are optional, and default to the values above, except that `trusted_proxies` defaults to
+//! none. Unknown keys are rejected, as are quoted numbers and booleans. Rates are positive
+//! decimals, used without rounding. All errors are reported together, with line and column. A file
+//! of more than 8,000,000 tokens is rejected before it is parsed.
+//!
+//! The block expands to the attribute `client_ip`, which is a `client_address` with these proxies
+//! and full addresses, and to four token buckets of capacity `burst` in the domain `registry`:
+//!
+//! | Rule | Key | Rate | Paths |
+//! |---|---|---|---|
+//! | `registry_global` | None | `global_rps` | `/v2/*`, `/auth/*` |
+//! | `registry_per_ip` | `client_ip` | `per_ip_rps` | `/v2/*`, `/auth/*` |
+//! | `admin_global` | None | `global_rps` | `/admin/*` |
+//! | `admin_per_ip` | `client_ip` | `per_ip_rps` | `/admin/*` |
+//!
+//! `enabled = false` disables all four. Denials of the first two have the header and the JSON error
+//! that registry clients expect, and the others a plain JSON error. All log `rate limit exceeded`
+//! with `client_ip` and `path`. `gabiond check --expand FILE` prints the equivalent policy file.
+// defines: attr-11, attr-12
 
 use crate::attributes::{Attribute, Attributes, Derivation, Glob, Networks};
 use crate::condition::{Alternative, Clause, Test};
@@ -10,8 +38,8 @@ use crate::denial::Denial;
 use crate::duration::shorten;
 use crate::error::{Place, RuleError};
 use crate::log_line::LogLine;
+use crate::policy::Policy;
 use crate::policy::attributes::read_networks;
-use crate::policy::document::Policy;
 use crate::policy::error::PolicyError;
 use crate::policy::reader::{MapReader, Problems};
 use crate::policy::toml;
@@ -48,7 +76,6 @@ const ADMIN_BODY: &str = r#"{"error":"rate limit exceeded"}"#;
 ///
 /// # Errors
 /// Every error found, each with its location.
-// spec: attr-11, attr-12
 pub fn parse(file: &str, text: &str) -> Result<Policy, Vec<PolicyError>> {
     let root = toml::parse(file, text)?;
     let problems = Problems::new(file);
@@ -156,7 +183,6 @@ fn read(map: &mut MapReader<'_, '_>, text: &str, problems: &Problems) -> Option<
 
 /// Returns false, and reports an error, if a value is quoted. Other programs that read the same
 /// file would reject a string there.
-// spec: attr-12
 fn check_unquoted(map: &mut MapReader<'_, '_>, text: &str, key: &'static str, like: &str) -> bool {
     let quoted = map
         .node(key)
@@ -173,7 +199,6 @@ fn check_unquoted(map: &mut MapReader<'_, '_>, text: &str, key: &'static str, li
 }
 
 /// Reads a number of requests per second and returns it as a rate, without rounding.
-// spec: attr-12
 fn rate(map: &mut MapReader<'_, '_>, key: &'static str, default: &str) -> Option<String> {
     let written = map.text(key);
     if written.is_none() && map.node(key).is_some() {
@@ -252,7 +277,6 @@ fn attributes(trusted: Networks, block: &Block) -> Result<Attributes, RuleError>
 
 /// Builds the four rules. Errors are reported at the key that caused them, and only for the first
 /// two rules, since the `/admin` rules have the same numbers.
-// spec: attr-12
 fn rules(block: &Block, map: &MapReader<'_, '_>) -> Option<Vec<Rule>> {
     let api = ["/v2/*", "/auth/*"].as_slice();
     let admin = ["/admin/*"].as_slice();

@@ -27,7 +27,6 @@ pub struct Entries<'e> {
     /// The keys and values, as they are hashed into a counter key.
     pub entries: &'e [(&'e [u8], &'e [u8])],
     /// Whether `path` may include a query string, which conditions ignore.
-    // spec: pol-10
     pub has_query: bool,
 }
 
@@ -42,8 +41,11 @@ impl Values for Entries<'_> {
     }
 }
 
-/// Strips the query and fragment from a path, for adapters whose paths include them.
-// spec: pol-10
+/// Cuts a path at its first `?` or `#`.
+///
+/// Envoy's `:path` includes the query, so gabiond cuts `path` for conditions, captures and the keys
+/// of `match: request` rules. nginx does not, because a `?` in `$uri` is a decoded `%3F`.
+// defines: pol-10
 #[inline]
 pub fn without_query(path: &[u8]) -> &[u8] {
     let end = path.iter().position(|byte| matches!(byte, b'?' | b'#'));
@@ -58,7 +60,7 @@ pub struct KnownFlags(ArrayVec<(FlagIdx, Option<Share>), MAX_FLAGS>);
 impl KnownFlags {
     /// What a flag is set to. Only the first call for each flag calls `ask`.
     pub fn get(&mut self, index: FlagIdx, ask: impl FnOnce() -> Option<Share>) -> Option<Share> {
-        if let Some((_, set)) = self.0.iter().find(|(at, _)| *at == index) {
+        if let Some((_, set)) = self.0.iter().find(|(flag, _)| *flag == index) {
             return *set;
         }
         let set = ask();
@@ -196,7 +198,8 @@ pub struct Aside {
     replacing: SmallVec<[RuleIdx; MAX_STANDING]>,
     /// Rules with `last`.
     lasts: SmallVec<[RuleIdx; MAX_STANDING]>,
-    /// Those of them that only might apply, since they lack a lookup's entries.
+    /// The rules in either list that only might apply, since a lookup that they read has not
+    /// loaded.
     awaited: Vec<RuleIdx>,
 }
 
@@ -231,13 +234,14 @@ impl Aside {
         self.awaited.clear();
     }
 
-    /// Whether one of its rules displaces `other`, given that it names or precedes that.
-    fn holds_against(&self, table: &RuleTable, own: RuleIdx, other: RuleIdx) -> bool {
-        if !self.awaited.contains(&own) {
+    /// Whether the rule `by` displaces `other`, given that it replaces or precedes `other`. A rule
+    /// that only might apply displaces only the rules that may be stricter than itself.
+    fn holds_against(&self, table: &RuleTable, by: RuleIdx, other: RuleIdx) -> bool {
+        if !self.awaited.contains(&by) {
             return true;
         }
-        let rules = table.rule(own).zip(table.rule(other));
-        rules.is_some_and(|(own, other)| lists::may_spare(own, other))
+        let rules = table.rule(by).zip(table.rule(other));
+        rules.is_some_and(|(rule, other)| lists::may_spare(rule, other))
     }
 
     #[cold]
@@ -353,7 +357,11 @@ impl RuleTable {
     }
 
     /// Whether another rule's `replaces` or `last` displaces this one, and which.
-    // spec: rule-21, pol-5
+    ///
+    /// When a rule with `last: true` applies and is not itself replaced, all later rules of its
+    /// domain are skipped for the request, whatever their `match`.
+    // defines: pol-5
+    // spec: rule-21
     pub fn stands_aside(&self, aside: &Aside, index: RuleIdx) -> Option<Dropped> {
         if let Some(by) = self.replaced_by(aside, index) {
             return Some(Dropped::Replaced(by));

@@ -1,9 +1,12 @@
 //! Selects the `match: request` rules that can apply to a request.
 //!
+//! A domain's rules are evaluated in configuration order for each set of attributes. Up to
+//! `MAX_REQUEST_RULES` (256), all of them are evaluated, so that metrics can count why each was
+//! skipped. A larger domain uses this index, and metrics do not record the rules that it excludes.
+//!
 //! A rule that requires an attribute to have an exact value or a prefix, in its descriptors or in a
-//! single `only_if` alternative, is indexed by that value. Other rules are always candidates. The
-//! index is used only for domains with more than `MAX_REQUEST_RULES` such rules; smaller ones are
-//! scanned in full.
+//! single `only_if` alternative, is indexed by that value. Other rules are always candidates.
+// defines: pol-2
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +40,6 @@ pub(crate) struct DomainIndex {
 
 impl DomainIndex {
     /// Indexes each rule by the requirement that it shares with the fewest other rules.
-    // spec: pol-2
     pub(crate) fn new(indices: &[RuleIdx], all: &[Rule], steps: &[Step]) -> Self {
         let rules = &Vec::from_iter(indices.iter().map(|&index| {
             let at = usize::from(index);

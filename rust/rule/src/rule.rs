@@ -7,7 +7,7 @@
 use std::fmt;
 
 pub use crate::algorithm::{Algorithm, Sliding};
-use crate::condition::{Alternative, Shown};
+use crate::condition::{Alternative, Clause, Shown};
 use crate::control::{Switch, flag_name, limiter_name};
 use crate::denial::Denial;
 use crate::error::Place;
@@ -15,7 +15,7 @@ use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::log_line::LogLine;
 use crate::pace::Pace;
 use crate::rate::Rate;
-use crate::tier::{ChargeAfter, Tiers};
+use crate::tier::{ChargeAfter, Tier, Tiers};
 
 /// What a rule does with its verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -29,8 +29,16 @@ pub enum Mode {
     Disabled,
     /// Deny whatever matches, count nothing.
     DenyAll,
-    /// Admit whatever matches and count nothing. Except with `match: request`, the descriptor is
-    /// also exempt from `match: all` and `match: path` rules that are at least as broad.
+    /// Admit whatever matches and count nothing.
+    ///
+    /// With `match: all` or `match: path`, the descriptor is also exempt from every rule that
+    /// matches all the values that this rule does. Narrower rules still apply. For example, an
+    /// unlimited `user=admin` is exempt from a limit on `user`. If the rule has a flag, it exempts
+    /// only the keys that pass its flag test.
+    ///
+    /// With `match: request`, the rule exempts a request only through `replaces` and `last`, and
+    /// never appears in response headers.
+    // defines: rule-20, pol-19
     Unlimited,
 }
 
@@ -56,17 +64,33 @@ impl Mode {
 }
 
 /// How a rule is matched against descriptors.
-// spec: rule-10, rule-19
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Matching {
-    /// The order of a descriptor's entries does not matter, and every rule that matches applies.
+    /// The default. The rule matches a descriptor of its domain that has the same keys, in any
+    /// order, if every value matches. Every rule that matches applies, in configuration order, with
+    /// no cap on their number or on the length of a value. A disabled rule never matches.
+    ///
+    /// The cost is one ordered lookup for each combination of exact, any and prefix lengths over
+    /// the same keys, however many rules there are. More than 256 combinations are a configuration
+    /// error.
+    // defines: rule-10
     #[default]
     All,
-    /// The entries must be in the rule's order. Of a domain's rules that match by path, only the
-    /// first that matches applies to a descriptor.
+    /// The entries must also be in the rule's order. Of a domain's path rules, only the first that
+    /// matches applies, so rules listed from most to least specific give each descriptor one limit.
+    /// Rules with [`Matching::All`] apply as well.
+    ///
+    /// The first match wins whatever its mode, so a dry run beside an enforced path rule needs
+    /// `match: all`.
+    // defines: rule-19
     Path,
-    /// The keys are picked from a request's attributes, and other attributes are ignored. Every
-    /// rule that applies is evaluated.
+    /// The rule picks its key from a request's attributes. Every rule that applies is evaluated.
+    ///
+    /// It names 0 to 32 attributes in `descriptors` and ignores the rest. With none, it has a
+    /// single counter. It applies only if each of them is present and matches its pattern. The
+    /// values are hashed like a descriptor's, so a rule that matches descriptors and has the same
+    /// identity has the same counters.
+    // defines: pol-3
     Request,
 }
 
@@ -94,9 +118,12 @@ pub enum ValuePattern {
 }
 
 impl ValuePattern {
-    /// Parses a pattern: `*` matches anything, `abc*` is a prefix, and other text is exact. A
-    /// literal trailing star is written `\*`, and backslashes before a trailing star are doubled.
-    // spec: rule-9
+    /// Parses a pattern: `*` matches anything, `abc*` is a prefix, and other text is exact.
+    ///
+    /// Only a trailing star is a wildcard. A literal trailing star is written `\*`, and literal
+    /// backslashes directly before a trailing star are doubled: `a\\*` is the prefix `a\`. The
+    /// empty text matches only the empty value. Values are bytes, and need not be UTF-8.
+    // defines: rule-9
     pub fn parse(text: &[u8]) -> ValuePattern {
         let Some(body) = text.strip_suffix(b"*") else {
             return ValuePattern::Exact(text.to_vec());
@@ -165,7 +192,10 @@ pub struct DescriptorPattern {
 }
 
 /// The value under which a request is counted when its own is absent or not in a known set.
-// spec: pol-6
+///
+/// With `known` (at most 4,096 values), every value that a client invents shares the fallback's
+/// counter. A fallback requires `match: request`, and excludes a `value` pattern on the same entry.
+// defines: pol-6
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Fallback {
     /// The substitute value.
@@ -224,11 +254,14 @@ pub struct Rule {
     pub algorithm: Algorithm,
     /// What happens with the verdict.
     pub mode: Mode,
-    /// Whether response metadata lists what is over the limit; with [`Mode::DryRun`] only. Part of
-    /// neither identity nor digest.
+    /// Set by `mode: quota`, which is a [`Mode::DryRun`] whose violations are also listed in the
+    /// response metadata. It has the identity and the digest of a dry run, and nginx treats it as
+    /// one.
     pub quota: bool,
-    /// Keys of the descriptor whose values have metric series of their own. Part of neither
-    /// identity nor digest.
+    /// Keys of the descriptor whose values vary and are not shared. Each combination of their
+    /// values gets a metric series of its own, up to a cap. nginx has no such series. Part of
+    /// neither identity nor digest.
+    // defines: rule-32
     pub metric_values: Vec<String>,
     /// How members share the limit.
     pub pace: Pace,
@@ -277,9 +310,8 @@ impl Rule {
 
     /// The smallest limit above 0 among the rule and its tiers; 1 with `limit_from`.
     pub fn limit_min(&self) -> u32 {
-        let tiers = self.tiers.as_ref().map_or(&[][..], Tiers::all);
-        let smallest = tiers
-            .iter()
+        let smallest = self
+            .all_tiers()
             .map(|tier| tier.limit)
             .filter(|limit| *limit > 0)
             .fold(self.algorithm.limit(), u32::min);
@@ -295,6 +327,31 @@ impl Rule {
         self.tiers.as_ref()?.limit_from()
     }
 
+    /// The rule's tiers, sorted by value. Empty if the rule has none.
+    #[inline]
+    pub(crate) fn all_tiers(&self) -> std::slice::Iter<'_, Tier> {
+        self.tiers.as_ref().map_or(&[][..], Tiers::all).iter()
+    }
+
+    /// The flag test inside `charge`, which decides whether the charge waits for the response.
+    #[inline]
+    pub(crate) fn charge_switch(&self) -> Option<&Switch> {
+        self.charge.as_ref()?.switch.as_ref()
+    }
+
+    /// Every clause of `only_if`, and then of `except_if`.
+    pub(crate) fn clauses(&self) -> impl Iterator<Item = &Clause> {
+        let alternatives = self.only_if.iter().chain(&self.except_if);
+        alternatives.flat_map(|alternative| &alternative.clauses)
+    }
+
+    /// The entries of the rule's descriptor in canonical order, which is a stable sort by key.
+    pub(crate) fn sorted_descriptors(&self) -> Vec<&DescriptorPattern> {
+        let mut sorted = Vec::from_iter(&self.descriptors);
+        sorted.sort_by(|a, b| a.key.cmp(&b.key));
+        sorted
+    }
+
     /// Whether the rule has no conditions, flag or tiers.
     pub(crate) fn is_plain(&self) -> bool {
         let unconditional = self.only_if.is_empty() && self.except_if.is_empty();
@@ -305,63 +362,7 @@ impl Rule {
     pub fn describe(&self) -> String {
         self.to_string()
     }
-}
 
-impl fmt::Display for Rule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} domain={}", self.name, self.domain)?;
-        if self.limiter != self.name {
-            write!(f, " limiter={}", self.limiter)?;
-        }
-        f.write_str(" [")?;
-        for (i, d) in self.descriptors.iter().enumerate() {
-            let comma = if i == 0 { "" } else { ", " };
-            let key = String::from_utf8_lossy(&d.key);
-            write!(
-                f,
-                "{comma}{key}={}{}",
-                String::from_utf8_lossy(&d.value.text()),
-                if d.shared { " (shared)" } else { "" }
-            )?;
-            if let Some(fallback) = &d.fallback {
-                write!(f, " or {}", String::from_utf8_lossy(&fallback.value))?;
-            }
-        }
-        f.write_str("]")?;
-        // These modes do not use their rate.
-        if self.is_concurrency() {
-            write!(f, " concurrency={}", self.algorithm.limit())?;
-        } else if !matches!(self.mode, Mode::DenyAll | Mode::Unlimited) {
-            write!(f, " rate={}", self.rate_text())?;
-            self.algorithm.write_settings(f, self.full_limit())?;
-        }
-        if let Some(cardinality) = self.cardinality {
-            write!(f, " cardinality={cardinality}")?;
-        }
-        write!(f, " mode={}", self.mode_word())?;
-        if self.pace != Pace::Fast {
-            write!(f, " pace={}", self.pace.word())?;
-        }
-        if let Some(members) = self.pace.members() {
-            write!(f, " members={members}")?;
-        }
-        if self.matching != Matching::All {
-            write!(f, " match={}", self.matching.word())?;
-        }
-        if !self.replaces.is_empty() {
-            write!(f, " replaces={}", self.replaces.join(","))?;
-        }
-        if self.error_budget_ppm != DEFAULT_ERROR_BUDGET_PPM {
-            write!(f, " error_budget={}ppm", self.error_budget_ppm)?;
-        }
-        if !self.metric_values.is_empty() {
-            write!(f, " metric_values={}", self.metric_values.join(","))?;
-        }
-        self.fmt_optional(f)
-    }
-}
-
-impl Rule {
     /// [`Rule::full_limit`], saturated.
     pub fn reported_limit(&self) -> u32 {
         u32::try_from(self.full_limit()).unwrap_or(u32::MAX)
@@ -414,5 +415,59 @@ impl Rule {
             }
         }
         Ok(())
+    }
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} domain={}", self.name, self.domain)?;
+        if self.limiter != self.name {
+            write!(f, " limiter={}", self.limiter)?;
+        }
+        f.write_str(" [")?;
+        for (position, entry) in self.descriptors.iter().enumerate() {
+            let comma = if position == 0 { "" } else { ", " };
+            let key = String::from_utf8_lossy(&entry.key);
+            write!(
+                f,
+                "{comma}{key}={}{}",
+                String::from_utf8_lossy(&entry.value.text()),
+                if entry.shared { " (shared)" } else { "" }
+            )?;
+            if let Some(fallback) = &entry.fallback {
+                write!(f, " or {}", String::from_utf8_lossy(&fallback.value))?;
+            }
+        }
+        f.write_str("]")?;
+        // These modes do not use their rate.
+        if self.is_concurrency() {
+            write!(f, " concurrency={}", self.algorithm.limit())?;
+        } else if !matches!(self.mode, Mode::DenyAll | Mode::Unlimited) {
+            write!(f, " rate={}", self.rate_text())?;
+            self.algorithm.write_settings(f, self.full_limit())?;
+        }
+        if let Some(cardinality) = self.cardinality {
+            write!(f, " cardinality={cardinality}")?;
+        }
+        write!(f, " mode={}", self.mode_word())?;
+        if self.pace != Pace::Fast {
+            write!(f, " pace={}", self.pace.word())?;
+        }
+        if let Some(members) = self.pace.members() {
+            write!(f, " members={members}")?;
+        }
+        if self.matching != Matching::All {
+            write!(f, " match={}", self.matching.word())?;
+        }
+        if !self.replaces.is_empty() {
+            write!(f, " replaces={}", self.replaces.join(","))?;
+        }
+        if self.error_budget_ppm != DEFAULT_ERROR_BUDGET_PPM {
+            write!(f, " error_budget={}ppm", self.error_budget_ppm)?;
+        }
+        if !self.metric_values.is_empty() {
+            write!(f, " metric_values={}", self.metric_values.join(","))?;
+        }
+        self.fmt_optional(f)
     }
 }

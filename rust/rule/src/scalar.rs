@@ -16,9 +16,11 @@ pub fn parse_bool(text: &str) -> Option<bool> {
 
 /// Parses a size such as `4096`, `64k`, `64Mi`, `64 MB` or `1.5GiB`.
 ///
-/// Units ignore case and are always powers of 1,024, as in nginx. The result is rounded down to
-/// whole bytes. Returns `None` for any other text and for sizes above `u64::MAX`.
-// spec: rule-35
+/// The unit is `k`, `m`, `g` or `t`, optionally followed by `b`, `i` or `ib`. Units ignore case and
+/// are always powers of 1,024, as in nginx. As in counts and durations, `_` may group digits. The
+/// result is rounded down to whole bytes. Returns `None` for any other text and for sizes above
+/// `u64::MAX`.
+// defines: rule-35
 pub fn parse_size_bytes(text: &str) -> Option<u64> {
     let (number, unit) = Decimal::split(text.trim())?;
     let shift = match unit.to_ascii_lowercase().as_str() {
@@ -74,7 +76,8 @@ impl Decimal {
     }
 }
 
-/// The word closest to `text` by edit distance, if it is close enough to suggest a typo.
+/// The word closest to `text` by edit distance, if it is close enough to suggest a typo: one edit
+/// for each three characters of the word. Case is ignored, and `-` in `text` is read as `_`.
 pub fn nearest<'w>(text: &str, words: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
     if text.len() > 64 {
         return None;

@@ -1,4 +1,7 @@
-//! Finds bans that one client can bring on everybody.
+//! Warns about a `ban` on a counter that many clients share.
+//!
+//! If a rule counts only by what is requested, such as `path`, one client can exceed the limit and
+//! get everybody banned.
 
 use crate::error::{Notice, NoticeKind};
 use crate::rule::{DescriptorPattern, Rule};
@@ -23,10 +26,11 @@ const OF_RESOURCE: [&str; 14] = [
 
 /// Whether all clients of a resource have the same value of this attribute.
 pub fn is_of_resource(name: &[u8]) -> bool {
-    OF_RESOURCE.iter().any(|own| own.as_bytes() == name)
+    OF_RESOURCE.iter().any(|known| known.as_bytes() == name)
 }
 
-/// Whether some counter of the rule is one for many clients.
+/// Whether some counter of the rule is shared by many clients. That is so if every entry of its key
+/// is `shared`, has a fallback, or describes the resource.
 pub fn has_shared_counter(rule: &Rule) -> bool {
     rule.descriptors.iter().all(|part: &DescriptorPattern| {
         part.shared || part.fallback.is_some() || is_of_resource(&part.key)
@@ -35,9 +39,5 @@ pub fn has_shared_counter(rule: &Rule) -> bool {
 
 /// The warning about a `ban` on such a rule.
 pub fn notice(rule: &Rule) -> Notice {
-    Notice {
-        rule: rule.name.clone(),
-        place: rule.place.clone(),
-        kind: NoticeKind::SharedBan,
-    }
+    Notice::about(rule, NoticeKind::SharedBan)
 }

@@ -1,12 +1,14 @@
-//! Validates a rule's settings, applies defaults, and builds the [`Rule`].
+//! Validates a rule's settings, applies defaults, and builds the [`Rule`]. [`Rule::to_spec`]
+//! converts a rule back into its settings.
 //!
 //! nginx directives and YAML both come through here, so they build the same rule. All errors of a
-//! rule are reported at once, and contradictory settings are rejected with a hint.
+//! rule are reported at once, and contradictory settings are rejected with a hint. The submodules
+//! validate the descriptors, the limit, and the options of request policies.
 
 use crate::condition::Alternative;
 use crate::control::Switch;
 use crate::denial::Denial;
-use crate::duration::shorten;
+use crate::duration::{DurationText, shorten};
 use crate::error::{Notice, NoticeKind, Place, RuleError};
 use crate::limits::{DEFAULT_ERROR_BUDGET_PPM, MAX_NAME_BYTES, MAX_REPLACED};
 use crate::log_line::LogLine;
@@ -16,12 +18,11 @@ use crate::rule::{Fallback, Matching, Mode, QUOTA, Rule, Sliding, ValuePattern};
 use crate::scalar::Decimal;
 use crate::tier::ChargeAfter;
 
-pub(crate) mod calendar;
-mod canonical;
 mod descriptors;
 mod limit;
 mod vocabulary;
 
+pub(crate) use limit::nominal_ns;
 pub use vocabulary::TiersSpec;
 
 /// One descriptor entry as a configuration gives it.
@@ -419,6 +420,75 @@ impl Validator<'_> {
         let text = self.spec.error_budget.as_deref()?;
         let parsed = parse_ppm(text);
         self.keep(parsed)
+    }
+}
+
+impl Rule {
+    /// The tiers as they are written, without `limit_from`.
+    pub(crate) fn listed_tiers(&self) -> Option<TiersSpec> {
+        let mut spec = self.tiers_spec()?;
+        spec.rates.retain(|(value, _)| !value.is_empty());
+        if spec.rates.is_empty() {
+            return None;
+        }
+        Some(spec)
+    }
+
+    fn tiers_spec(&self) -> Option<TiersSpec> {
+        Some(TiersSpec::written(
+            self.tiers.as_ref()?,
+            self.is_concurrency(),
+        ))
+    }
+
+    /// The settings that build this rule again, in canonical form.
+    pub fn to_spec(&self) -> RuleSpec {
+        RuleSpec {
+            name: self.name.clone(),
+            domain: Some(self.domain.clone()),
+            limiter: Some(self.limiter.clone()),
+            descriptors: self
+                .descriptors
+                .iter()
+                .map(|d| DescriptorSpec {
+                    key: d.key.clone(),
+                    value: match &d.value {
+                        ValuePattern::Any => None,
+                        value => Some(value.text()),
+                    },
+                    shared: d.shared,
+                    fallback: d.fallback.clone(),
+                })
+                .collect(),
+            matching: Some(self.matching.word().to_owned()),
+            replaces: self.replaces.clone(),
+            rate: Some(self.rate_text()),
+            window: self
+                .algorithm
+                .window_ns()
+                .map(|ns| DurationText(ns).to_string()),
+            bucket: self
+                .algorithm
+                .bucket_ns()
+                .map(|ns| DurationText(ns).to_string()),
+            sliding: self.algorithm.sliding().map(|s| s.word().to_owned()),
+            burst: self.algorithm.burst().map(|burst| burst.to_string()),
+            cardinality: self.cardinality.map(|c| c.to_string()),
+            mode: Some(self.mode_word().to_owned()),
+            metric_values: self.metric_values.clone(),
+            pace: Some(self.pace.word().to_owned()),
+            members: self.pace.members().map(|members| members.to_string()),
+            error_budget: Some(format!("{}ppm", self.error_budget_ppm)),
+            switch: self.switch.clone(),
+            only_if: self.only_if.clone(),
+            except_if: self.except_if.clone(),
+            tiers: self.tiers_spec(),
+            last: self.last,
+            charge: self.charge.clone(),
+            denial: self.denial.clone(),
+            log: self.log.clone(),
+            place: self.place.clone(),
+        }
     }
 }
 

@@ -38,7 +38,8 @@ pub(crate) struct Step {
     pub(crate) has_charge: bool,
     /// Whether its key is a hash of its values as they are, with none shared or rewritten.
     pub(crate) hashes_values: bool,
-    /// See [`crate::own_limits::is_deferred`].
+    /// Whether a request's limit is more than one number of a tier, so that the pipeline finds it
+    /// later. See [`crate::own_limits::is_deferred`].
     pub(crate) defers_limit: bool,
     /// The attribute whose presence marks an evaluation after the response.
     pub(crate) status: AttributeRef,
@@ -87,7 +88,8 @@ impl Step {
 
     /// Adds the attributes that the rule reads.
     fn bind(&mut self, rule: &Rule, bound: Bound) {
-        if let ([part], [attribute]) = (&*rule.descriptors, &*bound.rest.keys)
+        if let [part] = &*rule.descriptors
+            && let [attribute] = &*bound.rest.keys
             && part.value == ValuePattern::Any
             && part.fallback.is_none()
             && self.hashes_values
@@ -140,13 +142,9 @@ impl Steps {
         };
         let mut known = BTreeMap::new();
         for (rule, extensions) in rules.iter().zip(extensions) {
-            let charge = rule
-                .charge
-                .as_ref()
-                .and_then(|charge| charge.switch.as_ref());
             let mut step = Step::new(rule, extensions, steps.attributes.attributes());
             step.flag = steps.flag_index(rule.switch.as_ref(), &mut known);
-            step.charge_flag = steps.flag_index(charge, &mut known);
+            step.charge_flag = steps.flag_index(rule.charge_switch(), &mut known);
             let is_request = rule.matching == Matching::Request && rule.mode != Mode::Disabled;
             if is_request || !rule.is_plain() {
                 let scope = steps.attributes.attributes().scope(&rule.domain);
@@ -194,7 +192,7 @@ fn is_rare(rule: &Rule, extensions: &Extensions) -> bool {
 }
 
 fn defers_limit(rule: &Rule) -> bool {
-    let mut tiers = rule.tiers.iter().flat_map(|tiers| tiers.all());
+    let mut tiers = rule.all_tiers();
     is_scaled(rule) || rule.limit_from().is_some() || tiers.any(|tier| !tier.is_finite())
 }
 
@@ -213,10 +211,8 @@ fn lists_of(rule: &Rule, attributes: &Attributes) -> Box<[Arc<List>]> {
 /// See [`Step::shared`]. If only `user` is shared among `user` and `path`, it is `0b10`.
 // spec: rule-22
 fn shared_positions(rule: &Rule) -> u32 {
-    let mut sorted: Vec<_> = rule.descriptors.iter().collect();
-    sorted.sort_by(|a, b| a.key.cmp(&b.key));
     let mut bits = 0;
-    for (at, descriptor) in (0u32..).zip(sorted) {
+    for (at, descriptor) in (0u32..).zip(rule.sorted_descriptors()) {
         if descriptor.shared {
             bits |= 1u32.checked_shl(at).unwrap_or(0);
         }

@@ -97,7 +97,7 @@ impl RuleTable {
         let identities: Vec<CounterIdentity> = rules.iter().map(Rule::identity).collect();
         let extensions: Vec<_> = rules
             .iter()
-            .map(|r| attributes.extensions(r).clone())
+            .map(|rule| attributes.extensions(rule).clone())
             .collect();
         let steps = Steps::of(&rules, &extensions, bound, sources)?;
         let digests = digests_of(&rules, attributes);
@@ -106,8 +106,10 @@ impl RuleTable {
         let table = RuleTable {
             meters: Vec::new(),
             any_holds: false,
-            any_queues: extensions.iter().any(|own| Queue::of(own).is_some()),
-            any_delays: extensions.iter().any(|own| own.delay.is_some()),
+            any_queues: extensions
+                .iter()
+                .any(|options| Queue::of(options).is_some()),
+            any_delays: extensions.iter().any(|options| options.delay.is_some()),
             names,
             key_identities: identities.clone(),
             identities,
@@ -116,7 +118,10 @@ impl RuleTable {
             paths,
             programs: Programs::new(&rules, &steps),
             steps,
-            any_exact: rules.iter().zip(&extensions).any(|(r, e)| e.asks_owner(r)),
+            any_exact: rules
+                .iter()
+                .zip(&extensions)
+                .any(|(rule, options)| options.asks_owner(rule)),
             replacing: Replacing::of(&rules, &extensions),
             forest: Forest::new(&rules, &extensions),
             extensions,
@@ -126,6 +131,8 @@ impl RuleTable {
         Ok(table.with_meters())
     }
 
+    /// Computes each rule's [`Meter`]. A meter holds the name of its counters, so this runs again
+    /// when the key identities change.
     fn with_meters(mut self) -> RuleTable {
         self.meters = self
             .rules
@@ -235,7 +242,9 @@ impl RuleTable {
     /// Whether any rule has `ban`. Takes time linear in the rules.
     #[doc(hidden)]
     pub fn any_bans(&self) -> bool {
-        self.extensions.iter().any(|own| own.ban_seconds.is_some())
+        self.extensions
+            .iter()
+            .any(|options| options.ban_seconds.is_some())
     }
 
     /// The name of a rule's counters on the wire.

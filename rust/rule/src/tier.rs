@@ -16,9 +16,16 @@ use crate::rule::Rule;
 pub(crate) const UNLIMITED: &str = "unlimited";
 pub(crate) const UNLIMITED_HITS: u64 = u64::MAX;
 
-/// Limits selected by the value of one attribute. If the attribute is absent or its value is not
-/// listed, the rule's own limit applies.
-// spec: pol-14
+/// Limits selected by the value of one attribute: `tiers: {by: ATTRIBUTE, rates: {VALUE: RATE}}`.
+///
+/// There are up to 64 exact values, and each rate is scaled to the rule's window. If the attribute
+/// is absent or its value is not listed, the rule's own limit applies. If the attribute cannot be
+/// read, the rule is skipped. Tiers share the rule's counters, so a key that changes tier keeps its
+/// usage.
+///
+/// A limit of `0` denies without charging, and does not count towards a ban. `unlimited` never
+/// denies. A window still counts the hits of an unlimited key, and a token bucket does not.
+// defines: pol-14
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tiers {
     by: Vec<u8>,
@@ -169,21 +176,48 @@ impl Rule {
 }
 
 /// A deferred charge: the limit is checked before the request and charged after the response.
-// spec: pol-16
+///
+/// The attribute `status` tells the two phases apart:
+///
+/// - Without it, the rule denies if the request's hits would not fit, and charges nothing.
+/// - With it, such rules are the only `match: request` rules evaluated. Each is charged if its
+///   statuses match, even past the limit, and never denies. Requests that are in flight when the
+///   limit is reached thus pass, and are counted.
+///
+/// For gabiond, Envoy needs a second `rate_limits` entry with `apply_on_stream_done: true` and a
+/// `status` attribute. Envoy sends that for denied requests too, so the rule should list the
+/// statuses to charge.
+///
+/// The modules and the library instead charge the rules that admitted the request, once the head of
+/// its response is known. nginx waits for its log phase if the rule has `cost=`, or if `status` is
+/// bound to another variable. It reads the cost only then, since the cost may depend on the
+/// response. Until then the request has 1 hit, also in a queue.
+///
+/// A rule with `reserve` is always charged when its request is settled, so its `charge` takes no
+/// flag.
+// defines: pol-16
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChargeAfter {
     /// Patterns for the statuses to charge. If empty, every status is charged.
     pub statuses: Vec<Glob>,
-    /// Defers the charge only while this flag test holds. Otherwise the charge is immediate.
-    // spec: pol-17
+    /// `if_flag` or `unless_flag` inside `charge`. The charge is deferred only while this test
+    /// holds, and is otherwise immediate. gabiond evaluates the two phases separately, so a request
+    /// that is in flight when the flag changes may be charged twice or not at all.
+    // defines: pol-17
     pub switch: Option<Switch>,
 }
 
 impl ChargeAfter {
     /// Whether a response of this status is charged.
+    ///
+    /// The modules and the tower layer translate gRPC first: a 200 with a `grpc-status` counts as
+    /// that code's HTTP status, such as 401 for 16. A gRPC response without that header is charged
+    /// when its trailers arrive, or as 499 if they never do. nginx reports 000 for a request that
+    /// ends without a response, which also matches 499 and 0.
+    // defines: pol-22
     pub fn fits(&self, status: &[u8]) -> bool {
         let lists = |status: &[u8]| self.statuses.iter().any(|pattern| pattern.matches(status));
-        // nginx has 000 instead of 499 if the client closes its QUIC connection. spec: pol-22
+        // nginx has 000 instead of 499 if the client closes its QUIC connection.
         self.statuses.is_empty()
             || lists(status)
             || (status == b"000" && (lists(b"499") || lists(b"0")))

@@ -1,7 +1,14 @@
 //! Parses and formats IP addresses without allocating.
 //!
-//! Ambiguous forms (octal, short forms, zone ids) are rejected, and an IPv4-mapped IPv6 address is
-//! treated as IPv4.
+//! An address is IPv4 as four decimal numbers without leading zeros, or IPv6 without a zone.
+//! Ambiguous forms (octal, short forms) are invalid. An IPv4-mapped address such as
+//! `::ffff:192.0.2.1` is always treated as IPv4.
+//!
+//! A *hop* is a peer or an element of a forwarded header. It may also have a port or brackets, as
+//! in `192.0.2.1:8080`, `[2001:db8::1]` or `[2001:db8::1]:8080`, and surrounding spaces and tabs.
+//! After an IPv6 address, a port of four or five digits needs no brackets, unless it could be the
+//! address's last group.
+// defines: attr-2
 
 use std::fmt::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,7 +21,6 @@ const MAX_ADDRESS_BYTES: usize = 45;
 const MAX_TEXT_BYTES: usize = 43;
 
 /// Parses dotted IPv4, or IPv6 without brackets. IPv4-mapped IPv6 becomes IPv4.
-// spec: attr-2
 pub(crate) fn parse_address(text: &[u8]) -> Option<IpAddr> {
     if let Some(address) = parse_ipv4(text) {
         return Some(address.into());
@@ -26,8 +32,9 @@ pub(crate) fn parse_address(text: &[u8]) -> Option<IpAddr> {
     Some(address.to_canonical())
 }
 
-/// Accepts what the standard library does, which needs a pass for UTF-8 first. That is only the
-/// canonical text of each address.
+/// Parses dotted IPv4. It accepts the same texts as the standard library, which would first need a
+/// pass to check UTF-8. Each address has only one such text, so callers can reuse the input as its
+/// canonical form.
 #[inline(never)]
 pub(super) fn parse_ipv4(mut text: &[u8]) -> Option<Ipv4Addr> {
     // The 1 counts the octets: after three of them it has moved to bit 24.
@@ -57,7 +64,8 @@ fn digit(byte: u8) -> Option<u32> {
     (value < 10).then_some(value)
 }
 
-/// The range leaves no room for a leading zero, or for a first byte that is no digit.
+/// An octet of two digits. `a` needs no check of its own: a leading zero, or a byte that is no
+/// digit, puts the value outside 10 to 99.
 #[inline(always)]
 fn two_digits(a: u8, b: u8) -> Option<u32> {
     let value = (u32::from(a) * 10 + digit(b)?).wrapping_sub(10 * u32::from(b'0'));
@@ -74,7 +82,6 @@ fn three_digits(a: u8, b: u8, c: u8) -> Option<u32> {
 
 /// Parses a peer or an element of a forwarded header: an address, `ADDRESS:PORT`, `[IPV6]` or
 /// `[IPV6]:PORT`, optionally surrounded by spaces and tabs.
-// spec: attr-2
 #[inline]
 pub(crate) fn parse_hop(text: &[u8]) -> Option<IpAddr> {
     match parse_ipv4(text) {
@@ -166,8 +173,13 @@ impl AddressText {
         Self::new(address, Prefixes::WHOLE)
     }
 
-    /// Formats an address. Under a shorter prefix than its family's, it becomes `PREFIX/len`.
-    // spec: attr-8
+    /// Formats the value of a `client_address`: the canonical address (RFC 5952), or `PREFIX/len`
+    /// if the prefix is shorter than the address.
+    ///
+    /// `ipv6_prefix` is 1 to 128, and `ipv4_prefix` 1 to 32. Both default to the whole address. A
+    /// subscriber has at least a /64, so that default lets one IPv6 client use 2^64 counters.
+    /// `ipv4_prefix` enters a rule's digest only if it is below 32.
+    // defines: attr-8
     pub(crate) fn new(address: IpAddr, prefixes: Prefixes) -> Self {
         let mut text = AddressText {
             bytes: [0; MAX_TEXT_BYTES],

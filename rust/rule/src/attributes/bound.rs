@@ -1,4 +1,9 @@
-//! Binds the names of attributes to numbered slots when a policy loads.
+//! Resolves the names of attributes to numbers when a policy loads, so that a request looks nothing
+//! up by name.
+//!
+//! Each raw attribute that the policy reads gets a *slot* in [`SourceNames`], by which the adapter
+//! supplies its value. Each derived attribute gets an [`Origin`], which says how to compute it from
+//! slots and from other derived attributes.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -59,8 +64,17 @@ impl SourceNames {
 #[derive(Clone, Debug, Default)]
 pub struct BoundAttributes {
     attributes: Attributes,
-    /// Each with what [`BoundAttributes::supersede`] has put in its place.
-    pub(super) origins: Vec<(Origin, OnceLock<Origin>)>,
+    /// How to compute each attribute, in the order of `attributes`.
+    pub(super) origins: Vec<Origins>,
+}
+
+/// How one attribute is computed.
+#[derive(Clone, Debug)]
+pub(super) struct Origins {
+    /// What the policy declares.
+    pub(super) declared: Origin,
+    /// Takes the place of `declared` once [`BoundAttributes::supersede`] has set it.
+    pub(super) newer: OnceLock<Origin>,
 }
 
 /// A [`Derivation`] with its input names resolved.
@@ -74,8 +88,10 @@ pub(super) enum Origin {
     },
     Capture(AttributeRef, Glob),
     Lookup(AttributeRef, LookupTable),
+    /// A lookup whose entries can be replaced at run time.
     List(AttributeRef, Arc<List>),
-    /// A list of networks, and the derived attribute to look up in it.
+    /// A list of networks, and the index of the derived attribute to look up in it. If that
+    /// attribute is a `client_address`, its whole address is used instead of its text.
     Networks(u8, Arc<List>),
 }
 
@@ -88,7 +104,8 @@ impl Origin {
     }
 }
 
-/// The trusted proxies: those that are written, and those of lookups.
+/// The trusted proxies of a `client_address`: the networks in the policy, and the lookups of
+/// networks that it names.
 #[derive(Clone, Debug)]
 pub(super) struct Trusted {
     networks: Networks,
@@ -119,7 +136,7 @@ impl BoundAttributes {
         };
         for attribute in attributes.iter() {
             let scope = attributes.scope_of_inputs(attribute);
-            let origin = match &attribute.derivation {
+            let declared = match &attribute.derivation {
                 Derivation::ClientAddress {
                     peer,
                     forwarded,
@@ -151,7 +168,8 @@ impl BoundAttributes {
                     }
                 }
             };
-            bound.origins.push((origin, OnceLock::new()));
+            let newer = OnceLock::new();
+            bound.origins.push(Origins { declared, newer });
         }
         Ok(bound)
     }
@@ -177,7 +195,7 @@ impl BoundAttributes {
         self.attributes.unscoped().client_name()
     }
 
-    /// The attribute from which that one reads its forwarded addresses.
+    /// The attribute from which the first `client_address` reads its forwarded addresses.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -190,7 +208,7 @@ impl BoundAttributes {
     /// Unstable.
     #[doc(hidden)]
     pub fn trusts_any_of(&self, network: Network) -> bool {
-        self.origins.iter().any(|(origin, _)| match origin {
+        self.origins.iter().any(|origin| match &origin.declared {
             Origin::Client { trusted, .. } => {
                 let mut lists = trusted.lists.iter();
                 trusted.networks.overlaps(network) || lists.any(|list| list.overlaps(network))
@@ -199,12 +217,15 @@ impl BoundAttributes {
         })
     }
 
-    /// Has requests read these entries in place of those of the lookup at `index`. spec: que-8
+    /// Makes requests read these entries in place of the entries of the lookup at `index`. An nginx
+    /// worker that a reload has replaced cannot load the new policy, so the new workers pass it
+    /// their entries for the requests that still wait in its queues.
     ///
     /// Unstable.
+    // spec: que-8
     #[doc(hidden)]
     pub fn supersede(&self, index: usize, entries: Arc<Snapshot>) {
-        let (declared, newer) = &self.origins[index];
+        let Origins { declared, newer } = &self.origins[index];
         let (from, has_networks) = match declared {
             Origin::Lookup(from, _) => (*from, false),
             Origin::List(from, list) => (*from, list.has_networks),

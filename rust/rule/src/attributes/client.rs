@@ -1,8 +1,15 @@
-//! Finds the client's address behind trusted proxies.
+//! Finds the client's address behind trusted proxies, for the derived attribute `client_address`.
 //!
-//! The forwarded header is scanned from the right, and only while each hop is trusted, so a client
-//! outside the trusted networks cannot spoof its address. The scan takes linear time and does not
-//! allocate.
+//! The inputs are the connection's address and an `X-Forwarded-For` header of any length, by
+//! default the attributes `peer` and `forwarded`. If the peer is not an address (`unix:`), the
+//! attribute is absent. A peer outside `trusted_proxies` is the client, and its header is ignored.
+//!
+//! Otherwise the header is scanned from the right, and only while each hop is trusted, so a client
+//! outside the trusted networks cannot spoof its address. The client is the rightmost untrusted
+//! address, or the leftmost if all are trusted. Empty elements are skipped. An invalid element
+//! stops the scan, and the client is then the last valid address read, or the peer if there was
+//! none. The scan takes linear time and does not allocate.
+// defines: attr-6
 
 use std::hint::cold_path;
 use std::net::IpAddr;
@@ -40,14 +47,15 @@ impl<'t> Hop<'t> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Client<'t> {
     pub(crate) hop: Hop<'t>,
-    /// Whether the client is the peer, which is private, untrusted and has sent a forwarded header.
-    /// It is then probably a proxy that is missing from `trusted_proxies`.
+    /// Whether the client is an untrusted private peer (RFC 1918, loopback, unique local or
+    /// link-local) that has sent a forwarded header. It is then probably a proxy that is missing
+    /// from `trusted_proxies`, so the adapters count the request and log a throttled warning.
+    // defines: attr-7
     pub(crate) is_private_peer: bool,
 }
 
 /// Finds the client behind the peer `hop`. Calls `forwarded` only if the peer is trusted or
 /// private.
-// spec: attr-6, attr-7
 #[inline(always)]
 pub(crate) fn client<'t, E>(
     mut hop: Hop<'t>,

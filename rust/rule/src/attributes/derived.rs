@@ -82,8 +82,12 @@ impl Derivation {
     }
 }
 
-/// An immutable map from string to string, sorted for binary search and cheap to clone. That of
-/// a lookup with a `file` or a `url` has no pairs.
+/// The table of a `lookup`, which maps a value to another by exact match. For a value that is not
+/// listed, the derived attribute is absent.
+///
+/// `values` has 1 to 100,000 pairs of strings, each of 1 to 65,536 bytes. They are sorted for
+/// binary search, and cheap to clone. A lookup that follows a `file` or a `url` has no pairs.
+// defines: attr-10
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LookupTable {
     pairs: Arc<[(Box<str>, Box<str>)]>,
@@ -97,7 +101,6 @@ impl LookupTable {
     /// # Errors
     /// There are no pairs or more than [`MAX_LOOKUP_VALUES`], a string is empty or longer than
     /// 65,536 bytes, or a key is repeated.
-    // spec: attr-10
     pub fn new<'t>(
         pairs: impl IntoIterator<Item = (&'t str, &'t str)>,
     ) -> Result<LookupTable, RuleError> {
@@ -287,8 +290,8 @@ impl Attributes {
     pub fn merge(&self, other: &Attributes) -> Result<Attributes, Vec<(usize, RuleError)>> {
         let mut list = self.derived.to_vec();
         for attribute in other.iter() {
-            let declared = self.iter().find(|own| own.name == attribute.name);
-            if declared.is_none_or(|own| own.derivation != attribute.derivation) {
+            let declared = self.iter().find(|known| known.name == attribute.name);
+            if declared.is_none_or(|known| known.derivation != attribute.derivation) {
                 list.push(attribute.clone());
             }
         }

@@ -1,4 +1,7 @@
-//! The scopes of attributes, and their values for the admin API, which may be given derived ones.
+//! Evaluates attributes for the admin API, where an operator gives the values instead of a request.
+//!
+//! An operator may give the value of a derived attribute directly, and need not know the raw
+//! attributes behind it. The module also re-exports the scopes of attributes for other crates.
 
 pub use crate::attributes::join::{Part, join};
 pub use crate::attributes::scope::Scope;
@@ -31,7 +34,8 @@ impl<'g> Source<'g> for Given<'g> {
     }
 }
 
-/// Calls `f` with the attributes that follow from `entries`.
+/// Calls `f` with the attributes that follow from `entries`. An entry that names a derived
+/// attribute takes the place of its derivation.
 pub fn with_given<T>(
     table: &RuleTable,
     entries: &[(&[u8], &[u8])],
@@ -47,25 +51,30 @@ pub fn with_given<T>(
     f(&values)
 }
 
-/// The name of the first `client_address`, and of one that can give a request another client.
+/// The name of the first `client_address`, and of a later one whose inputs or proxies differ, so
+/// that the two can disagree about a request's client.
 pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
-    let mut all = table.attributes().attributes().iter().filter_map(|own| {
-        let Derivation::ClientAddress {
-            peer,
-            forwarded,
-            trusted_proxies,
-            ..
-        } = &own.derivation
-        else {
-            return None;
-        };
-        // Prefixes only group the address that was found.
-        let mut proxies = trusted_proxies.clone();
-        proxies.ipv4_prefix = 0;
-        Some((&*own.name, (peer, forwarded, proxies)))
-    });
+    let mut all = table
+        .attributes()
+        .attributes()
+        .iter()
+        .filter_map(|attribute| {
+            let Derivation::ClientAddress {
+                peer,
+                forwarded,
+                trusted_proxies,
+                ..
+            } = &attribute.derivation
+            else {
+                return None;
+            };
+            // Prefixes only group the address that was found.
+            let mut proxies = trusted_proxies.clone();
+            proxies.ipv4_prefix = 0;
+            Some((&*attribute.name, (peer, forwarded, proxies)))
+        });
     let (first, inputs) = all.next()?;
-    let (other, _) = all.find(|(name, own)| *name != first && *own != inputs)?;
+    let (other, _) = all.find(|(name, rival)| *name != first && *rival != inputs)?;
     Some((first, other))
 }
 

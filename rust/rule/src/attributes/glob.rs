@@ -10,11 +10,15 @@ use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::MAX_VALUE_BYTES;
 
-/// A glob pattern. A trailing `*` matches any suffix, and any other `*` matches zero or more bytes
-/// except `/`. An absent value matches only the empty pattern, so `*` tests for presence.
+/// A glob pattern of at most 65,536 bytes, which is matched bytewise against a whole value.
+///
+/// A trailing `*` matches any suffix, and any other `*` matches zero or more bytes except `/`. The
+/// empty pattern matches only an absent value, and no other pattern does, so `*` tests for
+/// presence. `\*` is a literal star, and literal backslashes directly before a star are doubled.
 ///
 /// Depending on the attribute, a pattern may also hold `{name}` placeholders (paths) or be a
 /// notation such as `4xx`. [`Glob::parse`] recognizes neither.
+// defines: attr-5
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Glob {
     pieces: Box<[Piece]>,
@@ -61,7 +65,6 @@ impl Glob {
     ///
     /// # Errors
     /// The pattern is longer than 65,536 bytes.
-    // spec: attr-5
     pub fn parse(setting: &'static str, text: &[u8]) -> Result<Glob, RuleError> {
         Self::read(setting, text, false, Subject::Other)
     }
@@ -80,11 +83,14 @@ impl Glob {
         Ok(glob)
     }
 
-    /// Parses a capture pattern.
+    /// Parses the pattern of a `capture`, whose one `{}` captures one or more bytes other than `/`.
+    ///
+    /// Stars and `{}` are non-greedy, from the left. `\{}` is literal. If the value does not match,
+    /// the derived attribute is absent.
     ///
     /// # Errors
     /// The pattern is too long, or does not contain exactly one `{}`.
-    // spec: attr-9
+    // defines: attr-9
     pub(crate) fn parse_capture(subject: Subject, text: &[u8]) -> Result<Glob, RuleError> {
         let setting = "pattern";
         let glob = Self::read(setting, text, true, subject)?;

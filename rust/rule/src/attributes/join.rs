@@ -1,5 +1,16 @@
-//! Joins the derived attributes of several policies, so that each policy keeps its own meanings.
-//! spec: attr-15
+//! Joins the derived attributes of several policies into one list, so that each policy keeps its
+//! own meanings. The Envoy module needs this, since one member runs the policies of all its
+//! filters.
+//!
+//! Within a policy, here called a *part*, a name means the first of these:
+//!
+//! 1. The attribute that the part itself derives.
+//! 2. The raw attribute that its adapter supplies.
+//! 3. The first attribute that another part derives, unless it would then derive from itself.
+//!
+//! Declarations that are equal, and whose inputs mean the same, are stored once. The result records
+//! which attributes each domain must not see, which `scope` applies.
+// spec: attr-15
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +39,7 @@ struct Meaning<'p> {
     part: usize,
 }
 
+/// Resolves declarations depth first, and collects their distinct meanings.
 struct Joiner<'p> {
     parts: &'p [Part<'p>],
     /// The first part that declares each name.
@@ -77,7 +89,9 @@ pub fn join(parts: &[Part<'_>]) -> Result<Attributes, RuleError> {
         derived: Arc::new(derived),
         hidden: Arc::new(hidden),
         extensions: Arc::default(),
-        receiver: parts.iter().find_map(|own| own.attributes.receiver.clone()),
+        receiver: parts
+            .iter()
+            .find_map(|part| part.attributes.receiver.clone()),
     })
 }
 
@@ -100,12 +114,12 @@ impl<'p> Joiner<'p> {
 
     /// What a name means in a part; `None` for a raw attribute.
     fn resolve(&mut self, part: usize, name: &str) -> Result<Option<usize>, RuleError> {
-        let own = &self.parts[part];
-        if let Some(attribute) = own.attributes.unscoped().named(name) {
+        let policy = &self.parts[part];
+        if let Some(attribute) = policy.attributes.unscoped().named(name) {
             return self.declare(part, attribute).map(Some);
         }
         match self.declarers.get(name) {
-            Some(&other) if !own.supplied.contains(name) && !self.is_circular(part, name) => {
+            Some(&other) if !policy.supplied.contains(name) && !self.is_circular(part, name) => {
                 self.resolve(other, name)
             }
             _ => Ok(None),
@@ -119,7 +133,7 @@ impl<'p> Joiner<'p> {
         let mut seen = BTreeSet::new();
         while let Some(next) = open.pop() {
             let declaration = self.declaration(part, next).into_iter();
-            for input in declaration.flat_map(|own| own.derivation.inputs()) {
+            for input in declaration.flat_map(|attribute| attribute.derivation.inputs()) {
                 if seen.insert(input) {
                     open.push(input);
                 }
@@ -128,7 +142,7 @@ impl<'p> Joiner<'p> {
         seen.contains(name)
     }
 
-    /// A part's own declaration of a name, or else the first.
+    /// A part's own declaration of a name, or else the first part's that has one.
     fn declaration(&self, part: usize, name: &str) -> Option<&'p Attribute> {
         let mut candidates = [part, *self.declarers.get(name)?].into_iter();
         candidates.find_map(|at| self.parts[at].attributes.unscoped().named(name))
@@ -140,7 +154,7 @@ impl<'p> Joiner<'p> {
         if let Some(&meaning) = self.resolved.get(&declaration) {
             return Ok(meaning);
         }
-        let earlier = self.trail.iter().position(|own| *own == declaration);
+        let earlier = self.trail.iter().position(|open| *open == declaration);
         self.trail.push(declaration);
         if let Some(start) = earlier {
             let cycle = Vec::from_iter(self.trail[start..].iter().map(|(_, name)| *name));
@@ -164,11 +178,12 @@ impl<'p> Joiner<'p> {
         Ok(meaning)
     }
 
+    /// The index of a meaning, which is added unless an equal one is known.
     fn intern(&mut self, new: Meaning<'p>) -> Result<usize, RuleError> {
-        let known = self.meanings.iter().position(|own| {
-            own.attribute.name == new.attribute.name
-                && own.inputs == new.inputs
-                && own.attribute.derivation == new.attribute.derivation
+        let known = self.meanings.iter().position(|meaning| {
+            meaning.attribute.name == new.attribute.name
+                && meaning.inputs == new.inputs
+                && meaning.attribute.derivation == new.attribute.derivation
         });
         if let Some(index) = known {
             return Ok(index);

@@ -1,6 +1,13 @@
-//! The entries of a lookup that follows a file or a URL, or whose keys are networks. spec: lkp-1
+//! The entries of a lookup that follows a file or a URL, or whose keys are networks.
 //!
-//! A request reads the current [`Snapshot`] without a lock. The follower replaces it whole.
+//! A lookup has exactly one of `values`, `file` and `url`. With a file, a URL or `networks`, its
+//! entries are an immutable [`Snapshot`], which requests read without a lock. The *follower*, which
+//! watches the source from outside this crate, replaces the snapshot as a whole. A request keeps
+//! the snapshot that it has read, so it sees one value of the attribute throughout.
+//!
+//! Each member reads the source for itself. The entries are not replicated, and neither they nor
+//! the source are in a rule's digest.
+// defines: lkp-1
 
 mod builder;
 mod snapshot;
@@ -30,7 +37,8 @@ pub struct List {
     pub source: Option<Source>,
     /// Whether its keys are networks.
     pub has_networks: bool,
-    /// Its follower opens this while the source fails or is polled.
+    /// The keys that requests have looked up. The follower records them while the source fails or
+    /// is being polled.
     pub sought_keys: SoughtKeys,
     /// The proxies that the adapter trusts outside the policy. Only a warning reads them.
     pub(crate) adapter_proxies: OnceLock<Networks>,
@@ -47,7 +55,7 @@ pub struct Status {
     pub confirmed_unix_s: Option<u64>,
     /// Why the last attempt failed, if it did.
     pub error: Option<String>,
-    /// The doubts about its entries, and about their last change.
+    /// Warnings about the entries, and about their last change.
     pub warnings: Vec<String>,
     /// The digests of its earlier entries.
     pub earlier: Vec<u64>,
@@ -66,7 +74,7 @@ impl PartialEq for List {
 
 impl Eq for List {}
 
-/// A value, which stays readable when its snapshot is replaced.
+/// A value in a snapshot. It keeps the snapshot alive, so it stays readable after a replacement.
 #[derive(Debug)]
 pub(crate) struct Listed {
     snapshot: Guard<Option<Arc<Snapshot>>>,
@@ -135,22 +143,25 @@ impl List {
         self.status.store(Arc::new(status));
     }
 
-    /// Whether a request has found no entry for lack of the whole list, since the last call.
+    /// Whether, since the last call, a request has found no entry while the list was missing or
+    /// partial. Its hits may then be missing from usage exports.
     pub fn take_miss(&self) -> bool {
         self.has_missed.swap(false, Relaxed)
     }
 
-    /// The value of a key. Without a copy it is unknown, rather than absent. spec: lkp-6
+    /// The value of a key. A list that has never loaded gives [`Found::Failed`], since the key may
+    /// well be listed. `is_request` is false for an operator's query, which is not recorded.
+    // spec: lkp-6
     #[inline(always)]
     pub(crate) fn get(&self, key: &[u8], is_request: bool) -> Result<Listed, Found<'static>> {
         if is_request {
             self.sought_keys.add(key);
         }
         let snapshot = self.snapshot.load();
-        if let Some(offset) = snapshot.as_ref().and_then(|own| own.find(key)) {
+        if let Some(offset) = snapshot.as_ref().and_then(|list| list.find(key)) {
             return Ok(Listed { snapshot, offset });
         }
-        if is_request && snapshot.as_ref().is_none_or(|own| own.is_partial()) {
+        if is_request && snapshot.as_ref().is_none_or(|list| list.is_partial()) {
             self.has_missed.store(true, Relaxed);
         }
         Err(if snapshot.is_some() {
@@ -175,7 +186,7 @@ impl List {
     /// Whether one of its networks has an address of `network`.
     pub(crate) fn overlaps(&self, network: Network) -> bool {
         let snapshot = self.snapshot.load();
-        snapshot.as_ref().is_some_and(|own| own.overlaps(network))
+        snapshot.as_ref().is_some_and(|list| list.overlaps(network))
     }
 
     /// Whether one of its networks has the address.

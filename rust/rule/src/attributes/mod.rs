@@ -1,10 +1,28 @@
 //! Request attributes: raw ones that the adapter supplies, and ones derived from them.
 //!
-//! A derived attribute is the client's address behind proxies, a captured part of another value, or
-//! the result of a table lookup. All adapters share this code, so they derive the same values.
-//! Cycles are rejected at load time, and deriving takes bounded time and does not allocate.
+//! A request is a set of key-value attributes. The section `attributes` of a policy declares the
+//! derived ones: the client's address behind proxies, a captured part of another value, or the
+//! result of a table lookup. All adapters share this code, so they derive the same values.
 //!
-//! The clauses cited as `spec: attr-N` are in `docs/spec/attributes.md`.
+//! ```text
+//! attributes:
+//!   client_ip:
+//!     client_address: {trusted_proxies: [10.0.0.0/8, "preset:cloudflare"], ipv6_prefix: 64}
+//!   registry_id:
+//!     capture: {from: path, pattern: "/packages/*/{}/*"}
+//!   group:
+//!     lookup: {from: registry_id, values: {"42": acme, "7": umbrella}}
+//! ```
+//!
+//! A derived attribute shadows a raw one of the same name. Its inputs may be raw or derived, and
+//! may be declared in any order, but cycles are rejected. A configuration has at most 64 across all
+//! its files, and two files may declare the same one identically.
+//!
+//! [`Attributes`] holds the declarations, [`BoundAttributes`] resolves their names when a policy
+//! loads, and a [`Resolver`] computes the values of one request. Each value is computed lazily, at
+//! most once, in bounded time and without allocating. An empty value is absent. If an input is
+//! absent or cannot be evaluated, so is the result.
+// defines: attr-1
 
 pub(crate) mod address;
 mod bound;

@@ -1,7 +1,10 @@
-//! Sets of IP networks, written as addresses, CIDR blocks and presets.
+//! Sets of IP networks, for `trusted_proxies` and for conditions.
 //!
-//! Ambiguous entries, such as a block with host bits set, are rejected. A membership test is one
-//! binary search and does not allocate.
+//! A list has addresses, `ADDR/len` networks and `preset:NAME` entries, with up to 10,000 networks
+//! in total. A network with host bits set, such as `10.0.0.1/8`, is ambiguous and is rejected.
+//! Adjacent and overlapping networks are merged into sorted ranges. An address or a network matches
+//! if the list covers all of it, which takes one binary search and does not allocate.
+// defines: attr-3
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,7 +18,12 @@ use crate::network::{Network, Prefixes};
 use crate::scalar::nearest;
 
 const HINT: &str = "an address (192.0.2.1, 2001:db8::1), a network (10.0.0.0/8) or preset:NAME";
-/// Starts an entry of `trusted_proxies` that names a lookup. spec: lkp-4
+/// Starts an entry of `trusted_proxies` that adds the networks of a lookup, as in `lookup:NAME`.
+///
+/// Until that lookup has entries, the client's address cannot be read, since all clients behind a
+/// proxy would otherwise count as one. In the other direction, a lookup of networks that reads a
+/// `client_address` takes the whole address, before any prefix is cut.
+// defines: lkp-4
 const LOOKUP: &str = "lookup:";
 const PRESET_WORDS: &str = "preset:private, preset:loopback, preset:link-local, preset:cloudflare";
 
@@ -25,8 +33,8 @@ pub struct Networks {
     entries: Arc<[String]>,
     v4: Ranges<u32>,
     v6: Ranges<u128>,
-    /// That of the `client_address` which trusts them, since its released variant cannot gain a
-    /// field.
+    /// The `ipv4_prefix` of the `client_address` that trusts these networks. It is kept here
+    /// because the released variant `Derivation::ClientAddress` cannot gain a field.
     pub(crate) ipv4_prefix: u8,
 }
 
@@ -36,7 +44,6 @@ impl Networks {
     /// # Errors
     /// Each invalid entry, with its index. More than [`MAX_NETWORKS`] networks are reported at
     /// index `entries.len()`.
-    // spec: attr-3
     pub fn parse<T: AsRef<str>>(
         setting: &'static str,
         entries: &[T],
@@ -113,7 +120,6 @@ impl Networks {
 
     /// Whether the text is an address or `ADDR/len` network that lies entirely within the set.
     /// False for any other text.
-    // spec: attr-3
     pub fn contains_text(&self, text: &[u8]) -> bool {
         let Some(slash) = text.iter().position(|b| *b == b'/') else {
             return parse_address(text).is_some_and(|address| self.contains(address));
@@ -154,14 +160,14 @@ impl Networks {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Ranges<T>(Arc<[(T, T)]>);
 
-impl<T: Copy + Ord + num::Next> Ranges<T> {
+impl<T: Copy + Ord + Into<u128>> Ranges<T> {
     fn new(mut ranges: Vec<(T, T)>) -> Self {
         ranges.sort_unstable();
         let mut merged: Vec<(T, T)> = Vec::with_capacity(ranges.len());
         for (first, last) in ranges {
             match merged.last_mut() {
-                // Overlapping or adjacent.
-                Some((_, end)) if first <= *end || end.next() == Some(first) => {
+                // Overlapping or adjacent. The sum is reached only if `end` is below `first`.
+                Some((_, end)) if first <= *end || (*end).into() + 1 == first.into() => {
                     *end = last.max(*end);
                 }
                 _ => merged.push((first, last)),
@@ -179,25 +185,6 @@ impl<T: Copy + Ord + num::Next> Ranges<T> {
     fn contains(&self, first: T, last: T) -> bool {
         let after = self.0.partition_point(|(start, _)| *start <= first);
         self.0[..after].last().is_some_and(|(_, end)| last <= *end)
-    }
-}
-
-mod num {
-    /// The number after this one, if there is one.
-    pub(super) trait Next: Sized {
-        fn next(self) -> Option<Self>;
-    }
-
-    impl Next for u32 {
-        fn next(self) -> Option<u32> {
-            self.checked_add(1)
-        }
-    }
-
-    impl Next for u128 {
-        fn next(self) -> Option<u128> {
-            self.checked_add(1)
-        }
     }
 }
 
@@ -224,6 +211,7 @@ pub(crate) fn parse_block(address: &[u8], length: &[u8]) -> Option<(IpAddr, u8)>
 
 /// The first and last address of each network in an entry.
 fn networks_of(setting: &'static str, entry: &str) -> Result<Vec<(IpAddr, IpAddr)>, RuleError> {
+    // A lookup's networks change at run time, so `BoundAttributes` adds them separately.
     if setting == "trusted_proxies" && entry.starts_with(LOOKUP) {
         return Ok(Vec::new());
     }

@@ -1,8 +1,18 @@
-//! Notations that a condition's pattern may use besides `*`: a method in any case (`get`), a class
-//! or range of statuses (`4xx`), a network (`10.0.0.0/8`) and a path placeholder (`{id}`).
+//! Notations that a condition's pattern, or a charge's `status`, may use besides `*`.
 //!
-//! Which of them apply is guessed from the attribute's name. Networks apply to every attribute
-//! except methods and statuses.
+//! | Attribute | Notation | Matches |
+//! |---|---|---|
+//! | `method`, `verb` | A known method that is not in capitals | That method in any case |
+//! | `status`, `code`, `status_code` | `4xx`, `40x`, `400-499` | Three-digit values in the range |
+//! | `path`, `uri` | `{name}`, also in a capture | One or more characters except `/` |
+//! | Any but a method or status | An entry of a network list | Addresses and networks inside it |
+//!
+//! After a backslash, braces are text. Each notation still matches its own text, and is printed and
+//! hashed into the digest as written.
+//!
+//! An attribute's kind is guessed from the words of its name, ignoring case and filler words such
+//! as `x`, `http` and `request`. So `:path` and `request_uri` are both paths.
+// defines: attr-13
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -58,6 +68,7 @@ impl Subject {
             ["method" | "verb"] => Self::Method,
             ["status" | "code"] | ["status", "code"] => Self::Status,
             ["path" | "uri"] => Self::Path,
+            // A masked address is itself written as a network, so that text gets no warning.
             ["masked", ..] => Self::Other,
             [.., "peer" | "ip" | "addr" | "address"] => Self::Address,
             [.., "route" | "template" | "pattern"] => Self::Route,
@@ -82,7 +93,6 @@ enum Meaning {
 
 impl Notation {
     /// `None` if the text is an ordinary pattern for this subject.
-    // spec: attr-13
     pub(crate) fn parse(subject: Subject, text: &str) -> Option<Self> {
         let meaning = match subject {
             Subject::Method if is_method_in_other_case(text) => Meaning::AnyCase,

@@ -1,7 +1,12 @@
 //! Named lists of networks: private ranges, and the addresses from which known CDNs reach an
 //! origin.
 //!
-//! Published lists are dated copies. `docs/spec/attributes.md` explains how to refresh them.
+//! A published list is a dated copy. A proxy in a range that was added later is untrusted, so its
+//! clients share one address until the operator lists that range next to the preset.
+//!
+//! To update `cloudflare`, copy `www.cloudflare.com/ips-v4` and `/ips-v6` into this file, change
+//! `as_of`, and run `cargo test -p gabion-rule presets`.
+// defines: attr-4
 
 /// A named list of networks.
 pub(crate) struct Preset {
@@ -14,7 +19,6 @@ pub(crate) struct Preset {
 }
 
 /// All presets.
-// spec: attr-4
 pub(crate) const PRESETS: [Preset; 4] = [
     Preset {
         name: "private",

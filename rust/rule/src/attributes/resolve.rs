@@ -1,6 +1,11 @@
-//! Resolves a request's attributes by their slots.
+//! Computes the attributes of one request.
 //!
-//! Each derived attribute is computed lazily, at most once and without allocating.
+//! The adapter supplies raw attributes through [`Source`], by the slot that each name got when the
+//! policy loaded. A [`Resolver`] computes each derived attribute on first use and keeps it in a
+//! cell, so it is computed at most once and without allocating. It caches the normal forms of the
+//! path and the host in the same way.
+//!
+//! This code is on the request path, so rare cases are kept out of line.
 
 use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;
@@ -10,7 +15,7 @@ use std::ops::Range;
 use arrayvec::ArrayVec;
 
 use super::address::AddressText;
-use super::bound::{BoundAttributes, Origin, Trusted};
+use super::bound::{BoundAttributes, Origin, Origins, Trusted};
 use super::client::{Hop, client};
 use super::derived::LookupTable;
 use super::glob::Glob;
@@ -26,7 +31,8 @@ pub trait Source<'r> {
     /// The raw attribute for a slot of [`super::SourceNames`]. May be called repeatedly.
     fn raw(&self, slot: u16) -> Found<'r>;
 
-    /// The same, where an empty value is absent. A source that ensures that need not check again.
+    /// Like [`Source::raw`], but an empty value is absent. A source that never gives an empty value
+    /// can override this to skip the check.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -54,7 +60,7 @@ pub trait Source<'r> {
         None
     }
 
-    /// False for the attributes of an operator's question.
+    /// False if the attributes come from an operator's query, whose lookups are not recorded.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -142,7 +148,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         resolver
     }
 
-    /// Calls `f` with a new resolver. It takes some kilobytes, which [`Resolver::new`] copies.
+    /// Calls `f` with a new resolver. A resolver takes some kilobytes, which returning it from
+    /// [`Resolver::new`] would copy.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -208,7 +215,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         self.client_address_in(self.bound.attributes().unscoped())
     }
 
-    /// The same for the first in a scope.
+    /// The whole address that the first `client_address` of a scope gives.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -222,7 +229,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         Some(hop.ok()?.address)
     }
 
-    /// The same if a rule has derived it already. It reads no attribute.
+    /// Like [`Resolver::client_address_in`], but only if a rule has derived the address already. It
+    /// reads no attribute.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -235,13 +243,13 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     /// The position, the inputs and the proxies of the first `client_address` in a scope.
     #[inline]
     fn first_client(&self, scope: Scope<'_>) -> Option<(usize, [AttributeRef; 2], &'r Trusted)> {
-        for (position, (origin, _)) in self.bound.origins.iter().enumerate() {
+        for (position, origin) in self.bound.origins.iter().enumerate() {
             if let Origin::Client {
                 peer,
                 forwarded,
                 trusted,
                 ..
-            } = origin
+            } = &origin.declared
                 && scope.has_position(position)
             {
                 return Some((position, [*peer, *forwarded], trusted));
@@ -250,7 +258,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         None
     }
 
-    /// Gives a derived attribute a value, unless it has been computed.
+    /// Gives a derived attribute the value that an operator has supplied, unless it has been
+    /// computed.
     pub(crate) fn assume(&self, index: usize, value: &'r [u8]) {
         if let Some(cell) = self.derived.get(index) {
             let _ = cell.set(Derived::Bytes(Found::of(value)));
@@ -283,7 +292,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
 
     #[inline(always)]
     fn fill(&self, cell: &OnceCell<Derived<'r>>, index: u8) {
-        if let Some((declared, newer)) = self.bound.origins.get(usize::from(index)) {
+        if let Some(Origins { declared, newer }) = self.bound.origins.get(usize::from(index)) {
             // Cannot fail: there are no cycles, so `derive` does not set this cell.
             let _ = cell.set(self.derive(newer.get().unwrap_or(declared)));
         }
@@ -320,6 +329,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             _ => self.client_of_derived(inputs, trusted),
         };
         match found {
+            // The request has the canonical text of an IPv4 address, so it need not be formatted.
             Ok(hop) if !hop.text.is_empty() && prefixes.ipv4 >= 32 => Derived::Hop(hop),
             Ok(hop) => {
                 cold_path();

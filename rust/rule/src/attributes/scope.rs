@@ -1,7 +1,11 @@
 //! Tells which derived attribute a name means in a domain.
 //!
-//! One policy has one attribute of each name. A member that runs several policies can have more,
-//! and each of its domains then sees at most one of them. spec: attr-15
+//! One policy has one attribute of each name. A member that runs several policies, as the Envoy
+//! module does for several filters, joins their attributes into one list, in which a name can
+//! appear more than once. A [`Scope`] is a view of that list which hides every attribute that the
+//! name does not mean for one domain, or for the inputs of one attribute. With a single policy,
+//! nothing is hidden.
+// spec: attr-15
 
 use std::collections::BTreeMap;
 
@@ -20,10 +24,11 @@ const _: () = assert!(MAX_DERIVED_ATTRIBUTES <= Positions::BITS as usize);
 /// The attributes that are out of each scope. It is empty for a single policy.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Hidden {
+    /// For each domain, the attributes that its rules cannot read.
     pub(super) from_domain: BTreeMap<String, Positions>,
-    /// Those that the policy of each domain does not declare.
+    /// For each domain, the attributes that its own policy does not declare.
     pub(super) undeclared: BTreeMap<String, Positions>,
-    /// From the inputs of the attribute at each position.
+    /// For the attribute at each position, the attributes that cannot be its inputs.
     pub(super) from_inputs: Vec<Positions>,
 }
 
@@ -35,7 +40,7 @@ pub struct Scope<'a> {
 }
 
 impl Attributes {
-    /// Those that the rules of `domain` can read.
+    /// The derived attributes that the rules of `domain` can read.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -44,7 +49,7 @@ impl Attributes {
         self.without(self.hidden.from_domain.get(domain))
     }
 
-    /// Those of them that its own policy declares.
+    /// The derived attributes that the policy of `domain` itself declares.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -52,16 +57,16 @@ impl Attributes {
         self.without(self.hidden.undeclared.get(domain))
     }
 
-    /// Those that one of them can have as its inputs.
+    /// The derived attributes that may be inputs of this attribute.
     ///
     /// Unstable.
     #[doc(hidden)]
     pub fn scope_of_inputs(&self, attribute: &Attribute) -> Scope<'_> {
-        let position = self.iter().position(|own| std::ptr::eq(own, attribute));
+        let position = self.iter().position(|other| std::ptr::eq(other, attribute));
         self.without(position.and_then(|at| self.hidden.from_inputs.get(at)))
     }
 
-    /// All of them. A name means the first that has it.
+    /// All derived attributes. A name means the first attribute that has it.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -70,7 +75,7 @@ impl Attributes {
         self.without(None)
     }
 
-    /// The `rules` to which the name of `attribute` means that one.
+    /// The `rules` that can read this very attribute, and not another of the same name.
     pub(crate) fn rules_seeing<'a>(
         &'a self,
         attribute: &'a Attribute,
@@ -121,7 +126,7 @@ impl<'a> Scope<'a> {
     /// Where the attribute called `name` is among all [`Attributes`].
     pub(crate) fn position(self, name: &[u8]) -> Option<usize> {
         let mut all = self.with_positions();
-        let (position, _) = all.find(|(_, own)| own.name.as_bytes() == name)?;
+        let (position, _) = all.find(|(_, attribute)| attribute.name.as_bytes() == name)?;
         Some(position)
     }
 
@@ -144,10 +149,11 @@ impl<'a> Scope<'a> {
 
     /// Whether it has this very attribute, and not just one of its name.
     pub fn has(self, attribute: &Attribute) -> bool {
-        self.iter().any(|own| std::ptr::eq(own, attribute))
+        self.iter().any(|other| std::ptr::eq(other, attribute))
     }
 
-    /// Whether the attribute `name` is `known`, or is derived from it.
+    /// Whether the attribute `name` is `known`, or is derived from it through each attribute's
+    /// first input.
     pub fn follows(self, name: &[u8], known: &[u8]) -> bool {
         let chain = std::iter::successors(Some(name), |name| {
             let input = self.named(name)?.derivation.inputs().next()?;
@@ -175,19 +181,42 @@ impl<'a> Scope<'a> {
         sources
     }
 
-    /// The name of the first `client_address`, which says who a request's client is. spec: ban-18
+    /// The name of the first `client_address`, which says who a request's client is.
+    ///
+    /// Manual bans and exemptions of networks apply to that client. Adapters take the first of
+    /// these that gives an address:
+    ///
+    /// 1. This attribute, before any prefix is cut.
+    /// 2. The entry `remote_address`, and then the entry `peer`. nginx takes its own client address
+    ///    for both.
+    /// 3. Any entry but `host` that holds an address. Such a client is only *presumed*, since it
+    ///    may have chosen the value, so its exemption lifts only the rules whose key holds an
+    ///    address.
+    ///
+    /// If the source gives several addresses, a ban of any one holds, and an exemption holds only
+    /// if all are exempt. A masked address is in the networks that contain all of it.
+    ///
+    /// A rule also follows a forwarded address in its own key. In nginx that is a value which
+    /// comes, directly or through `map` and `set`, from `$proxy_protocol_addr`, `Forwarded`, or a
+    /// header that ends in `Forwarded-For`, `Real-IP`, `Client-IP`, `ClientIP`, `Connecting-IP` or
+    /// `Viewer-Address`. Elsewhere it is an entry with such a name, if the policy has no
+    /// `client_address`. Either value may be a list of whole or masked addresses, also in the form
+    /// of RFC 7239.
+    // defines: ban-18
     #[inline]
     pub fn client_name(self) -> Option<&'a str> {
         let mut all = self.iter();
-        let first = all.find(|own| matches!(own.derivation, Derivation::ClientAddress { .. }))?;
+        let first =
+            all.find(|attribute| matches!(attribute.derivation, Derivation::ClientAddress { .. }))?;
         Some(&first.name)
     }
 
-    /// The attribute from which that one reads its forwarded addresses.
+    /// The attribute from which the first `client_address` reads its forwarded addresses.
     pub fn forwarded_name(self) -> Option<&'a str> {
-        self.iter().find_map(|own| match &own.derivation {
-            Derivation::ClientAddress { forwarded, .. } => Some(forwarded.as_str()),
-            _ => None,
-        })
+        self.iter()
+            .find_map(|attribute| match &attribute.derivation {
+                Derivation::ClientAddress { forwarded, .. } => Some(forwarded.as_str()),
+                _ => None,
+            })
     }
 }

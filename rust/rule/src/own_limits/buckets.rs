@@ -1,16 +1,28 @@
-//! The rows of a key under a token bucket with tiers, whose plan can change. spec: bkt-15
+//! Derives the keys of the table rows that a key uses under a token bucket with tiers.
 //!
-//! A row counts parts, and a part means something only under one *scale*. So each plan that a key
-//! has had lately keeps a row of its own, and a *marker* row whose key tells that plan's scale.
+//! Such a bucket counts *parts* of its burst, and a key's rate, here called its *plan*, sets the
+//! *scale*: how many parts a hit takes. A count of parts means something only under one scale, and
+//! a key's plan can change. So each plan that a key has had lately keeps up to three rows:
 //!
-//! A marker's key is that of its *family* XOR 32 bits, which are applied so that they cancel in the
-//! table's hash. All markers of a key thus lie side by side, and one lookup finds them.
+//! - Its own row, which counts its parts.
+//! - A *marker*, whose key encodes the plan's scale. The plan lasts while its marker has debt.
+//! - A *seed*, which records the debt that a later plan took over from an earlier one.
+//!
+//! These are ordinary rows, so they are replicated and saved like any other.
+//!
+//! A marker's key is a fixed key, the *family*, XOR 32 bits that describe the plan. The bits are
+//! applied to both halves of the key so that they cancel in the table's hash. All markers of a key
+//! thus lie side by side, and one lookup finds them.
 //!
 //! ```text
-//! bits      check3 | first1 | (scale - 1)28
+//! bits      3 zero bits, as a check | is_first (1 bit) | scale - 1 (28 bits)
 //! in a      its low 24 bits in 24..48, its high 8 in 0..8
 //! in b      its low 24 bits in 0..24,  its high 8 in 40..48
 //! ```
+//!
+//! For example, a first plan with a scale of 5 has the bits `0x1000_0004`. They change `a` by
+//! `0x0000_0400_0010`, and `b` by `0x1000_0000_0004`.
+// spec: bkt-15
 
 use crate::key::Key;
 

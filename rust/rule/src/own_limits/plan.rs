@@ -1,5 +1,11 @@
-//! Prices the late charge of a token bucket with tiers, whose rates a reload may have changed since
-//! the request began. The parts that a hit takes mean something only under one rule. spec: slt-8
+//! Remembers which rate a request had under a token bucket with tiers, until it is charged at its
+//! end.
+//!
+//! Such a bucket counts *parts* of its burst, and a rate sets how many parts a hit takes. A reload
+//! may change the rule while the request runs, and the old number of parts would then mean another
+//! rate. So the request keeps a [`Plan`], which names its tier or its rate, and is converted to
+//! parts again under the rule as it is when the request ends.
+// spec: slt-8
 
 use std::num::NonZeroU32;
 
@@ -7,7 +13,7 @@ use super::{Basis, OwnLimit, default_scale, is_scaled, parts_of};
 use crate::rule::Rule;
 use crate::tier::Tier;
 
-/// Set in the plans of tiers. It is the sign of an `f32`, which no time has.
+/// Set in a plan that names a tier. It is the sign bit of an `f32`, which is clear for any time.
 const NAMED: u32 = 1 << 31;
 
 /// Where a request has its rate from, in terms that outlast a reload. Open requests are many, so
@@ -19,7 +25,7 @@ pub struct Plan(NonZeroU32);
 
 #[allow(clippy::cast_possible_truncation)] // an `f32` has 7 digits, and parts are clamped
 impl Plan {
-    /// That of the rule's own rate.
+    /// The plan of a request that has the rule's own rate.
     const DEFAULT: Plan = Plan(NonZeroU32::MAX);
 
     /// The plan under which a hit takes `scale` parts: the rule's own, or else the first such
@@ -31,15 +37,18 @@ impl Plan {
         if scale == default_scale(rule) {
             return Some(Plan::DEFAULT);
         }
-        if let Some(tier) = tiers(rule).find(|tier| scale_of(rule, tier) == Some(scale)) {
+        if let Some(tier) = rule
+            .all_tiers()
+            .find(|tier| scale_of(rule, tier) == Some(scale))
+        {
             return Plan::from_bits(name_bits(tier));
         }
         let hit_ns = (f64::from(scale) * part_ns(rule)) as f32;
         Plan::from_bits(hit_ns.to_bits())
     }
 
-    /// The number for [`super::recall`] under a rule as it is now. `None` if that has no such tier
-    /// any more.
+    /// The parts that a hit takes under the rule as it is now, for [`super::recall`]. `None` if the
+    /// rule no longer has the tier, or no longer counts parts.
     pub fn kept_under(self, rule: &Rule) -> Option<u32> {
         let bits = self.to_bits();
         if !is_scaled(rule) {
@@ -47,7 +56,7 @@ impl Plan {
         } else if self == Plan::DEFAULT {
             Some(default_scale(rule))
         } else if bits & NAMED != 0 {
-            scale_of(rule, tiers(rule).find(|tier| name_bits(tier) == bits)?)
+            scale_of(rule, rule.all_tiers().find(|tier| name_bits(tier) == bits)?)
         } else {
             let parts = f64::from(f32::from_bits(bits)) / part_ns(rule);
             let most = parts_of(&rule.algorithm).into();
@@ -64,10 +73,6 @@ impl Plan {
     pub fn from_bits(bits: u32) -> Option<Plan> {
         NonZeroU32::new(bits).map(Plan)
     }
-}
-
-fn tiers(rule: &Rule) -> impl Iterator<Item = &Tier> {
-    rule.tiers.iter().flat_map(|tiers| tiers.all())
 }
 
 /// The parts that a tier's hit takes, as [`super::recall`] reads them.

@@ -1,8 +1,11 @@
-//! The rows that make up a key's usage under a window. spec: bud-3, bud-4
+//! The table rows that together make up a key's usage under a window.
 //!
-//! A rule's unit suits the limits that are written in it. A key whose own limit is far larger or
-//! smaller is counted in a further row, under a derived key and in another unit. Its usage is the
-//! sum of all its rows, so it survives any change of limit.
+//! A row's count has 32 bits, in the rule's *unit* of hits, which suits the limits that are written
+//! in the rule. `limit_from` can give a key a far larger or smaller limit. Such a key is counted in
+//! a further row, under a derived key and in another unit: a *coarse* row for a large limit, or a
+//! *fine* row for a small one. Its usage is the sum of all its rows, so it survives any change of
+//! limit. Counts only grow, so each row's refunds are counted in a row of their own and subtracted.
+// spec: bud-3, bud-4
 
 use crate::key::Key;
 
@@ -10,12 +13,14 @@ use crate::key::Key;
 const COARSE_FACTOR: u32 = 100_000;
 /// The most hits in such a unit. It is a multiple of every rule's unit.
 const COARSE_UNIT_MAX: u32 = 1_000_000_000;
-/// An ordinary row takes a large key's charges up to this count ...
+/// The ordinary row takes the whole charges of a key with a large limit up to this count. Later
+/// charges go to the coarse row.
 pub const WHOLE_MAX: u64 = 1 << 31;
-/// ... and what they leave of a coarse unit up to this one.
+/// The ordinary row then takes the part of each charge that makes no coarse unit, up to this count.
+/// After that, such remainders are kept under [`loose_key`].
 pub const REMAINDERS_MAX: u64 = 3 << 30;
 
-/// One of a key's counts.
+/// One of the three rows in which a key's hits are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tally {
     /// In hits, under a limit for which the rule's unit is too large.
@@ -50,7 +55,7 @@ impl Tally {
         }
     }
 
-    /// Its hits after refunds.
+    /// The hits in this row of `key`, after refunds.
     pub fn hits(self, rows: &impl Rows, key: Key, unit: u32) -> u64 {
         let row = self.key(key);
         let count = rows.count(row);
@@ -74,8 +79,8 @@ pub fn loose_key(key: Key) -> Key {
     Key::new(key.a, key.b ^ 0x510e_527f_2b3e)
 }
 
-/// Whether two of a request's keys belong to one counter. Every row that a request can claim has
-/// the first half of its key.
+/// Whether two of a request's keys belong to one counter. Every row that a request can claim keeps
+/// the first half of its counter's key.
 #[inline]
 pub fn is_kin(key: Key, other: Key) -> bool {
     key.a == other.a

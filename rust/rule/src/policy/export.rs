@@ -5,8 +5,8 @@
 
 use std::fmt::Write as _;
 
+use super::Policy;
 use super::attributes::attributes_to_yaml;
-use super::document::Policy;
 use super::flags::FlagSpec;
 use super::print::{ITEM, scalar};
 use crate::attributes::Attributes;

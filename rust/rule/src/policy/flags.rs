@@ -10,7 +10,14 @@ use crate::error::Place;
 use crate::limits::{MAX_FLAGS, MAX_NAME_BYTES};
 use crate::on_off::{is_off, is_on};
 
-/// A declared flag.
+/// A declared flag: `flags: {NAME: {default: on|off|N%, by: ATTRIBUTE}}`, or in nginx `gabion_flag
+/// NAME default=`.
+///
+/// The default applies while the flag is unset, or has been set back to its default. A rule may
+/// name one flag in `if_flag` or `unless_flag`, and is skipped for the keys that fail that test. It
+/// may name another in `charge`. Flags are in a rule's digest but not in its identity, so adding
+/// one keeps the counters.
+// defines: ord-7
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlagSpec {
     /// Its name.
@@ -27,7 +34,6 @@ pub struct FlagSpec {
 ///
 /// # Errors
 /// The flag is not declared. Returns a message and the closest declared name, if any.
-// spec: ord-7
 pub fn declared<'f>(flag: &str, flags: &'f [FlagSpec]) -> Result<Flag, (String, Option<&'f str>)> {
     if let Some(found) = flags.iter().find(|declared| declared.name == flag) {
         return Ok(Flag {
@@ -107,7 +113,6 @@ pub(super) fn read_flags(map: &mut MapReader<'_, '_>, problems: &Problems) -> Ve
 }
 
 /// Reads `if_flag` or `unless_flag`. Reports an undeclared flag, or the use of both keys.
-// spec: ord-7
 pub(super) fn read_switch(
     map: &mut MapReader<'_, '_>,
     flags: &[FlagSpec],
@@ -133,11 +138,7 @@ pub(super) fn read_switch(
     match declared(name, flags) {
         Ok(flag) => Some(Switch { flag, on }),
         Err((message, near)) => {
-            let path = map.path_of(word);
-            match near {
-                Some(near) => problems.at_with(pos, &path, message, near),
-                None => problems.at(pos, &path, message),
-            }
+            problems.at_near(pos, &map.path_of(word), message, near);
             None
         }
     }

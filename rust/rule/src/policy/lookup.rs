@@ -1,4 +1,9 @@
-//! Reads and prints a `lookup`: its values, or the file or URL that has them. spec: attr-10, lkp-1
+//! Reads and prints a `lookup` attribute in a policy file.
+//!
+//! A lookup has its pairs in `values`, or follows a `file` or a `url`. A setting that belongs to
+//! another of these three kinds is reported as an error. With `networks: true`, the keys are IP
+//! networks.
+// spec: attr-10, lkp-1
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -12,11 +17,14 @@ use crate::attributes::{Derivation, LookupTable};
 use crate::duration::{DurationText, shorten};
 
 const SECOND_NS: u64 = 1_000_000_000;
+/// The defaults of `every`, `timeout` and `max_size`.
 const EVERY_NS: u64 = 60 * SECOND_NS;
 const TIMEOUT_NS: u64 = 60 * SECOND_NS;
 const MAX_BYTES: u64 = 1 << 30;
 const KINDS: [&str; 3] = ["values", "file", "url"];
+/// The settings that need `url`.
 const OF_URLS: [&str; 4] = ["every", "timeout", "token_file", "ca_file"];
+/// The settings that need `file` or `url`.
 const OF_SOURCES: [&str; 6] = [
     "column",
     "key_column",
@@ -68,7 +76,8 @@ pub(super) fn read(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<De
     })
 }
 
-/// A relative path starts at the directory of the policy's file.
+/// Reads the settings of a file or a URL. A relative path starts at the directory of the policy's
+/// file.
 fn read_source(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Source> {
     let policy = problems.place(map.pos()).file;
     let base = Path::new(&*policy).parent().unwrap_or(Path::new(""));

@@ -1,9 +1,16 @@
 //! Parses the text of a policy file into validated rules.
 //!
-//! A file is accepted or rejected as a whole. Each error gives the file, line, column and key, and
-//! suggests a correction for a misspelt key. Errors beyond `MAX_REPORTED_ERRORS` are only counted,
-//! and YAML parsing stops at its first error.
+//! A policy file is one YAML document. `limits` is a list of rules, each a mapping of the options
+//! in [`crate::options`]. `flags`, `attributes` and `events` are optional. Each item of a rule's
+//! `descriptors` has a `key`, and optionally `value`, `shared`, `fallback` and `known`. Scalars are
+//! read as written, without type coercion, and a key without a value counts as absent.
+//!
+//! Any error rejects the whole file. Each error gives the file, line, column and key path, and
+//! suggests a correction for a misspelling. All errors of a well-formed document are reported
+//! together: the first 64 in full, and the rest as a count. YAML parsing stops at its first error.
+// defines: rule-16, rule-17
 
+use crate::attributes::Attributes;
 use crate::error::{Notice, NoticeKind, RuleError};
 use crate::extensions::Extensions;
 use crate::limits::MAX_RULES;
@@ -17,7 +24,6 @@ use crate::shared_ban;
 use crate::spec::{DescriptorSpec, RuleSpec};
 
 pub(crate) mod attributes;
-pub(crate) mod document;
 pub(crate) mod error;
 mod export;
 mod flags;
@@ -29,7 +35,6 @@ mod vocabulary;
 pub mod yaml;
 
 pub use attributes::attributes_to_yaml;
-pub use document::Policy;
 pub use error::PolicyError;
 pub use export::{flags_to_yaml, policy_to_yaml, to_yaml};
 pub use flags::{FlagSpec, declared};
@@ -38,6 +43,19 @@ use vocabulary::{
     read_charge, read_conditions, read_denial, read_fallback, read_log, read_queue, read_tiers,
 };
 use yaml::{Node, Pos};
+
+/// The contents of a policy file, in the order written.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// The derived attributes, and the rules' [`crate::Extensions`].
+    pub attributes: Attributes,
+    /// The rules.
+    pub rules: Vec<Rule>,
+    /// The declared flags.
+    pub flags: Vec<FlagSpec>,
+    /// Warnings and notes for the operator.
+    pub notices: Vec<Notice>,
+}
 
 /// Parses a policy file: a mapping whose only keys are those of [`read_limits`].
 ///
@@ -69,7 +87,7 @@ pub fn parse_limits(file_name: &str, yaml: &str) -> Result<Policy, Vec<PolicyErr
 ///
 /// # Errors
 /// Every error found, in file order.
-// spec: rule-16, attr-11
+// spec: attr-11
 pub fn parse_file(file_name: &str, text: &str) -> Result<Policy, Vec<PolicyError>> {
     let suffix = file_name.rsplit('.').next().unwrap_or_default();
     if suffix.eq_ignore_ascii_case("toml") {
@@ -148,6 +166,7 @@ fn build(draft: &Draft, node: &Node) -> Result<(Rule, Vec<Notice>), Vec<RuleErro
     Ok((rule, notices))
 }
 
+/// Reads and validates one item of `limits`. Returns `None` after reporting its errors.
 fn read_rule(
     node: &Node,
     path: &str,
@@ -161,7 +180,12 @@ fn read_rule(
         if matches!(option.input, Input::Structured) {
             continue;
         }
-        if option.key == "queue" && map.node("queue").is_some_and(|own| own.as_map().is_some()) {
+        // YAML may also write a queue as a mapping, and `notify` as a list.
+        if option.key == "queue"
+            && map
+                .node("queue")
+                .is_some_and(|node| node.as_map().is_some())
+        {
             read_queue(&mut map, &mut draft.extensions);
         } else if option.key == "notify" {
             let shares = map.texts("notify").unwrap_or_default();
@@ -201,6 +225,7 @@ fn read_rule(
     }
     map.finish();
     let (rule, mut notices) = built.ok()?;
+    // Point each warning at the value that it is about, instead of the start of the rule.
     for notice in &mut notices {
         if let NoticeKind::PlainText { value, .. } = &notice.kind {
             notice.place = Some(problems.place(position_of(node, value).unwrap_or(node.pos)));
@@ -212,6 +237,8 @@ fn read_rule(
     Some((rule, draft.extensions, notices))
 }
 
+/// Reports a rule's error at the most precise position: the text that it quotes, or else its
+/// setting, or else the rule.
 fn report(map: &MapReader<'_, '_>, node: &Node, problems: &Problems, error: &RuleError) {
     let setting = error.setting();
     let value = node.get(setting);

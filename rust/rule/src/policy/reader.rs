@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::error::{PolicyError, note_omitted};
 use super::yaml::{Node, Pos, Value, nearest};
 use crate::duration::{DurationText, parse_duration_ns, shorten};
-use crate::error::{Place, RuleError};
+use crate::error::Place;
 use crate::limits::MAX_REPORTED_ERRORS;
 use crate::scalar::{is_digits, parse_bool, parse_size_bytes};
 
@@ -49,12 +49,12 @@ impl Problems {
 
     /// Reports an error with a spelling suggestion.
     pub fn at_with(&self, pos: Pos, key: &str, message: impl Into<String>, suggestion: &str) {
-        self.report(
-            self.place(pos),
-            key,
-            message.into(),
-            Some(suggestion.to_owned()),
-        );
+        self.at_near(pos, key, message.into(), Some(suggestion));
+    }
+
+    /// Reports an error, with the `near` word as a spelling suggestion if there is one.
+    pub(crate) fn at_near(&self, pos: Pos, key: &str, message: String, near: Option<&str>) {
+        self.report(self.place(pos), key, message, near.map(str::to_owned));
     }
 
     /// Reports that `node` is not of the `wanted` kind.
@@ -165,10 +165,6 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.problems.at(pos, &self.path_of(key), message);
     }
 
-    fn rule_problem(&self, key: &str, error: &RuleError) {
-        self.problem(key, error.to_string());
-    }
-
     /// The value of a key, of any type. `None` if the key is absent or null.
     pub fn node(&mut self, key: &'static str) -> Option<&'d Node> {
         self.known.push(key);
@@ -257,7 +253,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
                 let most = DurationText(*range.end());
                 self.problem(key, format!("{text} is outside {least} to {most}"));
             }
-            Err(error) => self.rule_problem(key, &error),
+            Err(error) => self.problem(key, error.to_string()),
         }
         None
     }
@@ -286,12 +282,9 @@ impl<'d, 'p> MapReader<'d, 'p> {
         }
         let message = format!("{} is not one of: {}", shorten(text), words.join(", "));
         let pos = self.node.get(key).map_or(self.node.pos, |node| node.pos);
-        match nearest(text, words.iter().copied()) {
-            Some(near) => self
-                .problems
-                .at_with(pos, &self.path_of(key), message, near),
-            None => self.problems.at(pos, &self.path_of(key), message),
-        }
+        let near = nearest(text, words.iter().copied());
+        self.problems
+            .at_near(pos, &self.path_of(key), message, near);
         None
     }
 

@@ -1,8 +1,16 @@
 //! Parses a YAML document into a tree of [`Node`]s with line and column positions.
 //!
-//! Aliases and merge keys are expanded within fixed limits. Bad input (binary, not UTF-8, huge, an
-//! alias bomb) gives an error with a position and never panics. Scalars stay text; the code that
-//! reads a key decides its type.
+//! Bad input (binary, not UTF-8, huge, an alias bomb) gives an error with a position and never
+//! panics. Scalars stay text; the code that reads a key decides its type.
+//!
+//! A document is limited to 64 MiB, 4,000,000 values and 64 levels, and a policy to 65,535 rules.
+//! Within those limits, aliases and merge keys may add 100,000 values and 4 MiB of text, or 32
+//! values and 512 bytes for each preceding value if that is more.
+//!
+//! A byte-order mark, CRLF line endings and empty documents (a trailing `---`) are accepted.
+//! Duplicate keys, a second document that is not empty, keys that are not scalars, and tags outside
+//! YAML's core schema are rejected.
+// defines: rule-18
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -293,7 +301,9 @@ struct Builder<'i> {
     /// Finished anchored nodes; `None` for one that is too large to be repeated.
     anchors: BTreeMap<usize, Option<Node>>,
     nodes: usize,
+    /// The nodes that `anchors` holds.
     anchored_nodes: usize,
+    /// What aliases have added so far.
     aliased: Size,
     quoted: BTreeSet<Pos>,
 }
@@ -416,6 +426,7 @@ impl<'i> Builder<'i> {
         Ok(Value::Map(entries))
     }
 
+    /// Keeps a copy of an anchored node for later aliases. The copies are bounded too.
     fn remember(&mut self, anchor: usize, node: &Node) -> Result<(), ParseError> {
         let size = node.size();
         let fits = size.nodes <= MAX_ALIAS_NODES && size.bytes <= MAX_ALIAS_BYTES;
@@ -432,6 +443,7 @@ impl<'i> Builder<'i> {
         Ok(())
     }
 
+    /// Expands an alias, unless the aliases so far would exceed their allowance.
     fn alias(&mut self, id: usize, pos: Pos) -> Result<Node, ParseError> {
         // The allowance grows with the document, so every rule of a large file can use aliases.
         let nodes = (self.nodes * ALIAS_NODES_PER_NODE).clamp(MAX_ALIAS_NODES, MAX_DOCUMENT_NODES);

@@ -1,4 +1,7 @@
-//! Reads the prices of a rule from a policy.
+//! Reads the prices of a rule from a policy: its `estimate` and its `cost`.
+//!
+//! A price is a whole number, the name of an attribute, or a mapping from attributes to weights. A
+//! weight is a number or the name of a lookup.
 
 use super::{Factor, Kind, Price, Prices, Term, Weight, all};
 use crate::attributes::{Attributes, Derivation};
@@ -70,7 +73,8 @@ fn read_one(map: &mut MapReader<'_, '_>, kind: Kind) -> Option<Price> {
     }
 }
 
-/// Call it after `reserve` has been read, which an estimate implies.
+/// Reads both prices into `extensions`. An estimate implies `reserve`, so `reserve` must have been
+/// read already.
 pub(crate) fn read(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) {
     let prices = Prices {
         estimate: read_one(map, Kind::Estimate),
@@ -90,11 +94,13 @@ pub(crate) fn read(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) {
     }
 }
 
-/// Why `name` cannot give weights. Only a lookup has a highest one.
+/// Checks that the attribute `name` can give weights. It must be a lookup, because a request that
+/// is not listed needs a highest weight.
 fn check_lookup(name: &str, attributes: &Attributes) -> Result<(), String> {
-    let found = attributes.iter().find(|own| own.name == name);
-    let Some(Derivation::Lookup { values, .. }) = found.map(|own| &own.derivation) else {
-        let advice = match nearest(name, attributes.iter().map(|own| &*own.name)) {
+    let found = attributes.iter().find(|attribute| attribute.name == name);
+    let Some(Derivation::Lookup { values, .. }) = found.map(|attribute| &attribute.derivation)
+    else {
+        let advice = match nearest(name, attributes.iter().map(|other| &*other.name)) {
             Some(near) if near != name => format!("did you mean {near}?"),
             _ => FORMS.to_owned(),
         };

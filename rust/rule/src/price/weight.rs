@@ -1,4 +1,8 @@
-//! What one unit of an attribute costs, to six decimal places.
+//! What one unit of an attribute costs in a price, as a fixed-point number with six decimal places.
+//!
+//! Values are in millionths too, so a product is in trillionths of a hit. A weight of 0.15
+//! (150,000) times a value of 10 (10,000,000) is 1.5 * 10^12 trillionths, which rounds up to 2
+//! hits.
 
 use std::fmt;
 

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::entry::Entry;
 use super::tree::{Branch, BranchValue, Domain, Limit, Options};
 use crate::control::limiter_name;
+use crate::duration::escape_controls;
 use crate::error::{Notice, NoticeKind};
 use crate::extensions::Extensions;
 use crate::limits::MAX_NAME_BYTES;
 use crate::overdraft::Overdraft;
-use crate::policy::document::Policy;
+use crate::policy::Policy;
 use crate::policy::error::PolicyError;
 use crate::precedence::never_match;
 use crate::rule::{Rule, ValuePattern};
@@ -130,6 +131,7 @@ fn placeholder(domain: &Domain) -> RuleSpec {
     }
 }
 
+/// The options that record what the service would do at a descriptor, or at the placeholder.
 fn extensions(item: Option<&Item<'_>>, options: Options) -> Extensions {
     let mut entry = Entry {
         no_limit: true,
@@ -237,6 +239,7 @@ impl<'b> Names<'b> {
     }
 }
 
+/// The settings of the rule for one descriptor. `taken` has the rule names that are in use.
 fn spec(
     domain: &Domain,
     item: &Item<'_>,
@@ -331,15 +334,7 @@ fn entry(branch: &Branch) -> DescriptorSpec {
 /// The path as the service's metrics name it, with control characters escaped.
 fn printable(chain: &[&Branch]) -> String {
     let composites: Vec<String> = chain.iter().map(|branch| branch.composite()).collect();
-    let mut escaped = String::new();
-    for c in composites.join(".").chars() {
-        if c.is_control() {
-            escaped.extend(c.escape_default());
-        } else {
-            escaped.push(c);
-        }
-    }
-    escaped
+    escape_controls(composites.join(".").chars())
 }
 
 /// Reserves a unique name, adding a numeric suffix if `base` is taken.

@@ -1,9 +1,27 @@
 //! Translates the configuration files of envoyproxy/ratelimit, the *reference service*, into native
 //! rules.
 //!
+//! The files form one tree of descriptors for each domain. `read` parses a file, `tree` combines
+//! the files, and `flatten` turns the nodes into rules with `match: path` and the `reference`
+//! option. `search` matches a descriptor against those rules as the service does, so a descriptor
+//! gets the same single limit.
+//!
+//! - A descriptor's *composite key* is `key_value`, or `key` if it has no value. For each entry of
+//!   a request, the search takes the child named `key_value`, else the first child whose `*`
+//!   wildcards match that text, else the child named `key`. It never backtracks, and only the last
+//!   entry's node applies.
+//! - A rule takes its limit's name if that is unique in the domain, and otherwise its composite
+//!   keys joined with dots. Its limiter is the limit's name if there is one, and otherwise the
+//!   composite keys.
+//! - A node without a limit becomes an unlimited rule if it is a leaf, or if a later limit could
+//!   otherwise match. A domain without descriptors gets one disabled rule.
+//! - 0 requests per unit denies everything. By default a month has 30 days and a year 365, aligned
+//!   to 1970 like all windows.
+//!
 //! A set of files is accepted or rejected as a whole. Every setting but the unused top-level `name`
-//! is honoured, rejected with its position, or mentioned in a notice. A descriptor gets the same
-//! single limit as in the service. `docs/reference/ratelimit.md` lists the differences.
+//! is honoured, rejected with its position, or mentioned in a notice. `docs/reference/ratelimit.md`
+//! lists the differences.
+// defines: rule-24
 
 use std::collections::BTreeMap;
 
@@ -11,7 +29,7 @@ use crate::conflicts::check_conflicts;
 use crate::error::Place;
 use crate::limits::{CALENDAR_MONTH_NS, MAX_REPORTED_ERRORS};
 use crate::override_unit::OverrideUnit;
-use crate::policy::document::Policy;
+use crate::policy::Policy;
 use crate::policy::error::{PolicyError, note_omitted};
 use crate::rule::Algorithm;
 
@@ -35,7 +53,6 @@ pub use tree::Options;
 ///
 /// # Errors
 /// Every error found in any of the files.
-// spec: rule-24
 pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<PolicyError>> {
     let mut domains = Vec::new();
     let mut errors = Vec::new();

@@ -71,7 +71,9 @@ pub(super) fn domain(
         notices,
     };
     let domain = reader.domain(&document.root);
-    if let (Some(domain), Some(pos)) = (&domain, document.next) {
+    if let Some(domain) = &domain
+        && let Some(pos) = document.next
+    {
         let what = "only the first YAML document is read; move this one to its own file";
         reader.notice(&domain.name, pos, what);
     }
@@ -210,9 +212,9 @@ impl FileReader<'_, '_> {
     }
 
     /// Adds a notice for each key of `node` that is valid only at another level of the file.
-    fn misplaced(&mut self, map: &mut MapReader<'_, '_>, node: &Node, name: &str, own: &[&str]) {
+    fn misplaced(&mut self, map: &mut MapReader<'_, '_>, node: &Node, name: &str, valid: &[&str]) {
         let entries = node.as_map().unwrap_or_default().iter();
-        for entry in entries.filter(|entry| !own.contains(&&*entry.key)) {
+        for entry in entries.filter(|entry| !valid.contains(&&*entry.key)) {
             let homes = [
                 (IN_LIMIT, "in rate_limit"),
                 (BESIDE_KEY, "next to key"),
@@ -288,15 +290,16 @@ fn unit_of(
         let words = UNITS.map(|(word, _)| word);
         let message = format!("{text} is not one of: {}", words.join(", "));
         let pos = map.node("unit").map_or_else(|| map.pos(), |node| node.pos);
-        match nearest(&plain, words) {
-            Some(near) => problems.at_with(pos, &map.path_of("unit"), message, near),
-            None => problems.at(pos, &map.path_of("unit"), message),
-        }
+        problems.at_near(pos, &map.path_of("unit"), message, nearest(&plain, words));
     }
     found.map(|(_, letters)| *letters)
 }
 
-fn replaces(map: &mut MapReader<'_, '_>, problems: &Problems, own: Option<&str>) -> Vec<String> {
+fn replaces(
+    map: &mut MapReader<'_, '_>,
+    problems: &Problems,
+    limit_name: Option<&str>,
+) -> Vec<String> {
     let path = map.path_of("replaces");
     let mut names = Vec::new();
     let items = map.list("replaces").unwrap_or_default();
@@ -305,7 +308,7 @@ fn replaces(map: &mut MapReader<'_, '_>, problems: &Problems, own: Option<&str>)
             continue;
         };
         let name = required(&mut map, "name");
-        if name.is_some() && name == own {
+        if name.is_some() && name == limit_name {
             map.problem("name", "a limit cannot replace itself; name another one");
         }
         map.finish();

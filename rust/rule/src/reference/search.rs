@@ -53,11 +53,11 @@ impl Joined<'_> {
     /// Compares `part` with the bytes from `offset` on, of which there must be enough.
     fn compare(self, mut part: &[u8], mut offset: usize) -> Ordering {
         for piece in self.0 {
-            let own = piece.get(offset..).unwrap_or_default();
+            let remaining = piece.get(offset..).unwrap_or_default();
             offset = offset.saturating_sub(piece.len());
-            let (head, tail) = part.split_at(own.len().min(part.len()));
+            let (head, tail) = part.split_at(remaining.len().min(part.len()));
             if !head.is_empty() {
-                match head.cmp(&own[..head.len()]) {
+                match head.cmp(&remaining[..head.len()]) {
                     Ordering::Equal => part = tail,
                     order => return order,
                 }
@@ -136,16 +136,18 @@ impl Forest {
             if rule.mode == Mode::Disabled {
                 continue;
             }
-            let mut at = 0;
+            let mut current = 0;
             for name in std::iter::once(rule.domain.clone().into_bytes()).chain(entry.path(rule)) {
-                at = *known.entry((at, name)).or_insert_with_key(|(_, name)| {
-                    let child = nodes.len();
-                    nodes[at].add(name, child);
-                    nodes.push(Node::default());
-                    child
-                });
+                current = *known
+                    .entry((current, name))
+                    .or_insert_with_key(|(_, name)| {
+                        let child = nodes.len();
+                        nodes[current].add(name, child);
+                        nodes.push(Node::default());
+                        child
+                    });
             }
-            nodes[at].rule.get_or_insert(index);
+            nodes[current].rule.get_or_insert(index);
         }
         for node in &mut nodes {
             node.children
@@ -192,10 +194,13 @@ pub(crate) fn counter_key<'e>(
     for (level, &(key, mut value)) in levels.take(MAX_DESCRIPTOR_ENTRIES) {
         match &level.value {
             ValuePattern::Exact(exact) if !exact.contains(&b'*') && !level.key.contains(&b'*') => {
+                // The entry spells the same composite key, so it shares the rule's own counter.
                 value = exact;
             }
             _ if level.key == key => {}
             _ => {
+                // Keys are normally covered by the identity. This key is not the rule's, so it is
+                // mixed into the identity to give it counters of its own.
                 let mixed = KeyHasher::new([0; 16]).key(&identity, &[(b"", key)], 0);
                 identity.0[..12].copy_from_slice(&mixed.to_bytes());
             }

@@ -1,14 +1,24 @@
 //! Validates a rule's rate, and builds its window or token bucket.
+//!
+//! A rule with `burst` is a token bucket. Any other rule counts hits in a *window*, which is
+//! divided into *buckets* of time that expire one by one. The window `calendar_month` follows the
+//! months of UTC instead of having one length.
 
-use super::{Validator, calendar};
+use super::Validator;
 use crate::duration::{DurationText, parse_duration_ns, shorten};
 use crate::error::{NoticeKind, RuleError};
-use crate::limits::{MAX_HITS_PER_SECOND, MAX_LIVE_BUCKETS, MAX_WINDOW_NS, MIN_BUCKET_NS};
+use crate::limits::{
+    CALENDAR_MONTH_NS, IN_FLIGHT_NS, MAX_HITS_PER_SECOND, MAX_LIVE_BUCKETS, MAX_WINDOW_NS,
+    MIN_BUCKET_NS,
+};
 use crate::meter::{limit_of, unit_for};
+use crate::override_unit::OverrideUnit;
 use crate::rate::{Rate, bounded_period};
 use crate::rule::{Algorithm, Mode, Sliding};
 
 impl Validator<'_> {
+    /// Builds the rule's rate and algorithm. A mode that counts nothing needs no rate, and gets a
+    /// placeholder.
     pub(super) fn limit(&mut self, mode: Mode, sliding: Sliding) -> Option<(Rate, Algorithm)> {
         let spec = self.spec;
         let used = mode.counts();
@@ -39,6 +49,8 @@ impl Validator<'_> {
         }
     }
 
+    /// Builds a token bucket that holds `burst` hits. It has no window, so it excludes `window`,
+    /// `bucket` and `sliding`.
     // spec: rule-6
     fn token_bucket(&mut self, rate: Option<Rate>, burst: &str) -> Option<(Rate, Algorithm)> {
         let spec = self.spec;
@@ -84,7 +96,17 @@ impl Validator<'_> {
         Some((rate, algorithm?))
     }
 
-    // spec: rule-3, rule-4, rule-5
+    /// Builds a window from the rate and its period as written.
+    ///
+    /// The window defaults to that period. The limit is `floor(hits * window / period)`, so `10r/s`
+    /// with `window=1m` allows 600 hits. It must be 1 to 2 * 10^17. If it is 0, the error suggests
+    /// the shortest window that holds one hit.
+    ///
+    /// The bucket defaults to the window, which gives a fixed window. Both are 1 ms to 400 days,
+    /// and the bucket cannot exceed the window. There are `ceil(window / bucket)` buckets. If the
+    /// bucket does not divide the window, the limit therefore applies over a longer time, and the
+    /// rule gets a notice: `window=10s bucket=3s` counts 12 s.
+    // defines: rule-3, rule-4
     fn window(&mut self, rate: Option<(Rate, u64)>, sliding: Sliding) -> Option<(Rate, Algorithm)> {
         let spec = self.spec;
         let before = self.errors.len();
@@ -110,7 +132,9 @@ impl Validator<'_> {
             });
             return None;
         }
-        self.keep(calendar::check(window_ns, bucket_ns, sliding))?;
+        self.keep(check_calendar(window_ns, bucket_ns, sliding))?;
+        // All tiers share the rule's counters, so the largest limit chooses their unit. An entry
+        // with an empty value holds `limit_from`, and not a rate.
         let tier_rates = spec
             .tiers
             .iter()
@@ -139,10 +163,15 @@ impl Validator<'_> {
         self.keep(bounded(setting, text, ns))
     }
 
-    /// The bucket length to use. If the window would need more than [`MAX_LIVE_BUCKETS`], this is
-    /// the smallest multiple of `bucket_ns` that fits, with a notice. A multiple up to twice that
-    /// long is preferred if it divides the window.
-    // spec: rule-5
+    /// The bucket length to use, so that at most [`MAX_LIVE_BUCKETS`] count at once.
+    ///
+    /// `sliding=strict` and `weighted` count one more bucket than the window has. A bucket that is
+    /// too fine is replaced, with a notice, by its smallest multiple that fits. A multiple up to
+    /// twice that long is preferred if it divides the window. For example, `rate=1000r/h
+    /// bucket=30s` would need 120 buckets, and uses 60 of 1 min.
+    ///
+    /// The result is part of the counter identity, so choosing differently restarts counters.
+    // defines: rule-5
     fn coarsened(&mut self, window_ns: u64, bucket_ns: u64, sliding: Sliding) -> u64 {
         let most = match sliding {
             Sliding::Live => MAX_LIVE_BUCKETS,
@@ -166,6 +195,7 @@ impl Validator<'_> {
     }
 }
 
+/// Checks that the length of a window or a bucket is in range.
 fn bounded(setting: &'static str, text: &str, ns: u64) -> Result<u64, RuleError> {
     if (MIN_BUCKET_NS..=MAX_WINDOW_NS).contains(&ns) {
         return Ok(ns);
@@ -179,4 +209,39 @@ fn bounded(setting: &'static str, text: &str, ns: u64) -> Result<u64, RuleError>
             DurationText(MAX_WINDOW_NS)
         ),
     })
+}
+
+/// Refuses a calendar month that is not a fixed window.
+// spec: rule-36
+fn check_calendar(window_ns: u64, bucket_ns: u64, sliding: Sliding) -> Result<(), RuleError> {
+    let is_fixed = window_ns == bucket_ns && sliding == Sliding::Live;
+    if is_fixed || ![window_ns, bucket_ns].contains(&CALENDAR_MONTH_NS) {
+        return Ok(());
+    }
+    Err(RuleError::Conflict {
+        first: "window",
+        second: if window_ns == bucket_ns {
+            "sliding"
+        } else {
+            "bucket"
+        },
+        why: "calendar_month is a fixed window; remove bucket and sliding",
+    })
+}
+
+/// The duration by which `rate` is multiplied to get the limit: the window itself, or 30 days for a
+/// calendar month, so that `1000r/mo` allows 1,000 hits in every month.
+pub(crate) fn nominal_ns(rate: Rate, window_ns: u64) -> Result<u64, RuleError> {
+    let month_ns = OverrideUnit::Month.window_ns();
+    match window_ns {
+        CALENDAR_MONTH_NS if rate.unit_ns() == month_ns => Ok(month_ns),
+        CALENDAR_MONTH_NS => Err(RuleError::Conflict {
+            first: "window",
+            second: "rate",
+            why: "months differ in length; write the rate per month, like 1000r/mo",
+        }),
+        // A `concurrency` rule keeps its number of slots as the hits of its rate.
+        IN_FLIGHT_NS => Ok(rate.per_ns),
+        _ => Ok(window_ns),
+    }
 }

@@ -58,6 +58,11 @@ fn text(bytes: &[u8]) -> String {
 impl Validator<'_> {
     /// Checks the sizes of the conditions, and that the settings are compatible with the rule's
     /// `match`.
+    ///
+    /// A rule with `match: all` or `match: path` sees only the descriptor that it matched. It may
+    /// have conditions, tiers and flags, but only on its own descriptor keys. It cannot have
+    /// `fallback` or `charge`, or combine conditions with `mode: unlimited`.
+    // defines: pol-8
     pub(super) fn compatibility(&mut self, matching: Matching, parts: &[DescriptorPattern]) {
         let spec = self.spec;
         self.conditions("only_if", &spec.only_if);
@@ -106,7 +111,7 @@ impl Validator<'_> {
     }
 
     /// Checks that the logged fields are available to the rule.
-    // spec: pol-8, pol-21
+    // spec: pol-21
     pub(super) fn log(&mut self, matching: Matching, parts: &[DescriptorPattern]) {
         let Some(log) = &self.spec.log else {
             return;
@@ -119,7 +124,6 @@ impl Validator<'_> {
     }
 
     /// Checks that all `names` are keys of the descriptor.
-    // spec: pol-8
     fn check_visible<'n>(
         &mut self,
         setting: &'static str,
@@ -229,6 +233,7 @@ impl Validator<'_> {
             unit: self.unit,
             has_shares: false,
         });
+        // A token bucket with tiers counts in parts, which must be able to express its own rate.
         if let Some(basis) = basis.filter(|basis| basis.algorithm.burst().is_some()) {
             self.keep(basis.limit(basis.rate));
         }

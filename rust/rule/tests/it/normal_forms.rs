@@ -15,7 +15,7 @@ const RULES: [&str; 4] = [
 fn applying(filler: usize, path: &str, host: &str) -> String {
     let filler = (0..filler).map(|n| format!("name: f{n}, only_if: [{{path: /f{n}}}]"));
     let rule =
-        |own| format!("- {{{own}, domain: d, match: request, descriptors: [], rate: 1r/s}}\n");
+        |keys| format!("- {{{keys}, domain: d, match: request, descriptors: [], rate: 1r/s}}\n");
     let rules: String = RULES
         .map(String::from)
         .into_iter()

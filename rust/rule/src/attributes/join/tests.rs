@@ -29,12 +29,15 @@ fn lookup(name: &str, from: &str, shift: usize) -> String {
 
 fn joined(policies: &[Policy], supplied: &[&str]) -> Result<RuleTable, RuleError> {
     let supplied = supplied.iter().map(|name| name.to_string()).collect();
-    let parts = Vec::from_iter(policies.iter().map(|own| Part {
-        attributes: &own.attributes,
+    let parts = Vec::from_iter(policies.iter().map(|policy| Part {
+        attributes: &policy.attributes,
         supplied: &supplied,
-        domains: vec![&own.rules[0].domain],
+        domains: vec![&policy.rules[0].domain],
     }));
-    let rules = policies.iter().flat_map(|own| own.rules.clone()).collect();
+    let rules = policies
+        .iter()
+        .flat_map(|policy| policy.rules.clone())
+        .collect();
     Ok(RuleTable::with_attributes(rules, &join(&parts)?).unwrap())
 }
 
@@ -73,7 +76,7 @@ proptest! {
     fn a_domain_has_the_keys_and_the_digest_of_its_policy_alone(
         drawn in prop::collection::vec(declarations(), 2..8),
     ) {
-        let policies = Vec::from_iter(drawn.iter().enumerate().map(|(at, own)| policy(at, own)));
+        let policies = Vec::from_iter(drawn.iter().enumerate().map(|(at, part)| policy(at, part)));
         let all = joined(&policies, &NAMES).unwrap();
         for (rule, own) in (0..).zip(policies) {
             let alone = RuleTable::with_attributes(own.rules, &own.attributes).unwrap();

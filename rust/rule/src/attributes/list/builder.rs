@@ -1,4 +1,9 @@
-//! Builds a [`Snapshot`] from keys and values.
+//! Builds a [`Snapshot`] from keys and values. `snapshot` describes the layout.
+//!
+//! A text key is stored as a keyed hash. The hashes are sorted, and a small index points into them
+//! by their leading bits. Networks can nest, so they are flattened into disjoint ranges in which
+//! the most specific network wins. For example, `10.0.0.0/8` and `10.1.0.0/16` give three ranges,
+//! of which the middle one has the value of the /16.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +26,7 @@ pub const BARE_VALUE: &str = "1";
 const DIGEST_KEY: &[u8; 16] = b"gabion lookup  1";
 /// This many distinct values are stored once each. Further ones are stored for each key.
 const SHARED_VALUES_MAX: usize = 4_096;
+/// The average number of hashes that a lookup scans after reading the index.
 const KEYS_PER_BUCKET: usize = 3;
 
 /// Why a line cannot be used. The text never has its key, which can be a credential.
@@ -58,13 +64,15 @@ pub struct Builder {
     hashed: Vec<Entry<u64>>,
     ipv4: Vec<Entry<Network>>,
     ipv6: Vec<Entry<Network>>,
-    /// The lines whose networks make one range, in order.
+    /// The numbers of the lines that give a range of addresses as several networks, in order.
     joined: Vec<u32>,
     values: Vec<u8>,
+    /// Where each of the first [`SHARED_VALUES_MAX`] distinct values is in `values`.
     offsets: BTreeMap<Box<[u8]>, u32>,
     keys: Vec<u8>,
 }
 
+/// Appends a text after its 16-bit length.
 fn push_text(out: &mut Vec<u8>, text: &[u8]) -> Result<(), String> {
     let length = u16::try_from(text.len()).map_err(|_| "a field has more than 65,535 bytes")?;
     out.extend(length.to_le_bytes());
@@ -112,6 +120,8 @@ impl Builder {
         digest.write(key);
         digest.write(&[0]);
         digest.write(value);
+        // Members compare digests. A sum of hashes does not depend on the order of the entries.
+        // spec: lkp-7
         self.digest = self.digest.wrapping_add(digest.finish());
         let value = offset;
         let Some((first, last)) = range else {
@@ -127,12 +137,13 @@ impl Builder {
         Ok(())
     }
 
-    /// Says that the networks of the latest line make one range. A smaller entry then wins over all
-    /// of them.
+    /// Records that the networks of the latest line together make one range of addresses. An entry
+    /// that is smaller than the whole range then wins over all of them.
     pub fn join_line(&mut self, line: u32) {
         self.joined.push(line);
     }
 
+    /// Stores a value, unless it is shared and stored already, and returns its offset.
     fn offset_of(
         &mut self,
         value: &[u8],
@@ -253,8 +264,9 @@ fn reason(error: &RuleError) -> String {
     }
 }
 
-/// Drops each network of a range that lies in an entry which is smaller than that range. `networks`
-/// are in the order in which they were added.
+/// Drops each network of a range that lies inside an entry which is smaller than that range. The
+/// range was split into networks only for storage, so its small pieces must not count as more
+/// specific than that entry. `networks` are in the order in which they were added.
 fn remove_covered(networks: &mut Vec<Entry<Network>>, joined: &[u32]) {
     let size_of = |entry: &Entry<Network>| {
         let (first, Reverse(last)) = entry.key;

@@ -57,7 +57,7 @@ pub struct Snapshot {
     ipv6: Range<usize>,
     values: Range<usize>,
     keys: Range<usize>,
-    /// One more than the highest weight, once that is known.
+    /// Caches [`Snapshot::highest_weight`], plus one. 0 means that it has not been computed.
     highest: AtomicU64,
 }
 
@@ -160,7 +160,8 @@ impl Snapshot {
         std::hint::black_box(pages.fold(0, |all, byte| all ^ byte));
     }
 
-    /// The same for equal entries in any order, at every member.
+    /// A hash of the entries that does not depend on their order or format. Members gossip it to
+    /// find out whether their lists differ.
     pub fn digest(&self) -> u64 {
         self.digest
     }

@@ -1,4 +1,10 @@
-//! Remembers which keys requests have sought while a list was stale. spec: use-14
+//! Remembers which keys requests have looked up while a list was stale.
+//!
+//! If the next version of the list adds or changes one of those keys, some hits were counted for
+//! the wrong customer or for none, and usage exports report a gap. The keys are kept in a Bloom
+//! filter of fixed size, in which each key sets a few bits of one word, so that a request needs one
+//! atomic operation.
+// spec: use-14
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -9,7 +15,8 @@ use siphasher::sip::SipHasher13;
 const WORDS: usize = 4_096;
 const BITS_PER_KEY: usize = 4;
 
-/// A Bloom filter, which takes keys only while it is open. Its words publish no other memory.
+/// A Bloom filter, which records keys only while it is open. All accesses are relaxed, since its
+/// words publish no other memory.
 #[derive(Debug, Default)]
 pub struct SoughtKeys {
     is_open: AtomicBool,
@@ -55,7 +62,8 @@ impl SoughtKeys {
         self.words.get().map_or(&[], Vec::as_slice)
     }
 
-    /// A key's word, and its bits there.
+    /// The word that a key belongs to, and the bits that it sets there. Two bytes of the hash
+    /// choose the word, and each of the next four chooses a bit.
     #[cold]
     fn place(&self, key: &[u8]) -> Option<(&AtomicU64, u64)> {
         let [low, high, rest @ ..] = SipHasher13::new().hash(key).to_le_bytes();

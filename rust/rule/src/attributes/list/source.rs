@@ -9,13 +9,13 @@ pub struct Source {
     pub location: Location,
     /// The name of the column with the values; `None` to find it.
     pub column: Option<String>,
-    /// The same for the keys.
+    /// The name of the column with the keys; `None` to find it.
     pub key_column: Option<String>,
     /// The JSONPath of the entries in a JSON text; `None` for its root.
     pub entries: Option<String>,
     /// A copy with fewer keys is refused.
     pub min_keys: u64,
-    /// So is a larger one.
+    /// A copy with more bytes is refused.
     pub max_bytes: u64,
     /// Where the last good copy is kept; `None` for the default.
     pub copy_dir: Option<PathBuf>,
@@ -46,7 +46,9 @@ pub struct Remote {
 }
 
 impl Source {
-    /// Members that follow one source can differ for this long, and for two polls. spec: lkp-7
+    /// Members read a source at different moments, so a difference between their entries is
+    /// reported only once it has lasted this many seconds, and two polls.
+    // spec: lkp-7
     pub const GRACE_S: u64 = 10;
 
     /// Its path, or its URL without the query, which can hold a signature.
