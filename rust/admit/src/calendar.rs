@@ -1,4 +1,8 @@
-//! Calendar months in UTC, numbered from January 1970.
+//! Calendar months in UTC, numbered from January 1970, for windows that reset on the first of each
+//! month.
+//!
+//! The window arithmetic assumes that all epochs have one length. [`split`] therefore presents
+//! every month as 31 days long, and lets a shorter month start part of the way in.
 
 use gabion_rule::limits::CALENDAR_MONTH_NS;
 

@@ -1,4 +1,13 @@
-//! What an adapter and a key's owner exchange for `pace: exact`. See `docs/spec/exact.md`.
+//! The values that an adapter and the gossip thread exchange under `pace: exact`.
+//!
+//! Under that pace one member, the key's *owner*, grants the key's quota to all others. The adapter
+//! parks the request and submits a [`Claim`] for each counter. It gets a [`Ruling`] back. A grant
+//! keeps its hits from other requests for as long as its [`Hold`] says, and the adapter then
+//! reports an [`Ending`]. If the owner does not answer within the [`Timeout`], the member decides
+//! from its own counts, which is a [`Lapse`].
+//!
+//! A *slot* is the weight that a request in flight holds on a key. The protocol between members is
+//! in `docs/spec/exact.md`.
 
 use gabion_rule::Key;
 
@@ -61,7 +70,7 @@ impl Hold {
 pub enum Ruling {
     /// The hits fit. The reading includes earlier grants, but not this one.
     Granted(Reading),
-    /// They do not.
+    /// The hits do not fit.
     Denied(Verdict),
     /// There is no answer, so the member decides as `fast` does.
     Local(Lapse),
@@ -122,7 +131,9 @@ impl Timeout {
         Timeout { min_ns, max_ns }
     }
 
-    /// How long an adapter waits for a driver that is paused or stalled.
+    /// How long an adapter waits for a gossip thread that is paused or stalled. The gossip thread
+    /// normally ends the wait itself, so this is twice the longest wait that it allows. A claim for
+    /// a slot can wait for `max_ns`, whatever the round trip.
     pub fn backstop_ns(&self, claims: &[Claim], round_trip_ns: u64) -> u64 {
         if claims.iter().any(|claim| claim.hold.is_for_slot()) {
             2 * self.max_ns

@@ -1,8 +1,18 @@
 //! Token bucket arithmetic, by the generic cell rate algorithm (GCRA).
 //!
-//! A bucket is one number: its theoretical arrival time (TAT), at which it is full again, in ticks
-//! of the rule's own clock. A hit is exactly 2^k ticks, so rates have no rounding error that could
-//! add up.
+//! A bucket stores one number: its theoretical arrival time (TAT), at which it is full again. Its
+//! *debt* is max(0, TAT - now). If one hit takes T to refill, h hits are admitted when debt + h * T
+//! <= burst * T, and the TAT becomes now + debt + h * T. At 10 hits a second with a burst of 5, a
+//! bucket that owes 350 ms admits one more hit, but not two.
+//!
+//! Time is measured in *ticks* of the rule's own clock. A hit is exactly 2^k ticks, so rates have
+//! no rounding error that could add up.
+//!
+//! Members replicate a bucket in one of two ways. A *replayed* bucket exchanges when its hits
+//! happened, grouped in time *slots*, and each member recomputes the debt from them. Otherwise
+//! members exchange a total per epoch and *fold* each increase into the debt, which is the method
+//! of release 0.1.
+// defines: adm-10
 
 use crate::Reading;
 use crate::divide::{Divisor, clamp_u32, clamp_u64, low};
@@ -72,11 +82,13 @@ impl GcraPlan {
             lineage: None,
             rows_per_key: 1,
         };
+        // The upper bound keeps the maximum debt within the range of a 46-bit TAT.
         plan.slack_ticks = plan.ticks(FOLD_SLACK_NS).clamp(1, 1 << 43);
         plan
     }
 
-    /// The same bucket, able to owe more than its depth. spec: adm-38
+    /// The same bucket, able to owe 2^32 - 1 hits beyond its depth, for costs that are recorded
+    /// after they are spent. spec: adm-38
     pub fn with_overdraft(self) -> GcraPlan {
         GcraPlan {
             overdraft_ticks: u64::from(u32::MAX) << self.tick_shift,
@@ -109,8 +121,8 @@ impl GcraPlan {
         self.lineage
     }
 
-    /// The same bucket for keys that have plans. Each takes a second row, its plan's marker.
-    /// spec: bkt-15
+    /// The same bucket for a rule with tiers. Each key takes a second row of the table, a *marker*
+    /// that records under which tier its debt was counted. spec: bkt-15
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -158,7 +170,10 @@ impl GcraPlan {
         }
     }
 
-    /// The same counter as a caller with a smaller burst sees it. spec: bkt-8
+    /// The same counter as a charge with a smaller burst sees it. The smaller burst is enforced
+    /// against the debt that all charges of the key share, and a larger one has no effect.
+    /// [`GcraPlan::drain_ns`] gives the delay of a request that is admitted.
+    // defines: bkt-8
     #[inline(always)]
     pub fn with_burst(self, burst: u32) -> GcraPlan {
         let burst = burst.min(self.burst);
@@ -175,6 +190,8 @@ impl GcraPlan {
 
     /// Nanoseconds until a bucket that admitted a request with `reading` owes at most `hits`.
     pub fn drain_ns(&self, reading: &Reading, hits: u32) -> u64 {
+        // `used` is rounded up, and `reset_ns` is the time in which its last hit drains. The hits
+        // before that one are whole.
         let Some(whole) = reading.used.checked_sub(u64::from(hits) + 1) else {
             return 0;
         };
@@ -194,7 +211,8 @@ impl GcraPlan {
         self.burst
     }
 
-    /// Length of a replication epoch, ns.
+    /// The length of a replication epoch, in nanoseconds. A rule's epoch is at least 1 s and at
+    /// least its refill time, so the totals of two epochs ago have drained. spec: adm-17
     #[inline]
     pub fn epoch_ns(&self) -> u64 {
         self.epochs.by()
@@ -249,15 +267,21 @@ impl GcraPlan {
         clamp_u64(((product - 1) >> self.to_ns_shift) + 1)
     }
 
-    /// The debt of a TAT that is `ahead` ticks after now, which may be negative. A TAT beyond the
-    /// maximum debt is taken for a backward clock step and clamped, which avoids both a lockout and
-    /// a free refill. The table lifts the clamp for a debt that replay has set. spec: adm-13
+    /// The debt of a TAT that is `ahead` ticks after now, which may be negative.
+    ///
+    /// A TAT beyond [`GcraPlan::debt_max_ticks`] is clamped to that, which avoids both a lockout
+    /// and a free refill. The table lifts the clamp for a debt that replay has set.
+    ///
+    /// A TAT more than 2 s beyond the clamp means that the clock stepped back. A denial then writes
+    /// the clamped debt to the row, so that it drains from now. A smaller excess is attributed to a
+    /// worker that stalled after it read the clock, and nothing is written.
+    // defines: adm-13
     #[inline]
     pub fn debt(&self, ahead: i64) -> u64 {
         u64::try_from(ahead).unwrap_or(0).min(self.debt_max_ticks())
     }
 
-    /// Adds `hits` to `debt`, or returns how much must drain first. spec: adm-10
+    /// Adds `hits` to `debt`, or returns how much must drain first.
     #[inline]
     pub fn admit(&self, debt: u64, hits: u32) -> Result<u64, Refusal> {
         let after = debt.saturating_add(u64::from(hits) << self.tick_shift);
@@ -277,12 +301,13 @@ impl GcraPlan {
         after.min(self.depth_ticks + self.overdraft_ticks).max(debt)
     }
 
-    /// Adds `increase` remote hits, capped at [`GcraPlan::debt_max_ticks`]; never lowers the debt.
-    /// spec: adm-14
+    /// Adds `increase` remote hits to the debt, up to [`GcraPlan::debt_max_ticks`]. Without
+    /// overdraft that is the burst plus 20 ms of slack. The cap prevents a lockout when a partition
+    /// heals and many hits arrive at once. The debt is never lowered.
+    // defines: adm-14
     #[inline]
     pub fn fold(&self, debt: u64, increase: u32) -> u64 {
-        let after = debt.saturating_add(u64::from(increase) << self.tick_shift);
-        after.min(self.debt_max_ticks()).max(debt)
+        self.fold_ticks(debt, u64::from(increase) << self.tick_shift)
     }
 
     /// The debt, in ticks, of an epoch's remote `total` when there is no earlier total to compare

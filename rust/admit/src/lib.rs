@@ -5,8 +5,9 @@
 //! in `gabion-table`, which calls this crate to interpret them. The crate also divides a limit
 //! among members (pacing) and formats response headers.
 //!
-//! The clauses cited as `spec: adm-N` are in `docs/spec/admission.md`, those cited as
-//! `spec: pace-N` in `docs/spec/pacing.md`.
+//! A *hit* is a unit of cost, by default one per request. *Local* hits are those that this member
+//! admitted, and *remote* hits are the sum over all other members. [`Plan`] is the entry point: it
+//! is either a [`WindowPlan`] or a token bucket ([`GcraPlan`]), and both yield a [`Verdict`].
 
 #![forbid(unsafe_code)]
 

@@ -1,6 +1,6 @@
 //! The crate's bounds and tunables. Names end in their unit.
 
-/// A window is divided into at most this many buckets. spec: adm-2
+/// A window is divided into at most this many buckets, which bounds the length of a row.
 pub const BUCKETS_MAX: u64 = 64;
 
 /// At most this many *closed* buckets count: `strict` and `weighted` count one more than the window

@@ -1,9 +1,22 @@
-//! Pacing: how members divide a window's remaining quota.
+//! Pacing: how members divide a window's limit, as set by a rule's `pace`.
 //!
-//! With `fast`, any member admits while it sees quota. With `paced`, each member may use a share of
-//! the remaining quota per time slice, small enough that all shares fit together. Members also take
-//! turns at using up to half of it, or all of it when too little remains to divide. With `strict`,
-//! each member has a fixed share, assigned by its ordinal, and needs no replication. spec: pace-1
+//! With `fast`, the default, a member admits while its own hits, the remote hits that it knows and
+//! the new hits fit the limit. Hits that are not replicated yet therefore cause over-admission.
+//! `paced` and `strict` also restrict each member to a *share*, and so can deny below the limit.
+//! They apply to windows only.
+//!
+//! With `paced`, time is divided into *slices* that are long enough for a hit to replicate. In each
+//! slice a member may use a share of the remaining quota, small enough that all shares fit
+//! together. Members also take turns at using up to half of it, or all of it when too little
+//! remains to divide. These shares apply only in the library's synchronous check. Wherever a
+//! request can wait, `paced` asks the key's owner, as `exact` does.
+//!
+//! With `strict`, each member has a fixed share, assigned by its configured ordinal, and needs no
+//! replication. The cluster's hits in the counted epochs then never exceed the limit, despite loss,
+//! delay, partitions, restarts and joins. This assumes that tables have space, and that the clock
+//! of a restarted member is within 250 ms. `tests/strict_model.rs` checks a model of this
+//! exhaustively, and the simulator's `strict` checker runs on every seed.
+// defines: pace-1, pace-9
 
 use gabion_rule::Pace;
 
@@ -137,6 +150,8 @@ impl Crowd {
         if members <= 1 {
             return true;
         }
+        // Half of the quota is divided, because a slice's hits may not reach the other members
+        // until the next slice ends. With 3 members and 100 left at the start, each may take 16.
         let parts = 2 * members;
         let start = left.saturating_add(taken);
         let wanted = taken.saturating_add(u64::from(hits));

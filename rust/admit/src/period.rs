@@ -1,6 +1,8 @@
-//! The periods of fixed windows, which an export of usage names, and which rules hold quotas.
+//! The periods of fixed windows, and the priority of a rule when memory is full.
 //!
-//! The counts of a period are kept until the next one ends. spec: use-1
+//! A *period* is one epoch of a fixed or calendar window, such as an hour or a month. A usage
+//! export names a period, usually after it has ended, so the counts of a period are kept until the
+//! next one ends. spec: use-1
 
 use std::ops::Range;
 
@@ -55,7 +57,7 @@ impl Periods {
 
     fn start_ns(self, period: u64) -> u64 {
         let mean_ns = period.saturating_mul(self.length_ns);
-        // A peer can send any number.
+        // A peer can send any number, and the calendar arithmetic would overflow on a huge one.
         if self.length_ns == CALENDAR_MONTH_NS && mean_ns < u64::MAX {
             return calendar::start_ns(period);
         }
@@ -71,8 +73,27 @@ pub fn length_ns(plan: &Plan) -> u64 {
     plan.as_window().map_or(0, |window| window.window_ns)
 }
 
-/// Which rule keeps its counts when memory is full. A rule above the lowest holds *quotas*.
-/// spec: use-4
+/// Decides which rule keeps its counts when the table or the node's store is full.
+///
+/// The upper two priorities are for a window, or a token bucket's refill time, of more than a day.
+/// Within each pair, a window whose keys have limits of their own (`tiers` or `limit_from`) is
+/// higher. Such a window of exactly one day ranks with the longer rules that have one limit. A rule
+/// above the lowest priority holds *quotas*.
+///
+/// The table and the store follow the same policy:
+///
+/// - A rule takes nothing from a rule of higher priority, unless that holds more than 82% of the
+///   pool, alone or with other such rules.
+/// - A rule below 82% takes from a rule of lower priority that holds more than an eighth of the
+///   pool, even if that is the smaller of the two. In the table it takes only rows that are not
+///   exhausted, and that have at most two local hits or less than an eighth of their limit. Until
+///   it has half of the table, it takes any row from such a rule that holds more than half.
+/// - Otherwise the larger rule is evicted from.
+/// - A remote total of a quota always claims a row.
+/// - The previous period of a quota counts like the current one. If it lasts less than a day, it is
+///   evicted for new counts of its own rule once no other rule can be. Any other previous period is
+///   evicted first, and is not repaired after that.
+// defines: use-4
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
     /// One limit for all keys, over a day or less.
@@ -95,7 +116,8 @@ impl Priority {
         Priority::LongPlans,
     ];
 
-    /// A window whose keys have limits of their own is planned with the largest limit.
+    /// The priority of a rule. A window whose keys have limits of their own is recognised by its
+    /// limit of `u32::MAX`.
     pub fn of(plan: &Plan) -> Priority {
         let has_plans = plan.as_window().is_some() && plan.limit() == u32::MAX;
         // A bucket's time is rounded up, and that of a day must not count as longer.
@@ -108,7 +130,7 @@ impl Priority {
         }
     }
 
-    /// Whether its rule holds quotas.
+    /// Whether a rule of this priority holds quotas.
     pub fn is_quota(self) -> bool {
         self > Priority::Rate
     }

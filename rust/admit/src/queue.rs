@@ -1,5 +1,9 @@
-//! What an adapter and its driver exchange about a request that may wait in a queue. See
-//! `docs/spec/queues.md`.
+//! The values that an adapter and the gossip thread exchange about a request that may wait in a
+//! queue, for a slot or for quota, instead of being denied.
+//!
+//! Queues reuse the protocol of `pace: exact`, in which a key's owner grants a parked request's
+//! [`Claim`]. The adapter adds a [`Queueing`] to its claims. The answer is an ordinary [`Ruling`],
+//! whose reading encodes the [`Exit`] from the queue.
 
 use gabion_rule::Key;
 use gabion_rule::queue::{Queue, Tenant};
@@ -12,9 +16,10 @@ use crate::{Plan, Reading, Verdict};
 pub struct Place {
     /// Its size and timeout.
     pub queue: Queue,
-    /// Whether every request asks the key's owner. Otherwise they must be told of waiters.
+    /// Whether every request asks the key's owner. Otherwise requests ask only while
+    /// a mark ([`mark_id`]) shows that the key has waiters.
     pub is_exact: bool,
-    /// Who the request takes turns as.
+    /// The tenant on whose behalf the request waits. Tenants are served in turn.
     pub tenant: Tenant,
     /// It orders a request's queues, whatever the request's tier.
     pub rank: u64,
@@ -90,8 +95,9 @@ impl Exit {
     }
 }
 
-/// The least time in which a key with this `reading` admits `hits` more, in several requests.
-/// `wait_ns` gives that time for a single request of up to the limit. spec: que-11
+/// Estimates the least time in which a key with this `reading` admits `hits` more, spread over
+/// several requests. A queue uses it to deny at once a request that would time out. `wait_ns` gives
+/// that time for a single request of up to the limit. spec: que-11
 pub fn accrual_ns(
     plan: &Plan,
     reading: &Reading,
@@ -129,7 +135,8 @@ pub fn accrual_ns(
     wait_ns(first).saturating_add(later_ns)
 }
 
-/// The id in the slot table that has a weight while any member has waiters for a key. spec: que-3
+/// The id of a key's *mark* in the slot table. The mark has a weight while any member has waiters
+/// for the key. New requests then ask the owner, so that none overtakes a waiter. spec: que-3
 #[inline]
 pub fn mark_id(key: Key) -> u64 {
     key.slot_id() ^ u64::from_be_bytes(*b"waiters!")

@@ -1,4 +1,8 @@
-//! The result of evaluating one counter.
+//! The result of evaluating one counter: a [`Reading`] of its state, and a [`Verdict`] on the hits
+//! that a request asks for. Adapters turn these into status codes and response headers.
+//!
+//! Under `pace: paced` or `strict`, each member may use only a *share* of the limit, so a request
+//! can be denied while the cluster still has quota.
 
 use crate::limits::SECOND_NS;
 
@@ -37,7 +41,7 @@ impl Reading {
         }
     }
 
-    /// Whether this member's share is used up although the limit is not reached. spec: pace-8
+    /// Whether this member's share is used up although the limit is not reached.
     #[inline]
     pub fn is_share_used_up(&self) -> bool {
         self.remaining == 0 && self.used < u64::from(self.limit)
@@ -52,7 +56,14 @@ pub struct Verdict {
     /// The counter, including the hits if they were recorded. Dry runs and overdrafts record them
     /// even when denied.
     pub reading: Reading,
-    /// Nanoseconds until the same hits can pass; at least 1 when denied, 0 when allowed.
+    /// The *wait* of a denial: the shortest time until the same hits would fit with no other
+    /// traffic, in nanoseconds. It is at least 1 when denied, and 0 when allowed.
+    ///
+    /// Hits above the limit never fit, and a counter only knows when its own window ends. The
+    /// pipeline therefore raises such a wait to at least a minute, and sets that of `mode: deny` to
+    /// exactly a minute. nginx reports the longer of the waits of its rules and of
+    /// `gabion_limit_req`, whichever of them denies the request.
+    // defines: adm-8
     pub retry_after_ns: u64,
 }
 
@@ -77,15 +88,23 @@ impl Verdict {
         }
     }
 
-    /// Whether it was denied by this member's share, although the limit is not reached.
-    /// spec: pace-8
+    /// Whether this is a *share denial*: the hits fit the limit, but not this member's share of it
+    /// under `pace: paced` or `strict`.
+    ///
+    /// Such a denial shows `remaining` 0, and its wait lasts to the end of the time slice (`paced`)
+    /// or of the epoch (`strict`). It is counted in `share_denials` and marked in denial logs. A
+    /// check of 0 hits is never denied by a share, but shows `remaining` 0 if one hit would be.
+    /// Under `strict`, `remaining` is always at most the unused share.
+    // defines: pace-8
     #[inline]
     pub fn is_on_share(&self) -> bool {
         self.outcome == Outcome::Denied && self.reading.is_share_used_up()
     }
 }
 
-/// Whole seconds for a `Retry-After` field: rounded up, at least 1. spec: adm-9
+/// A wait as the whole seconds of a `Retry-After` field. It is rounded up and at least 1, so that a
+/// client that obeys it does not return too early: 1 ns gives 1, and 1.2 s gives 2.
+// defines: adm-9
 pub fn retry_after_seconds(ns: u64) -> u64 {
     ns.div_ceil(SECOND_NS).max(1)
 }

@@ -1,7 +1,18 @@
 //! The arithmetic of fixed and sliding windows: usage, remaining quota and waits.
 //!
-//! Time is divided into *epochs*, each one bucket long. The table keeps a count per epoch, and a
-//! bucket is *closed* once its epoch has ended.
+//! Cluster time is divided into *epochs*, each one bucket long and numbered from 1970. The table
+//! keeps a count per epoch, and a bucket is *closed* once its epoch has ended. spec: adm-1
+//!
+//! A window of length W with buckets of length b has B = ceil(W / b) buckets, at most 64. The
+//! current epoch always counts, and the rule's [`Sliding`] says which closed buckets count too:
+//!
+//! - `live` counts the last B - 1. With b = W that is none, and the window is *fixed*.
+//! - `strict` counts the last B, so no hit stops counting before W has passed.
+//! - `weighted` counts the last B, and prorates the oldest.
+//!
+//! For example, a minute in buckets of 10 s counts the current bucket and 5 closed ones under
+//! `live`, and 6 under the other two. Remote hits do not count until their epoch begins locally.
+// defines: adm-2, adm-4
 
 use crate::divide::{Divisor, clamp_u32, clamp_u64};
 use crate::limits::BUCKETS_MAX;
@@ -20,7 +31,7 @@ pub struct WindowPlan {
     pub bucket_ns: u64,
     /// The length of the window, at least `bucket_ns`; or [`CALENDAR_MONTH_NS`].
     pub window_ns: u64,
-    /// Closed buckets that count beside the current one; 0 for a fixed window. spec: adm-4
+    /// Closed buckets that count beside the current one; 0 for a fixed window.
     pub closed: u8,
     /// How buckets are summed.
     pub sliding: Sliding,
@@ -85,7 +96,8 @@ impl WindowPlan {
     }
 
     /// Subtracts refunds from hits, both by age. A refund cancels the latest hits that are not
-    /// younger than itself, so it stops counting when they do. spec: bud-5
+    /// younger than itself, so it stops counting when they do. With hits of `[2, 5]`, a refund of 3
+    /// at age 0 leaves `[0, 4]`. spec: bud-5
     #[doc(hidden)]
     pub fn cancel(&self, by_age: &mut [u64], refunds: &[u64]) {
         let mut left = 0;
@@ -131,6 +143,7 @@ impl WindowPlan {
             }
             None => 0,
         };
+        // The oldest counted epoch is `closed` epochs before the current one.
         let known_from = first_whole_epoch + u64::from(self.closed);
         if epoch >= known_from {
             return None;
@@ -138,14 +151,18 @@ impl WindowPlan {
         Some((known_from - epoch).saturating_mul(self.bucket_ns) - into_ns)
     }
 
-    /// The hits of the oldest bucket that still count, `into_ns` into the current epoch. That is
-    /// all of them, except that `weighted` prorates by the part still inside the window, rounded
-    /// down. spec: adm-5
+    /// The hits of the oldest bucket that still count, `into_ns` into the current epoch.
+    ///
+    /// That is all of them, except that `weighted` prorates by the fraction of the bucket that is
+    /// still inside the window, rounded down. With buckets of 10 s, 3 s into the epoch, 7 s are
+    /// inside, so 25 hits count as 17.
+    // defines: adm-5
     #[inline]
     pub fn oldest_share(&self, oldest: u64, into_ns: u64) -> u64 {
         if self.sliding != Sliding::Weighted {
             return oldest;
         }
+        // The oldest bucket leaves the window as fast as the current one fills.
         let inside_ns = self.oldest_inside_ns.saturating_sub(into_ns);
         clamp_u64(u128::from(oldest) * u128::from(inside_ns) / u128::from(self.bucket_ns))
     }
@@ -165,7 +182,9 @@ impl WindowPlan {
         used
     }
 
-    /// Whether `hits` more fit beside `used`. spec: adm-3
+    /// Whether `hits` more are admitted: `used + hits <= limit`, where `used` is the sum of local
+    /// and remote hits in the counted epochs. Only [`Pacing`] denies below the limit.
+    // defines: adm-3
     #[inline]
     pub fn fits(&self, used: u64, hits: u32) -> bool {
         used.saturating_add(u64::from(hits)) <= u64::from(self.limit)
@@ -229,6 +248,7 @@ impl WindowPlan {
             if self.oldest_share(oldest, into_step_ns) <= quota {
                 return start_ns.max(1);
             }
+            // A prorated bucket fades gradually, so the hits can fit before this step ends.
             if self.sliding == Sliding::Weighted {
                 return self
                     .fade_ns(oldest, into_step_ns, quota)

@@ -2,6 +2,12 @@
 //!
 //! This is the only module of the crate that names the variants of [`Plan`]. Probing, claiming,
 //! eviction and the dirty bitmap work on any row, and call these methods for the rest.
+//!
+//! A [`Sub`] describes the rows of one rule. A row has two key words and a *head*, followed by a
+//! *ring* of local counts and then the remote totals, one word per epoch. A window's head holds its
+//! current epoch and local count. A token bucket's head holds its theoretical arrival time (TAT),
+//! at which it is full again. A token bucket is either *replayed* from the times of its hits (see
+//! `bucket`), or replicates totals per epoch (see `legacy`).
 
 use std::ops::RangeInclusive;
 
@@ -67,7 +73,8 @@ pub(crate) fn rows_per_key(plan: &Plan) -> u64 {
     plan.as_bucket().map_or(1, GcraPlan::rows_per_key)
 }
 
-/// How far ahead of now a head still counts. spec: adm-23
+/// How far ahead of now a head still counts, in epochs for a window and in ticks for a token
+/// bucket. A head further ahead was written before the clock stepped back. spec: adm-23
 fn ahead_max(plan: &Plan) -> i64 {
     let max = match plan {
         Plan::Window(w) => HEAD_AHEAD_NS
@@ -79,6 +86,7 @@ fn ahead_max(plan: &Plan) -> i64 {
 }
 
 impl Sub {
+    /// Describes the rows of a rule. The layout fills in its pool and its sets afterwards.
     pub(crate) fn new(rule: RuleIdx, spec: &SubSpec) -> Sub {
         let RowShape {
             ring,
@@ -105,6 +113,7 @@ impl Sub {
             sets: 1,
             first_set: 0,
             front: Front::default(),
+            // Each line after the first spends one of its 8 words on a head of its own.
             lines: (words - 1).div_ceil(LINE - 1),
             words,
             from_top: false,
@@ -159,6 +168,10 @@ impl Sub {
     }
 
     /// The epochs, relative to the current one, for which remote totals are accepted.
+    ///
+    /// A window accepts its counted epochs, one earlier epoch, and two later ones for peers whose
+    /// clocks are ahead. With 5 closed buckets that is `-6..=2`. A token bucket accepts `-1..=1`.
+    /// The row has one word for each of these epochs.
     pub(crate) fn remote_epochs(&self) -> RangeInclusive<i64> {
         match &self.plan {
             Plan::Window(w) => {
@@ -270,6 +283,7 @@ impl<M: Mem> Table<M> {
         match &sub.plan {
             Plan::Window(plan) => {
                 let age = epoch_ahead(&self.mem, now, fmt.epoch(spot.head));
+                // The driver still exports a count for one epoch after it has stopped counting.
                 age < 0 || age > i64::from(plan.closed) + 1
             }
             // Recent words show the row's age, and which remote totals were already charged.
@@ -292,6 +306,7 @@ impl<M: Mem> Table<M> {
         match &sub.plan {
             Plan::Window(plan) => self.export_window(sub, plan, sub.format, spot, now_ns, out)?,
             Plan::Gcra(plan) if sub.is_replayed() => {
+                // A replayed bucket exports the time of each first hit in place of an epoch.
                 for (first_ns, hits) in self.local_slots(sub, plan, spot, now_ns) {
                     out.push(first_ns | DirtyRow::TIMED, hits);
                 }

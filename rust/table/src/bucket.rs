@@ -8,6 +8,10 @@
 //! 2 words  when the first of them came, in 1024ths of the slot
 //! 1 word   the ceiling: the last merged debt that exceeded the plan's maximum, in hits
 //! ```
+//!
+//! A worker only adds to the TAT and to its local hits. The driver only raises the TAT to the
+//! replayed debt, and never adds to it, so no hit counts twice. The words after the head carry the
+//! row's generation and their slot, and a slot uses the word of its parity.
 
 mod plans;
 
@@ -24,8 +28,10 @@ use crate::word::{
 use gabion_admit::GcraPlan;
 use gabion_rule::{Key, RuleIdx};
 
+/// The offsets of the words above. The local hits start at [`RING`].
 const FIRST_HIT: usize = RING + 2;
 const CEILING: usize = RING + 4;
+/// The resolution of a first hit's time within its slot.
 const SLOT_PARTS: u64 = 1024;
 
 /// The debt of a token bucket's row.
@@ -86,6 +92,8 @@ impl<M: Mem> Table<M> {
             if debt_ticks <= owed_ticks(spot, now) {
                 break;
             }
+            // Readers would take such a debt for a clock step and clamp it, so raise the ceiling
+            // before the TAT.
             if debt_ticks > plan.debt_max_ticks() {
                 let hits = u32::try_from((debt_ticks >> plan.tick_shift()) + 1);
                 self.write_word(sub, spot, CEILING, slot, |_| Some(hits.unwrap_or(u32::MAX)));
@@ -133,6 +141,7 @@ impl<M: Mem> Table<M> {
         let unstepped = plan.ticks(now_ns.saturating_add(by_ns));
         loop {
             let tat = spot.head & TAT_MASK;
+            // The debt by the clock as it would read without the step.
             let debt = tat_ahead(tat, unstepped).min(tat_ahead(tat, now)).max(0);
             let rewound = with_tat(spot.head, now.wrapping_add(debt.unsigned_abs()));
             match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, rewound) {
@@ -166,7 +175,8 @@ impl<M: Mem> Table<M> {
             FIRST_HIT + (slot & 1) as usize,
             slot,
             |old| match old {
-                // As with the count, a stalled worker leaves a later slot alone.
+                // The word already has this slot, or the slot two later. In the second case this
+                // worker has stalled, and leaves the later slot alone.
                 Some(0 | 2) => None,
                 _ => u32::try_from(into_ns / (plan.epoch_ns() / SLOT_PARTS)).ok(),
             },

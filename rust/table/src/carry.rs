@@ -1,13 +1,19 @@
-//! Migrates counters to a new table, whose rules, order or size may differ.
+//! Migrates counters to a new table, whose rules, order or size may differ, as after a reload.
 //!
-//! The new table inherits from a *predecessor*. A claim in the new table then looks the key up in
-//! the old one, and copies its local and remote counts or its debt. The words are copied while the
-//! row is pending, so the key is never seen without them, and they are copied only once. Meanwhile
-//! one caller walks the old table and claims a row for every unexpired key, exhausted ones first.
-//! The old table can then be dropped.
+//! The new table inherits from a *predecessor* the rules that have the same counter identity. A
+//! claim in the new table then looks the key up in the old one, and so does a lookup that misses.
+//! The old row's words, including the head's own bucket, are copied under the new generation while
+//! the row is pending, before its key is written. The key is thus never seen without its counts,
+//! and they are copied only once. A window keeps its epochs and counts. A token bucket keeps its
+//! debt, converted to ticks of the new rate and rounded up.
 //!
-//! This is exact if the old table is no longer charged. Hits charged there after a row was copied,
-//! as by an nginx worker of the previous configuration, are lost. spec: adm-31
+//! Meanwhile one caller walks the old table and claims a row for every unexpired key. Exhausted
+//! keys (those without quota) go first, and keep the mark of a recent denial. After that the
+//! predecessor is no longer consulted, and can be dropped.
+//!
+//! No hit is lost or counted twice, provided that the old table is no longer charged. Hits charged
+//! there after a row was copied, as by an nginx worker of the previous configuration, are lost.
+// defines: adm-31
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,6 +41,17 @@ pub(crate) struct Predecessor<M: Mem> {
     old: Weak<Table<M>>,
     /// Every row has been copied. One that is freed later must not get the old counts again.
     is_complete: AtomicBool,
+}
+
+impl<M: Mem> Predecessor<M> {
+    #[inline]
+    fn unfinished(&self) -> Option<Arc<Table<M>>> {
+        // Acquire: pairs with `take_over`, so the caller then finds the copied rows.
+        if self.is_complete.load(Ordering::Acquire) {
+            return None;
+        }
+        self.old.upgrade()
+    }
 }
 
 /// The result of a migration.
@@ -135,12 +152,14 @@ impl<M: Mem> Table<M> {
             }
         }
         if let Some(predecessor) = &self.predecessor {
-            // Release: pairs with `OldRow::find`, whose caller then finds the copied rows.
+            // Release: pairs with `Predecessor::unfinished`, whose caller then finds the copied
+            // rows.
             predecessor.is_complete.store(true, Ordering::Release);
         }
         carried
     }
 
+    /// Migrates one row, if it belongs to this pass (`exhausted` or not), and records the result.
     fn take_over_row(
         &self,
         sub: &Sub,
@@ -197,6 +216,7 @@ impl<M: Mem> Table<M> {
         if worth.is_spent() {
             return None;
         }
+        // An expired row holds only its previous period, which may evict others only for a quota.
         let who = if worth.dead && !sub.priority.is_quota() {
             Claimant::Spare
         } else {
@@ -206,8 +226,9 @@ impl<M: Mem> Table<M> {
         Some(self.claim(sub, sub.format, &lookup, key, now_ns, who))
     }
 
-    /// Lets a key that is exhausted in the predecessor bypass the doorkeeper, by treating it as a
-    /// request for the whole limit.
+    /// Lets a key that is exhausted in the predecessor bypass the doorkeeper, the filter that makes
+    /// a new key wait for its second request before it evicts. It passes as a request for the whole
+    /// limit.
     pub(crate) fn inherited_claimant(&self, sub: &Sub, key: Key, now_ns: u64) -> Option<Claimant> {
         let worth = self.ancestor(sub, key)?.worth(now_ns);
         (worth.exhausted && !worth.dead).then_some(Claimant::Request {
@@ -218,12 +239,7 @@ impl<M: Mem> Table<M> {
 
     /// The old table, while it may have rows that this one lacks.
     pub(crate) fn unfinished_predecessor(&self) -> Option<Arc<Table<M>>> {
-        let predecessor = self.predecessor.as_ref()?;
-        // Acquire: pairs with `take_over`, so the caller then finds the copied rows.
-        if predecessor.is_complete.load(Ordering::Acquire) {
-            return None;
-        }
-        predecessor.old.upgrade()
+        self.predecessor.as_ref()?.unfinished()
     }
 
     /// The key's live row in the old table.
@@ -246,10 +262,7 @@ pub(crate) struct OldRow<M: Mem> {
 impl<M: Mem> OldRow<M> {
     #[cold]
     fn find(predecessor: &Predecessor<M>, rule: RuleIdx, key: Key) -> Option<Self> {
-        if predecessor.is_complete.load(Ordering::Acquire) {
-            return None;
-        }
-        let old = predecessor.old.upgrade()?;
+        let old = predecessor.unfinished()?;
         let sub = old.layout.any(rule)?;
         let lookup = Lookup::of(sub, key);
         let spot = old.find(sub, sub.format, &lookup, key);

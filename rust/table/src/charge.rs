@@ -3,6 +3,14 @@
 //! token bucket updates its replicated count afterwards.
 //!
 //! This is the general path for windows and token buckets; `fast` handles the common cases.
+//!
+//! The *head* is the word of a row that holds its generation, and either a window's epoch and local
+//! count or a token bucket's theoretical arrival time (TAT). A [`Spot`] is a row with its head as
+//! last read. When a CAS fails, the new head shows whether the row still serves the same key
+//! (`same_owner`). If so, the charge starts again from that head. If not, the function returns
+//! `None`, and the caller looks the key up again.
+//!
+//! `planted` is true only when the model checker injects a bug.
 
 use crate::Table;
 use crate::layout::{HEAD, RING, Sub};
@@ -52,7 +60,7 @@ impl RowOp {
 
 /// A further check on hits that fit in the window.
 pub(crate) trait Gate<M: Mem> {
-    /// The nanoseconds that `hits` must wait, or `None` to admit them.
+    /// The nanoseconds that `hits`, at least 1, must wait; `None` to admit them.
     fn wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64>;
 }
 
@@ -104,11 +112,13 @@ impl<M: Mem> Table<M> {
             let view = self.view(sub, plan, fmt, spot, now);
             let within = plan.fits(view.used, hits);
             let share_wait = if within {
+                // A check of 0 hits shows whether one hit would pass.
                 gate.wait_ns(spot, &view, hits.max(1), act)
             } else {
                 None
             };
             let fits = within && share_wait.is_none();
+            // `Saturate` records hits that do not fit, and is denied further down.
             if !fits && (act != Act::Saturate || hits == 0) {
                 if let Some(wait) = share_wait {
                     return self.deny_share(sub, plan, fmt, spot, &view, hits, act, wait, now_ns);
@@ -157,8 +167,13 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Denies without writing to the row. `None` if the row was reused while it was read.
-    /// spec: adm-26
+    /// Denies without writing to the row, so that a flood of denials does not contend for its cache
+    /// line.
+    ///
+    /// The row's words are read one by one, and another key can take the row meanwhile. The denial
+    /// therefore stands only if the head has the same generation when it is loaded again after
+    /// summing. Otherwise this returns `None`.
+    // defines: adm-26
     #[allow(clippy::too_many_arguments)]
     #[inline(never)]
     fn deny_window(
@@ -183,14 +198,19 @@ impl<M: Mem> Table<M> {
         }
         let mut reading = window_reading(plan, now, view, view.used);
         if plan.closed > 0 {
-            reading.reset_ns = wait; // spec: adm-39
+            // Quota returns to a sliding window gradually, so the reset is when these hits fit.
+            // spec: adm-39
+            reading.reset_ns = wait;
         }
         Some(Verdict::denied(reading, wait))
     }
 
-    /// Saves the head's count in the ring before the head moves to another epoch. The count of a
-    /// void head (one implausibly far in the future) is discarded instead. Returns `Err` with the
-    /// current head if that has changed. spec: adm-6
+    /// Saves the head's count in the ring before the head moves to another epoch. Returns `Err`
+    /// with the current head if that has changed.
+    ///
+    /// The *ring* has a word for each closed bucket, at the index epoch mod its length. Ring words
+    /// only increase, so workers that close the same bucket can race. The count of a void head (one
+    /// implausibly far in the future) is discarded instead. spec: adm-6
     #[cold]
     #[inline(never)]
     fn close(
@@ -220,6 +240,7 @@ impl<M: Mem> Table<M> {
             let old = self.mem.load(at);
             if tagged_is_of(old, generation) {
                 let ahead = epoch_ahead(&self.mem, tagged_epoch(old), epoch);
+                // Another worker has already saved this count, or a later one.
                 if ahead > 0 || ahead == 0 && tagged_count(old) >= tagged_count(closing) {
                     return Ok(());
                 }
@@ -237,8 +258,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Prepares a void head to restart at `epoch` by clearing the ring words of that epoch and
-    /// later ones. Otherwise they would reappear once the new head has passed them, and the pump
-    /// would count them twice (pmp-12). Returns `Err` like `close`. spec: adm-23
+    /// later ones. Otherwise they would reappear once the new head has passed them, and the driver
+    /// would count them twice. Returns `Err` like `close`. spec: adm-23
     fn forget_from(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, epoch: u64) -> Result<(), u64> {
         let base = sub.row(spot.slot);
         for at in (RING..RING + sub.ring).map(|i| base + sub.offset(i)) {
@@ -276,6 +297,9 @@ impl<M: Mem> Table<M> {
         loop {
             let ahead = tat_ahead(spot.head & TAT_MASK, now);
             let debt = self.debt(sub, plan, spot, ahead);
+            // The TAT is *void*, written before the clock stepped back, if it is more than
+            // `ahead_max` ahead. Debt that replay has set above the maximum does not count towards
+            // that.
             let void = ahead - debt.saturating_sub(plan.debt_max_ticks()) as i64 > sub.ahead_max;
             let admitted = plan.admit(debt, hits);
             let after = match admitted {
@@ -337,8 +361,11 @@ impl<M: Mem> Table<M> {
         let _ = self.mem.cas(at, head, with_tat(head, tat));
     }
 
-    /// Adds to the local count that is replicated. The TAT already has the hits, so a worker killed
-    /// in between leaves one request unreplicated, but still counted here. spec: adm-16
+    /// Adds to a token bucket's local count of the current epoch, which is what peers are sent.
+    ///
+    /// That count is a word of its own, updated after the TAT. A worker that is killed between the
+    /// two writes leaves one request that is charged here, but not replicated.
+    // defines: adm-16
     #[inline(never)]
     pub(crate) fn add_local(
         &self,

@@ -1,12 +1,24 @@
-//! The lock-free protocol by which a key claims a row.
+//! The lock-free protocol by which a key claims a row, such that a key never has two live rows.
 //!
-//! A claim sets the row's head to *pending* with the next generation, clears words that could be
-//! mistaken for that generation's, and writes the key and the tag. After a SeqCst fence it searches
-//! all candidate sets again. Two claimers of one key cannot both miss each other, because each
-//! publishes before its fence and searches after it. A live row wins, or else the lowest slot, and
-//! the others withdraw. Any worker that finds a complete pending row of its key finishes the claim,
-//! and an incomplete one can be taken over after 2 s, so a claimer may die at any step.
-//! spec: adm-25
+//! A row's *head* word holds its state and its *generation*, which rises with each reuse. Its *tag*
+//! is a fingerprint of its key, which lookups search first. A claim has four steps:
+//!
+//! 1. Set the head to *pending* with the next generation, by compare-and-swap (see `seize`). Clear
+//!    the words whose shortened generation has wrapped, since they would look current.
+//! 2. Write the key words, then the tag, then issue a SeqCst fence.
+//! 3. Search all of the key's candidate sets again. Withdraw if the key is live elsewhere, or
+//!    pending in a lower slot. Cancel its pending rows in higher slots.
+//! 4. Set the head to *live*, by compare-and-swap.
+//!
+//! Two claimers of one key cannot both miss each other, because each publishes before its fence and
+//! searches after it.
+//!
+//! A claimer may die at any step. A pending row is *complete* once both key words have its
+//! generation, and any worker that claims the same key then finishes it. A pending row whose
+//! timestamp is 2 s off may be taken over under a new generation.
+//!
+//! `planted` is true only when the model checker injects a bug.
+// defines: adm-25
 
 use crate::Table;
 use crate::evict::{Choice, Claimant};
@@ -22,7 +34,8 @@ use crate::word::{
 };
 use gabion_rule::Key;
 
-/// The fingerprint of a tail line. Those of keys are odd.
+/// The fingerprint of a tail line, a later line of a long row. It marks the slot as used, and
+/// matches no lookup, because the fingerprints of keys are odd.
 const TAIL_FP: u64 = 2;
 
 impl<M: Mem> Table<M> {
@@ -40,6 +53,7 @@ impl<M: Mem> Table<M> {
         who: Claimant,
     ) -> Result<Spot, FailOpen> {
         let claimed = self.try_claim(sub, fmt, lookup, key, now_ns, who);
+        // The hits are admitted uncounted, so no peer will have them either.
         if claimed.is_err() && matches!(who, Claimant::Request { .. }) {
             self.note_loss_now(sub, Loss::Everywhere, now_ns);
         }
@@ -198,6 +212,7 @@ impl<M: Mem> Table<M> {
         let ancestor = self.ancestor(sub, key);
         let live = sub.first_head(ancestor.as_ref(), fresh, now_ns);
         if self.mem.cas(base + HEAD, spot.head, live).is_ok() {
+            // The driver may not have sent the counts that came from the predecessor table.
             if ancestor.is_some() {
                 self.mark_dirty(sub, spot.slot);
             }

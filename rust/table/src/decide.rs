@@ -1,8 +1,24 @@
-//! Decides a request against one or more counters.
+//! Decides a request against one or more counters. This is the table's entry point for requests.
 //!
-//! A request with several charges reads all its counters first, and charges (*reserves*) them only
-//! if none denies. Overdrafts are charged regardless. A concurrent request can still make the
-//! second phase deny, and what was reserved by then is not rolled back.
+//! A request is a list of [`Charge`]s, one per rule and key. It is decided in two phases, so that a
+//! request that one rule denies uses no quota of the others:
+//!
+//! 1. Charges to the same counter are merged, and all counters are read. If any enforced counter
+//!    would overflow, the one with the longest wait denies the request, and only overdrafts (costs
+//!    that are already spent) are charged.
+//! 2. Otherwise the counters are charged, or *reserved*, in order of least remaining quota, and dry
+//!    runs last. A concurrent request can still make one of them fail, which denies the request.
+//!    The order makes that most likely before anything is charged. Earlier charges are not rolled
+//!    back, and are reported as *phantom hits*.
+//!
+//! A dry run counts until its word saturates, and never denies the request, but it reports the
+//! verdict that enforcement would give. A charge of 0 hits only reads: it neither claims a row nor
+//! marks one dirty. A cost above the limit or the burst is denied and, without overdraft, changes
+//! nothing.
+//!
+//! Common requests take the paths in `fast`, and `decide_many` handles all the rest. A [`Sub`]
+//! describes the rows of one rule, and a [`Spot`] is a row with its head word as last read.
+// defines: adm-11, adm-18, adm-19, adm-20, adm-21
 
 use std::cmp::Reverse;
 use std::hint::cold_path;
@@ -36,7 +52,7 @@ impl<M: Mem> Table<M> {
     /// Decides a request. If any enforced charge would exceed its limit, the one with the longest
     /// wait denies; otherwise all are charged, least remaining quota first. Writes a verdict into
     /// each charge, keeps their order, and does not allocate. A denial charges nothing but
-    /// overdrafts and [`Decision::phantom_hits`]. spec: adm-18
+    /// overdrafts and [`Decision::phantom_hits`].
     #[inline(always)]
     pub fn decide(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
         self.dispatch(charges, now_ns, |decision| decision)
@@ -127,6 +143,7 @@ impl<M: Mem> Table<M> {
     /// Decides an enforced charge that no fast path took.
     #[inline(never)]
     fn decide_own(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Decision {
+        // These must not claim a row, so they need the read phase first.
         if charge.peek > 0 || charge.hits > charge.limit_in(sub) {
             return self.decide_many(slice::from_mut(charge), now_ns);
         }
@@ -137,6 +154,7 @@ impl<M: Mem> Table<M> {
         sole_decision(charge, verdict.outcome)
     }
 
+    /// The general path: both phases, for any number and kind of charges.
     #[inline(never)]
     fn decide_many(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
         let clock_ok = is_plausible(now_ns);
@@ -216,6 +234,7 @@ impl<M: Mem> Table<M> {
                 charge.verdict = Verdict::denied(reading, reset_ns);
             }
             Mode::Enforce | Mode::DryRun => {
+                // Under `AtLimit`, even a check of 0 hits needs one hit of quota.
                 let least = u32::from(charge.overdraft == Some(Overdraft::AtLimit));
                 let op = charge.op(hits.max(charge.peek).max(least), Act::Peek);
                 let (verdict, spot) = self.peek(sub, charge.key, op, now_ns);
@@ -260,7 +279,7 @@ impl<M: Mem> Table<M> {
         let limit = op.limit_in(sub);
         let reading = Reading::unused(limit);
         if op.hits > limit {
-            // spec: adm-11
+            // The key has no row, but these hits would not fit an unused counter either.
             let wait_ns = sub.plan.epoch_rest_ns(now_ns);
             return (Verdict::denied(reading, wait_ns), None);
         }
@@ -269,7 +288,7 @@ impl<M: Mem> Table<M> {
 
     /// The second phase of a decision: charges each counter, after none denied on reading.
     fn reserve_all(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
-        // Clearing the room for all takes longer than deciding a few.
+        // Zeroing an array for `CHARGES_MAX` takes longer than deciding a few.
         let ranks: &mut [u64] = if charges.len() <= FEW {
             &mut [0; FEW]
         } else {
@@ -384,6 +403,7 @@ impl<M: Mem> Table<M> {
         self.uncounted(sub, op, FailOpen::TableFull)
     }
 
+    /// Admits hits for which there is no row, and counts them in the statistics.
     #[cold]
     fn uncounted(&self, sub: &Sub, op: RowOp, why: FailOpen) -> (Verdict, Option<FailOpen>) {
         let stat = match why {
@@ -434,7 +454,7 @@ impl Charge {
     }
 }
 
-/// Adds the hits of charges on the same counter to the first of them. spec: adm-18
+/// Adds the hits of charges on the same counter to the first of them.
 fn merge(charges: &mut [Charge]) {
     for i in 1..charges.len() {
         let (before, rest) = charges.split_at_mut(i);
@@ -442,7 +462,7 @@ fn merge(charges: &mut [Charge]) {
         let Some(hits) = charge.merged else { continue };
         let first = before
             .iter_mut()
-            .find(|c| c.merged.is_some() && c.is_like(charge));
+            .find(|earlier| earlier.merged.is_some() && earlier.is_like(charge));
         if let Some(first) = first {
             first.merged = first.merged.map(|sum| sum.saturating_add(hits));
             first.overdraft = first.overdraft.or(charge.overdraft);
@@ -459,8 +479,10 @@ fn copy_verdicts(charges: &mut [Charge]) {
         if c.merged.is_some() || c.fail_open.is_some() || uncounted {
             continue;
         }
-        let into = charges.iter().find(|o| o.merged.is_some() && o.is_like(c));
-        if let Some((verdict, fail_open)) = into.map(|o| (o.verdict, o.fail_open)) {
+        let into = charges
+            .iter()
+            .find(|other| other.merged.is_some() && other.is_like(c));
+        if let Some((verdict, fail_open)) = into.map(|other| (other.verdict, other.fail_open)) {
             charges[i].verdict = verdict;
             charges[i].fail_open = fail_open;
         }
@@ -471,11 +493,11 @@ fn copy_verdicts(charges: &mut [Charge]) {
 fn longest_wait(charges: &[Charge]) -> Option<u8> {
     charges
         .iter()
-        .filter(|c| c.merged.is_some() && c.mode != Mode::DryRun)
-        .filter(|c| c.verdict.outcome == Outcome::Denied)
+        .filter(|charge| charge.merged.is_some() && charge.mode != Mode::DryRun)
+        .filter(|charge| charge.verdict.outcome == Outcome::Denied)
         // The first of equals.
-        .min_by_key(|c| Reverse(c.verdict.retry_after_ns))
-        .map(|c| c.tag)
+        .min_by_key(|charge| Reverse(charge.verdict.retry_after_ns))
+        .map(|charge| charge.tag)
 }
 
 /// An admission. It names the enforcing charge that is nearest to denying: least remaining, then
@@ -504,7 +526,7 @@ fn allowed(charges: &[Charge]) -> Decision {
 
 /// The order in which to reserve the charges. Enforcing ones come first, by least remaining quota,
 /// so that a race is most likely lost before anything is charged. It sorts ranks because charges
-/// are large. `is_fixed` skips the sort. spec: adm-19
+/// are large. `is_fixed` skips the sort.
 fn tightest_first<'r>(charges: &[Charge], ranks: &'r mut [u64], is_fixed: bool) -> &'r [u64] {
     let ranks = &mut ranks[..charges.len().min(CHARGES_MAX)];
     for ((i, charge), rank) in (0u64..).zip(charges).zip(ranks.iter_mut()) {

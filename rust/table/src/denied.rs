@@ -1,8 +1,15 @@
-//! A lock-free table of the keys that were denied recently or are banned, here or at peers. See
-//! `docs/spec/bans.md`.
+//! A lock-free table of the keys that were denied recently or are banned, here or at peers.
+//! Requests look up bans in it, and the admin API lists it.
 //!
-//! It is independent of the rules, so it outlives reloads. A key may use two sets. Rules with `ban`
-//! have ways of their own, so the denials of other rules displace nothing that a ban depends on.
+//! It is independent of the rules, so it outlives reloads. A key is stored with its *scope*, a hash
+//! that names its rule's counters. A key's row holds its denials, its latest ban, its *strikes*
+//! (the denials that count towards a ban), and its *sealed* (encrypted) text. A key is listed while
+//! it is banned, and for ten minutes after its last denial.
+//!
+//! There are 4,096 sets of 16 rows, or *ways*, and a key may use two sets. Rules with `ban` have 12
+//! ways of their own, so the denials of other rules displace nothing that a ban depends on. Each
+//! row has a *tag*, a hash of its scope and key. A writer claims a row by a compare-and-swap of the
+//! tag. spec: ban-7
 //!
 //! ```text
 //! header   8 words
@@ -45,12 +52,17 @@ const SPINS: usize = 256;
 
 /// Not 0 once a row has been claimed.
 const AT_USED: usize = 0;
+/// Not 0 while the `urgent` bitmap may have a bit set.
 const AT_ANY_URGENT: usize = 1;
+/// The number of bans and strikes that found no row.
 const AT_DROPPED: usize = 2;
-/// A filter of the keys that have had a ban or an exemption by hand.
+/// A filter of the keys that have had a manual ban or exemption.
 const AT_MANUAL: usize = 3;
+/// Not 0 once the cache of limits has an entry.
 const AT_ANY_LIMIT: usize = 4;
+/// Not 0 while a member runs that hashes an override's limit into its key.
 const AT_EARLIER_PEER: usize = 5;
+/// Rises with each change of a manual ban or exemption.
 const AT_MANUAL_CHANGES: usize = 6;
 /// Which networks are banned or exempt; 0 while there are none.
 const AT_CLIENTS: usize = 7;
@@ -202,6 +214,7 @@ impl DeniedKeys {
             }
             // Chosen before the second look, so that writers of one key compete for one row.
             let Row { number, tag: old } = self.victim(subject, ways.clone(), now_ms)?;
+            // Wait for a writer that is claiming the same key, but not for ever: it may be dead.
             let is_taken = attempt < SPINS && self.find_tag(subject, tag | PENDING).is_some()
                 || self.find(subject).is_some();
             if is_taken {
@@ -247,6 +260,8 @@ impl DeniedKeys {
         oldest.map(|(_, row)| row)
     }
 
+    /// Fills a pending row and publishes its tag. A word that is stored XOR the tag starts as the
+    /// tag, which reads as 0.
     fn initialise(&self, row: Row, (scope, key): Subject) -> Row {
         for (word, value) in [
             (BAN, row.tag),
@@ -268,8 +283,8 @@ impl DeniedKeys {
         row
     }
 
-    /// The driver clears a bit before it reads what the bit stands for. Both sides use SeqCst, so
-    /// one of them sees the other's write.
+    /// Sets a bit for the driver, which clears it before it reads what it stands for. Both sides
+    /// use SeqCst, so one of them sees the other's write.
     fn raise(&self, at: usize, bit: u64) {
         if self.0.load_seq(at) & bit == 0 {
             self.0.fetch_or(at, bit);
@@ -287,6 +302,7 @@ impl DeniedKeys {
             self.0.swap(row.word(SETTINGS), settings);
         }
         let last_ms = self.0.load(row.word(LAST_MS));
+        // A stored time far in the future is from before a clock step, and is replaced too.
         let is_later = last_ms < at_ms || last_ms > now_ms + RECENT_MS;
         if !is_later {
             return;
@@ -304,7 +320,8 @@ impl DeniedKeys {
         }
     }
 
-    /// A reader can see a mixture of two texts, which unsealing detects.
+    /// Stores the sealed text, unless the row has one. A reader can see a mixture of two texts,
+    /// which decryption detects.
     fn store_text<T: AsRef<[u8]>>(&self, row: Row, sealed: impl FnOnce() -> Option<T>) {
         if self.0.load(row.word(TEXT)) != 0 {
             return;
@@ -318,6 +335,7 @@ impl DeniedKeys {
             text.copy_from_slice(sealed);
             bytes[0] = len;
         }
+        // The word with the length goes last, so that a reader does not see a half-written text.
         for (word, chunk) in (TEXT..SCOPE).zip(bytes.chunks(8)).rev() {
             let value = chunk.try_into().map_or(0, u64::from_le_bytes);
             self.0.swap(row.word(word), value);

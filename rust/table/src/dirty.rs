@@ -1,16 +1,25 @@
-//! The dirty bitmap, which tells the driver which rows changed. Level 0 has a bit per row, and
+//! The dirty bitmap, which tells the driver (the gossip thread) which rows have local hits to
+//! replicate, and the export of those rows' counts.
+//!
+//! The bitmap has two levels, so that a drain skips clean memory. Level 0 has a bit per row, and
 //! level 1 a bit per word of level 0. Row 4,291 is bit 3 of level-0 word 67, and that word is bit 3
-//! of level-1 word 1.
+//! of level-1 word 1. In the code, `low` is the number of a level-0 word and `high` that of a
+//! level-1 word.
 //!
 //! A worker changes the row and then checks the bit; the driver clears the bit and then reads the
 //! row. Both use SeqCst, so if a worker finds the bit still set, the driver that clears it sees
-//! that worker's count. spec: adm-29
+//! that worker's count.
+//!
+//! Level 0 is set before level 1, and cleared after it. A worker that is killed in between leaves a
+//! row that level 1 does not show, so each drain also scans 64 words of level 0.
+// defines: adm-29
 
 use crate::Table;
 use crate::layout::{AT_DRAIN, AT_SWEEP, HEAD, Pool, RING, Sub};
 use crate::limits::{EXPORT_LOOKBACK_NS, LARGE_FROM_ROWS};
 use crate::mem::{Fault, Mem};
 use crate::pool::Row;
+use crate::stats::Stat;
 use crate::types::DirtyRow;
 use crate::word::{HeadFormat, Spot, epoch_ahead, index, tagged_count, tagged_epoch, tagged_is_of};
 use gabion_admit::WindowPlan;
@@ -48,6 +57,16 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// Sets the level-1 dirty bit of word `low`, if a killed worker left it unset.
+    pub(crate) fn repair_mark(&self, low: usize) {
+        let at = self.layout.dirty1 + low / 64;
+        if self.mem.load(self.layout.dirty0 + low) != 0 && self.mem.load(at) >> (low % 64) & 1 == 0
+        {
+            self.mem.fetch_or(at, 1 << (low % 64));
+            self.note(Stat::Remarked, 1);
+        }
+    }
+
     /// Whether the row has changed since it was last drained.
     pub(crate) fn is_dirty(&self, sub: &Sub, slot: usize) -> bool {
         let bit = sub.pool.first_bit + slot;
@@ -79,6 +98,8 @@ impl<M: Mem> Table<M> {
             while lows != 0 {
                 let low = high * 64 + lows.trailing_zeros() as usize;
                 if !self.drain_word(low, &mut left, now_ns, f) {
+                    // The budget is spent. Restore the bits that are left, and resume here next
+                    // time.
                     self.mem.fetch_or(at, lows);
                     self.mem.swap(AT_DRAIN, high as u64);
                     return budget;
@@ -114,6 +135,7 @@ impl<M: Mem> Table<M> {
         f: &mut dyn FnMut(DirtyRow),
     ) -> bool {
         let at = self.layout.dirty0 + low;
+        // A bug that only the model checker injects.
         if self.mem.planted(Fault::DrainClearsAfterRead) {
             let mut rows = self.mem.load(at);
             while rows != 0 {
@@ -163,6 +185,8 @@ impl<M: Mem> Table<M> {
                 let generation = sub.format.generation(head);
                 let mut counts = Counts {
                     row: blank(
+                        // A twin (the hidden copy of a token bucket for release 0.1) is exported
+                        // under its bucket's index, which is the lower one.
                         sub.twin.map_or(sub.rule, |twin| twin.min(sub.rule)),
                         key,
                         pool.first_bit + slot,
@@ -187,9 +211,9 @@ impl<M: Mem> Table<M> {
     }
 
     /// Exports a window's head count and the closed buckets within `EXPORT_LOOKBACK_NS` of it, at
-    /// least one. Older buckets are left out, even if they still count. Returns `Err` with the
-    /// newer head if the row moved to another epoch meanwhile; the old head's count must then be
-    /// read from the ring.
+    /// least one and at most 8. Older buckets are left out, even if they still count. Returns `Err`
+    /// with the newer head if the row moved to another epoch meanwhile; the old head's count must
+    /// then be read from the ring.
     pub(crate) fn export_window(
         &self,
         sub: &Sub,

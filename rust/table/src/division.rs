@@ -1,9 +1,19 @@
 //! Divides a full pool between rules, by deciding whose rows a new key may evict.
-//! spec: adm-35, use-4
 //!
-//! Of two rules with the same priority, the larger gives way. A rule of higher priority keeps its
-//! rows until it passes the pool's rated load, and takes slight rows from the others to get there.
-//! Up to half of the pool, it takes any row from a rule that has more than half.
+//! All rules share one pool of 64-byte lines. When a key's sets are full, it evicts from the rule
+//! with the most lines, if that rule holds over an eighth more than the key's rule would. An
+//! *exhausted* row has no quota left, so evicting it would unblock its key. Another rule's
+//! exhausted row is evicted only if that rule holds 16 times as much, or more than 82% of the pool.
+//! A key flood can thus neither unblock the keys of a smaller rule nor starve another rule.
+//!
+//! Rules that hold quotas have a higher [`Priority`], and are protected further. Such a rule keeps
+//! its rows until it passes 82%, and takes hardly used rows from rules of lower priority to get
+//! there. Up to half of the pool, it takes any row from such a rule that has more than half. spec:
+//! use-4
+//!
+//! In the code, `taker` is the rule of the new key and `owner` the rule of the row that it might
+//! evict. `owned` is the lines that `owner` holds, and `wanted` the lines that `taker` would hold.
+// defines: adm-35
 
 use gabion_admit::period::Priority;
 
@@ -18,6 +28,7 @@ const SPARED_DIVISOR: u64 = 8;
 /// No pool has this many lines, so the bits from here on can order the weights by priority.
 const PRIORITY_SHIFT: u32 = 48;
 
+/// Whether this many lines are more than 82% of the pool, and so past its rated load.
 fn is_hoard(lines: u64, sub: &Sub) -> bool {
     lines * 100 > sub.pool.slots() as u64 * HOARDING_PERCENT
 }
@@ -39,6 +50,7 @@ fn yields(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> bool {
 /// The weight of a row whose rule holds `owned` lines, for a rule that would hold `wanted`.
 fn weight_by_size(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> Option<u64> {
     if worth.exhausted && !is_hoard(owned, owner) {
+        // The reduced weight makes other rules' rows that are not exhausted go first.
         return (owned > wanted * STARVED_RATIO).then_some(owned * 2 / STARVED_RATIO);
     }
     // The margin keeps two rules of one size from evicting each other in turn.
@@ -57,12 +69,13 @@ impl<M: Mem> Table<M> {
         if owner.priority > taker.priority && !self.crowds_out(owner, taker, wanted) {
             return None;
         }
-        let gives_way = owner.priority < taker.priority && yields(owner, owned, wanted, worth);
-        let weight = if gives_way {
+        let is_outranked = owner.priority < taker.priority && yields(owner, owned, wanted, worth);
+        let weight = if is_outranked {
             owned
         } else {
             weight_by_size(owner, owned, wanted, worth)?
         };
+        // Rows of the lowest priority go first, whatever the sizes of the rules.
         let rank = Priority::LongPlans as u64 - owner.priority as u64;
         Some(rank << PRIORITY_SHIFT | weight)
     }

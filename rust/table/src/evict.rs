@@ -1,12 +1,25 @@
 //! Chooses the slot for a new key, evicting another row if need be.
 //!
-//! Free slots come first, then rows of a rule that holds more of the pool or has a lower priority,
-//! then the least valuable row of the key's own rule.
+//! A key may use two *sets* of 16 slots, and in a private table a third in the front. Each slot
+//! gets a [`Cost`], and the key takes the first that is available of:
 //!
-//! That last step needs the key to have been seen before (the
-//! *doorkeeper* filter), unless it charges a large part of the limit at once. A rule at its
-//! cardinality cap first gives up one of its own rows. Among equals the last one examined is
-//! evicted, so that a key flood churns through one row per set. spec: adm-28, adm-35, adm-36
+//! 1. its own freed row, which still has its tag, or else the set's first free slot;
+//! 2. an expired row, or an abandoned claim;
+//! 3. a row of a rule that holds more of the pool or has a lower priority (see `division`);
+//! 4. the lowest-ranked row of its own rule (see `worth`).
+//!
+//! The last step needs the key to have been seen before, unless it costs at least an eighth of the
+//! limit. That filter is the *doorkeeper*: each set remembers two fingerprints for an epoch, so a
+//! flood of keys that each come once evicts nothing. Among equals the last row examined is evicted,
+//! so that a flood churns through one row per set. The statistics count the evicted local hits, and
+//! the hits that were admitted without a row.
+//!
+//! `cardinality` caps a rule at 125% of that many rows, rounded up to a multiple of 16, and
+//! reserves nothing. A token bucket with tiers may hold twice as many, although a table is refused
+//! only if it has no space for half of those. At the cap, a new key first evicts the lowest-ranked
+//! of up to 96 sampled rows of its rule, subject to the doorkeeper. Concurrent claims can exceed
+//! the cap by one row each.
+// defines: adm-28, adm-36
 
 use std::cmp::Reverse;
 
@@ -81,12 +94,13 @@ pub(crate) enum Choice<'t> {
     Again,
 }
 
-struct Survey<'t> {
+/// The result of reading one set: how many of its slots are in use, and the cheapest to take.
+struct SetScan<'t> {
     occupied: usize,
     cheapest: Victim<'t>,
 }
 
-impl Survey<'_> {
+impl SetScan<'_> {
     /// Whether the set has fewer than this many rows per 16 ways.
     #[inline]
     fn has_fewer_than(&self, rows: usize, sub: &Sub) -> bool {
@@ -95,7 +109,7 @@ impl Survey<'_> {
 
     /// Whether this set is the emptier one, or if `other` is full, the one with the cheaper row.
     #[inline]
-    fn is_better_than(&self, other: &Survey<'_>, ways: usize) -> bool {
+    fn is_better_than(&self, other: &SetScan<'_>, ways: usize) -> bool {
         if other.occupied == ways {
             self.cheapest.cost <= other.cheapest.cost
         } else {
@@ -114,6 +128,7 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
         who: Claimant,
     ) -> Result<Choice<'_>, FailOpen> {
+        // A rule at its cap gives up a row first, even if the sets have free slots.
         if sub.cap.is_some_and(|cap| self.held(sub) >= cap)
             && let Some(victim) = self.least_of_rule(sub, lookup, key, now_ns)
         {
@@ -131,6 +146,7 @@ impl<M: Mem> Table<M> {
                 Err(ours) => return Ok(Choice::Ours(ours)),
             }
         }
+        // A set with fewer rows than this is taken at once, which saves reading the other set.
         let fill_ways = if sub.pool.mixed || sub.cap.is_some() {
             FIRST_SET_FILL_WAYS_MIXED
         } else {
@@ -139,7 +155,7 @@ impl<M: Mem> Table<M> {
         if matches!(who, Claimant::Spare) && self.looks_crowded(sub, lookup, now_ns) {
             return Err(FailOpen::TableFull);
         }
-        let mut best: Option<Survey<'_>> = None;
+        let mut best: Option<SetScan<'_>> = None;
         let sets = lookup.distinct().iter().copied();
         for set in sets.chain(lookup.front_as_last_choice(sub)) {
             let found = match self.survey(sub, set, lookup, key, now_ns) {
@@ -228,7 +244,7 @@ impl<M: Mem> Table<M> {
         lookup: &Lookup,
         key: Key,
         now_ns: u64,
-    ) -> Result<Survey<'_>, Spot> {
+    ) -> Result<SetScan<'_>, Spot> {
         let pool = &sub.pool;
         for way in (0..pool.ways).filter(|&way| self.was_used(pool, set, way)) {
             self.mem.prefetch(sub.row(pool.slot(set, way)));
@@ -250,7 +266,7 @@ impl<M: Mem> Table<M> {
                 cheapest = victim;
             }
         }
-        Ok(Survey { occupied, cheapest })
+        Ok(SetScan { occupied, cheapest })
     }
 
     /// [`Table::appraise_row`], or `Err` with the row if it is that of `key`. A row that the key
@@ -310,6 +326,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// The cost to `sub` of evicting a live row.
     fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Evictee<'t>, Cost) {
         let worth = self.worth(row.sub, row.sub.format, row.spot, now_ns);
         let slot = row.spot.slot;
@@ -331,7 +348,7 @@ impl<M: Mem> Table<M> {
         (Evictee::Row(row, worth), cost)
     }
 
-    /// The least valuable row in a sample of the rule's rows, other than `key`'s. spec: adm-36
+    /// The least valuable row in a sample of the rule's rows, other than `key`'s.
     fn least_of_rule<'t>(
         &'t self,
         sub: &'t Sub,
@@ -381,8 +398,8 @@ impl<M: Mem> Table<M> {
     }
 }
 
-/// Whether a row of `owner` holds the previous period of a quota, which is not to be had for
-/// nothing. spec: use-4
+/// Whether a row of `owner` holds the previous period of a quota. A usage export still needs that
+/// count, so the row is not treated as expired. spec: use-4
 fn has_previous_quota(owner: &Sub, worth: &Worth) -> bool {
     worth.previous > 0 && owner.priority.is_quota()
 }

@@ -2,6 +2,15 @@
 //! the current epoch, or on a replayed token bucket that has a row. They take the same steps as
 //! `charge`, without the rare cases. Anything else falls back to the general path, with nothing
 //! charged.
+//!
+//! A [`Sub`] describes the rows of one rule. A [`Spot`] is a row with its *head* as last read: the
+//! word that holds the row's generation, and a window's epoch and local count or a token bucket's
+//! theoretical arrival time (TAT). Each path finds the row (`probe_live`), computes the new head
+//! (`fit`), and installs it with one compare-and-swap (`commit`). `decide_fixed` does all three for
+//! a single fixed window, and can also deny.
+//!
+//! A head is [`NARROW`], with a 24-bit count, or [`WIDE`], with 8 more bits of the count elsewhere
+//! in the word. `planted` is true only when the model checker injects a bug.
 
 use std::hint::cold_path;
 
@@ -167,6 +176,7 @@ impl<M: Mem> Table<M> {
         }
         let mut reserved = 0;
         for rank in &ranks[..charges.len()] {
+            // The modulo changes nothing, but spares a bounds check.
             let at = position(*rank) % FEW;
             let (Some(fit), Some(charge)) = (fits[at], charges.get_mut(at)) else {
                 continue;
@@ -195,6 +205,7 @@ impl<M: Mem> Table<M> {
     /// Gives a charge its verdict if it fits, without charging it.
     #[inline(always)]
     fn fit<'t>(&self, sub: &'t Sub, charge: &mut Charge, now_ns: u64) -> Option<Fit<'t>> {
+        // `probe_live` does not handle tables of release 0.1, in which each rule owns a pool.
         let is_layout_2 = sub.pool.owner.is_none();
         if !is_layout_2 || charge.hits == 0 || charge.peek > 0 {
             return None;
@@ -387,6 +398,7 @@ impl<M: Mem> Table<M> {
         }
         // A fixed window has one ring word and four remote words.
         let remote = self.mem.load(base + RING + 1 + (epoch & 3) as usize);
+        // The high half of the word is its generation and epoch, so one comparison checks both.
         let of_now = tagged(fmt.generation(head), epoch, 0) >> 32;
         let counts = remote >> 32 == of_now
             || self.mem.planted(Fault::RejectSkipsRecheck)

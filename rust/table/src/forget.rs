@@ -1,5 +1,9 @@
-//! Exports and removes one key's counts, so that the pump can rebuild its row after an operator's
-//! reset or a change of incarnation.
+//! Exports and removes one key's counts.
+//!
+//! Replicated counts only grow, so an operator's reset of a key cannot be applied by subtraction in
+//! the table. The driver instead exports the key's local counts, frees its row, and rebuilds the
+//! row from the replicated counts that remain. It does the same when the member takes a new
+//! incarnation (the identity under which it replicates).
 
 use gabion_rule::{Key, RuleIdx};
 
@@ -11,8 +15,12 @@ use crate::probe::Lookup;
 use crate::types::{DirtyRow, Forget};
 
 impl<M: Mem> Table<M> {
-    /// Frees a key's row; its next hit starts from 0. Remote counts return with their next update.
-    /// spec: adm-32
+    /// Frees a key's row, by emptying its head with one compare-and-swap that keeps the generation.
+    /// A concurrent charge is either forgotten too, or starts a new row from 0.
+    ///
+    /// This affects only the table. Remote counts return with their next update, unless a key reset
+    /// has forgiven them.
+    // defines: adm-32
     pub fn forget(&self, rule: RuleIdx, key: Key) -> Forget {
         self.sub(rule)
             .map_or(Forget::Absent, |sub| self.forget_in(sub, key))
@@ -35,8 +43,10 @@ impl<M: Mem> Table<M> {
         Some(self.read(rule, key, now_ns).used)
     }
 
-    /// The rising number that the driver gave its last rebuild of reset keys. A successor table
-    /// copies it before any row, so it is never ahead of the rows. spec: pmp-16
+    /// The rising number that the driver gave its last rebuild of reset keys. The state file stores
+    /// what each rebuild left under the same number, so a new driver can ignore the rebuilds that
+    /// this table has not seen. A successor table copies the number before any row, so it is never
+    /// ahead of the rows. spec: pmp-16
     pub fn rebuilds(&self) -> u64 {
         self.mem.load(AT_REBUILDS)
     }
@@ -53,11 +63,12 @@ impl<M: Mem> Table<M> {
             let Some(spot) = self.find(sub, fmt, &lookup, key) else {
                 return Forget::Absent;
             };
-            // Empties the head and keeps its generation, like the scrub. A worker's CAS from the
-            // old head then fails, and the next claim's generation invalidates the remaining words.
+            // The row is still being claimed, so look again.
             if !fmt.is_live(spot.head) {
                 continue;
             }
+            // Empties the head and keeps its generation, like the scrub. A worker's CAS from the
+            // old head then fails, and the next claim's generation invalidates the remaining words.
             if self.release(sub, spot) {
                 return Forget::Forgotten;
             }

@@ -1,4 +1,7 @@
-//! A lock-free table of the slots that requests in flight hold. See `docs/spec/slots.md`.
+//! A lock-free table of the slots that requests in flight hold, for concurrency limits and
+//! reservations. A *slot* is a weight that a request holds on a key until it ends: 1 under a
+//! concurrency limit, or the estimated cost of a reservation. Workers take and release slots, and
+//! the driver (the gossip thread) exchanges each key's weight with peers; see [`export`].
 //!
 //! It is independent of the rules, so it outlives reloads. A *row* has the id of a key, the name of
 //! its rule, and a head with flags, a generation and a weight. The weight is either this member's
@@ -17,7 +20,6 @@
 
 pub(crate) mod export;
 pub(crate) mod overflow;
-pub(crate) mod watch;
 
 use std::ops::Range;
 
@@ -142,8 +144,13 @@ pub struct SlotTable<M: Mem = RawMem> {
     overflow: Option<Box<Self>>,
 }
 
-/// A row's position, and its head when it was found.
-type Row = (usize, u64);
+/// A row as it was found.
+#[derive(Clone, Copy)]
+struct Row {
+    /// The position of its id in memory.
+    at: usize,
+    head: u64,
+}
 
 /// `flag` or 0.
 #[inline(always)]
@@ -151,6 +158,7 @@ fn flag_if(is_set: bool, flag: u64) -> u64 {
     flag * u64::from(is_set)
 }
 
+/// Whether another id may take the row with this head.
 fn is_free(head: u64) -> bool {
     head & (WEIGHT | PENDING | PUBLISHED | WATCHED) == 0
 }
@@ -220,7 +228,7 @@ impl<M: Mem> SlotTable<M> {
         }
         // An id changes only after the head has, so a CAS of this head is for this id.
         let head = self.mem.load_seq(at + HEAD);
-        (head & PENDING == 0 && self.mem.load(at) == id).then_some((at, head))
+        (head & PENDING == 0 && self.mem.load(at) == id).then_some(Row { at, head })
     }
 
     /// Calls `f` with each row of an id, in a fixed order.
@@ -238,7 +246,8 @@ impl<M: Mem> SlotTable<M> {
         }
     }
 
-    /// A closure in its place is not always inlined, which costs 400 instructions a request.
+    /// [`Self::each_row`] for one set. A closure in its place is not always inlined, which costs
+    /// 400 instructions a request.
     #[inline(always)]
     fn each_row_in(&self, first: usize, id: u64, f: &mut impl FnMut(Row)) {
         for at in first..first + WAYS {
@@ -253,13 +262,13 @@ impl<M: Mem> SlotTable<M> {
     fn find(&self, id: u64, kind: u64) -> (InUse, Option<Row>) {
         let mut in_use = InUse::default();
         let mut first = None;
-        self.each_row(id, |(at, head)| {
+        self.each_row(id, |Row { at, head }| {
             if head & REMOTE == 0 {
                 in_use.own += head & WEIGHT;
             } else {
                 in_use.remote += head & WEIGHT;
             }
-            first = first.or((head & REMOTE == kind).then_some((at, head)));
+            first = first.or((head & REMOTE == kind).then_some(Row { at, head }));
         });
         (in_use, first)
     }
@@ -267,8 +276,11 @@ impl<M: Mem> SlotTable<M> {
     /// The free rows of the set that starts at `first`.
     #[inline]
     fn free_rows(&self, first: usize) -> impl Iterator<Item = Row> + '_ {
-        let rows = (first..first + WAYS).map(|at| (at, self.mem.load(at + HEAD)));
-        rows.filter(|(_, head)| is_free(*head))
+        let rows = (first..first + WAYS).map(|at| Row {
+            at,
+            head: self.mem.load(at + HEAD),
+        });
+        rows.filter(|row| is_free(row.head))
     }
 
     /// Gives a free row to an id: one of its front set, or else of the emptier back set.
@@ -280,7 +292,7 @@ impl<M: Mem> SlotTable<M> {
             let emptier = back.max_by_key(|set| self.free_rows(*set).count())?;
             self.free_rows(emptier).next()
         });
-        let (at, old) = row.ok_or(Refusal::Full)?;
+        let Row { at, head: old } = row.ok_or(Refusal::Full)?;
         // The next generation, which wraps within its bits, and no weight.
         let head = (old & GENERATION).wrapping_add(1 << 32) & GENERATION | flags;
         if self.mem.cas(at + HEAD, old, head | PENDING).is_err() {
@@ -289,7 +301,7 @@ impl<M: Mem> SlotTable<M> {
         self.mem.swap(at, id);
         self.mem.swap(at + NAME, name);
         self.mem.swap(at + HEAD, head);
-        Ok(Some((at, head)))
+        Ok(Some(Row { at, head }))
     }
 
     /// Sets a row's bit in a bitmap. The driver clears a bit before it reads the rows, and both
@@ -300,6 +312,7 @@ impl<M: Mem> SlotTable<M> {
         self.raise(bitmap.start + set / 64, 1 << (set % 64));
     }
 
+    /// Sets a bit, without a write if it is set already.
     #[inline]
     fn raise(&self, at: usize, bit: u64) {
         if self.mem.load_seq(at) & bit == 0 {
@@ -309,7 +322,7 @@ impl<M: Mem> SlotTable<M> {
 
     /// Replaces a row's head after a change of weight. False if another writer was first.
     #[inline]
-    fn change(&self, (at, old): Row, new: u64) -> bool {
+    fn change(&self, Row { at, head: old }: Row, new: u64) -> bool {
         let is_done = self.mem.cas(at + HEAD, old, new | CHANGED).is_ok();
         if is_done && !is_free(new) {
             self.mark(self.occupied(), at);
@@ -326,7 +339,13 @@ impl<M: Mem> SlotTable<M> {
         is_done
     }
 
-    /// Takes a slot in one of the parts. spec: slt-3, slt-4
+    /// Takes a slot in `part`, which is this table or one that was appended to it.
+    ///
+    /// That takes one compare-and-swap, unless this member's own weight would exceed the limit. The
+    /// peers' weight may be out of date, so it is only returned for the caller to judge. A request
+    /// takes its slots before it charges its other rules, and releases them if it is denied. If
+    /// there is no memory, the request is admitted without a slot.
+    // defines: slt-3
     #[inline(always)]
     fn take_from(&self, part: &Self, want: &Want) -> Result<(Slot, InUse), Refusal> {
         let &Want { id, weight, .. } = want;
@@ -344,12 +363,14 @@ impl<M: Mem> SlotTable<M> {
                 None => part.claim(id, want.name, flag_if(!want.is_shared, PRIVATE))?,
                 found => found,
             };
-            let Some(row @ (_, head)) = row else {
+            let Some(row @ Row { head, .. }) = row else {
                 continue;
             };
+            // The weight would overflow into the generation.
             if own > WEIGHT {
                 continue;
             }
+            // Near the limit, peers need every change at once. spec: slt-4
             let is_near = own * 2 * members > want.room.saturating_sub(before.remote);
             let near = flag_if(is_near && members > 1 && want.is_shared, NEAR);
             if !part.change(row, ((head & !NEAR) + u64::from(weight)) | near) {
@@ -389,12 +410,13 @@ impl<M: Mem> Slots for SlotTable<M> {
         self.each_row(slot.id, |found| {
             // Passing a contended row would move weight to an earlier one. See `each_row`.
             let mut next = Some(found);
-            while let Some(row @ (at, head)) = next {
+            while let Some(row @ Row { at, head }) = next {
                 let taken = if head & REMOTE == 0 {
                     left.min(head & WEIGHT)
                 } else {
                     0
                 };
+                // A row that falls to 0 has not been in use since the previous round.
                 let kept = if head & WEIGHT == taken { !SEEN } else { !0 };
                 if taken == 0 || self.change(row, (head - taken) & kept) {
                     left -= taken;

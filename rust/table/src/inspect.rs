@@ -1,4 +1,8 @@
-//! Inspects a table's words, for tests and the traces of the interleaving explorer.
+//! Decodes a table's words for tests, and for the traces of the model checker that explores
+//! interleavings of workers. Production code does not call it.
+//!
+//! [`Table::inspect`] shows each slot as a [`RowView`], and [`Table::describe`] names a word by its
+//! position, so that a trace can say which word a step touched. The fields are explained in `word`.
 
 use std::ops::Range;
 
@@ -165,6 +169,7 @@ fn offset_in(i: usize, start: usize, len: usize) -> Option<usize> {
     i.checked_sub(start).filter(|offset| *offset < len)
 }
 
+/// The name of word `i`, if it lies in one of the areas of `pool`.
 fn within(pool: &Pool, i: usize) -> Option<String> {
     if let Some(k) = offset_in(i, pool.tags, pool.sets * TAG_LINE) {
         return Some(format!("set{}.tag[{}]", k / TAG_LINE, k % TAG_LINE));

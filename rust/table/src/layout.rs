@@ -15,6 +15,11 @@
 //! *sets* of 16 *ways*, as in a CPU cache, and a key may use two sets. A row of `n` lines takes the
 //! same way of `n` neighbouring sets, which is contiguous memory. A private table gives a key a
 //! third set, in its [front](crate::front). spec: adm-34
+//!
+//! The layout is computed from the rules and the size alone, so every process that maps the memory
+//! derives the same one. The header holds only a digest, by which a process checks that. The `AT_`
+//! constants are word positions in the header. Layout 2 is that of shared tables, layout 3 adds the
+//! front, and layout 1 is that of release 0.1 (see `legacy`). spec: adm-37
 
 use crate::algorithm::rows_per_key;
 use crate::front::Front;
@@ -77,7 +82,7 @@ pub(crate) const RING: usize = 3;
 /// Rows whose last-denial marks share a word.
 pub(crate) const REFS_A_WORD: usize = 16;
 
-/// Limits from here on need the wide head.
+/// Limits from here on need the wide head. The narrow one counts to 2^24, twice this limit.
 pub(crate) const NARROW_LIMIT: u32 = 1 << 23;
 
 /// Sizes chosen by a test instead of the memory's size.
@@ -193,6 +198,7 @@ pub(crate) struct Sub {
     pub(crate) cap: Option<u64>,
     /// The two bytes of the rule index, placed as the key words hold them.
     pub(crate) key_marks: [u64; 2],
+    /// The bits of the generation that the key words hold.
     pub(crate) key_gen_mask: u64,
     /// How far a head may be ahead of now before it is void: in epochs for a window, in ticks for a
     /// token bucket.
@@ -220,6 +226,7 @@ pub(crate) struct Layout {
     pub(crate) slots: usize,
     /// The rows that all rules together can hold.
     pub(crate) rows: u64,
+    /// The first word and the length of each level of the dirty bitmap.
     pub(crate) dirty0: usize,
     pub(crate) dirty0_words: usize,
     pub(crate) dirty1: usize,
@@ -317,6 +324,7 @@ impl Layout {
         for sub in &mut subs {
             sub.pool = pool;
             sub.large = pool.slots() >= LARGE_FROM_ROWS;
+            // Long and short rows fill a set from opposite ends, which limits fragmentation.
             sub.from_top = sub.lines > shortest;
             sub.sets = (sets / sub.lines) as u64;
             if let Some(cap) = sub.cap {
@@ -424,6 +432,8 @@ impl Layout {
     }
 }
 
+/// Describes each rule, followed by the twins. A replayed token bucket is identified by its
+/// lineage, which does not depend on its rate or burst, and counts in time slots instead of epochs.
 pub(crate) fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
     if rules.is_empty() {
         return Err(TableError::NoRules);
@@ -462,6 +472,8 @@ pub(crate) fn rows_for(keys: u32) -> u64 {
 
 /// 64ths of a word that a set of slots costs, with its tags and dirty bits.
 pub(crate) fn set_cost_64ths(slot_words: usize) -> u64 {
+    // The slots, a line of tags, a word each of `refs` and `recent`, and the dirty bits: 16 of
+    // level 0 and, rounded up, one of level 1.
     ((WAYS * slot_words.next_multiple_of(LINE) + TAG_LINE + 2) * 64 + WAYS + 1) as u64
 }
 

@@ -3,6 +3,11 @@
 //! Members of that release hash a bucket's keys differently and replicate totals per epoch. To
 //! share a bucket with them during a rolling upgrade, each replayed bucket has a hidden *twin* rule
 //! that counts their way, under their keys. spec: bkt-9
+//!
+//! While such a member is in the cluster, the caller brackets each decision.
+//! [`Table::import_legacy`] first raises the bucket's debt to that of the twin, which has the old
+//! members' hits. [`Table::export_legacy`] then charges the twin too, so that the old members learn
+//! of this member's hits.
 
 mod layout;
 mod totals;
@@ -64,6 +69,7 @@ impl<M: Mem> Table<M> {
     /// refunds, which that release does not count.
     pub fn import_legacy(&self, rule: RuleIdx, key: Key, legacy_key: Key, now_ns: u64) {
         if let Some(debt) = self.legacy_debt(rule, legacy_key, now_ns) {
+            // Merging a debt of 0 only reads the row, here that of the refunds.
             let replayed = self.merge_level(rule, key.refunds(), 0, now_ns);
             let debt = debt.saturating_sub(replayed.map_or(0, |level| level.debt_ticks));
             // Only the driver knows which local refunds it has replayed, so assume none.

@@ -16,13 +16,15 @@
 //! race ([`Decision::phantom_hits`]). A decision takes no lock, makes no system call and does not
 //! allocate, and a process killed at any step blocks no other.
 //!
-//! The clauses cited as `spec: adm-N` are in `docs/spec/admission.md`, `spec: pace-N` in
-//! `docs/spec/pacing.md`.
+//! *Local* hits are those that this member admitted, and *remote* hits are the sum over all other
+//! members. Inside the crate, a `Sub` (sub-table) describes the rows of one rule, and a `Spot` is a
+//! row's position with its head as last read. To read the code, start with `word` and `layout` for
+//! the memory, then follow a request through `decide`, `probe`, `claim` and `charge`. `dirty` and
+//! `remote` are the driver's side.
 
 mod algorithm;
 mod bucket;
 mod carry;
-mod census;
 mod charge;
 mod claim;
 mod decide;

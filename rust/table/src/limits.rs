@@ -1,4 +1,8 @@
 //! The table's bounds and tunables. Names end in their unit.
+//!
+//! The table is a set-associative cache: its *pool* is divided into *sets* of 16 *ways*, each a
+//! slot of one 64-byte line. A key's *row* takes one or more lines, and its *head* word holds the
+//! current count. An *epoch* is one time bucket of a window.
 
 /// Private tables of at least this many bytes request huge pages. A table of the default size
 /// does not, so that it becomes resident only as it fills.
@@ -72,7 +76,8 @@ pub const REMOTE_AHEAD_EPOCHS_GCRA_MAX: i64 = 1;
 /// Remote totals are accepted for this many epochs after they stop counting.
 pub const REMOTE_GRACE_EPOCHS: i64 = 1;
 
-/// Requests of at least limit / this many hits pass the doorkeeper.
+/// A new key normally evicts a row of its own rule only on its second request (the doorkeeper). A
+/// request of at least limit / this many hits does so at once.
 pub const DOORKEEPER_SHARE: u32 = 8;
 
 /// A dirty row also exports the closed buckets of this much time before its head, and at least one.

@@ -1,4 +1,5 @@
-//! Remembers in which epochs a rule has lost counts, so that an export can say so. spec: use-6
+//! Remembers in which epochs a rule has lost counts, through eviction, a full table or a reset, so
+//! that a usage export can say that it is incomplete. spec: use-6
 //!
 //! The records are in the header, one word for each rule and kind of loss, in the order in which
 //! they were first needed:
@@ -17,6 +18,7 @@ use crate::Table;
 use crate::layout::{AT_LOSSES, HEADER_WORDS, Sub};
 use crate::mem::Mem;
 
+/// The word for the rules that find no record free.
 const AT_OTHERS: usize = HEADER_WORDS - 1;
 const BEFORE: u64 = 1 << 45;
 const EPOCH_MASK: u64 = BEFORE - 1;
@@ -25,9 +27,9 @@ const NAME_SHIFT: u32 = 46;
 /// Why a table lacks counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// It had no room for them. Peers may have them.
+    /// It had no space for them. Peers may have them.
     Here = 1,
-    /// Some member had no room for its own hits, so that no other has them either.
+    /// Some member had no space for its own hits, so that no other has them either.
     Everywhere = 2,
     /// The whole rule was reset.
     Reset = 3,
@@ -49,7 +51,8 @@ fn epochs_in(word: u64) -> impl Iterator<Item = u64> {
     first..=latest
 }
 
-/// The word after a loss in `epoch`.
+/// The word after a loss in `epoch`. Losses in epochs 7 and 8 give 8 with `BEFORE`. A further one
+/// in epoch 10 gives 10 alone, since an export reads only this period and the last.
 fn with_epoch(word: u64, name: u64, epoch: u64) -> u64 {
     let latest = word & EPOCH_MASK;
     let new = name << NAME_SHIFT | epoch;
@@ -83,6 +86,8 @@ impl<M: Mem> Table<M> {
 
     pub(crate) fn note_loss_in(&self, sub: &Sub, loss: Loss, epoch: u64, now_ns: u64) {
         let is_twin = usize::from(sub.rule) >= self.layout.subs.len();
+        // Nobody exports these counts: a twin is the hidden copy of a token bucket for release 0.1,
+        // and very short windows are gone too soon.
         if is_twin || period::length_ns(&sub.plan) < period::SHORTEST_NS {
             return;
         }
@@ -100,6 +105,7 @@ impl<M: Mem> Table<M> {
                 }
             }
         }
+        // All records are taken. The time is written at most every 2 s, and readers allow for that.
         if now_ns > self.mem.load(AT_OTHERS).saturating_add(period::SHORTEST_NS) {
             self.mem.swap(AT_OTHERS, now_ns);
         }
@@ -136,8 +142,8 @@ impl<M: Mem> Table<M> {
         };
         let epochs = plan.epoch_of(since_ns)..=last;
         let mut found = Vec::new();
-        self.each_loss(&mut |loser, loss, epoch| {
-            if loser == rule && epochs.contains(&epoch) && !found.contains(&loss) {
+        self.each_loss(&mut |loss_rule, loss, epoch| {
+            if loss_rule == rule && epochs.contains(&epoch) && !found.contains(&loss) {
                 found.push(loss);
             }
         });

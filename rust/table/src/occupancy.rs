@@ -1,6 +1,11 @@
-//! Estimates how many rows a rule uses, for status and metrics. Only reads the table.
+//! Counts and lists the keys of a rule, for status, metrics and the admin API. It only reads the
+//! table.
+//!
+//! A large table is too slow to scan, so each function looks at evenly spread sets (groups of 16
+//! slots) and extrapolates. Keys are hashed over the sets, which makes that a fair sample. Expired
+//! rows stay in the table until they are reused, so a rule's row count alone would be too high.
 
-use gabion_rule::RuleIdx;
+use gabion_rule::{Key, RuleIdx};
 
 use crate::Table;
 use crate::layout::Sub;
@@ -34,6 +39,18 @@ impl<M: Mem> Table<M> {
         (held * found.live).checked_div(rows).unwrap_or(held)
     }
 
+    /// Visits the keys that a rule has rows for, expired ones included, in evenly spread sets of at
+    /// most `rows_max` rows together. Returns the number of rows that it looked at.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn each_key(&self, rule: RuleIdx, rows_max: u64, mut visit: impl FnMut(Key)) -> u64 {
+        match self.sub(rule) {
+            Some(sub) => self.each_row(sub, rows_max, |row| visit(row.key)),
+            None => 0,
+        }
+    }
+
     /// The rule's occupancy, and how many of its rows were seen, expired ones included.
     fn sample(&self, sub: &Sub, now_ns: u64, rows_max: u64) -> (Occupancy, u64) {
         let mut live = 0;
@@ -46,10 +63,12 @@ impl<M: Mem> Table<M> {
     }
 
     /// Visits a rule's rows in evenly spread sets, and returns the capacity of those sets.
-    pub(crate) fn each_row(&self, sub: &Sub, rows_max: u64, visit: impl FnMut(Row<'_>)) -> u64 {
+    fn each_row(&self, sub: &Sub, rows_max: u64, visit: impl FnMut(Row<'_>)) -> u64 {
+        // The rule has no rows, so the result is exact without a scan.
         if sub.held_at().is_some() && self.held(sub) == 0 {
             return sub.capacity();
         }
+        // The number of sets that hold `rows_max` rows of the rule.
         let looks = (rows_max.min(sub.capacity()) * sub.sets / sub.capacity()).max(1);
         let sets = (0..looks).map(|look| sub.set(look * sub.sets / looks));
         let rows = sets.flat_map(|set| self.rows_in(&sub.pool, set));

@@ -1,4 +1,13 @@
-//! Identifies the row that occupies a slot of the pool, and counts each rule's rows. spec: adm-34
+//! Identifies the row that occupies a slot of the pool, and counts each rule's rows.
+//!
+//! All rules share one *pool* of 64-byte lines, and a *slot* is the position of a line. A row's
+//! first line has two key words, which also name its rule, and a *head* with its state and its
+//! *generation*, which rises with each reuse. A long row continues in *tail* lines, whose heads
+//! hold the row's generation and the distance to the first line. Freeing the first line thus frees
+//! the tails, without a write to them.
+//!
+//! Another worker can reuse a row while it is read, so the key words are trusted only if they carry
+//! the generation of the head. spec: adm-34
 
 use crate::Table;
 use crate::layout::{HEAD, KEY_A, KEY_B, Pool, Sub, TAG_LINE};
@@ -25,6 +34,7 @@ pub(crate) enum Occupant<'t> {
 }
 
 impl<M: Mem> Table<M> {
+    /// Loads a slot's head.
     pub(crate) fn spot(&self, pool: &Pool, slot: usize) -> Spot {
         let head = self.mem.load(pool.row(slot) + HEAD);
         Spot { slot, head }
@@ -67,6 +77,7 @@ impl<M: Mem> Table<M> {
         tag_half(self.mem.load(pool.tags + set * TAG_LINE + way / 2), way) != 0
     }
 
+    /// What a line belongs to. A tail line is followed back to the first line of its row.
     pub(crate) fn occupant(&self, pool: &Pool, line: Spot) -> Occupant<'_> {
         let fmt = self.layout.format_in(pool);
         let mut first = line;

@@ -1,7 +1,9 @@
-//! Reads the period before the current one from the row of a fixed window. spec: use-1
+//! Reads the previous period from the row of a fixed window, for usage exports.
 //!
-//! The row has it anyway: the local count in the head or, once that has moved on, in the ring, and
-//! the remote total in its own word. Such a row is only kept for longer.
+//! A *period* is one epoch of a fixed window, such as a day or a month, and an export usually asks
+//! for it after it has ended. The row needs no extra word for that. The local count stays in the
+//! row's head until the key's next hit, which moves it to the ring of closed buckets. The remote
+//! total has its own word per epoch. Such a row is only kept for longer. spec: use-1
 
 use gabion_rule::{Key, RuleIdx};
 
@@ -39,6 +41,7 @@ impl<M: Mem> Table<M> {
             return 0;
         }
         let epoch = current.saturating_sub(1);
+        // The head is still in that period, has moved past it, or never reached it.
         let local = match epoch_ahead(&self.mem, sub.format.epoch(spot.head), epoch) {
             0 => sub.format.count(spot.head),
             1.. => self.count_in(sub, spot, RING + ring_index(sub, epoch), epoch),
@@ -71,9 +74,11 @@ impl<M: Mem> Table<M> {
         result
     }
 
-    /// Gives a key whose row was freed its previous period again.
+    /// Gives a key whose row was freed its previous period again, stored as a remote total.
     pub(crate) fn restore_previous(&self, rule: RuleIdx, key: Key, count: u64, now_ns: u64) {
-        if let (Some(plan), 1..) = (self.plan(rule), count) {
+        if let Some(plan) = self.plan(rule)
+            && count > 0
+        {
             let epoch = plan.epoch_of(now_ns).saturating_sub(1);
             self.publish_remote_or_claim(rule, key, epoch, count, now_ns);
         }

@@ -1,10 +1,18 @@
 //! Looks up a key's row. A key hashes to two candidate sets, and to a third in a private table's
 //! [front](crate::front). Each set has a cache line of fingerprints (*tags*) that is searched
 //! before any row is read.
+//!
+//! A set has 16 slots, and its tags are stored two to a word. A tag only suggests a match, since
+//! fingerprints collide and a freed row keeps its tag, so the row's key words decide. A [`Sub`]
+//! describes the rows of one rule, and a [`Spot`] is a row with its head word as last read. A
+//! lookup writes nothing, except that during a migration a miss copies the key's row from the
+//! predecessor table.
 
 use crate::Table;
+use crate::evict::Claimant;
 use crate::layout::{HEAD, KEY_A, KEY_B, REFS_A_WORD, Sub, TAG_LINE};
 use crate::mem::Mem;
+use crate::types::FailOpen;
 use crate::word::{FP_MASK, HeadFormat, Spot, index, tag_hits};
 use gabion_rule::{Key, RuleIdx};
 
@@ -56,6 +64,7 @@ impl Mix {
         }
     }
 
+    /// A second round of mixing, for the second set.
     #[inline(always)]
     fn twice(self) -> u64 {
         (self.once ^ self.once >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93)
@@ -178,6 +187,26 @@ impl<M: Mem> Table<M> {
             _ if self.predecessor.is_none() => None,
             _ => self.inherit_row(sub, key, now_ns)?.ok(),
         }
+    }
+
+    /// The live row of a key, copied from the predecessor table if need be.
+    pub(crate) fn live(&self, sub: &Sub, key: Key, now_ns: u64) -> Option<Spot> {
+        let found = self.find_or_inherit(sub, sub.format, &Lookup::of(sub, key), key, now_ns);
+        found.filter(|spot| sub.format.is_live(spot.head))
+    }
+
+    /// The live row of a key, which is claimed if there is none.
+    pub(crate) fn live_or_claimed(
+        &self,
+        sub: &Sub,
+        key: Key,
+        now_ns: u64,
+    ) -> Result<Spot, FailOpen> {
+        if let Some(spot) = self.live(sub, key, now_ns) {
+            return Ok(spot);
+        }
+        let lookup = Lookup::of(sub, key);
+        self.claim(sub, sub.format, &lookup, key, now_ns, Claimant::Remote)
     }
 
     /// Starts to load the rows of up to 64 keys, or those that they would claim. Each step is taken

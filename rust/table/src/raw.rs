@@ -1,4 +1,9 @@
-//! The only unsafe code of the table: real memory as [`Mem`].
+//! Implements [`Mem`], the table's view of memory as atomic words, over a private allocation or a
+//! shared zone.
+//!
+//! This module and its children hold all of the crate's unsafe code. Only the nginx and Envoy
+//! modules may have any other, so the few unsafe calls that other crates need (`heap`, `mapped`)
+//! are here too.
 
 mod allocation;
 pub mod heap;

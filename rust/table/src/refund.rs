@@ -1,8 +1,14 @@
-//! Gives hits back. Counts only grow, so a key's refunds are counted under a second key, which is
-//! replicated and saved like any other. spec: bud-5 to bud-8
+//! Refunds hits. Replicated counts only grow, so a key's refunds are counted under a second key
+//! (`Key::refunds`), which is replicated and saved like any other. spec: bud-5
 //!
-//! A window subtracts them when it is read. A token bucket's debt is lowered at once, and the
-//! second key's row only carries the refund to the driver.
+//! A window subtracts the refunds when it is read. A token bucket's debt is lowered at once, and
+//! the second key's row only carries the refund to the driver, which replays the hits of all
+//! members. Local hits and refunds that the driver has collected are *announced*. A replay allows
+//! for those that are not, so that it undoes neither. spec: bud-7
+//!
+//! Reading a second key costs time, so it is done only for rules that have had a refund. A bit in
+//! the header says so locally. Each refund also counts the fixed key `Key::REFUND_MARK`, whose
+//! replication tells the other members. spec: bud-6
 
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{GcraPlan, Outcome, Verdict, WindowPlan};
@@ -43,8 +49,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// How much of what [`Table::read`] shows for a window has been refunded. It also makes room
-    /// for the next charge, which refunds let take the count past the limit.
+    /// How much of what [`Table::read`] shows for a window has been refunded. It also empties the
+    /// row's head if that is about to saturate, since refunds let the count pass the limit.
     pub fn refunded(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u64 {
         let Some((sub, plan)) = self.window(rule) else {
             return 0;
@@ -85,6 +91,7 @@ impl<M: Mem> Table<M> {
     ) -> Option<Verdict> {
         let (hits, limit) = ask;
         let refunded = self.refunded(rule, key, now_ns);
+        // The row still counts the refunded hits, so the limit is raised by as many.
         let raised = u32::try_from(u64::from(limit) + refunded).unwrap_or(u32::MAX);
         let charge = Charge::new(rule, key, hits, Mode::Enforce, 0).with_limit(raised);
         let mut charges = [charge.peeking().ignoring_shares(true)];
@@ -163,6 +170,7 @@ impl<M: Mem> Table<M> {
             .and_then(|sub| Some((sub, sub.plan.as_window()?)))
     }
 
+    /// A key's local and remote hits by age in epochs, youngest first.
     pub(crate) fn history(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) -> ByAge {
         match self.live(sub, key, now_ns) {
             Some(spot) => self.by_age(sub, plan, spot, now_ns),
@@ -185,6 +193,8 @@ impl<M: Mem> Table<M> {
         (charged, net)
     }
 
+    /// Charges the refund to the second key, under a limit that keeps refunds within the key's
+    /// usage. Returns the hits refunded, or `None` if every attempt lost a race.
     fn refund_window(
         &self,
         sub: &Sub,
@@ -203,8 +213,8 @@ impl<M: Mem> Table<M> {
             let used = plan.sum(&net, into_ns);
             // The limit must stay within reach of a count that includes all refunded hits.
             let most = (before + used).min((u32::MAX - limit).into());
-            let hits =
-                u32::try_from(most.saturating_sub(before)).map_or(hits, |room| room.min(hits));
+            let hits = u32::try_from(most.saturating_sub(before))
+                .map_or(hits, |refundable| refundable.min(hits));
             if hits == 0 {
                 return Some(0);
             }
@@ -224,8 +234,13 @@ impl<M: Mem> Table<M> {
         None
     }
 
-    /// Empties a narrow head before it can saturate, by moving the key to a new row whose remote
-    /// totals hold all its hits. The driver handles that as an eviction. spec: bud-8
+    /// Empties a narrow (24-bit) head before it can saturate.
+    ///
+    /// Refunds let a count pass the limit many times over. The key therefore moves to a new row
+    /// whose remote totals, which have 32 bits, hold all its hits. The driver handles that as an
+    /// eviction. Those totals are finite too, so once a key's refunds in one window, plus its
+    /// limit, reach 2^32 units, further refunds are refused.
+    // defines: bud-8
     pub(crate) fn spill(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) {
         let Some(spot) = self.live(sub, key, now_ns) else {
             return;
@@ -245,6 +260,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// Lowers the debt by up to `hits`, and records that for replication.
     fn refund_bucket(
         &self,
         sub: &Sub,

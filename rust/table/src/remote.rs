@@ -3,6 +3,13 @@
 //!
 //! A replayed token bucket gets its debt from [`Table::merge_level`] instead. Totals for it come
 //! from members of release 0.1, and go to its twin (see `legacy`).
+//!
+//! A row has one word per accepted epoch, which carries the row's generation and that epoch. Totals
+//! are absolute, and a total only raises its word, so updates may be repeated or reordered. A total
+//! creates a missing row only if the caller asks for that. Totals outside the accepted epochs are
+//! refused: from now - (closed buckets + 1) to now + 2 for a window, and from now - 1 to now + 1
+//! for a token bucket.
+// defines: adm-27
 
 use crate::Table;
 use crate::evict::Claimant;
@@ -27,7 +34,7 @@ pub(crate) enum Age {
 impl<M: Mem> Table<M> {
     /// Stores `total`, the cumulative hits in `epoch` that are not in the row's local count: those
     /// of other origins, and local ones from an evicted row. It only raises the stored value, and
-    /// claims no row. A token bucket is charged the increase. spec: adm-27
+    /// claims no row. A token bucket is charged the increase.
     pub fn publish_remote(
         &self,
         rule: RuleIdx,
@@ -133,6 +140,7 @@ impl<M: Mem> Table<M> {
         let generation = fmt.generation(spot.head);
         let at = base + sub.offset(sub.remote_at + remote_index(sub, epoch));
         let predates = self.predates(sub, generation, base, epoch);
+        // The epoch's previous total, if the row had one.
         let before = loop {
             let old = self.mem.load(at);
             let ours = tagged_is_of(old, generation);
@@ -143,6 +151,7 @@ impl<M: Mem> Table<M> {
                     return Publish::Unchanged;
                 }
             } else if ours && ahead > 0 && ahead <= sub.remote as i64 {
+                // The word has moved on to the next epoch that shares it.
                 return Publish::Stale;
             }
             // Check the head between the load and the CAS: while its generation is unchanged, the
@@ -163,6 +172,8 @@ impl<M: Mem> Table<M> {
             }
         };
         if let Some(plan) = sub.gcra() {
+            // Recent hits are charged in full. Others may have been charged before or have
+            // refilled, so they are dated to the start of their epoch. spec: adm-15
             let is_recent = age == Age::Recent && (before.is_some() || predates);
             let before = before.unwrap_or(0);
             let ticks = if is_recent {

@@ -1,7 +1,14 @@
-//! Reads a window's row: which of its words count, and what they sum to.
+//! Reads a window's row: which of its words count, and what they sum to. Nothing here writes.
 //!
-//! Nothing here writes. A word counts only if it has the generation of the head that the reader
-//! started from, so words of the row's earlier or later keys are ignored.
+//! A row's *head* holds the local count of its latest epoch (time bucket). Its *ring* holds the
+//! local counts of closed buckets, and further words hold the remote totals. Each word carries its
+//! epoch and the row's *generation*, which rises with each reuse. A word counts only if it has the
+//! generation of the head that the reader started from, so the words of the row's earlier or later
+//! keys are ignored.
+//!
+//! Throughout, `now` is the clock's epoch and the nanoseconds since it began, and an *age* is a
+//! number of epochs before the current one. `planted` is true only when the model checker injects a
+//! bug.
 
 use std::cmp::Ordering;
 
@@ -47,6 +54,17 @@ struct HeadTime {
 }
 
 impl<M: Mem> Table<M> {
+    /// Finds the epoch in which a decision counts, from the clock and the row's head.
+    ///
+    /// That is the clock's epoch, or the head's if that is later. This covers a worker that stalled
+    /// after it read the clock, or whose clock is behind.
+    ///
+    /// A head that is more than 2 epochs and more than 2 s in the future is *void*, because the
+    /// clock has stepped back. It reads as zero. The charge that restarts it counts it in the
+    /// statistics, and first clears the ring words of the new and later epochs, so that discarded
+    /// counts cannot reappear. The driver relies on that. A worker can therefore undo counts only
+    /// if it stalls for over 2 s and 2 buckets between reading the clock and deciding.
+    // defines: adm-7, adm-23
     #[inline(always)]
     fn head_time(&self, sub: &Sub, fmt: HeadFormat, head: u64, now: (u64, u64)) -> HeadTime {
         let (epoch, into_ns) = now;
@@ -76,7 +94,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Reads a window's row. `now` is (epoch, ns into it). spec: adm-4, adm-23
+    /// Reads a window's row. `now` is (epoch, ns into it). spec: adm-4
     #[inline(always)]
     pub(crate) fn view(
         &self,
@@ -111,6 +129,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// The hits that count in a sliding window, and the age of the oldest bucket that has any.
     fn sum(
         &self,
         sub: &Sub,
@@ -221,7 +240,10 @@ impl<M: Mem> Table<M> {
         by_age
     }
 
-    /// A row's reading. The reset of a sliding window is when `remaining` next rises. spec: adm-39
+    /// A row's reading. The reset time of a sliding window is the time until `remaining` rises with
+    /// no other traffic. On a denial, the caller replaces it with the wait until the denied hits
+    /// fit.
+    // defines: adm-39
     #[inline(always)]
     pub(crate) fn reading(
         &self,
@@ -236,9 +258,12 @@ impl<M: Mem> Table<M> {
             return reading;
         }
         if plan.sliding != Sliding::Weighted && plan.fits(view.used, 0) {
+            // `remaining` rises when the oldest bucket with hits leaves the window.
             let buckets = u64::from(plan.closed) - view.oldest_age;
             reading.reset_ns = reading.reset_ns.saturating_add(buckets * plan.bucket_ns);
         } else {
+            // The oldest bucket is prorated, or the usage is over the limit, so ask when one more
+            // hit than now would fit.
             let more = reading.remaining.saturating_add(1);
             reading.reset_ns = self.window_wait_ns(sub, plan, sub.format, spot, now, more);
         }
@@ -323,6 +348,7 @@ fn lag_ns(plan: &WindowPlan, (now_epoch, into_ns): (u64, u64), epoch: u64) -> u6
 #[inline(always)]
 pub(crate) fn remote_index(sub: &Sub, epoch: u64) -> usize {
     let n = sub.remote as u64;
+    // A fixed window has four words, and the mask spares it a division.
     let at = if n == 4 { epoch & 3 } else { epoch % n };
     index(at)
 }

@@ -1,6 +1,15 @@
-//! The scrub: a slow scan that frees expired rows and clears old words before their 22-bit epoch
-//! wraps. The caller must visit every row within a quarter of the wrap period (2^20 of the shortest
-//! buckets), even without gossip. spec: adm-22
+//! Scans of the whole table: the periodic scrub, and the rewind after a clock step.
+//!
+//! A row stores only the low 22 bits of an epoch number, and 46 bits of a token bucket's time. They
+//! are compared by serial number arithmetic, which is correct within half a wrap period, so a word
+//! that stayed untouched for longer would look current again. The *scrub* prevents that. It frees
+//! expired rows, and clears words that are more than a quarter period (2^20 buckets) old. The
+//! caller must visit every row within a quarter period of the shortest bucket, even without gossip.
+//! For buckets of 1 ms that is 17 minutes.
+//!
+//! The scrub reads no slot that was never used, and only the header of a table without claims, so
+//! unused memory does not become resident.
+// defines: adm-22
 
 use crate::Table;
 use crate::algorithm::Rewound;
@@ -31,6 +40,7 @@ impl<M: Mem> Table<M> {
             let (pool, offset) = self.layout.locate(position);
             let (set, first_way) = (offset / pool.ways, offset % pool.ways);
             let count = left.min(pool.ways - first_way);
+            // Once per 64 slots, check one word of the dirty bitmap for a half-set mark.
             if position.next_multiple_of(64) < position + count {
                 self.repair_mark(position.div_ceil(64));
             }
@@ -51,10 +61,15 @@ impl<M: Mem> Table<M> {
         self.stat(Stat::Claims) == 0 && self.stat(Stat::Live) == 0
     }
 
-    /// Adjusts the rows in `slots` to a clock that stepped back `by_ns` to `now_ns`: a replayed
-    /// bucket moves back with it, and an unpaced window whose head is now in the future is freed.
-    /// Calls `f` for each of these, so that the caller restores it from replicated counts.
-    /// spec: pmp-14
+    /// Adjusts the rows in `slots` to a clock that stepped back `by_ns` to `now_ns`. The driver
+    /// runs this over the whole table at full speed when cluster time steps back by more than 50
+    /// ms, and suspends the checkpoints of token buckets until the scan ends.
+    ///
+    /// A replayed token bucket's debt moves back with the clock, and an unpaced window whose head
+    /// is now in the future is freed. `f` is called for each of these, so that the caller replays
+    /// or rebuilds the key from the replicated counts. The step thus creates no debt, and later
+    /// hits count in the same epoch as on other members.
+    // defines: pmp-14
     pub fn rewind(
         &self,
         slots: Range<usize>,
@@ -88,16 +103,6 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Sets the level-1 dirty bit of word `low`, if a killed worker left it unset.
-    pub(crate) fn repair_mark(&self, low: usize) {
-        let at = self.layout.dirty1 + low / 64;
-        if self.mem.load(self.layout.dirty0 + low) != 0 && self.mem.load(at) >> (low % 64) & 1 == 0
-        {
-            self.mem.fetch_or(at, 1 << (low % 64));
-            self.note(Stat::Remarked, 1);
-        }
-    }
-
     fn scrub_row(&self, pool: &Pool, slot: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
         let fmt = self.layout.format_in(pool);
         let at = pool.row(slot) + HEAD;
@@ -124,6 +129,8 @@ impl<M: Mem> Table<M> {
                     }
                     return;
                 }
+                // The mark of a denial has only three bits of its epoch, and would look recent
+                // again.
                 if !self.denied_recently(sub, slot, now_ns) {
                     self.clear_denial(sub, slot);
                 }

@@ -2,6 +2,13 @@
 //!
 //! The first line becomes pending, and then each further line becomes its tail. Before another
 //! row's tail line is taken, that row is ended, so no line ever serves two rows. spec: adm-34
+//!
+//! A row takes one or more 64-byte lines, each with a *head* word that holds a state and a
+//! *generation*. Every line is taken by a compare-and-swap from the head that was appraised, so a
+//! row that was charged or reused meanwhile is not evicted by mistake. If any line is lost, the
+//! claim frees its first line and the caller starts again. This module also records what the
+//! evicted rows held, for the statistics and for usage exports. `planted` is true only when the
+//! model checker injects a bug.
 
 use crate::Table;
 use crate::claim::stamp;
@@ -63,6 +70,7 @@ impl<M: Mem> Table<M> {
     fn take(&self, sub: &Sub, victim: Victim<'_>, new: u64, now_ns: u64) -> bool {
         let Victim { line, evictee, .. } = victim;
         let at = sub.row(line.slot) + HEAD;
+        // The row that owns this tail starts in another line, and must be ended there.
         if sub.format.state(line.head) == State::Tail {
             if !self.evict(sub, evictee, now_ns) {
                 return false;
@@ -107,6 +115,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// Records in which epochs an evicted row had counts, and whether peers can still have them.
     fn note_eviction(&self, row: Row<'_>, worth: &Worth, now_ns: u64) {
         let sub = row.sub;
         if worth.previous > 0 {
@@ -136,6 +145,7 @@ fn generation_after(fmt: HeadFormat, lines: &[Spot]) -> u64 {
     let ahead = generations
         .clone()
         .map(|g| sign_extend(g.wrapping_sub(first), mask.count_ones()));
+    // Then skip every value whose low 8 bits match a line, since some words keep only those.
     let mut next = first.wrapping_add_signed(ahead.max().unwrap_or(0));
     while generations
         .clone()

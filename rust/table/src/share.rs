@@ -1,8 +1,13 @@
-//! Enforces a member's share of the limit, for `pace=paced` and `pace=strict`.
+//! Enforces a member's share of a window's limit, for `pace=paced` and `pace=strict`. The
+//! arithmetic is in `gabion_admit`.
 //!
-//! Two header words hold the membership and the time from which the counters are complete. A paced
-//! row also stores its count at the start of the current time slice. The arithmetic is in
-//! `gabion_admit`.
+//! A share is a further check, or [`Gate`], on hits that fit the limit. Under `strict`, a member's
+//! local hits in the window must stay within a fixed part of the limit. Under `paced`, its hits in
+//! each short time *slice* must stay within a part of the remaining quota, so a paced row also
+//! stores its count at the start of the current slice.
+//!
+//! Two header words support this: the membership, which the driver writes, and the time from which
+//! the counters are complete.
 
 use crate::Table;
 use crate::charge::{Act, Gate, RowOp};
@@ -25,9 +30,6 @@ struct Shares<'t, M: Mem> {
 
 impl<M: Mem> Gate<M> for Shares<'_, M> {
     fn wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
-        if hits == 0 {
-            return None;
-        }
         match self.plan.pacing {
             Pacing::Fast => None,
             Pacing::Paced => self.paced_wait_ns(spot, view, hits, act),
@@ -38,7 +40,7 @@ impl<M: Mem> Gate<M> for Shares<'_, M> {
 
 impl<M: Mem> Shares<'_, M> {
     /// The wait if `hits` exceed this member's fixed share, or if its earlier hits in the window
-    /// are unknown. spec: pace-5, pace-6, pace-7
+    /// are unknown. spec: pace-5, pace-6
     fn strict_wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
         if view.void {
             if matches!(act, Act::Enforce | Act::Saturate) {
@@ -129,6 +131,7 @@ impl<M: Mem> Table<M> {
         };
         let mut verdict =
             self.charge_window(sub, plan, fmt, spot, op.hits, op.act, now_ns, shares)?;
+        // Report no more as remaining than this member may still admit.
         if let Pacing::Strict { .. } = plan.pacing {
             let head = self.mem.load(sub.row(spot.slot) + HEAD);
             if fmt.same_owner(head, spot.head) {
@@ -190,7 +193,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Marks the hits before `now_ns` as unknown, for example after a clock step. `strict` rules
-    /// then wait for a window that begins later. spec: pace-7
+    /// then wait for a window that begins later.
     pub fn forget_before(&self, now_ns: u64) {
         self.mem.swap(
             AT_COMPLETE_SINCE,
@@ -198,9 +201,19 @@ impl<M: Mem> Table<M> {
         );
     }
 
-    /// Records when this member started, unless the table has or inherited such a time. A `strict`
-    /// rule admits in windows that begin later. Without it, the first decision counts as the start.
-    /// spec: pace-7
+    /// Records when this member started, unless the table has or inherited such a time. Without
+    /// this call, the first decision counts as the start.
+    ///
+    /// After a start or in new memory, the hits that this member's ordinal admitted earlier are
+    /// unknown, and a `strict` rule could hand out its share twice. Such a rule therefore admits
+    /// only if its oldest counted epoch began at least 250 ms after the start, which allows for
+    /// clock skew. After a restart, nothing passes until the next window, or until all of a sliding
+    /// window's buckets are new.
+    ///
+    /// A reload that keeps or inherits the counters keeps the time. It is reset when a row shows
+    /// that the clock stepped back, or when the driver sees cluster time jump by over 200 ms
+    /// against monotonic time between two of its turns.
+    // defines: pace-7
     pub fn mark_started(&self, started_ns: u64) {
         self.complete_since(started_ns);
     }

@@ -1,4 +1,8 @@
 //! The table's inputs, outputs and errors.
+//!
+//! A [`SubSpec`] per rule creates a table. A request is a list of [`Charge`]s, and gets a
+//! [`Decision`]. The driver, which replicates counts, receives a [`DirtyRow`] for each row that
+//! changed, and a [`Publish`] for each remote total that it stores.
 
 use crate::limits::OPEN_LIMIT;
 use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};
@@ -18,7 +22,7 @@ pub struct SubSpec {
 
 impl SubSpec {
     /// The specification for the table. A rule with tiers gets an open limit, because each charge
-    /// carries its own. spec: adm-30
+    /// carries its own.
     pub fn of(rule: &Rule) -> SubSpec {
         let mut spec = SubSpec::least(rule);
         if rule.tiers.is_some() {
@@ -72,7 +76,7 @@ pub struct Charge {
     /// The rule's mode.
     pub mode: Mode,
     /// A limit for this charge that replaces the window's. For a replayed token bucket it lowers
-    /// the burst. spec: adm-30, bkt-8
+    /// the burst. spec: bkt-8
     pub limit: Option<u32>,
     /// A caller-chosen id, such as an index, by which a decision names the deciding charge.
     pub tag: u8,
@@ -115,8 +119,13 @@ impl Charge {
         }
     }
 
-    /// The same charge as a check only: it is denied if its hits do not fit, and records nothing.
-    /// spec: adm-33
+    /// The same charge as a *peek*: it is denied like a charge if its hits do not fit, but records
+    /// nothing.
+    ///
+    /// This serves a rule that is charged after the response. That later charge is added regardless
+    /// of the limit, until the count saturates. So N requests in flight can exceed the limit by N -
+    /// 1 hits, unless the rule has `pace: exact`.
+    // defines: adm-33
     pub fn peeking(self) -> Charge {
         Charge {
             peek: self.hits.max(self.peek),
@@ -126,8 +135,14 @@ impl Charge {
         }
     }
 
-    /// The same charge against `limit` hits per window; 0 admits none. The rule should be a
-    /// window of [`OPEN_LIMIT`].
+    /// The same charge against `limit` hits per window, independently of other charges to the key.
+    /// A limit of 0 admits nothing. Limit overrides and tiers use this.
+    ///
+    /// The rule should be a window of [`OPEN_LIMIT`]. Its rows store no limit, so eviction treats
+    /// them as exhausted if they denied in this epoch or the last, and otherwise ranks them by the
+    /// bit length of their count. A row at its limit therefore gets no protection until its first
+    /// denial.
+    // defines: adm-30
     pub fn with_limit(self, limit: u32) -> Charge {
         let limit = Some(limit);
         Charge { limit, ..self }
@@ -143,8 +158,13 @@ impl Charge {
         }
     }
 
-    /// The same charge for a cost that is already spent: its hits are recorded even when the
-    /// request is denied. spec: adm-38
+    /// The same charge for a cost that is already spent. Its hits are recorded whatever the
+    /// request's outcome, even past the limit, and a token bucket can owe 2^32 - 1 hits beyond its
+    /// capacity.
+    ///
+    /// The verdict is that of an ordinary charge. The cost is not retried, so the wait of a denial
+    /// lasts only until one hit fits. `overdraft` says when a check of 0 hits is denied.
+    // defines: adm-38
     pub fn with_overdraft(self, overdraft: Overdraft) -> Charge {
         let overdraft = Some(overdraft);
         Charge { overdraft, ..self }

@@ -1,5 +1,11 @@
-//! Keeps the hits that do not make a whole unit yet, for windows whose limit exceeds 32 bits. This
-//! *remainder* is in the row's last word, and is not replicated. spec: bud-2
+//! Keeps the hits that do not make a whole unit yet, for windows whose limit exceeds 32 bits.
+//!
+//! Counts have 32 bits, so such a window counts in *units* of 100 hits or more. With a unit of 100,
+//! a charge of 250 hits adds 2 to the count and leaves a *remainder* of 50. The remainder is in the
+//! last word of the key's row, and verdicts include it, so one member is exact to the hit. It is
+//! not replicated, saved or kept beyond its bucket, so each member can lose less than one unit per
+//! bucket.
+// defines: bud-2
 
 mod tallies;
 
@@ -7,10 +13,8 @@ use gabion_rule::{Key, RuleIdx};
 
 use crate::Table;
 use crate::charge::{Act, RowOp};
-use crate::evict::Claimant;
 use crate::layout::Sub;
 use crate::mem::Mem;
-use crate::probe::Lookup;
 use crate::types::FailOpen;
 use crate::word::{Spot, tagged, tagged_count};
 
@@ -24,8 +28,8 @@ impl<M: Mem> Table<M> {
         let Some(spot) = self.live(sub, key, now_ns) else {
             return 0;
         };
-        let (at, empty) = remainder_at(sub, spot, now_ns);
-        remainder_in(self.mem.load(at), empty)
+        let word = Remainder::in_word(sub, spot, sub.words - 1, sub.plan.epoch_of(now_ns));
+        word.count_in(self.mem.load(word.at))
     }
 
     /// Adds less than a unit to a key's remainder, and charges the unit that this may complete.
@@ -42,20 +46,11 @@ impl<M: Mem> Table<M> {
             Ok(spot) => spot,
             Err(why) => return Some(why),
         };
-        let (at, empty) = remainder_at(sub, spot, now_ns);
-        let sum = loop {
-            let old = self.mem.load(at);
-            let sum = remainder_in(old, empty) + hits;
-            // The head is checked between the load and the CAS. spec: adm-24
-            if !self.still_alive(sub, sub.format, spot) {
-                return Some(FailOpen::TableFull);
-            }
-            let new = empty | u64::from(sum % unit_of(sub));
-            if self.mem.cas(at, old, new).is_ok() {
-                break sum;
-            }
+        let word = Remainder::in_word(sub, spot, sub.words - 1, sub.plan.epoch_of(now_ns));
+        let Some(units) = self.add_with_carry(sub, spot, word, hits, unit_of(sub)) else {
+            return Some(FailOpen::TableFull);
         };
-        let op = RowOp::of(sum / unit_of(sub), None, Act::Saturate);
+        let op = RowOp::of(units, None, Act::Saturate);
         if op.hits == 0 {
             return None;
         }
@@ -63,24 +58,31 @@ impl<M: Mem> Table<M> {
         fail_open
     }
 
-    /// The live row of a key.
-    pub(crate) fn live(&self, sub: &Sub, key: Key, now_ns: u64) -> Option<Spot> {
-        let found = self.find_or_inherit(sub, sub.format, &Lookup::of(sub, key), key, now_ns);
-        found.filter(|spot| sub.format.is_live(spot.head))
-    }
-
-    /// The live row of a key, which is claimed if there is none.
-    pub(crate) fn live_or_claimed(
+    /// Adds `amount` to the count in a row's remainder, and keeps the sum modulo `unit`.
+    /// Returns the whole units that were carried out, or
+    /// `None` if the row was reused. With a unit of 100, adding 30 to 80 keeps 10 and returns 1.
+    #[inline(always)]
+    fn add_with_carry(
         &self,
         sub: &Sub,
-        key: Key,
-        now_ns: u64,
-    ) -> Result<Spot, FailOpen> {
-        if let Some(spot) = self.live(sub, key, now_ns) {
-            return Ok(spot);
+        spot: Spot,
+        word: Remainder,
+        amount: u32,
+        unit: u32,
+    ) -> Option<u32> {
+        loop {
+            let old = self.mem.load(word.at);
+            let sum = word.count_in(old) + amount;
+            // The head is checked between the load and the CAS, so that the word of the row's next
+            // key is never overwritten. spec: adm-24
+            if !self.still_alive(sub, sub.format, spot) {
+                return None;
+            }
+            let new = word.empty | u64::from(sum % unit);
+            if self.mem.cas(word.at, old, new).is_ok() {
+                return Some(sum / unit);
+            }
         }
-        let lookup = Lookup::of(sub, key);
-        self.claim(sub, sub.format, &lookup, key, now_ns, Claimant::Remote)
     }
 }
 
@@ -89,19 +91,29 @@ pub(crate) fn unit_of(sub: &Sub) -> u32 {
     sub.plan.as_window().map_or(1, |window| window.unit())
 }
 
-/// The position of a row's remainder, and the word for a remainder of 0.
-fn remainder_at(sub: &Sub, spot: Spot, now_ns: u64) -> (usize, u64) {
-    let at = sub.row(spot.slot) + sub.offset(sub.words - 1);
-    let generation = sub.format.generation(spot.head);
-    let epoch = sub.plan.epoch_of(now_ns);
-    (at, tagged(generation, epoch, 0))
+/// The word of a row that holds a remainder, for one generation and epoch.
+#[derive(Clone, Copy)]
+struct Remainder {
+    /// Its position in memory.
+    at: usize,
+    /// Its value for a remainder of 0.
+    empty: u64,
 }
 
-/// The remainder in `word`; 0 unless its high half, the generation and epoch, is that of `empty`.
-fn remainder_in(word: u64, empty: u64) -> u32 {
-    if word >> 32 == empty >> 32 {
-        tagged_count(word)
-    } else {
-        0
+impl Remainder {
+    fn in_word(sub: &Sub, spot: Spot, word: usize, epoch: u64) -> Remainder {
+        Remainder {
+            at: sub.row(spot.slot) + sub.offset(word),
+            empty: tagged(sub.format.generation(spot.head), epoch, 0),
+        }
+    }
+
+    /// The remainder in `value`. It is 0 if the high half names another generation or epoch.
+    fn count_in(self, value: u64) -> u32 {
+        if value >> 32 == self.empty >> 32 {
+            tagged_count(value)
+        } else {
+            0
+        }
     }
 }

@@ -1,5 +1,11 @@
 //! The bit layout of each kind of word, and comparisons of numbers that wrap.
 //!
+//! A key's row consists of two key words, a *head* that each charge changes by compare-and-swap,
+//! and *tagged* words with the counts of other epochs. Each reuse of a row has a new *generation*,
+//! which is stored in all its words. A word whose generation differs from the head's reads as
+//! empty, so a row needs no clearing and a late writer cannot affect the row's next key.
+//! spec: adm-24
+//!
 //! Fields are listed from the highest bit, each with its width. `gen` is the row's generation,
 //! `tat` the time at which a token bucket is full again, and `fp` a fingerprint of the key.
 //!

@@ -1,8 +1,12 @@
-//! Ranks the rows of a rule for eviction.
+//! Ranks the rows of a rule for eviction. The lowest rank is evicted first.
 //!
-//! Expired rows are worth nothing. Others rank by the share of the limit that they have used.
-//! *Exhausted* rows, which have no quota left, rank above those, and exhausted rows with a recent
-//! denial highest. The lowest rank is evicted first. spec: adm-28
+//! Expired rows are worth nothing. Others rank by the fraction of the limit that they have used,
+//! plus 1/32 if they have hits that peers lack, and then by the epochs that they will still count.
+//! *Exhausted* rows, which have no quota left, rank above those, because evicting one would unblock
+//! its key. Exhausted rows with a recent denial rank highest. spec: adm-28
+//!
+//! A denial does not write to its row, so the epoch of each row's last denial is kept in four bits
+//! outside it.
 
 use crate::Table;
 use crate::layout::{REFS_A_WORD, RING, Sub};
@@ -79,6 +83,7 @@ impl<M: Mem> Table<M> {
     ) -> Worth {
         let view = self.view(sub, plan, fmt, spot, plan.split(now_ns));
         let closed = u64::from(plan.closed);
+        // Whether the count in the head is still inside the window.
         let counts = view.head_age <= closed && !view.void;
         let mut local_hits = if counts { fmt.count(spot.head) } else { 0 };
         if closed > 0 {
@@ -102,6 +107,7 @@ impl<M: Mem> Table<M> {
             // The row does not store its limit, so it counts as exhausted if it denied recently,
             // and ranks by the bit length of its count. spec: adm-30
             let denied = view.used > 0 && self.denied_recently(sub, spot.slot, now_ns);
+            // 31 per bit spreads the 33 lengths of a 32-bit count over the shares from 0 to 1023.
             let bits = u64::from(u64::BITS - hits.leading_zeros());
             (denied, (bits * 31).min(1023))
         } else {
@@ -112,6 +118,8 @@ impl<M: Mem> Table<M> {
             (spent || !plan.fits(view.used, 1), share)
         };
         Worth {
+            // A newly claimed row has no hits either, but its head is current, so it is not
+            // expired.
             dead: view.used == 0 && (!counts || previous > 0),
             is_used: view.used > 0,
             exhausted,

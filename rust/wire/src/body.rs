@@ -1,5 +1,11 @@
-//! The bodies of sections: their types, encoding and validation. Lists are exposed as iterators
-//! over the frame's bytes, so decoding does not allocate.
+//! The bodies of the sections that every release knows: their types, encoding and validation. Lists
+//! are exposed as iterators over the frame's bytes, so decoding does not allocate. A reader
+//! validates a whole list first, so those iterators cannot fail.
+//!
+//! These sections replicate counts. A count belongs to a *limiter* (a rule's set of counters), an
+//! *epoch* (a time bucket), a key and an [`Origin`]. Members send counts as [`Rows`] and confirm
+//! frames with an [`Ack`]. To repair losses they compare a [`Digest`], and ask for the differing
+//! part with a [`DigestRequest`].
 
 use gabion_rule::Key;
 
@@ -134,6 +140,7 @@ const SCOPE_HAS_ORIGIN: u8 = 0x01;
 const HELLO_HAS_ECHO: u8 = 0x01;
 const HELLO_WANTS_DIGESTS: u8 = 0x02;
 
+/// The error for a body that ends too early.
 const SHORT: WireError = WireError::BadSection;
 
 impl Scope {
@@ -351,6 +358,7 @@ impl Iterator for RowsIter<'_> {
     }
 }
 
+/// Defines an iterator over a list whose items all have `$size` bytes.
 macro_rules! fixed_iter {
     ($(#[$doc:meta])* $name:ident, $item:ty, $size:expr, $read:expr) => {
         $(#[$doc])*
@@ -368,11 +376,6 @@ macro_rules! fixed_iter {
                 } else {
                     Err(WireError::BadSection)
                 }
-            }
-
-            #[allow(dead_code)] // not every kind checks its items
-            pub(crate) fn bytes(&self) -> &'a [u8] {
-                self.rest
             }
         }
 
@@ -439,7 +442,7 @@ pub(crate) fn read_place(c: &mut Cursor<'_>) -> Result<u32, WireError> {
 /// Reads the whole body of a section of reset generations.
 pub(crate) fn read_eras<'a>(c: &mut Cursor<'a>) -> Result<EraIter<'a>, WireError> {
     let eras = EraIter::read(c)?;
-    let mut all = Cursor::new(eras.bytes());
+    let mut all = Cursor::new(eras.rest);
     while !all.is_empty() {
         EraEntry::read(&mut all)?;
     }
@@ -452,7 +455,7 @@ pub(crate) fn read_eras<'a>(c: &mut Cursor<'a>) -> Result<EraIter<'a>, WireError
 /// Reads the whole body of a flags section.
 pub(crate) fn read_flags<'a>(c: &mut Cursor<'a>) -> Result<FlagIter<'a>, WireError> {
     let flags = FlagIter::read(c)?;
-    let mut all = Cursor::new(flags.bytes());
+    let mut all = Cursor::new(flags.rest);
     while !all.is_empty() {
         FlagEntry::read(&mut all)?;
     }

@@ -1,5 +1,9 @@
 //! Decodes a frame in place. The whole frame is validated before any of it is returned, so
 //! iterating over its sections cannot fail.
+//!
+//! [`Section`] is a released enum and cannot gain variants. Sections of later kinds therefore
+//! appear in it as unknown, and are read through accessors such as [`Frame::status`]. Their bodies
+//! are parsed only then, and one that does not parse is skipped without dropping the frame.
 
 use gabion_rule::denied::Denials;
 
@@ -128,7 +132,8 @@ pub fn decode(bytes: &[u8]) -> Result<Frame<'_>, WireError> {
         match next_section(&mut c)? {
             Section::Unknown { .. } => unknown += 1,
             Section::Hello(_) => {}
-            // spec: wire-53
+            // An introduction is not bound to a receiver and could be replayed, so it may hold only
+            // a hello. spec: wire-53
             _ if header.is_introduction() => {
                 return Err(WireError::NotIntroduced);
             }

@@ -1,4 +1,8 @@
-//! The denials section, in which a member lists the keys that it has denied. spec: wire-95
+//! The denials section, in which a member lists the keys that it has denied. Peers show them in the
+//! admin API, and add up their *strikes*, the denials that count towards a ban. spec: wire-95
+//!
+//! An entry has a scope (8 bytes, which name the rule's counters), a key (12), the numbers in
+//! [`varints`], and the key's sealed (encrypted) text.
 //!
 //! Older members skip it. [`crate::Frame::sections`] yields it as an unknown section too, and
 //! [`crate::Frame::denials`] reads it.

@@ -1,4 +1,9 @@
-//! The parcel that carries a frame through a third member, around a failed link. spec: wire-100
+//! The envelope, which carries a frame through a third member when the direct link has failed.
+//!
+//! The sender wraps the finished, signed frame and sends it to a *relay*. The relay replaces the
+//! receiver's name with the sender's, and passes the envelope on. The receiver then verifies the
+//! inner frame as if it had come directly. An envelope travels as a parcel, a message in the
+//! parcels section of an ordinary frame. spec: wire-100
 
 use crate::error::WireError;
 use crate::varint::{Cursor, Sink};
@@ -63,6 +68,8 @@ impl Envelope {
         out.bytes(&self.bytes);
     }
 
+    /// Reads what follows the tag and `node`, which the caller has read as it does for every
+    /// parcel.
     pub(crate) fn read(node: u64, input: &mut Cursor<'_>) -> Result<Envelope, WireError> {
         let address_hash = input.u64(BAD)?;
         let copies_for_ms = u16::try_from(input.varint()?).map_err(|_| BAD)?;

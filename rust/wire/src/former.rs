@@ -1,4 +1,12 @@
 //! The section of keys that have left a lookup. Older members skip it. spec: wire-101
+//!
+//! A *lookup* is a list that maps keys to values, such as API keys to customers. The table stores
+//! only hashes, so a usage export could not name a customer who has since been removed from the
+//! list. Members therefore replicate each such departure, with the key and its last value
+//! encrypted, for as long as its usage can be exported.
+//!
+//! Release 0.4 relies on departures. Later releases replicate names instead (see `names`), and also
+//! read and write departures for the members of that release.
 
 use gabion_rule::Key;
 
@@ -9,7 +17,7 @@ use crate::writer::FrameWriter;
 
 const FORMER_KIND: u8 = 23;
 
-/// The register of one key of one lookup.
+/// The departure of one key from one lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormerKey {
     /// The hash of the lookup's name.
@@ -80,10 +88,7 @@ pub fn read_former(frame: &Frame<'_>) -> Option<Vec<FormerKey>> {
 /// # Errors
 /// As [`FrameWriter::ack`].
 pub fn write_former(writer: &mut FrameWriter<'_>, encoded: &[u8]) -> Result<(), WriteError> {
-    writer.section(FORMER_KIND, |out| {
-        out.bytes(encoded);
-        Ok(())
-    })
+    writer.section_of_bytes(FORMER_KIND, encoded)
 }
 
 #[cfg(test)]

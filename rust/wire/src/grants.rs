@@ -1,7 +1,17 @@
 //! The grants section, which carries the messages of `pace: exact` and of slots. spec: wire-93
 //!
-//! It is sent only to members whose status announces it. [`crate::Frame::sections`] yields it as an
-//! unknown section, and [`crate::Frame::grants`] reads it.
+//! Under `pace: exact`, one member *owns* each key. Another member sends it an *ask* for hits, gets
+//! a grant or a denial as the answer, and later releases the grant. Members also tell each other
+//! which limiters are exact and which members are owners. A *slot* is the weight that a request in
+//! flight holds on a key, a *gauge* is the sum of one member's slots for a key, and a *lease* names
+//! the slots of one request in gabiond.
+//!
+//! These messages must arrive in order, so each section is a [`Segment`] of a numbered stream, and
+//! acknowledges the stream in the other direction. A message is a tag byte and its fields. spec:
+//! wire-94
+//!
+//! The section is sent only to members whose status announces it. [`crate::Frame::sections`] yields
+//! it as an unknown section, and [`crate::Frame::grants`] reads it.
 
 use gabion_rule::Key;
 
@@ -64,7 +74,7 @@ pub enum Message {
     Greeted,
     /// The sender now counts this member among the owners.
     Added(u64),
-    /// It no longer does.
+    /// The sender no longer counts this member among the owners.
     Removed(u64),
     /// The sender has named all owners that it knows, and may start to ask.
     Synced,
@@ -114,12 +124,12 @@ pub enum Message {
         lease: u64,
         cost: Option<u64>,
     },
-    /// The reply to that.
+    /// The reply to [`Message::Settle`].
     Settled { id: u64, was_known: bool },
 }
 
 impl Segment {
-    /// The longest encoding without messages, section header included.
+    /// The longest encoding without messages: a section header and four varints.
     pub const HEAD_BYTES: usize = 3 + 4 * 10;
 
     /// Decodes a section's body.

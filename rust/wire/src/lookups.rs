@@ -1,5 +1,9 @@
 //! The section with the digests of a member's lookups. It travels with the status, and older
 //! members skip it. spec: wire-98
+//!
+//! A *lookup* is a list that maps keys to values, such as API keys to tiers, and each member loads
+//! it from its source by itself. The digests show whether peers have the same entries. An entry of
+//! the section is 4 bytes of the lookup's name and 8 of its digest.
 
 use crate::decode::Frame;
 use crate::error::{WireError, WriteError};

@@ -1,5 +1,11 @@
-//! The sections of bans and exemptions that were given by hand. Older members skip them.
-//! spec: wire-97, wire-102
+//! The sections of manual bans and exemptions, which an operator gives through the admin API. Older
+//! members skip them. spec: wire-97, wire-102
+//!
+//! An entry has a kind (ban or exemption) and a topic: a key, a client network, or the reason for
+//! either. It carries its whole state, and the later *term* (start and length) wins, so entries may
+//! be repeated or reordered. It is encoded as a tag byte for topic and kind, the key (12 bytes),
+//! the rule's scope (8), varints for the term and for how long it is kept, and a text with its
+//! length.
 
 use gabion_rule::denied::{Dated, SEALED_BYTES_MAX, Scope};
 use gabion_rule::manual::{Kind, Manual, Topic};
@@ -22,12 +28,12 @@ const TAGS: [(Topic, Kind); 6] = [
     (Topic::Reason, Kind::Exemption),
 ];
 
-/// Encoded entries.
+/// Encoded entries, sorted into the two sections.
 #[derive(Debug, Default)]
 pub struct ManualBytes {
-    /// Those about keys, which release 0.3 reads.
+    /// The entries about keys, which release 0.3 reads.
     pub keys: Vec<u8>,
-    /// The others.
+    /// The entries about networks and reasons.
     pub later: Vec<u8>,
 }
 
@@ -52,20 +58,17 @@ impl ManualBytes {
     pub fn write(&self, writer: &mut FrameWriter<'_>) -> Result<(), WriteError> {
         for (kind, encoded) in [(KEYS_KIND, &self.keys), (LATER_KIND, &self.later)] {
             if !encoded.is_empty() {
-                writer.section(kind, |out| {
-                    out.bytes(encoded);
-                    Ok(())
-                })?;
+                writer.section_of_bytes(kind, encoded)?;
             }
         }
         Ok(())
     }
 }
 
-/// The register of one topic, kind and key.
+/// The replicated state of one topic, kind and key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManualEntry {
-    /// The latest that was given.
+    /// The latest ban, exemption or reason that was given.
     pub manual: Manual,
     /// Until when it is kept, which is at least as long as those that it has replaced.
     pub until_ms: u64,
@@ -82,8 +85,8 @@ impl ManualEntry {
         let sealed = manual.sealed.get(..SEALED_BYTES_MAX);
         let sealed = sealed.unwrap_or(&manual.sealed);
         let mut out = Sink::new(&mut buf);
-        let own = (manual.topic, manual.kind);
-        let tag = (1..).zip(TAGS).find(|(_, tagged)| *tagged == own);
+        let wanted = (manual.topic, manual.kind);
+        let tag = (1..).zip(TAGS).find(|(_, tagged)| *tagged == wanted);
         out.u8(tag.map_or(0, |(tag, _)| tag));
         out.key(manual.key);
         out.u64(manual.scope.0);

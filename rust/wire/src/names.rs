@@ -1,4 +1,9 @@
 //! The section of customers' names. Older members skip it. spec: wire-103
+//!
+//! Counters are stored under hashes, and a customer can leave the lookup that lists it before its
+//! usage is exported. Members therefore replicate a *name* (the lookup, the key, its value and a
+//! time) for each customer that they count. The names in a section are *sealed*, that is encrypted
+//! together, so this crate passes the body through without parsing it.
 
 use crate::decode::Frame;
 use crate::error::WriteError;
@@ -16,8 +21,5 @@ pub fn read_names(frame: &Frame<'_>) -> Option<Vec<u8>> {
 /// # Errors
 /// As [`FrameWriter::ack`].
 pub fn write_names(writer: &mut FrameWriter<'_>, sealed: &[u8]) -> Result<(), WriteError> {
-    writer.section(NAMES_KIND, |out| {
-        out.bytes(sealed);
-        Ok(())
-    })
+    writer.section_of_bytes(NAMES_KIND, sealed)
 }

@@ -1,7 +1,15 @@
-//! The parcels section, which carries releases, leases and surveys between members. spec: wire-96
+//! The parcels section, which carries self-contained messages: those about leases, surveys of the
+//! busiest keys, and frames that go through a relay. Older members skip the section. spec: wire-96
+//!
+//! A *lease* names what one request in flight holds in gabiond. The caller may send its *release*
+//! to any member, which passes it to the member that has the lease. A member that stops *offers*
+//! its leases to a peer, and *entrusts* a peer with the releases that it has not delivered.
 //!
 //! Parcels are neither ordered nor sent again by the link. Their sender repeats them until it has
-//! an answer, so they do not depend on a session or a channel. Older members skip the section.
+//! an answer, so they do not depend on a session or a channel.
+//!
+//! Every parcel starts with a tag byte and 8 bytes of id. The id is the lease, or else a survey's
+//! token, an envelope's node id or the limiter of a cost.
 
 use gabion_rule::Key;
 use gabion_rule::in_flight::{Part, Report, Transfer};
@@ -25,6 +33,7 @@ const FIRST_ANSWER_TAG: u8 = 4;
 const LAST_ANSWER_TAG: u8 = 9;
 /// Follows a release, and has the cost of one rule.
 const COST_TAG: u8 = 16;
+/// The first software release, as numbered in a status, that reads [`COST_TAG`].
 const RELEASE_WITH_COSTS: u8 = 2;
 const BAD: WireError = WireError::BadSection;
 /// In an offer, an entry with this name has the plan of the rule before it in place of hits.
@@ -57,7 +66,7 @@ pub enum Answer {
     Entrusted = 3,
     /// The sender holds the offered lease from now on.
     Accepted = 4,
-    /// It never will.
+    /// The sender will never hold the offered lease.
     Refused = 5,
 }
 
@@ -151,17 +160,18 @@ impl Release {
     }
 }
 
-/// The parts, each followed by an entry for its plan while there is room.
+/// The entries of an offer. A *part* is what a lease holds under one rule, and its *plan* is the
+/// rate of its tier. Each part is followed by an entry for its plan, while there is space.
 fn entries_of(parts: &[Part]) -> Vec<Part> {
-    let mut room = Transfer::PARTS_MAX.saturating_sub(parts.len());
+    let mut space = Transfer::PARTS_MAX.saturating_sub(parts.len());
     let mut entries = Vec::new();
     for part in parts {
         entries.push(*part);
         let Some(plan) = part.plan else {
             continue;
         };
-        if room > 0 {
-            room -= 1;
+        if space > 0 {
+            space -= 1;
             entries.push(Part {
                 name: PLAN_NAME,
                 key: part.key,
@@ -253,10 +263,10 @@ impl Parcel {
             return None;
         }
         let mut parcel = self.clone();
-        let (Parcel::Release(own) | Parcel::Entrust(own)) = &mut parcel else {
+        let (Parcel::Release(stripped) | Parcel::Entrust(stripped)) = &mut parcel else {
             return None;
         };
-        own.report.costs.clear();
+        stripped.report.costs.clear();
         Some(parcel)
     }
 
@@ -269,22 +279,23 @@ impl Parcel {
         let mut all = Vec::new();
         while !input.is_empty() {
             let tag = input.u8(BAD)?;
-            let lease = input.u64(BAD)?;
-            if let (COST_TAG, Some(Parcel::Release(last) | Parcel::Entrust(last))) =
-                (tag, all.last_mut())
+            let id = input.u64(BAD)?;
+            // A cost is no parcel of its own, but belongs to the release before it.
+            if tag == COST_TAG
+                && let Some(Parcel::Release(last) | Parcel::Entrust(last)) = all.last_mut()
             {
-                last.read_cost(lease, &mut input)?;
+                last.read_cost(id, &mut input)?;
                 continue;
             }
             all.push(match tag {
-                RELEASE_TAG => Parcel::Release(Release::read(lease, &mut input)?),
-                ENTRUST_TAG => Parcel::Entrust(Release::read(lease, &mut input)?),
-                OFFER_TAG => Parcel::Offer(read_transfer(lease, &mut input)?),
-                FIRST_ANSWER_TAG..=LAST_ANSWER_TAG => Parcel::Answer(lease, Answer::from_tag(tag)?),
+                RELEASE_TAG => Parcel::Release(Release::read(id, &mut input)?),
+                ENTRUST_TAG => Parcel::Entrust(Release::read(id, &mut input)?),
+                OFFER_TAG => Parcel::Offer(read_transfer(id, &mut input)?),
+                FIRST_ANSWER_TAG..=LAST_ANSWER_TAG => Parcel::Answer(id, Answer::from_tag(tag)?),
                 QUESTION_TAG..=UNTRACKED_TAG | INQUIRY_TAG | REPLY_TAG => {
-                    Parcel::Survey(lease, Surveying::read(tag, &mut input)?)
+                    Parcel::Survey(id, Surveying::read(tag, &mut input)?)
                 }
-                ENVELOPE_TAG => Parcel::Envelope(Envelope::read(lease, &mut input)?),
+                ENVELOPE_TAG => Parcel::Envelope(Envelope::read(id, &mut input)?),
                 _ => return Err(BAD),
             });
         }
@@ -302,10 +313,7 @@ pub fn read_parcels(frame: &Frame<'_>) -> Option<Vec<Parcel>> {
 /// # Errors
 /// As [`FrameWriter::ack`].
 pub fn write_parcels(writer: &mut FrameWriter<'_>, body: &[u8]) -> Result<(), WriteError> {
-    writer.section(PARCELS_KIND, |out| {
-        out.bytes(body);
-        Ok(())
-    })
+    writer.section_of_bytes(PARCELS_KIND, body)
 }
 
 #[cfg(test)]
@@ -359,7 +367,7 @@ mod tests {
         ];
         for parcel in all {
             let body = parcel.encode();
-            // A header, an ack, a status and a signature leave room for it.
+            // A header, an ack, a status and a signature leave space for it.
             assert!(body.len() + 200 + TRAILER_BYTES < MAX_FRAME_BYTES);
             let mut buf = [0; MAX_FRAME_BYTES];
             let mut writer = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();

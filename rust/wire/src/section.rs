@@ -1,4 +1,8 @@
 //! The kinds of section that a frame can carry, and the dispatch from a kind to its body's parser.
+//!
+//! A section is a kind byte, a length and a body. A reader skips the kinds that it does not know,
+//! which lets later releases add sections. The kinds here must parse exactly, or the frame is
+//! dropped. Later kinds have modules of their own, and appear here as [`Section::Unknown`].
 
 use crate::body::{
     Ack, Digest, DigestRequest, EraIter, FlagIter, Heard, Hello, LimitsIter, NotKept, Rows,

@@ -2,6 +2,11 @@
 //!
 //! Older members skip it. [`crate::Frame::sections`] yields it as an unknown section too, and
 //! [`crate::Frame::status`] reads it.
+//!
+//! A status says whether the two members hash keys alike, how the sender's clock behaves, how far a
+//! transfer of all counts has come, and which features the sender has. Later releases added
+//! one-byte fields at the end. A field that is missing reads as 0, and unknown bytes are ignored,
+//! so members of any two releases can read each other's status.
 
 use crate::error::{WireError, WriteError};
 use crate::varint::Cursor;
@@ -41,26 +46,28 @@ pub struct Status {
     has_stopped: bool,
 }
 
-/// What this release sends as [`Status::release`].
+/// What this release sends as [`Status::release`]. Members compare a peer's number with the
+/// constants below before they use a feature with it.
 pub const RELEASE: u8 = 3;
-/// The first that names its customers when it counts them.
+/// The first release that names its customers when it counts them.
 pub const RELEASE_WITH_NAMES: u8 = 3;
-/// The first that takes envelopes. spec: wire-100
+/// The first release that takes envelopes. spec: wire-100
 pub const RELEASE_WITH_DETOURS: u8 = 2;
-/// The first whose owners serve tenants in turn. spec: que-13
+/// The first release whose owners serve tenants in turn. spec: que-13
 pub const RELEASE_WITH_TENANTS: u8 = 2;
-/// The first that replicates a period after its end.
+/// The first release that replicates a period after its end.
 pub const RELEASE_WITH_PERIODS: u8 = 2;
-/// The first that enforces bans and exemptions of clients.
+/// The first release that enforces bans and exemptions of clients.
 pub const RELEASE_WITH_CLIENTS: u8 = 2;
 
-/// What a member does with the leases of requests in flight. spec: slt-9
+/// What a member does with leases, the ids under which gabiond holds the slots of requests in
+/// flight. spec: slt-9
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LeaseRole {
-    /// It is of a release that has no parcels, and may have leases.
+    /// It is of a release without the parcels section, and may have leases.
     #[default]
     Earlier = 0,
-    /// It has none.
+    /// It has no leases.
     Without = 1,
     /// It has leases, and takes parcels.
     Lessor = 2,

@@ -1,4 +1,12 @@
-//! The parcels by which a member asks its peers for their busiest keys. spec: wire-99
+//! The messages by which a member asks its peers for their busiest keys. spec: wire-99
+//!
+//! Each member samples only its own requests. When an operator asks for the busiest keys of the
+//! cluster, the member runs a *survey*: it sends each peer a [`Question`], and adds up the answers.
+//! An *inquiry* is a survey about something else, such as the peers' health, with a body that this
+//! crate does not parse.
+//!
+//! An answer can exceed a frame, so it is split into numbered parts. The messages travel in the
+//! parcels section, each with the token that identifies its survey.
 
 use gabion_rule::Key;
 
@@ -93,6 +101,7 @@ fn read_body(input: &mut Cursor<'_>) -> Result<Vec<u8>, WireError> {
     (0..length).map(|_| input.u8(BAD)).collect()
 }
 
+/// Reads a part's position and the number of parts.
 fn read_numbering(input: &mut Cursor<'_>) -> Result<[u8; 2], WireError> {
     let [part, parts] = input.array(BAD)?;
     if part >= parts || parts > Surveying::PARTS_MAX {
@@ -236,6 +245,7 @@ impl Surveying {
                 let body = read_body(input)?;
                 Ok(Surveying::Reply { part, parts, body })
             }
+            // The caller passes only the tags of surveys, so this is `UNTRACKED_TAG`.
             _ => Ok(Surveying::Untracked),
         }
     }

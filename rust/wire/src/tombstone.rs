@@ -1,7 +1,12 @@
 //! The tombstones section: key resets and retired origins. spec: wire-91
 //!
-//! Older members skip it. [`crate::Frame::sections`] yields it as an unknown section too, and
-//! [`crate::Frame::tombstones`] reads it.
+//! Replicated counts merge by maximum, so a count that one member deleted would come back from any
+//! peer. A *tombstone* is replicated instead, and tells every member what no longer counts. It
+//! either forgives the hits of a key that an operator has reset, or retires an *origin* (one run of
+//! a member) whose counts were compacted.
+//!
+//! Older members skip the section. [`crate::Frame::sections`] yields it as an unknown section too,
+//! and [`crate::Frame::tombstones`] reads it.
 
 use gabion_rule::Key;
 
@@ -33,7 +38,8 @@ pub struct KeyReset {
 }
 
 /// Records that a departed origin's counts have been merged into the archive, a single count per
-/// key. Two reserved node ids give the fields other meanings; see `[wire-92]`.
+/// key. Two reserved node ids give the fields other meanings: a range of incarnations, or a
+/// removed limiter. spec: wire-92
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Retirement {
     /// The origin.
@@ -118,10 +124,7 @@ impl FrameWriter<'_> {
     /// # Errors
     /// As [`FrameWriter::ack`].
     pub fn tombstones(&mut self, encoded: &[u8]) -> Result<(), WriteError> {
-        self.section(TOMBSTONES_KIND, |out| {
-            out.bytes(encoded);
-            Ok(())
-        })
+        self.section_of_bytes(TOMBSTONES_KIND, encoded)
     }
 }
 

@@ -1,5 +1,11 @@
 //! Encodes a frame into a caller's buffer, section by section, and signs it. A write that fails
 //! leaves the frame unchanged.
+//!
+//! A section is a kind, a length and a body, and the length is a varint that is known only once the
+//! body is written. The writer therefore leaves two bytes, writes the body, and moves it up by one
+//! byte in the rarer case that the length needs two. Nothing counts as written until then, which is
+//! what makes a failure harmless. Sections that older members skip add their own methods in their
+//! own modules.
 
 use gabion_rule::Key;
 
@@ -347,6 +353,15 @@ impl<'b> FrameWriter<'b> {
         at + TRAILER_BYTES
     }
 
+    /// Writes a section whose body is already encoded.
+    pub(crate) fn section_of_bytes(&mut self, kind: u8, body: &[u8]) -> Result<(), WriteError> {
+        self.section(kind, |out| {
+            out.bytes(body);
+            Ok(())
+        })
+    }
+
+    /// Writes a section of this kind, whose body `body` encodes.
     pub(crate) fn section(
         &mut self,
         kind: u8,
@@ -397,6 +412,7 @@ impl<'b> FrameWriter<'b> {
     }
 }
 
+/// Copies `items` to the start of `out`, and returns how many.
 fn fill<T>(out: &mut [T], items: impl Iterator<Item = T>) -> usize {
     let mut n = 0;
     for (slot, item) in out.iter_mut().zip(items) {

@@ -1,8 +1,17 @@
-//! Finds, begins and keeps the rows of a key's plans, under a token bucket with tiers.
-//! spec: bkt-15 to bkt-17
+//! Keeps the rows of a key under a token bucket with tiers, so that its debt survives a change of
+//! tier. The pipeline decides which rows to charge, and calls these operations.
 //!
-//! Markers and seeds are ordinary rows of the bucket. A marker holds while it has debt, so it
-//! drains, migrates, replicates and is saved in step with the debt that it describes.
+//! A *plan* is the rate that a key's tier gives it. All plans of a rule share one bucket, which
+//! counts in *parts*, and a plan sets how many parts a hit takes. A debt in parts thus has a
+//! meaning only under one plan, so each plan that a key has had lately has a row of its own. Two
+//! more kinds of row describe them:
+//!
+//! - A *marker* says that the key has a plan, for as long as the marker has debt. Its key encodes
+//!   the plan, and all markers of a key hash to the same sets, so one lookup finds them.
+//! - A *seed* tells the driver with what debt the row of a later plan began.
+//!
+//! Both are ordinary rows of the bucket, so they drain, migrate, replicate and are saved in step
+//! with the debt that they describe. spec: bkt-15 to bkt-17
 
 use gabion_rule::own_limits::buckets::{KeyPlan, SEED_HITS, family, seed_of};
 use gabion_rule::{Key, RuleIdx};
@@ -39,6 +48,8 @@ impl<M: Mem> Table<M> {
         self.each_marker(sub, key, now_ns, visit);
     }
 
+    /// Visits the markers of a key in this table alone: every row with the fingerprint of their
+    /// family.
     fn each_marker(&self, sub: &Sub, key: Key, now_ns: u64, visit: &mut dyn FnMut(KeyPlan, u64)) {
         let Some(bucket) = sub.gcra() else { return };
         let lookup = Lookup::of(sub, family(key));
@@ -47,7 +58,7 @@ impl<M: Mem> Table<M> {
                 let tags = self.mem.load(sub.pool.tags + set * TAG_LINE + word);
                 let mut hits = tag_hits(tags, lookup.fp_twice);
                 while hits != 0 {
-                    // As in `find_in`.
+                    // Bits 31 and 63 flag the two tags of a word; `>> 5` makes them 0 and 1.
                     let way = word * 2 + (hits.trailing_zeros() >> 5) as usize;
                     hits &= hits - 1;
                     let row = self.live_row(&sub.pool, sub.pool.slot(set, way));
@@ -58,7 +69,9 @@ impl<M: Mem> Table<M> {
                         continue;
                     };
                     let parts = owed_ticks(spot, bucket.ticks(now_ns)) >> bucket.tick_shift();
-                    if let (Some(plan), 1..) = (KeyPlan::of_marker(key, marker), parts) {
+                    if let Some(plan) = KeyPlan::of_marker(key, marker)
+                        && parts > 0
+                    {
                         visit(plan, parts);
                     }
                 }

@@ -1,4 +1,13 @@
-//! Starts, reads and lifts bans. spec: ban-2 to ban-5
+//! Starts, reads and lifts the bans of rules with `ban`.
+//!
+//! A denial by the rule's limit is a *strike*. When the strikes of all members reach the rule's
+//! `ban_after` within the length of a ban, the key is banned for that length. Only strikes after
+//! the latest ban or reset count.
+//!
+//! A ban is one [`Dated`] word: its start in milliseconds, and its length in seconds. Strikes have
+//! the same form, with the time of the first and their number. Bans merge by maximum, so the later
+//! one wins, and a lifting is a later ban of length 0. `credible` ignores a word that starts over a
+//! minute in the future. spec: ban-2 to ban-5
 
 use gabion_rule::denied::Dated;
 
@@ -8,14 +17,14 @@ use super::{
 };
 use crate::mem::Mem;
 
-/// What an overflow has led to.
+/// What a strike has led to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Struck {
     /// The key is not banned yet.
     Counted,
     /// It has started a ban that ends at this time, in milliseconds.
     Began(u64),
-    /// Another request has just done so.
+    /// The key is already banned, until this time.
     Banned(u64),
     /// Every row that the key may use holds a ban.
     Full,
@@ -29,15 +38,16 @@ impl DeniedKeys {
         ban.unwrap_or_default().credible(now_ms)
     }
 
-    /// Counts an overflow, and bans the key for `seconds` if that makes `needed` in the cluster.
+    /// Counts a strike, and bans the key for `seconds` if that makes `needed` in the cluster.
     pub fn strike(&self, subject: Subject, (seconds, needed): (u32, u32), now_ms: u64) -> Struck {
         let Some(row) = self.claim(subject, true, now_ms) else {
             self.count_dropped();
             return Struck::Full;
         };
-        let limit = u32::try_from(self.0.load(row.word(SETTINGS)) & u64::from(u32::MAX));
+        let limit = u32::try_from(self.load(row, SETTINGS) & u64::from(u32::MAX));
         self.touch(row, limit.unwrap_or(0), seconds, now_ms, now_ms);
         let before = self.ban_in(row, now_ms);
+        // Later than the previous ban even within one millisecond, so that it wins the merge.
         let at_ms = now_ms.max(before.at_ms() + 1);
         let own = self.update(row, STRIKES, &|old| {
             if old.counts(before, seconds, now_ms) {
@@ -51,6 +61,7 @@ impl DeniedKeys {
             .filter(|strikes| strikes.counts(before, seconds, now_ms));
         let strikes: u32 = own.into_iter().chain(remote).map(Dated::value).sum();
         let begun = self.update(row, BAN, &|old| {
+            // Of concurrent requests, only the first finds the word unchanged and starts the ban.
             let is_free = old.credible(now_ms) == before && before.until_ms() <= now_ms;
             (is_free && strikes >= needed).then(|| Dated::new(at_ms, seconds))
         });
@@ -98,6 +109,7 @@ impl DeniedKeys {
     pub fn merge_ban(&self, subject: Subject, ban: Dated, now_ms: u64) {
         let ban = ban.credible(now_ms);
         let is_active = ban.until_ms() > now_ms;
+        // A lifting or an expired ban is not worth a new row.
         let row = if is_active {
             self.claim(subject, true, now_ms)
         } else {
@@ -115,8 +127,9 @@ impl DeniedKeys {
         }
     }
 
+    /// Whether the row has local or remote strikes that still count.
     pub(super) fn has_strikes(&self, row: Row, now_ms: u64) -> bool {
-        let seconds = u32::try_from(self.0.load(row.word(SETTINGS)) >> 32).unwrap_or(0);
+        let seconds = u32::try_from(self.load(row, SETTINGS) >> 32).unwrap_or(0);
         let ban = self.dated(row, BAN).unwrap_or_default();
         [STRIKES, REMOTE_STRIKES]
             .into_iter()
@@ -124,6 +137,7 @@ impl DeniedKeys {
             .any(|strikes| strikes.counts(ban, seconds, now_ms))
     }
 
+    /// Has the driver send the row to peers at once.
     pub(super) fn mark_urgent(&self, row: Row) {
         self.mark(AT_URGENT, row);
         self.raise(AT_ANY_URGENT, 1);

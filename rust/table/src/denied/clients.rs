@@ -1,11 +1,21 @@
-//! The banned and exempt networks, in the form that requests search. spec: ban-19
+//! The client networks that an operator has banned or exempted, in the form that requests search.
 //!
-//! Their rows are the truth. Whoever changes those sorts them into the idle one of two buffers, and
-//! then names that in the header. The memory of release 0.2 has room for both in nginx.
+//! Each network has a row in the table of denied keys, but a hash table cannot match a prefix.
+//! Requests therefore search a sorted copy, without a lock. Whoever changes the rows rebuilds the
+//! idle one of two buffers, and then publishes it in one header word. Writers hold a lock, which
+//! can be taken over after a second in case its holder was killed. A command returns only when
+//! requests see it.
 //!
-//! A buffer has the IPv4 networks and then the IPv6 ones, each by first address, length and time.
-//! So the last network that starts at or before an address either has it, or lies inside the one
-//! that does. Each knows the network that encloses it, and a search walks outwards from there.
+//! The header word is 0 while no network is active, so that requests then pay one load. A request
+//! whose client is in no network is decided like any other. The buffers follow the rest of the
+//! table, where the nginx zones of release 0.2 already have space for them.
+//!
+//! A buffer has the IPv4 networks and then the IPv6 ones, each sorted by first address, length and
+//! time. So the last network that starts at or before an address either contains it, or lies inside
+//! any that does. Each entry names the network that encloses it, and a search walks outwards from
+//! there. With 10.0.0.0/8 and 10.1.0.0/16, a search for 10.2.0.1 lands on the /16, and then finds
+//! the /8.
+// defines: ban-19
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering::Acquire;
@@ -17,11 +27,11 @@ use super::{AT_CLIENTS, AT_MANUAL_CHANGES, DeniedKeys, key_limits};
 use crate::mem::Mem;
 use crate::word::index;
 
-/// When the writer began, or 0.
+/// The writers' lock: when its holder took it, in milliseconds, or 0.
 const AT_LOCK: usize = key_limits::END;
 /// Rises with each change of a network's row.
 const AT_CHANGES: usize = AT_LOCK + 1;
-/// The value of that which the published buffer reflects.
+/// The value of [`AT_CHANGES`] that the published buffer reflects.
 const AT_BUILT: usize = AT_LOCK + 2;
 /// The version of the buffer that was written last.
 const AT_VERSION: usize = AT_LOCK + 3;
@@ -168,6 +178,8 @@ impl DeniedKeys {
         self.around(network.first(), network.length(), now_ms)
     }
 
+    /// Searches the published buffer for an address of which `known_bits` are known. It starts
+    /// again if another buffer was published meanwhile, and fails open after [`ATTEMPTS`].
     #[inline(always)]
     fn around(&self, address: IpAddr, known_bits: u8, now_ms: u64) -> Option<Hold> {
         for _ in 0..ATTEMPTS {
@@ -189,7 +201,8 @@ impl DeniedKeys {
         None
     }
 
-    /// Ends also if the buffer is being overwritten.
+    /// Finds the most specific active network with the address. Each step goes to a lower number,
+    /// so the search ends even if the buffer is being overwritten.
     #[inline(always)]
     fn search(
         &self,
@@ -215,9 +228,9 @@ impl DeniedKeys {
         };
         let mut number = before + begun;
         while number > before {
-            let [own_high, own_low, detail] = self.0.load3(entry_at(buffer, number));
-            let shared_bits = match own_high ^ high {
-                0 => 64 + (own_low ^ low).leading_zeros(),
+            let [network_high, network_low, detail] = self.0.load3(entry_at(buffer, number));
+            let shared_bits = match network_high ^ high {
+                0 => 64 + (network_low ^ low).leading_zeros(),
                 different => different.leading_zeros(),
             };
             let hold = Detail(detail).hold();
@@ -260,17 +273,19 @@ impl DeniedKeys {
             self.0.swap(AT_BUILT, changes);
             self.0.fetch_add(AT_MANUAL_CHANGES, 1);
             if self.0.cas(AT_LOCK, now_ms, 0).is_err() {
-                // It was only stalled, and may have overwritten the work of its successor.
+                // This writer stalled and lost the lock. It may have overwritten the work of its
+                // successor, so it builds again.
                 self.note_client_change();
             }
         }
         true
     }
 
-    /// Members that take commands at the same time can exceed the bound. The latest then stay.
+    /// The active networks in the order of a buffer. Members that take commands at the same time
+    /// can exceed [`ACTIVE_MAX`], and then the latest networks stay.
     fn sorted_clients(&self, now_ms: u64) -> Vec<(Network, Manual)> {
         let all = self.all_manual(Topic::Client, now_ms).into_iter();
-        let mut all = Vec::from_iter(all.filter_map(|own| Some((own.network()?, own))));
+        let mut all = Vec::from_iter(all.filter_map(|manual| Some((manual.network()?, manual))));
         if all.len() > ACTIVE_MAX {
             all.sort_by_key(|(_, manual)| std::cmp::Reverse(manual.term));
             all.truncate(ACTIVE_MAX);
@@ -280,6 +295,7 @@ impl DeniedKeys {
         all
     }
 
+    /// Writes the idle buffer, which the parity of the next version selects, and then publishes it.
     fn publish(&self, sorted: &[(Network, Manual)]) {
         // A writer that was killed may have raised the version without publishing it.
         let version = match self.0.load(AT_CLIENTS) {

@@ -1,4 +1,9 @@
 //! The driver's side of the table of denied keys: finds what peers lack, and stores their denials.
+//!
+//! Workers mark rows in two bitmaps. A new ban or strike (a denial that counts towards a ban) is
+//! *urgent*, because peers must act on it. A plain denial only marks its row as *changed*, since
+//! peers just list it. The driver takes a bounded number of rows at a time, and a cursor that wraps
+//! gives every row its turn.
 
 use gabion_rule::denied::{Dated, Denials};
 
@@ -25,6 +30,7 @@ impl DeniedKeys {
                 bits &= bits - 1;
             }
             if taken.len() == most {
+                // Restore the marks that were not taken.
                 self.0.fetch_or(at, bits);
                 break;
             }
@@ -40,6 +46,7 @@ impl DeniedKeys {
         self.0.swap(AT_ANY_URGENT, 0);
         let taken = self.take(AT_URGENT, cursor, most);
         if taken.len() == most {
+            // More rows may be marked.
             self.raise(AT_ANY_URGENT, 1);
         }
         taken

@@ -1,6 +1,13 @@
-//! The limits of recently charged keys that have one of their own, for the driver. spec: rep-26
+//! A cache of the limits under which keys were last charged, for keys that have a limit of their
+//! own.
 //!
-//! It is a direct-mapped cache after the rows. The memory of release 0.2 has room for it in nginx.
+//! The driver replicates a count sooner the nearer it is to its limit, but a counter's row stores
+//! no limit. Workers therefore leave it here. The cache is direct-mapped: a word holds 32 bits of
+//! the key and the limit, and a key that is displaced gets its rule's smallest limit. spec: rep-26
+//!
+//! It follows the rows of the table of denied keys, where the nginx zones of release 0.2 already
+//! have space for it. In smaller memory it stays empty. This module also has one more flag that the
+//! driver and the workers share, about peers of release 0.2.
 
 use gabion_rule::Key;
 
@@ -12,7 +19,7 @@ const SLOTS: usize = 16_384;
 const AT_LIMITS: usize = DeniedKeys::BYTES / 8;
 pub(super) const END: usize = AT_LIMITS + SLOTS;
 
-/// A key's word, and the upper half of its content.
+/// The position of a key's word, and the tag in the word's upper half.
 #[inline]
 fn place_of(key: Key) -> (usize, u64) {
     (AT_LIMITS + index(key.b % SLOTS as u64), key.a << 32)
@@ -32,7 +39,7 @@ impl DeniedKeys {
         }
     }
 
-    /// That limit, unless another key has displaced it.
+    /// The limit that was recorded for a key, unless another key has displaced it.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -1,7 +1,13 @@
-//! Bans and exemptions that were given by hand. spec: ban-12, ban-17
+//! Manual bans and exemptions, which an operator gives through the admin API. spec: ban-12, ban-17
 //!
-//! Each has a row under a fixed local scope, which an earlier release neither applies nor sends.
-//! The row's ban word has the term, and its settings word the scope of the rule.
+//! A [`Manual`] has a kind (ban or exemption) and a topic: a key, a client network, or the reason
+//! that was given for either. Its *term* is its start and its length. The later term wins, and a
+//! term of length 0 lifts it.
+//!
+//! Each is stored as a row of the table of denied keys. In place of a rule's scope (the hash that
+//! names its counters), the row has a fixed scope for its topic and kind. That scope is marked as
+//! local, so an earlier release neither applies nor sends the row. The row's ban word holds the
+//! term, and its settings word holds the scope of the rule.
 
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Scope};
@@ -13,6 +19,7 @@ use super::{
 };
 use crate::mem::Mem;
 
+/// The fixed scope of the rows with this topic and kind.
 fn scope_of(topic: Topic, kind: Kind) -> Scope {
     let name = match (topic, kind) {
         (Topic::Key, Kind::Ban) => b"\0by hand",
@@ -35,7 +42,7 @@ fn bit_of(key: Key) -> u64 {
     1 << (key.a % 64)
 }
 
-/// What an entry stands for, if it was given by hand.
+/// What an entry stands for, if it is a manual ban, exemption or reason.
 pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
     let mut all = Topic::ALL
         .into_iter()
@@ -45,6 +52,7 @@ pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
         topic,
         kind,
         key: own.key,
+        // The entry has split the settings word into these two fields.
         scope: Scope(u64::from(own.ban_seconds) << 32 | u64::from(own.limit)),
         term: *ban,
         sealed: own.sealed.clone(),
@@ -52,7 +60,7 @@ pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
 }
 
 impl DeniedKeys {
-    /// Whether any key or network may be banned or exempt by hand.
+    /// Whether any key or network may have a manual ban or exemption.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -68,11 +76,12 @@ impl DeniedKeys {
             .any(|kind| self.find((scope_of(Topic::Key, *kind), key)).is_some())
     }
 
-    /// Claims its row, and stores all but its term.
+    /// Claims the row of a manual entry, and stores everything but its term.
     fn manual_row(&self, manual: &Manual, now_ms: u64) -> Option<Row> {
         let subject = subject_of(manual.name());
         let row = match manual.topic {
-            // It leaves the few other ways to bans and exemptions, as long as it can.
+            // A reason tries the 12 ways of rules with `ban` first, which leaves the other 4 to
+            // manual bans and exemptions.
             Topic::Reason => self
                 .claim(subject, true, now_ms)
                 .or_else(|| self.claim(subject, false, now_ms))?,
@@ -83,6 +92,7 @@ impl DeniedKeys {
         match manual.topic {
             Topic::Key => self.raise(AT_MANUAL, bit_of(manual.key)),
             Topic::Reason if manual.term > self.ban(subject, now_ms) => {
+                // A later reason replaces the text, which `store_text` would otherwise keep.
                 self.0.swap(row.word(TEXT), 0);
             }
             Topic::Reason | Topic::Client => {}
@@ -101,7 +111,7 @@ impl DeniedKeys {
         }
     }
 
-    /// Whether anything was ever given.
+    /// Whether any key has ever had a manual ban or exemption.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -110,7 +120,7 @@ impl DeniedKeys {
         self.0.load(AT_MANUAL) != 0
     }
 
-    /// Rises with each that is given or lifted, here or at a peer.
+    /// Rises with each manual ban or exemption that is given or lifted, here or at a peer.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -136,7 +146,7 @@ impl DeniedKeys {
         (term.until_ms() > now_ms).then_some(term)
     }
 
-    /// All about keys, or all about clients, that are active.
+    /// The active bans and exemptions of one topic.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -152,7 +162,7 @@ impl DeniedKeys {
         active.filter_map(|entry| manual_of(&entry)).collect()
     }
 
-    /// The encrypted reason for which one was given.
+    /// The encrypted reason for which a ban or an exemption was given.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -161,13 +171,15 @@ impl DeniedKeys {
         (entry.ban == manual.term).then_some(entry.own.sealed)
     }
 
-    /// Stores one that was given here, after any that is known, with its encrypted `reason`.
-    /// Returns whether it found the rows. One about clients needs [`Self::refresh_clients`] too.
+    /// Stores a ban, an exemption or a lifting that an operator gave at this member, with its
+    /// encrypted `reason`. Returns whether it found the rows. A change to a network needs
+    /// [`Self::refresh_clients`] too.
     ///
     /// Unstable.
     #[doc(hidden)]
     pub fn give(&self, manual: &Manual, reason: Option<Vec<u8>>) -> bool {
         let now_ms = manual.term.at_ms();
+        // It must start after any known ban or exemption of the key, so that it wins over both.
         let mut at_ms = now_ms;
         for kind in Kind::ALL {
             let known = self.ban((scope_of(manual.topic, kind), manual.key), now_ms);
@@ -177,6 +189,7 @@ impl DeniedKeys {
             term: Dated::new(at_ms, manual.term.value()),
             ..manual.clone()
         };
+        // Without a new reason, a term of length 0 lifts the earlier one.
         let mut why = Manual {
             topic: Topic::Reason,
             term: Dated::new(at_ms, 0),
@@ -184,7 +197,9 @@ impl DeniedKeys {
             ..manual
         };
         let had_reason = self.ban(subject_of(why.name()), now_ms).until_ms() > now_ms;
-        if let (Some(sealed), 1..) = (reason, manual.term.value()) {
+        if let Some(sealed) = reason
+            && manual.term.value() > 0
+        {
             why.term = manual.term;
             why.sealed = sealed;
         }
@@ -204,7 +219,7 @@ impl DeniedKeys {
         is_stored
     }
 
-    /// Stores one from a peer or a file, unless a later one is known.
+    /// Stores a manual entry from a peer or a file, unless a later one is known.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -1,4 +1,9 @@
-//! Running totals by name, for statistics that few rules have.
+//! Running totals for statistics that few rules have, such as bans started and requests queued.
+//!
+//! They are kept in the memory of the denied keys, so all workers share them and they outlive
+//! reloads. It is a hash table with linear probing, whose entries are two words: a 64-bit name and
+//! a value. A name of 0 marks a free entry, and entries are never removed. A total that finds no
+//! entry within 64 probes is dropped.
 
 use super::{AT_TOTALS, DeniedKeys, TOTALS};
 use crate::mem::Mem;
@@ -32,7 +37,7 @@ impl DeniedKeys {
         }
     }
 
-    /// Replaces it, if there is room for it.
+    /// Replaces the total with this name, if there is space for it.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -42,12 +47,12 @@ impl DeniedKeys {
         }
     }
 
-    /// Its value.
+    /// The total with this name; 0 if there is none.
     ///
     /// Unstable.
     #[doc(hidden)]
     pub fn total(&self, name: u64) -> u64 {
-        let own = positions(name).find(|at| self.0.load(*at) == name);
-        own.map_or(0, |at| self.0.load(at + 1))
+        let found = positions(name).find(|at| self.0.load(*at) == name);
+        found.map_or(0, |at| self.0.load(at + 1))
     }
 }

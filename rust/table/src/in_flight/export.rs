@@ -1,15 +1,29 @@
 //! The driver's side of the slot table: finds the weights that peers need, and stores theirs.
+//!
+//! A member sends each peer its weight of a key, the *gauge*. Near the limit it does so at every
+//! change ([`SlotTable::urgent_ids`]). A key is near when this member's weight, times twice the
+//! number of members, exceeds what the peers leave: with 3 members and 60 slots left by peers, from
+//! a weight of 11. Otherwise the gauge goes out in a *round* every 100 ms ([`SlotTable::round`]),
+//! and only if the key has been in use since the previous round. Short requests far from the limit
+//! thus send nothing.
+//!
+//! The driver can also *watch* a key for which requests wait, and sleep until its slots change.
+//!
+//! The flags of a row's head, which record all this, are described in the parent module.
+// defines: slt-4
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::{
     AT_ANY_URGENT, AT_BACK, AT_MEMBERS, BACK_CHECKED, BACK_USED, CHANGED, FRONT_SETS, HEAD, NAME,
-    NEAR, PENDING, PRIVATE, PUBLISHED, REMOTE, Row, SEEN, SlotTable, WEIGHT, flag_if, is_free,
+    NEAR, PENDING, PRIVATE, PUBLISHED, REMOTE, Row, SEEN, SlotTable, WATCHED, WEIGHT, flag_if,
+    is_free,
 };
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
 
+/// Whether a row holds this member's own weight, and peers may be told of it.
 fn is_shared(head: u64) -> bool {
     head & (PENDING | REMOTE | PRIVATE) == 0
 }
@@ -33,7 +47,7 @@ impl<M: Mem> SlotTable<M> {
                 for at in self.rows(word * 64 + bits.trailing_zeros() as usize) {
                     let head = self.mem.load_seq(at + HEAD);
                     if !is_free(head) {
-                        f((at, head));
+                        f(Row { at, head });
                     }
                 }
                 bits &= bits - 1;
@@ -41,12 +55,12 @@ impl<M: Mem> SlotTable<M> {
         }
     }
 
-    /// The ids that changed near their limit, or while they were watched. spec: slt-4
+    /// The ids that changed near their limit, or while they were watched.
     pub fn urgent_ids(&self) -> Vec<u64> {
         let mut ids = Vec::new();
         if self.mem.load_seq(AT_ANY_URGENT) != 0 {
             self.mem.swap(AT_ANY_URGENT, 0);
-            self.each_marked(self.urgent(), true, &mut |(at, head)| {
+            self.each_marked(self.urgent(), true, &mut |Row { at, head }| {
                 let is_due = is_shared(head) && head & (NEAR | CHANGED) == NEAR | CHANGED;
                 let id = self.mem.load(at); // a row that is no longer watched may get another
                 let was_watched = self.unwatch(at, head);
@@ -62,13 +76,14 @@ impl<M: Mem> SlotTable<M> {
     }
 
     /// The ids that changed, except those that were unused at some time since the previous round
-    /// and that peers know nothing of. spec: slt-4
+    /// and that peers know nothing of.
     pub fn round(&self) -> Vec<u64> {
         let mut ids = Vec::new();
-        self.each_marked(self.occupied(), false, &mut |(at, head)| {
+        self.each_marked(self.occupied(), false, &mut |Row { at, head }| {
             if !is_shared(head) || head & CHANGED == 0 {
                 return;
             }
+            // A row that peers do not know must first last from one round to the next.
             if head & (SEEN | PUBLISHED) != 0 {
                 ids.push(self.mem.load(at));
             } else {
@@ -76,6 +91,8 @@ impl<M: Mem> SlotTable<M> {
             }
         });
         self.forget_empty_sets();
+        // Let requests skip the back sets again once they are empty. A writer that uses one during
+        // the check restores `BACK_USED`, which makes the second CAS fail.
         if self.mem.cas(AT_BACK, BACK_USED, BACK_CHECKED).is_ok() {
             let mut back = self.occupied().skip(FRONT_SETS / 64);
             let is_used = back.any(|at| self.mem.load_seq(at) != 0);
@@ -89,6 +106,7 @@ impl<M: Mem> SlotTable<M> {
         ids
     }
 
+    /// Clears the `occupied` bits of the sets that have only free rows.
     fn forget_empty_sets(&self) {
         for (word, at) in self.occupied().enumerate() {
             let bits = self.mem.load_seq(at);
@@ -132,7 +150,7 @@ impl<M: Mem> SlotTable<M> {
     fn mark_published(&self, id: u64) -> (u64, bool) {
         let mut total = 0;
         let mut has_changed = false;
-        self.each_row(id, |(at, mut head)| {
+        self.each_row(id, |Row { at, mut head }| {
             while is_shared(head) && self.mem.load(at) == id {
                 let published = flag_if(head & WEIGHT > 0, PUBLISHED);
                 let sent = head & !(CHANGED | PUBLISHED) | published;
@@ -152,7 +170,7 @@ impl<M: Mem> SlotTable<M> {
     pub fn is_published(&self, id: u64) -> bool {
         let mut is_published = false;
         for part in self.parts() {
-            part.each_row(id, |(_, head)| is_published |= head & PUBLISHED != 0);
+            part.each_row(id, |row| is_published |= row.head & PUBLISHED != 0);
         }
         is_published
     }
@@ -160,7 +178,7 @@ impl<M: Mem> SlotTable<M> {
     /// The ids that have a row with any of these flags.
     fn ids_with(&self, flags: u64) -> Vec<u64> {
         let mut ids = Vec::new();
-        self.each_marked(self.occupied(), false, &mut |(at, head)| {
+        self.each_marked(self.occupied(), false, &mut |Row { at, head }| {
             if head & flags != 0 {
                 ids.push(self.mem.load(at));
             }
@@ -183,6 +201,7 @@ impl<M: Mem> SlotTable<M> {
 
     /// Stores the peers' weight of an id. False if there is no memory for it.
     pub fn set_remote(&self, id: u64, weight: u64) -> bool {
+        // The first part with space stores the weight, and the later parts store 0.
         let mut left = weight;
         for part in self.parts() {
             if part.store_remote(id, left) {
@@ -200,7 +219,7 @@ impl<M: Mem> SlotTable<M> {
                 None => self.claim(id, 0, REMOTE).ok().flatten(),
                 found => found,
             };
-            let Some(row @ (_, head)) = row else {
+            let Some(row @ Row { head, .. }) = row else {
                 continue;
             };
             if self.change(row, head & !WEIGHT | weight.min(WEIGHT)) {
@@ -216,7 +235,7 @@ impl<M: Mem> SlotTable<M> {
             Some(overflow) => overflow.totals(),
             None => BTreeMap::new(),
         };
-        self.each_marked(self.occupied(), false, &mut |(at, head)| {
+        self.each_marked(self.occupied(), false, &mut |Row { at, head }| {
             if head & (PENDING | REMOTE) == 0 {
                 *totals.entry(self.mem.load(at + NAME)).or_default() += head & WEIGHT;
             }
@@ -230,7 +249,7 @@ impl<M: Mem> SlotTable<M> {
     #[doc(hidden)]
     pub fn ids_of(&self, name: u64) -> BTreeSet<u64> {
         let mut ids = BTreeSet::new();
-        self.each_marked(self.occupied(), false, &mut |(at, head)| {
+        self.each_marked(self.occupied(), false, &mut |Row { at, head }| {
             let is_held = head & (PENDING | REMOTE) == 0 && head & WEIGHT > 0;
             if is_held && self.mem.load(at + NAME) == name {
                 ids.insert(self.mem.load(at));
@@ -240,5 +259,68 @@ impl<M: Mem> SlotTable<M> {
             ids.extend(overflow.ids_of(name));
         }
         ids
+    }
+
+    /// Makes changes of this member's slots for an id urgent. [`SlotTable::urgent_ids`] has the id
+    /// after the next one, even if peers are not sent it. spec: que-6
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn watch(&self, id: u64) {
+        self.each_row(id, |found| {
+            let mut next = Some(found);
+            while let Some(Row { at, head }) = next {
+                let is_held = head & REMOTE == 0 && head & WEIGHT > 0;
+                if !is_held || self.mem.cas(at + HEAD, head, head | NEAR | WATCHED).is_ok() {
+                    return;
+                }
+                next = self.row_of(id, at);
+            }
+        });
+        if let Some(overflow) = &self.overflow {
+            overflow.watch(id);
+        }
+    }
+
+    /// Ends the watch of a row, and returns whether it had one.
+    fn unwatch(&self, at: usize, mut head: u64) -> bool {
+        while head & WATCHED != 0 {
+            match self.mem.cas(at + HEAD, head, head & !WATCHED) {
+                Ok(_) => return true,
+                Err(newer) => head = newer,
+            }
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RawMem;
+    use crate::in_flight::{Slots as _, Want};
+
+    #[test]
+    fn a_watched_slot_reports_its_release_once_even_if_peers_never_knew_it() {
+        for is_shared in [false, true] {
+            let table = SlotTable::open(RawMem::private(64 << 10).unwrap()).unwrap();
+            let want = Want {
+                id: 7,
+                name: 1,
+                weight: 1,
+                room: 100,
+                is_enforced: true,
+                is_shared,
+            };
+            table.release(table.take(&want).unwrap().0);
+            assert!(table.urgent_ids().is_empty());
+            let (slot, _) = table.take(&want).unwrap();
+            table.watch(7);
+            assert!(table.urgent_ids().is_empty());
+            table.release(slot);
+            assert_eq!(table.urgent_ids(), [7]);
+            assert!(table.urgent_ids().is_empty());
+            assert!(table.totals().is_empty(), "its row is free again");
+        }
     }
 }

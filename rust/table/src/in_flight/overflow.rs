@@ -1,7 +1,10 @@
-//! Lets a table grow while other processes use it, by adding *parts* in other memory.
+//! Lets a slot table (the weights of requests in flight) grow while other processes use it, by
+//! adding *parts* in other memory.
 //!
-//! A key's weight is the sum over all parts. A slot must be released in the part that it was taken
-//! in, because a process that has only the earlier parts releases its own slots there.
+//! An nginx reload cannot replace the table, because the old workers still hold slots in it. It
+//! appends a part instead, which is used when the earlier ones are full. A key's weight is the sum
+//! over all parts. A slot must be released in the part that it was taken in, because a process that
+//! has only the earlier parts releases its own slots there.
 
 use super::{InUse, Refusal, Slot, SlotTable, Slots as _, Want};
 use crate::mem::Mem;
@@ -40,9 +43,7 @@ impl<M: Mem> SlotTable<M> {
             part.release(slot);
         }
     }
-}
 
-impl<M: Mem> SlotTable<M> {
     /// This table, and those that were appended.
     #[inline]
     pub(super) fn parts(&self) -> impl Iterator<Item = &Self> {

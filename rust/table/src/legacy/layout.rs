@@ -1,6 +1,9 @@
-//! Layout 1, in which each rule has a pool of its own, stored set by set, with a row in each slot.
+//! Layout 1, the table layout of release 0.1. Each rule has a pool of its own, stored set by set,
+//! with a whole row in each slot.
 //!
-//! Tables are no longer formatted this way, but an existing one is used in place. spec: adm-37
+//! Tables are no longer formatted this way. An existing one is used in place with all its counts,
+//! and can be migrated from. Its header stores only a digest, so this arithmetic must give exactly
+//! the layout that release 0.1 computed. spec: adm-37
 
 use crate::layout::{HEADER_WORDS, LINE, Layout, Pool, Sub, VERSION_1, set_cost_64ths, subs_of};
 use crate::limits::{SETS_MAX, WAYS};
@@ -27,6 +30,8 @@ impl Layout {
                 )
             };
             first_bit += sub.pool.slots();
+            // This layout has no tail lines, caps or fast path, and its key words hold no rule
+            // index, since the pool identifies the rule.
             sub.lines = 1;
             sub.cap = None;
             sub.fast = None;
@@ -43,6 +48,7 @@ impl Layout {
 
 /// Gives declared cardinalities their sets, and the other rules equal bytes, longest rows first.
 fn divide(words: usize, subs: &mut [Sub]) {
+    // In 64ths of a word, after the header and an allowance for rounding areas up to lines.
     let mut left = words.saturating_sub(HEADER_WORDS + 24 * subs.len() + 32) as u64 * 64;
     let mut order: Vec<&mut Sub> = subs.iter_mut().collect();
     order.sort_by_key(|sub| {
@@ -51,6 +57,7 @@ fn divide(words: usize, subs: &mut [Sub]) {
             std::cmp::Reverse(set_cost_64ths(sub.words)),
         )
     });
+    // `waiting` counts the rules that have no sets yet, this one included.
     for (waiting, sub) in (1..=order.len() as u64).rev().zip(order) {
         let cost = set_cost_64ths(sub.words);
         let sets = sub

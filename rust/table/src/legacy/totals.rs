@@ -1,8 +1,19 @@
-//! Token buckets that replicate totals per epoch, as release 0.1 does.
+//! Token buckets that replicate totals per epoch, as release 0.1 does. This applies to buckets that
+//! are not replayed, and to the hidden twins through which replayed ones meet that release.
 //!
-//! A row keeps its local count for the last two epochs, and an increase of a remote total is
-//! *folded* into its debt. Twins count this way, as do buckets that are not replayed.
-//! spec: adm-14, adm-15
+//! A row keeps its local count for the last two epochs, one word for each parity. An increase of a
+//! remote total is *folded* into the row's debt. Normally the increase is the difference from the
+//! epoch's previous total. For the first total of an epoch there are two cases:
+//!
+//! - A row that predates the epoch is charged the whole total.
+//! - A newer row may replace one that was already charged part of the total. It is charged only
+//!   what would be left if all the hits had come at the epoch's start: max(0, start + total * T -
+//!   now), where one hit refills in T. At 10 hits a second, a total of 8 that arrives 0.5 s into
+//!   the epoch is charged as 3 hits.
+//!
+//! To tell the cases apart, a new row gets a local count of 0 for the epoch in which it was
+//! created. An increase that comes by catching up may be old, and is charged as in the second case.
+// defines: adm-15
 
 use crate::Table;
 use crate::dirty::Counts;
@@ -34,7 +45,6 @@ impl<M: Mem> Table<M> {
 
     /// Preserves the evidence that the row predates `epoch`. This epoch's count has overwritten the
     /// word that showed it, so the other word gets a count of 0 for the previous epoch.
-    /// spec: adm-15
     #[cold]
     pub(crate) fn keep_creation_epoch(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, epoch: u64) {
         let base = sub.row(spot.slot);
@@ -75,7 +85,6 @@ impl<M: Mem> Table<M> {
 
     /// Whether a token bucket's row predates `epoch`, so that none of the epoch's first total has
     /// been charged yet. A local count for an earlier epoch shows that, even if it is 0.
-    /// spec: adm-15
     pub(crate) fn predates(&self, sub: &Sub, generation: u64, base: usize, epoch: u64) -> bool {
         sub.gcra().is_some()
             && (RING..RING + sub.ring).any(|i| {

@@ -1,27 +1,39 @@
-//! Reads and charges the further rows of a key whose own limit does not suit its window's unit.
-//! spec: bud-3, bud-4
+//! Reads and charges the extra rows of a key whose own limit does not suit its window's unit.
+//!
+//! A window with a large limit counts in units of many hits. A key can have a far smaller or larger
+//! limit than its rule, so its usage is the sum of up to three rows, each under a derived key. A
+//! [`Tally`] names one of them:
+//!
+//! - The *ordinary* row counts in the rule's unit.
+//! - The *fine* row counts single hits, for a limit of less than 100 units.
+//! - The *coarse* row counts in much larger units, once the ordinary row nears the end of its 32
+//!   bits.
+//!
+//! What makes no whole coarse unit goes to the ordinary row, and once that is full, to a *loose*
+//! row that is not replicated. Members read the extra rows only under rules that have the mark of
+//! refunds, so other rules pay nothing for them. spec: bud-3, bud-4
 
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_rule::own_limits::rows::{REMAINDERS_MAX, Rows, Tally, WHOLE_MAX, loose_key};
 use gabion_rule::{Key, RuleIdx};
 
-use super::{remainder_in, unit_of};
+use super::{Remainder, unit_of};
 use crate::Table;
 use crate::charge::{Act, RowOp};
 use crate::layout::{NARROW_LIMIT, Sub};
 use crate::mem::Mem;
 use crate::row::remote_index;
 use crate::types::FailOpen;
-use crate::word::{NARROW, tagged};
+use crate::word::NARROW;
 
 /// The rows of one rule as they are now.
-struct Present<'t, M: Mem> {
+struct RowsAt<'t, M: Mem> {
     table: &'t Table<M>,
     rule: RuleIdx,
     now_ns: u64,
 }
 
-impl<M: Mem> Rows for Present<'_, M> {
+impl<M: Mem> Rows for RowsAt<'_, M> {
     fn count(&self, row: Key) -> u64 {
         self.table.read(self.rule, row, self.now_ns).used
     }
@@ -42,7 +54,7 @@ impl<M: Mem> Table<M> {
     /// Unstable.
     #[doc(hidden)]
     pub fn rows_at(&self, rule: RuleIdx, now_ns: u64) -> impl Rows + '_ {
-        Present {
+        RowsAt {
             table: self,
             rule,
             now_ns,
@@ -70,8 +82,8 @@ impl<M: Mem> Table<M> {
         keys
     }
 
-    /// The row that takes these `hits` of a key whose usage may pass what its ordinary row holds.
-    /// It also makes room in that one.
+    /// Chooses the row for `hits` of a key whose usage may pass what its ordinary row holds. It
+    /// also empties the ordinary row's head if that is about to saturate.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -82,6 +94,7 @@ impl<M: Mem> Table<M> {
         self.spill(sub, plan, key, now_ns);
         let units = hits / u64::from(unit_of(sub));
         let coarse = Tally::Coarse.key(key);
+        // Once the window counts anything in the coarse row, all later charges go there too.
         let has_begun = self.has_refunds(rule) && self.read(rule, coarse, now_ns).used > 0;
         let fits_head = sub.format != NARROW || units < NARROW_LIMIT.into();
         let count = self.read(rule, key, now_ns).used;
@@ -155,7 +168,8 @@ impl<M: Mem> Table<M> {
                 *sum = sum.saturating_add(units.saturating_mul(unit));
             }
         }
-        // The plan's limit has 32 bits.
+        // The plan's limit has 32 bits, so everything is scaled down by one divisor. Usage is
+        // rounded up and the limit down, so that the scaling does not shorten the wait.
         let divisor = (limit >> 31) + 1;
         let by_age = by_age.map(|hits| hits.div_ceil(divisor));
         let plan = plan.with_limit(u32::try_from(limit / divisor).ok()?);
@@ -179,27 +193,12 @@ impl<M: Mem> Table<M> {
             Err(why) => return Some(why),
         };
         let epoch = sub.plan.epoch_of(now_ns);
-        let at = sub.row(spot.slot) + sub.offset(sub.remote_at + remote_index(sub, epoch));
-        let empty = tagged(sub.format.generation(spot.head), epoch, 0);
+        let word = Remainder::in_word(sub, spot, sub.remote_at + remote_index(sub, epoch), epoch);
         let factor = Tally::Coarse.unit(unit_of(sub)) / unit_of(sub);
-        let sum = loop {
-            let old = self.mem.load(at);
-            let sum = remainder_in(old, empty) + units;
-            // The head is checked between the load and the CAS. spec: adm-24
-            if !self.still_alive(sub, sub.format, spot) {
-                return Some(FailOpen::TableFull);
-            }
-            if self
-                .mem
-                .cas(at, old, empty | u64::from(sum % factor))
-                .is_ok()
-            {
-                break sum;
-            }
-        };
-        match sum / factor {
-            0 => None,
-            whole => self.add_units(sub, Tally::Coarse.key(key), whole, now_ns),
+        match self.add_with_carry(sub, spot, word, units, factor) {
+            None => Some(FailOpen::TableFull),
+            Some(0) => None,
+            Some(whole) => self.add_units(sub, Tally::Coarse.key(key), whole, now_ns),
         }
     }
 }
