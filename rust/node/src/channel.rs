@@ -1,7 +1,14 @@
-//! A reliable, ordered stream of [`Message`]s to and from one peer. spec: exa-11, exa-12
+//! A reliable, ordered stream of [`Message`]s to and from one peer, which carries the claims and
+//! grants of exact limits and slots. spec: exa-11, exa-12
 //!
-//! Either side can start the stream again under a higher generation. Both then forget all that the
-//! other has said, which is how the grants of a member that stopped answering come back.
+//! Each side numbers its messages. A [`Segment`] carries some of them, and a cumulative ack of the
+//! other side's. After a timeout, everything from the first unacknowledged message is sent again.
+//!
+//! Each side also has a *generation*, which its segments state and the other side's echo. Either
+//! side can start the stream again under a higher generation. Both then forget all that the other
+//! has said, which is how the grants of a member that stopped answering come back. A new channel
+//! has an even generation. A channel that gives up on a *silent* peer takes an odd one, so that the
+//! peer can tell that it was taken for dead.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,28 +38,35 @@ const PROBE_NS: u64 = SECOND / 4;
 /// Both directions of the stream with one peer.
 #[derive(Debug, Default)]
 pub(crate) struct Channel {
+    /// The peer's member id.
     pub(crate) member: u64,
-    /// Odd if it began by giving up on the peer.
+    /// This side's generation. It is odd if it began by giving up on the peer.
     generation: u64,
     /// The peer's generation; 0 until the stream is open.
     theirs: u64,
-    /// Starts at position `acked`. The first `sent` have been transmitted.
+    /// The unacknowledged messages. The first has the number `acked`, and the first `sent` of them
+    /// have been transmitted.
     queue: VecDeque<Message>,
     acked: u64,
     sent: usize,
     /// Messages that wait until the peer has the dirty log up to a position.
     pub(crate) deferred: VecDeque<(u64, Message)>,
+    /// The number of the next message to deliver.
     received: u64,
+    /// Messages that have arrived out of order, by number.
     early: BTreeMap<u64, Message>,
     /// When the ack or the unsent messages must go out; `None` if there is neither.
     send_ns: Option<u64>,
     /// Set while a transmission is unanswered.
     timer: Option<Timer>,
+    /// Whether this side has given up on the peer, and has not heard from it since.
     pub(crate) is_silent: bool,
 }
 
+/// The retransmission timer.
 #[derive(Clone, Copy, Debug)]
 struct Timer {
+    /// When the wait for the current ack began.
     since_ns: u64,
     retry_ns: u64,
     tries: u32,
@@ -78,6 +92,7 @@ pub(crate) struct Env<'e> {
 }
 
 impl Channel {
+    /// A channel under the node's next even generation.
     pub(crate) fn new(member: u64, latest_generation: &mut u64) -> Channel {
         *latest_generation += 2;
         Channel {
@@ -97,6 +112,7 @@ impl Channel {
             .is_some_and(|timer| timer.tries > 1 && now_ns >= timer.since_ns + OVERDUE_NS)
     }
 
+    /// Queues a message, or drops it if the stream is not open.
     pub(crate) fn push(&mut self, message: Message, now_ns: u64) {
         // Any unacknowledged message already tests whether the peer is alive.
         if self.is_open() && (message != Message::Ping || self.queue.is_empty()) {
@@ -108,6 +124,7 @@ impl Channel {
         }
     }
 
+    /// Schedules a segment, at once or, if it `may_wait`, within [`DELAY_NS`].
     fn send_by(&mut self, now_ns: u64, may_wait: bool) {
         let due_ns = if may_wait { now_ns + DELAY_NS } else { now_ns };
         self.send_ns = Some(self.send_ns.map_or(due_ns, |earlier| earlier.min(due_ns)));
@@ -115,6 +132,7 @@ impl Channel {
 
     /// When there is next something to send; `u64::MAX` for never.
     pub(crate) fn due_ns(&self) -> u64 {
+        // A channel that is not open must send a first segment, to state its generation.
         let idle_ns = if self.is_open() { u64::MAX } else { 0 };
         let retry_ns = self.timer.map_or(idle_ns, |timer| timer.retry_ns);
         self.send_ns.map_or(retry_ns, |due_ns| due_ns.min(retry_ns))
@@ -125,7 +143,9 @@ impl Channel {
         self.is_open() && segment.generation > self.theirs && segment.generation % 2 == 1
     }
 
+    /// Applies a segment's generation and ack, and delivers its messages in order as events.
     pub(crate) fn receive(&mut self, segment: Segment, env: &mut Env<'_>) {
+        // The segment is from before the peer last started again.
         if segment.generation < self.theirs.max(1) {
             return;
         }
@@ -141,8 +161,11 @@ impl Channel {
                 ..Channel::default()
             };
         }
+        // Unless the peer echoes this side's generation, its numbers refer to an earlier stream. It
+        // then only gets a reply, from which it learns the generation.
         let is_current = segment.echo == self.generation;
         if !is_current || !segment.messages.is_empty() {
+            // The ack may wait, unless it reports a gap or a duplicate, or answers a ping.
             let is_next = is_current && segment.first == self.received;
             self.send_by(
                 env.now_ns,
@@ -154,6 +177,7 @@ impl Channel {
         }
         let fresh = usize::try_from(segment.received.saturating_sub(self.acked));
         if let Some(fresh) = fresh.ok().filter(|n| (1..=self.queue.len()).contains(n)) {
+            // The ack opens the window for messages that were waiting.
             if self.queue.len() > WINDOW {
                 self.send_by(env.now_ns, false);
             }
@@ -168,7 +192,7 @@ impl Channel {
         let wanted = self.received..self.received + WINDOW as u64;
         let numbered = (segment.first..u64::MAX).zip(segment.messages);
         self.early
-            .extend(numbered.filter(|(at, _)| wanted.contains(at)));
+            .extend(numbered.filter(|(number, _)| wanted.contains(number)));
         while let Some(message) = self.early.remove(&self.received) {
             self.received += 1;
             env.events.push_back(Event::Message(self.member, message));
@@ -215,6 +239,7 @@ impl Channel {
         if self.is_open() && (timed_out || self.queue.len() > QUEUE_MAX) {
             env.events.push_back(Event::Closed(self.member));
             *self = Channel::new(self.member, env.generation);
+            // An odd generation tells the peer that it was given up on.
             self.generation += 1;
         }
         self.is_silent |= timed_out;

@@ -4,7 +4,7 @@
 //! a little later. A chore of one second thus drifts until it meets a keepalive, which has the same
 //! period, and from then on costs an idle driver no wake-up.
 
-/// A chore may be late by this part of its period.
+/// A chore may be late by its period divided by this.
 const SLACK_PART: u64 = 8;
 
 /// When a chore runs next; by default at once.

@@ -1,11 +1,13 @@
 //! Synchronises cluster time, so that all members agree on epoch boundaries.
-//! spec: time-1 to time-4, time-6, time-7
 //!
-//! Acks yield samples of each peer's clock offset. Once a second, a member moves towards the median
-//! of all clocks, including its own: it steps a large offset and slews a small one. When the median
-//! is a tie between distant clocks, the side with the oldest clock wins; a clock's age restarts
-//! when its host's clock jumps. Members drift towards the time that most of their hosts show, and
-//! in a new cluster of three or more they step to it.
+//! *Cluster time* is a member's Unix time at start-up, advanced by its monotonic clock, plus a
+//! correction that this module computes. Acks yield samples of each peer's clock offset. Once a
+//! second, a member moves towards the median of all clocks, including its own: it *steps* (jumps) a
+//! large offset and *slews* (gradually corrects) a small one. When the median is a tie between
+//! distant clocks, the side with the oldest clock wins.
+//!
+//! Agreement alone would let the cluster drift away from real time, so [`hosts`] also pulls cluster
+//! time towards the wall clocks of the members' hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,30 +27,38 @@ const ADJUST_EVERY_NS: u64 = SECOND;
 const FIRST_ADJUST_NS: u64 = 50 * MS;
 /// Offsets below this are noise, nanoseconds.
 const DEAD_BAND_NS: i64 = 20_000;
-/// How many adjustments a tie-break waits for members without a sample or an age. spec: time-8
+/// How many adjustments, a second apart, a tie-break waits for members without a sample or an age.
+/// spec: time-8
 const TIE_WAIT_ROUNDS: u32 = 3;
 /// Ages this close count as equal, nanoseconds. The margin doubles while a tie lasts, in case the
 /// two sides measured differently.
 const AGE_MARGIN_NS: u64 = 10 * MS;
 const AGE_MARGIN_DOUBLINGS: u32 = 7;
 
+/// One measurement of a peer's clock.
 #[derive(Clone, Copy, Debug)]
-struct Sample {
-    offset_ns: i64,
-    rtt_ns: u64,
+pub(crate) struct Sample {
+    /// The peer's cluster time minus this member's.
+    pub(crate) offset_ns: i64,
+    /// The round trip of the measurement. The offset's error is at most half of it.
+    pub(crate) rtt_ns: u64,
     at_ns: u64,
 }
 
 /// Offsets of peers relative to this member's cluster clock, and what was corrected so far.
 #[derive(Debug)]
 pub(crate) struct Clock {
+    /// The recent samples of each peer, by node id, oldest first.
     peers: BTreeMap<u64, Vec<Sample>>,
     /// Sum of all corrections.
     offset_ns: i64,
+    /// When the next adjustment is due, and when the last one was made.
     next_ns: Option<u64>,
     last_ns: u64,
+    /// Offsets above this are stepped.
     step_ns: i64,
     slew_ppm: i64,
+    /// When the last large step happened; 0 for never.
     settled_ns: u64,
     node: u64,
     hosts: Hosts,
@@ -104,6 +114,11 @@ impl Clock {
     }
 
     /// Records a peer's clock minus this member's, with the round-trip time that bounds the error.
+    ///
+    /// The offset is the timestamp of the peer's frame, plus half the round trip that the frame's
+    /// ack measured, minus the local clock. Eight samples per peer are kept for 20 s, and the
+    /// sample with the lowest round trip is used, because its error is the smallest.
+    // defines: time-1
     pub(crate) fn sample(&mut self, peer: u64, offset_ns: i64, rtt_ns: u64, now_ns: u64) {
         if self.peers.is_empty() {
             self.schedule(now_ns, FIRST_ADJUST_NS);
@@ -116,10 +131,10 @@ impl Clock {
         };
         // A sample is off by at most half its round trip. If it contradicts an older one, the
         // peer's clock has been stepped since, and the older one is dropped.
-        samples.retain(|s| {
-            let bound = (s.rtt_ns + rtt_ns) / 2 + MS;
-            s.offset_ns.abs_diff(offset_ns) <= bound
-                && now_ns.saturating_sub(s.at_ns) < SAMPLE_LIFE_NS
+        samples.retain(|old| {
+            let bound = (old.rtt_ns + rtt_ns) / 2 + MS;
+            old.offset_ns.abs_diff(offset_ns) <= bound
+                && now_ns.saturating_sub(old.at_ns) < SAMPLE_LIFE_NS
         });
         if samples.len() == SAMPLES {
             samples.remove(0);
@@ -127,6 +142,7 @@ impl Clock {
         samples.push(new);
     }
 
+    /// Makes an adjustment due within `wait_ns`.
     fn schedule(&mut self, now_ns: u64, wait_ns: u64) {
         if self.next_ns.is_none() {
             self.last_ns = now_ns;
@@ -148,6 +164,7 @@ impl Clock {
         )
     }
 
+    /// Records a peer's [`Clock::report`], which it sent at its cluster time `sent_ns`.
     pub(crate) fn on_report(&mut self, peer: u64, report: (i64, u64), sent_ns: u64, now_ns: u64) {
         let (offset_ms, age_ms) = report;
         self.hosts
@@ -167,6 +184,7 @@ impl Clock {
         self.ties > 0
     }
 
+    /// Whether the clock is known to agree with the peers', which readiness waits for.
     pub(crate) fn is_compared(&self) -> bool {
         self.compared
     }
@@ -175,10 +193,10 @@ impl Clock {
         self.peers.remove(&peer);
     }
 
-    /// The best estimate of one peer's offset and its round trip.
-    pub(crate) fn peer(&self, peer: u64) -> Option<(i64, u64)> {
-        let best = self.peers.get(&peer)?.iter().min_by_key(|s| s.rtt_ns)?;
-        Some((best.offset_ns, best.rtt_ns))
+    /// A peer's best sample, which is the one with the lowest round trip.
+    pub(crate) fn peer(&self, peer: u64) -> Option<Sample> {
+        let samples = self.peers.get(&peer)?.iter().copied();
+        samples.min_by_key(|sample| sample.rtt_ns)
     }
 
     /// When the last large step happened. Skew warnings wait for some time after it.
@@ -186,8 +204,18 @@ impl Clock {
         self.settled_ns
     }
 
-    /// The correction due now, if any. Until this member has `published` counts, even a small
-    /// offset is stepped.
+    /// The correction due now, if any. The first is due 50 ms after the first sample, and then one
+    /// every second.
+    ///
+    /// An offset below the median round trip (the *noise*) may be an error of measurement, and is
+    /// never stepped. A larger offset is stepped in three cases:
+    ///
+    /// - It exceeds a quarter of the smallest epoch, or 250 ms.
+    /// - This member has not `published` any count yet.
+    /// - This member made a large step within the last 8 s, and the offset exceeds 1 ms.
+    ///
+    /// Otherwise the clock slews by at most 500 ppm. Offsets below 20 µs are ignored.
+    // defines: time-3
     pub(crate) fn adjust(
         &mut self,
         now: Now,
@@ -205,11 +233,12 @@ impl Clock {
         let elapsed = now_ns.saturating_sub(self.last_ns);
         self.last_ns = now_ns;
         self.next_ns = (!self.peers.is_empty()).then_some(now_ns + ADJUST_EVERY_NS);
-        let mut trips: Vec<u64> = self.estimates().map(|(_, _, rtt)| rtt).collect();
+        let mut trips: Vec<u64> = self.estimates().map(|(_, best)| best.rtt_ns).collect();
         trips.sort_unstable();
         let noise = trips.get(trips.len() / 2).copied().unwrap_or(0);
         let noise = i64::try_from(noise).unwrap_or(i64::MAX);
         let by = self.consensus(noise, now_ns);
+        // A member that is not yet heard from, or whose age is unknown, could decide a tie.
         let undecided = (1..=TIE_WAIT_ROUNDS).contains(&self.ties)
             && (self.peers.len() + 1 < members
                 || self
@@ -222,7 +251,6 @@ impl Clock {
         let by = self.hosts.overrule(by, newest, members, now).unwrap_or(by);
         let far = by.abs() > self.step_ns.max(noise).max(DEAD_BAND_NS);
         // Peers may have stepped at the same time, so the remaining offset is stepped too.
-        // spec: time-3
         let settling = self.settled_ns > 0 && now_ns < self.settled_ns + SETTLE_NS;
         let step = far
             || (settling && by.abs() > noise.max(MS_I64))
@@ -252,20 +280,23 @@ impl Clock {
         })
     }
 
-    /// Each peer with its offset and round trip.
-    fn estimates(&self) -> impl Iterator<Item = (u64, i64, u64)> + '_ {
-        self.peers
-            .keys()
-            .filter_map(|id| self.peer(*id).map(|(offset, rtt)| (*id, offset, rtt)))
+    /// Each peer's node id with its best sample.
+    fn estimates(&self) -> impl Iterator<Item = (u64, Sample)> + '_ {
+        let nodes = self.peers.keys();
+        nodes.filter_map(|&node| Some((node, self.peer(node)?)))
     }
 
-    /// The offset to follow: the median of all members, this one included. spec: time-2, time-6
+    /// The offset to follow: the median of the peers' offsets and this member's own, which is 0.
+    /// Including this member keeps two halves of a cluster from swapping times for ever.
+    ///
+    /// With an even number of members the middle two are averaged, unless they differ by more than
+    /// twice the step threshold. That is a *tie*, and members then follow the side with the oldest
+    /// clock. New members with wrong clocks therefore have no effect unless they are the majority.
+    /// spec: time-6
+    // defines: time-2
     fn consensus(&mut self, noise_ns: i64, now_ns: u64) -> i64 {
-        let mut offsets: Vec<i64> = self
-            .estimates()
-            .map(|(_, offset, _)| offset)
-            .chain([0])
-            .collect();
+        let peers = self.estimates().map(|(_, best)| best.offset_ns);
+        let mut offsets: Vec<i64> = peers.chain([0]).collect();
         offsets.sort_unstable();
         let low = offsets[(offsets.len() - 1) / 2];
         let high = offsets[offsets.len() / 2];
@@ -280,12 +311,10 @@ impl Clock {
 
     /// The offset of the member with the oldest clock; among equals, of the lowest node id.
     fn senior_offset(&self, now_ns: u64) -> i64 {
-        let peers = self.estimates().filter_map(|(id, offset, rtt)| {
-            Some((
-                self.hosts.age_ns(id, now_ns)?.saturating_add(rtt / 2),
-                id,
-                offset,
-            ))
+        let peers = self.estimates().filter_map(|(id, best)| {
+            // A reported age was already half a round trip old when it arrived.
+            let age_ns = self.hosts.age_ns(id, now_ns)?;
+            Some((age_ns.saturating_add(best.rtt_ns / 2), id, best.offset_ns))
         });
         let members: Vec<_> = peers
             .chain([(self.hosts.own_age_ns(now_ns), self.node, 0)])
@@ -305,6 +334,8 @@ impl Clock {
             .map_or(0, |(_, offset)| offset)
     }
 
+    /// The part of the offset `by` that may be slewed in `elapsed_ns`: 500 µs per second at 500
+    /// ppm.
     fn slewed(&self, by: i64, elapsed_ns: u64) -> i64 {
         if by.abs() <= DEAD_BAND_NS {
             return 0;

@@ -17,10 +17,14 @@ use crate::stats::NodeStats;
 use crate::store::origins::OriginIdx;
 use crate::store::{Cells, Refused};
 
+/// Passed to the components as `cx`, so that none of them needs to refer to the node.
 pub(crate) struct Context {
+    /// This member's node id and incarnation.
     pub(crate) me: Origin,
     pub(crate) limiters: Limiters,
+    /// The timings and capacities.
     pub(crate) t: Tunables,
+    /// The time of the latest call of the node.
     pub(crate) now: Now,
     /// Members that share an error budget, this one included.
     pub(crate) members: u64,
@@ -28,6 +32,7 @@ pub(crate) struct Context {
     pub(crate) peers_left_out: u64,
     /// The member is stopping: each peer gets its last frames, then nothing.
     pub(crate) leaving: bool,
+    /// Every count that this member knows.
     pub(crate) cells: Cells,
     pub(crate) key_limits: KeyLimits,
     /// Each link's next deadline, cached so that idle links cost little.
@@ -36,8 +41,10 @@ pub(crate) struct Context {
     pub(crate) stats: NodeStats,
 }
 
-/// Whether an epoch of a limiter is too far ahead to be accepted at `now`. spec: time-5
+/// Whether an epoch of a limiter is too far ahead to be accepted at `now`. See
+/// [`Context::classify_epoch`].
 pub(crate) fn is_future(spec: &LimiterSpec, epoch: u64, t: &Tunables, now: Now) -> bool {
+    // A token bucket's epoch encodes a slot, which has its own start and width.
     let (epoch, epoch_ns) = match Slot::of(epoch) {
         Some(slot) => (slot.start_ns / slot.width_ns, slot.width_ns),
         None => (epoch, spec.epoch_ns),
@@ -89,7 +96,11 @@ impl Context {
         self.outbox.total_rose(&mut self.cells, id);
     }
 
-    /// Like [`Context::queue_total`], for a rise by hits that may be old. spec: bkt-9
+    /// Like [`Context::queue_total`], for a rise by hits that may be old.
+    ///
+    /// That matters only for a token bucket's plain count per epoch, which is kept for release 0.1
+    /// and has no timestamps. The pump dates such hits to the start of their epoch, so that it
+    /// never charges for tokens that have been refilled. spec: bkt-9
     pub(crate) fn queue_undated_total(&mut self, shelf: u32, id: u32) {
         self.queue_total(id);
         let Some(s) = self.cells.shelf(shelf) else {
@@ -120,6 +131,7 @@ impl Context {
         }
     }
 
+    /// Counts a rejection for each of these counts.
     pub(crate) fn refused_all(&mut self, why: Refused, counts: &[(OriginIdx, u32)]) {
         for (origin, _) in counts {
             let name = self.cells.origins().name(*origin);
@@ -127,8 +139,20 @@ impl Context {
         }
     }
 
-    /// Whether an epoch is too old (`Less`), accepted (`Equal`) or too far ahead (`Greater`).
-    /// spec: time-5
+    /// Whether an epoch is too old (`Less`), accepted (`Equal`) or too far ahead (`Greater`);
+    /// `None` for an unknown limiter.
+    ///
+    /// In epoch e, a member accepts the epochs from `e - live - grace + 1` to `e + ceil(skew /
+    /// epoch)`, and at most `e + 2`. The grace is one epoch, but at most a day unless the epoch is
+    /// a usage period. The skew is the 250 ms by which clocks may differ. For example, with epochs
+    /// of 1 s of which two are live, epoch 10 accepts 8 to 11. Other rows are dropped, and counted
+    /// as old or future.
+    ///
+    /// Cells that a backward clock step puts out of this range are dropped, and counted as void.
+    /// After any step of more than 50 ms the member requests every peer's digest list, to fetch
+    /// what it rejected under the old time. Expiry drops all cells of a (limiter, epoch) at once,
+    /// and frees their memory incrementally.
+    // defines: time-5
     pub(crate) fn classify_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
         let spec = self.limiters.get(usize::from(limiter))?;
         let unnamed = self.limiters.wire_name(limiter, epoch).is_none();

@@ -9,7 +9,9 @@ const BLOCK: usize = 16;
 /// The deadlines of links, in monotonic nanoseconds; `u64::MAX` means never.
 #[derive(Debug, Default)]
 pub(crate) struct Due {
-    each: Vec<u64>,
+    /// Indexed by link id.
+    links: Vec<u64>,
+    /// The earliest deadline of each block.
     blocks: Vec<u64>,
     stale: bool,
 }
@@ -27,26 +29,26 @@ impl Due {
     /// Replaces all deadlines.
     pub(crate) fn set_all(&mut self, times: impl Iterator<Item = u64>) {
         self.stale = false;
-        self.each.clear();
-        self.each.extend(times);
+        self.links.clear();
+        self.links.extend(times);
         self.blocks.clear();
-        self.blocks.extend(self.each.chunks(BLOCK).map(soonest));
+        self.blocks.extend(self.links.chunks(BLOCK).map(soonest));
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.each.len()
+        self.links.len()
     }
 
     /// The deadline of a link.
-    pub(crate) fn at(&self, at: usize) -> u64 {
-        self.each[at]
+    pub(crate) fn at(&self, link_id: usize) -> u64 {
+        self.links[link_id]
     }
 
     /// Updates one link's deadline.
-    pub(crate) fn set(&mut self, at: usize, ns: u64) {
-        self.each[at] = ns;
-        let block = at / BLOCK;
-        let links = self.each[block * BLOCK..].chunks(BLOCK).next();
+    pub(crate) fn set(&mut self, link_id: usize, ns: u64) {
+        self.links[link_id] = ns;
+        let block = link_id / BLOCK;
+        let links = self.links[block * BLOCK..].chunks(BLOCK).next();
         self.blocks[block] = links.map_or(u64::MAX, soonest);
     }
 
@@ -57,17 +59,17 @@ impl Due {
 
     /// The first link in `from..end` that is due at `now_ns`.
     pub(crate) fn next(&self, from: usize, end: usize, now_ns: u64) -> Option<usize> {
-        let end = end.min(self.each.len());
-        let mut at = from;
-        while at < end {
-            let block = at / BLOCK;
+        let end = end.min(self.links.len());
+        let mut link_id = from;
+        while link_id < end {
+            let block = link_id / BLOCK;
             let last = ((block + 1) * BLOCK).min(end);
             if self.blocks[block] <= now_ns
-                && let Some(found) = (at..last).find(|at| self.each[*at] <= now_ns)
+                && let Some(found) = (link_id..last).find(|link_id| self.links[*link_id] <= now_ns)
             {
                 return Some(found);
             }
-            at = last;
+            link_id = last;
         }
         None
     }
@@ -91,15 +93,15 @@ mod tests {
         ) {
             let (mut due, mut plain) = (Due::default(), times.clone());
             due.set_all(times.iter().copied());
-            for (at, ns) in changes.into_iter().filter(|(at, _)| *at < times.len()) {
-                due.set(at, ns);
-                plain[at] = ns;
+            for (link_id, ns) in changes.into_iter().filter(|(link_id, _)| *link_id < times.len()) {
+                due.set(link_id, ns);
+                plain[link_id] = ns;
             }
             let (from, end, now_ns) = asked;
-            let first = (from..end.min(plain.len())).find(|at| plain[*at] <= now_ns);
+            let first = (from..end.min(plain.len())).find(|link_id| plain[*link_id] <= now_ns);
             prop_assert_eq!(due.next(from, end, now_ns), first);
             prop_assert_eq!(due.soonest(), plain.iter().copied().min());
-            prop_assert!((0..plain.len()).all(|at| due.at(at) == plain[at]));
+            prop_assert!((0..plain.len()).all(|link_id| due.at(link_id) == plain[link_id]));
         }
     }
 }

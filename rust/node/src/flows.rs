@@ -1,10 +1,17 @@
 //! Measures how fast each origin admits hits for each limiter, as input to the reported bound.
 //! spec: bnd-5
 //!
-//! A flow keeps three maxima over the last 5 to 10 s: the hits in a 100 ms slot, the burst above
-//! that rate, and the largest single increase of one count. Recording costs one update per rows
-//! section or local count. Beyond [`FLOWS_MAX`] flows, new origins are attributed to this member,
-//! which can understate the bound, because their hits then share one member's cap.
+//! A *flow* is the traffic of one origin on one limiter, across all keys. It keeps three maxima
+//! over the last 5 to 10 s: the hits in a 100 ms slot, the burst above that rate (the peak level of
+//! a leaky bucket that drains at the rate), and the largest single increase of one count.
+//!
+//! Callers leave out increases that say nothing about the current rate: those from catching up with
+//! a newly connected peer, and deferred increases that are no larger than a member may hold back.
+//! The sender marks the latter by naming itself as their origin.
+//!
+//! Recording costs one update per rows section or local count. Beyond [`FLOWS_MAX`] flows, new
+//! origins are attributed to this member, which can understate the bound, because their hits then
+//! share one member's cap.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +50,7 @@ impl<T: Copy + Default + Ord> Maximum<T> {
 /// The recent hits of one origin for one limiter.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flow {
+    /// The number of the current 100 ms slot on the monotonic clock, and the hits in it so far.
     slot: u64,
     in_slot: u64,
     /// Hits in the busiest slot.
@@ -54,11 +62,12 @@ pub(crate) struct Flow {
     /// Its highest level.
     burst_milli: Maximum<u64>,
     /// Times of the first and last hit since the last pause of a heartbeat or more.
-    first_hit_ns: u64,
-    last_hit_ns: u64,
+    pub(crate) first_hit_ns: u64,
+    pub(crate) last_hit_ns: u64,
 }
 
 impl Flow {
+    /// Advances to the slot of `now_ns`, and drops the maxima of periods before the previous one.
     fn roll(&mut self, now_ns: u64) {
         let slot = now_ns / FLOW_SLOT_NS;
         if slot <= self.slot {
@@ -88,6 +97,7 @@ impl Flow {
         self.in_slot = self.in_slot.saturating_add(hits);
         self.peak.record(self.in_slot);
         self.jump.record(jump);
+        // Hits per second x nanoseconds / 10^6 gives thousandths of a hit.
         let drained = self
             .per_second()
             .saturating_mul(now_ns.saturating_sub(self.last_hit_ns))
@@ -122,11 +132,6 @@ impl Flow {
         u64::from(self.jump.get())
     }
 
-    /// Monotonic times of the first and last hit in the latest uninterrupted run.
-    pub(crate) fn run_ns(&self) -> (u64, u64) {
-        (self.first_hit_ns, self.last_hit_ns)
-    }
-
     fn is_idle(&self) -> bool {
         self.peak.get() == 0
     }
@@ -139,7 +144,8 @@ pub(crate) struct Flows {
 }
 
 impl Flows {
-    /// Records `hits` from `origin`, of which `jump` is the largest increase of a single count.
+    /// Records `hits` from `origin`, of which `jump` is the largest increase of a single count. A
+    /// gap of more than `pause_ns` since the last hit starts a new run of hits.
     pub(crate) fn note(
         &mut self,
         limiter: RuleIdx,
@@ -205,9 +211,9 @@ mod tests {
         let mut flow = Flow::default();
         flow.note(1_000, 1, 1, 50);
         flow.note(1_040, 1, 1, 50);
-        assert_eq!(flow.run_ns(), (1_000, 1_040));
+        assert_eq!((flow.first_hit_ns, flow.last_hit_ns), (1_000, 1_040));
         flow.note(1_200, 1, 1, 50);
-        assert_eq!(flow.run_ns(), (1_200, 1_200));
+        assert_eq!((flow.first_hit_ns, flow.last_hit_ns), (1_200, 1_200));
     }
 
     #[test]

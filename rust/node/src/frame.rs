@@ -1,7 +1,11 @@
 //! Assembles one outgoing frame.
 //!
 //! The components add content to a [`Plan`] in priority order, each reserving an upper bound of its
-//! size. The plan is then written, and yields what to resend if the frame is lost.
+//! size, so that writing cannot run out of space. The plan is then written, and yields a
+//! [`Carried`], which says what to resend if the frame is lost.
+//!
+//! A plan holds rows only as references to cells. Their counts are read when the frame is written,
+//! and rows of the same shelf (limiter and epoch) and origin then share one section.
 
 use gabion_rule::denied::Denials;
 use gabion_wire::internal::{LookupDigest, write_lookups, write_parcels};
@@ -23,7 +27,11 @@ pub(crate) const DIGEST_BYTES: usize = 46;
 pub(crate) const LIMIT_BYTES: usize = 16;
 /// An ordinal section: its head and a varint.
 pub(crate) const ORDINAL_BYTES: usize = 5;
+/// The head of a section that names a limiter, an epoch and an origin.
 const SCOPE_BYTES: usize = 36;
+/// The part of that head which names the origin. It is left out for the sender's own rows.
+const ORIGIN_BYTES: usize = 16;
+const KEY_BYTES: usize = 12;
 pub(crate) const REQUEST_BYTES: usize = SCOPE_BYTES + 8 + 4 * SUMS_PER_REQUEST as usize;
 pub(crate) const NOT_KEPT_BYTES: usize = SCOPE_BYTES + 5;
 /// Most digests in one frame of a digest list.
@@ -60,11 +68,13 @@ pub(crate) struct Carried {
     pub(crate) status: bool,
 }
 
-/// A repair request, ready to be written.
+/// A repair request, ready to be written. It gives this member's sums for some hash partitions of a
+/// shelf, and the peer replies with the rows of the partitions that differ.
 pub(crate) struct Request {
     /// Whether it covers all origins.
     pub(crate) whole: bool,
     pub(crate) scope: Scope,
+    /// The shelf is split into 2^`parts_log2` partitions, and `sums` starts at partition `first`.
     pub(crate) parts_log2: u8,
     pub(crate) first: u32,
     pub(crate) sums: Vec<u32>,
@@ -83,7 +93,9 @@ impl Request {
 /// The forwarding sections of one frame.
 #[derive(Debug, Default)]
 pub(crate) struct SpreadPlan {
+    /// The numbers of forwarded packets, in ascending order.
     pub(crate) packets: Vec<u64>,
+    /// Digests that cover all origins, for anti-entropy.
     pub(crate) wholes: Vec<gabion_wire::WholeDigest>,
 }
 
@@ -106,9 +118,12 @@ impl SpreadPlan {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Row {
     shelf: u32,
-    /// `None` is this member. So is [`NO_ORIGIN`], but its section then names it.
+    /// `None` is this member. So is [`NO_ORIGIN`], but its section then names the origin, which
+    /// marks the rows as deferred.
     origin: Option<u16>,
+    /// Keeps the planned order within a section when rows are sorted.
     order: u32,
+    /// The cell.
     id: u32,
 }
 
@@ -120,6 +135,7 @@ pub(crate) struct Plan {
     pub(crate) limits: Vec<LimitEntry>,
     pub(crate) digests: Vec<Digest>,
     pub(crate) request: Option<Request>,
+    /// Replies to repair requests for counts that this member does not hold.
     pub(crate) not_kept: Vec<NotKept>,
     pub(crate) registers: Changes,
     /// The register log position after which `registers` starts.
@@ -127,13 +143,15 @@ pub(crate) struct Plan {
     pub(crate) denials: Vec<Denials>,
     /// The denial log position after which `denials` starts.
     pub(crate) denial_cursor: Option<u64>,
+    /// The peers that this member cannot reach, so that another member relays to them.
     pub(crate) unreached: Option<Vec<u64>>,
     pub(crate) ordinal: Option<u32>,
     pub(crate) status: Option<Status>,
-    /// They go with the status.
+    /// The digests of this member's lookups, which go with the status.
     pub(crate) lookups: Vec<LookupDigest>,
+    /// Messages and an ack of the link's channel.
     pub(crate) segment: Option<Segment>,
-    /// Encoded, one after the other.
+    /// Encoded parcels, one after the other.
     pub(crate) parcels: Vec<u8>,
     pub(crate) leave: bool,
     pub(crate) rows: Vec<Row>,
@@ -144,12 +162,14 @@ pub(crate) struct Plan {
     /// Log positions that were skipped because they are superseded or overwritten, each with its
     /// cell id if known.
     pub(crate) superseded: Vec<(u64, Option<u32>)>,
+    /// Whether the rows from the dirty log are a retransmission.
     pub(crate) resent: bool,
     /// How many of the rows are relayed, repaired, and part of a snapshot.
     pub(crate) relayed: u64,
     pub(crate) repaired: u64,
     pub(crate) snapshot_rows: u64,
     pub(crate) keepalive: bool,
+    /// Whether the frame has part of a digest list.
     pub(crate) listed: bool,
     pub(crate) spread: SpreadPlan,
 }
@@ -158,6 +178,7 @@ pub(crate) struct Plan {
 const SECTIONS_MAX: usize = 60;
 
 impl Plan {
+    /// An empty plan. Space for the header, an ack and any signature is reserved from the start.
     pub(crate) fn new(buffer_bytes: usize, signed: bool) -> Plan {
         let overhead = HEADER_BYTES + ACK_BYTES + if signed { TRAILER_BYTES } else { 0 };
         Plan {
@@ -166,7 +187,8 @@ impl Plan {
         }
     }
 
-    /// Writes the sections, and returns what must be sent again if the frame is lost.
+    /// Writes the sections, and returns what must be sent again if the frame is lost. `packets`
+    /// writes the forwarded packets, and returns whether they fitted.
     pub(crate) fn write(
         &self,
         w: &mut FrameWriter<'_>,
@@ -178,8 +200,8 @@ impl Plan {
             complete &= w.limits(&self.limits).is_ok();
         }
         complete &= self.not_kept.iter().all(|n| w.not_kept(n).is_ok());
-        if let Some(a) = &self.request {
-            complete &= a.write(w).is_ok();
+        if let Some(request) = &self.request {
+            complete &= request.write(w).is_ok();
         }
         complete &= self.registers.write(w);
         if let Some(names) = &self.unreached {
@@ -222,6 +244,7 @@ impl Plan {
         }
     }
 
+    /// Writes one section per shelf and origin; false if a row did not fit.
     fn write_rows(&self, w: &mut FrameWriter<'_>, cx: &Context) -> bool {
         let mut rows = self.rows.clone();
         rows.sort_unstable();
@@ -276,7 +299,8 @@ impl Plan {
     /// Clamps `from` to the log's `tail`, recording the skip if entries were overwritten.
     pub(crate) fn clamp_to_tail(&mut self, from: u64, tail: u64) -> u64 {
         if from < tail {
-            self.superseded.push((from, None)); // spec: bnd-4
+            // The overwritten rows are still unsent, so the bound must keep their age. spec: bnd-4
+            self.superseded.push((from, None));
         }
         from.max(tail)
     }
@@ -297,12 +321,12 @@ impl Plan {
         if new && self.scopes.len() >= SECTIONS_MAX {
             return false;
         }
-        let head = if new {
-            SCOPE_BYTES - if origin.is_none() { 16 } else { 0 }
-        } else {
-            0
+        let head = match origin {
+            _ if !new => 0,
+            Some(_) => SCOPE_BYTES,
+            None => SCOPE_BYTES - ORIGIN_BYTES,
         };
-        if !self.take(head + 12 + varint_len(count)) {
+        if !self.take(head + KEY_BYTES + varint_len(count)) {
             return false;
         }
         if new {
@@ -318,6 +342,9 @@ impl Plan {
         true
     }
 
+    /// Whether the frame has content that the link resends if it is lost. Bare acks and keepalives
+    /// have none, so acks never trigger acks. A channel has its own acks, and parcels are sent
+    /// once. spec: link-7
     pub(crate) fn wants_ack(&self) -> bool {
         !self.rows.is_empty()
             || self.spread.wants_ack()

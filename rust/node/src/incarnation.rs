@@ -1,8 +1,8 @@
 //! Incarnations that sort by the time at which they were drawn, so that one range of numbers can
-//! name any number of departed members. spec: rep-23
+//! name any number of departed members. An incarnation identifies one run of a member. spec: rep-23
 //!
 //! ```text
-//! marker12 | minutes since 1970, 26 bits | random26
+//! marker 0xda7, 12 bits | minutes since 1970, 26 bits | random, 26 bits
 //! ```
 //!
 //! For example, minute 3 and the random bits 5 give `0xda7 << 52 | 3 << 26 | 5`, which is
@@ -25,7 +25,8 @@ pub fn dated_incarnation(now_ns: u64, random: u64) -> u64 {
     DATED.start | (minutes << RANDOM_BITS) | (random >> (64 - RANDOM_BITS))
 }
 
-/// A set of incarnations, as ranges that neither overlap nor touch.
+/// A set of incarnations, as ranges that neither overlap nor touch. The map leads from each range's
+/// start to its end.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ranges(BTreeMap<u64, u64>);
 

@@ -9,9 +9,8 @@
 //! again at [`Node::next_deadline`].
 //!
 //! A peer's copy of a count never exceeds what its origin published, and counts converge once links
-//! heal. Memory is bounded, and [`NodeStats`] counts whatever is dropped. The protocol is specified
-//! in `docs/spec`: `links.md`, `repair.md`, `dissemination.md`, `time.md`, `orders.md` and
-//! `exact.md`.
+//! heal. Memory is bounded, and [`NodeStats`] counts whatever is dropped. What members of different
+//! releases must agree on is in `docs/spec`, with the encoding in `wire.md`.
 //!
 //! # Terms
 //!
@@ -77,7 +76,7 @@ pub use incarnation::dated_incarnation;
 pub use limits::{Fanout, Tunables};
 pub use membership::standing::Standing;
 pub use node::Node;
-pub use node::bases::Base;
+pub use node::saved::Base;
 pub use registers::{OrderError, Reach};
 pub use replication::catch_up::Progress;
 pub use replication::emit::share_hits;

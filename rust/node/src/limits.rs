@@ -1,6 +1,6 @@
 //! The node's fixed limits and tunable settings.
 
-/// Rate and burst limit, per source, on frames from unverified sessions.
+/// Rate and burst limit, per source, on frames from unverified sessions (unknown senders).
 pub const STRANGER_FRAMES_PER_S: u64 = 200;
 /// The number of budgets that sources are hashed into.
 pub const STRANGER_SOURCES: usize = 256;
@@ -68,7 +68,7 @@ pub const MAX_ERAS: usize = 1_024;
 pub const MAX_FLAGS: usize = 1_024;
 /// Registers of keys that have left a lookup that a member keeps for release 0.4. spec: use-12
 pub(crate) const MAX_FORMER_KEYS: usize = 65_536;
-/// Registers of lapses, coverage, versions and stops that a member keeps. spec: use-8
+/// Most registers that describe usage exports (lapses, coverage, versions and stops). spec: use-8
 pub(crate) const MAX_EXPORT_NOTES: usize = 16_384;
 /// Key resets (one per key and epoch) that a member keeps with the smallest cell budget, and as
 /// many retirements. spec: ord-15
@@ -77,11 +77,11 @@ pub const MAX_TOMBSTONES: usize = 4_096;
 pub(crate) const REGISTERS_PER_FRAME: usize = 24;
 /// The most bans and liftings of bans that a member stores. spec: ban-6
 pub(crate) const MAX_BANS: usize = 65_536;
-/// The same for those given by hand, and for exemptions. spec: ban-13
+/// The most manual bans and exemptions that a member stores. spec: ban-13
 pub(crate) const MAX_MANUAL: usize = 4 * gabion_rule::manual::ACTIVE_MAX;
-/// The keys whose own limits are remembered. spec: rep-26
+/// The size of the cache of per-key limits. spec: rep-26
 pub(crate) const KEY_LIMIT_SLOTS: usize = 16_384;
-/// How long a silent member of an earlier release is expected back. spec: rule-37
+/// How long a silent member of release 0.2 or before is expected back. spec: rule-37
 pub(crate) const EARLIER_PEER_MEMORY_NS: u64 = 600 * SECOND;
 /// The most keys whose denials a member offers to its peers. spec: ban-8
 pub(crate) const MAX_DENIED_KEYS: usize = 8_192;
@@ -95,9 +95,10 @@ pub(crate) const FLOW_SLOT_NS: u64 = 100 * MS;
 /// makes the heartbeat hold end to end, although each side's driver may sleep for 10 ms.
 pub const COLD_EARLY_NS: u64 = 30 * MS;
 
-/// How long a new node waits for counts that are still arriving before it counts as warm.
+/// How long a new node waits for counts that are still arriving before it counts as warm, that is,
+/// ready to act on its counts.
 pub const WARM_CATCH_UP_NS: u64 = 10 * SECOND;
-/// The same for peers that do not answer.
+/// How long a new node waits for peers that do not answer before it counts as warm.
 pub const WARM_CONNECT_NS: u64 = SECOND;
 
 /// How long the counts of a rule are kept after it is removed, nanoseconds. spec: ret-1

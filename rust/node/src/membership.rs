@@ -1,7 +1,11 @@
 //! Membership: the links to peers, with their handshakes, acks and failure detection.
 //!
-//! There is one link per peer address, identified by its index, `at`. Changes to links are queued
-//! as [`LinkEvent`]s, from which the other components keep their own per-link state.
+//! There is one [`Link`] per peer address, identified by its index, the *link id*. Changes to links
+//! are queued as [`LinkEvent`]s, from which the other components keep their own per-link state.
+//!
+//! The methods of [`Membership`] are grouped by job: `peers` brings links up and down, `frames`
+//! checks and begins frames, `status` and `standing` track what peers announce, and `relay` routes
+//! rows around broken links.
 
 pub(crate) mod acks;
 pub(crate) mod address;
@@ -71,6 +75,7 @@ struct Legacy {
     reported_until_ns: u64,
 }
 
+/// This member's identity on the wire, and its links.
 pub(crate) struct Membership {
     session: u32,
     cluster: u32,
@@ -86,8 +91,9 @@ pub(crate) struct Membership {
     events: VecDeque<(usize, LinkEvent)>,
 }
 
-/// This process's first sequence number. It is a hash, so it is unlikely to be near those of its
-/// predecessors at the same address, and acks meant for them are ignored. spec: link-3
+/// This process's first sequence number: the top 24 bits of a multiplicative hash. It is unlikely
+/// to be near the numbers of predecessors at the same address, so acks meant for them are ignored.
+/// spec: link-3
 fn first_number(incarnation: u64, session: u32) -> u64 {
     let mixed = (incarnation ^ u64::from(session)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed >> 40
@@ -118,8 +124,8 @@ impl Membership {
         &self.links
     }
 
-    pub(crate) fn link_mut(&mut self, at: usize) -> Option<&mut Link> {
-        self.links.get_mut(at)
+    pub(crate) fn link_mut(&mut self, link_id: usize) -> Option<&mut Link> {
+        self.links.get_mut(link_id)
     }
 
     pub(crate) fn session(&self) -> u32 {
@@ -130,13 +136,15 @@ impl Membership {
         self.keys.is_some()
     }
 
-    pub(crate) fn pass_turn(&mut self, at: usize, goes_on: bool) {
-        self.links.pass_turn(at, goes_on);
+    /// Records that a link has sent a frame. The next link sends next, unless this one `goes_on`.
+    pub(crate) fn pass_turn(&mut self, link_id: usize, goes_on: bool) {
+        self.links.pass_turn(link_id, goes_on);
     }
 
-    /// Records whether a peer sends infrequent keepalives; true if that changed. spec: dis-9
-    pub(crate) fn heard_sparse(&mut self, at: usize, sparse: bool) -> bool {
-        let Some(link) = self.links.get_mut(at) else {
+    /// Records whether a peer marks its frames as *sparse*, which says that it forwards and
+    /// therefore sends infrequent keepalives. Returns whether that changed. spec: dis-9
+    pub(crate) fn heard_sparse(&mut self, link_id: usize, sparse: bool) -> bool {
+        let Some(link) = self.links.get_mut(link_id) else {
             return false;
         };
         let has_changed = link.sparse != sparse;
@@ -145,27 +153,31 @@ impl Membership {
     }
 
     pub(crate) fn peers_up(&self) -> usize {
-        self.links
-            .iter()
-            .filter(|l| l.up && l.alias_of.is_none())
-            .count()
+        self.links.live().count()
     }
 
     pub(crate) fn peer_count(&self) -> usize {
-        self.links.iter().filter(|l| l.alias_of.is_none()).count()
+        self.links.primary().count()
     }
 
     /// Recounts the peers that are up, and the members that share an error budget.
     fn count_peers(&mut self, cx: &mut Context) {
         cx.stats.peers_up = self.peers_up() as u64;
-        let peers = self
-            .links
-            .iter()
-            .filter(|l| l.alias_of.is_none() && (l.configured || l.up));
-        cx.members = peers.count() as u64 + 1;
+        cx.members = self.links.members().count() as u64 + 1;
     }
 
-    /// Whether the peer is caught up and updates flow in both directions. spec: bnd-6
+    /// Whether the peer is caught up and updates flow in both directions.
+    ///
+    /// Any other peer may be admitting hits independently, so it adds a full limit to the reported
+    /// bound. A configured or live peer is unreachable when it:
+    ///
+    /// - is down, or silent for 2.5 keepalive intervals (2.5 s);
+    /// - sends no acks, even if a relay carries its rows;
+    /// - uses a different counter secret;
+    /// - is not caught up: it connected less than a keepalive interval ago, a digest list or first
+    ///   repair is pending, or the link has since fallen behind the dirty log; or
+    /// - has left, but is still in the peer set.
+    // defines: bnd-6
     pub(crate) fn is_reached(&self, link: &Link, now_ns: u64, cx: &Context) -> bool {
         link.up
             && link.caught_up
@@ -175,17 +187,16 @@ impl Membership {
     }
 
     pub(crate) fn reaches(&self, node: u64, now: Now, cx: &Context) -> bool {
-        let mut links = self
-            .links
-            .iter()
-            .filter(|link| link.origin().is_some_and(|o| o.node == node));
+        let mut links = self.links.iter().filter(|link| link.node() == Some(node));
         links.any(|link| self.is_reached(link, now.mono_ns, cx))
     }
 
+    /// Whether the peer is heard, and acknowledges this member's frames.
     pub(crate) fn is_two_way(link: &Link, cx: &Context) -> bool {
         link.up && link.hears_us(cx.now.mono_ns, &cx.t)
     }
 
+    /// Whether counts can be shared with the peer, which also needs the same counter secret.
     pub(crate) fn can_share(&self, link: &Link, cx: &Context) -> bool {
         Self::is_two_way(link, cx) && !self.has_other_secret(link)
     }
@@ -198,8 +209,8 @@ impl Membership {
 
     /// Drops all links and continues under another session.
     pub(crate) fn start_session(&mut self, session: u32, cx: &mut Context) {
-        for at in 0..self.links.len() {
-            self.remove_link(at, cx);
+        for link_id in 0..self.links.len() {
+            self.remove_link(link_id, cx);
         }
         self.session = session;
         self.links
@@ -207,7 +218,8 @@ impl Membership {
     }
 
     /// Sets the factor on keepalive timeouts: `slow` on links where either side forwards, and 1 on
-    /// the others. spec: dis-9
+    /// the others. A forwarding member spaces out its keepalives so that their total rate is
+    /// bounded in a large cluster, and both ends must then wait longer for them. spec: dis-9
     pub(crate) fn slow_down(&mut self, forwards: bool, slow: u64) {
         for link in self.links.iter_mut() {
             link.slow = if forwards || link.sparse { slow } else { 1 };
@@ -216,9 +228,9 @@ impl Membership {
 }
 
 /// Sets a component's state for a link that was added.
-pub(crate) fn set_for_link<T: Default>(states: &mut Vec<T>, at: usize, state: T) {
-    states.resize_with(states.len().max(at + 1), T::default);
-    states[at] = state;
+pub(crate) fn set_for_link<T: Default>(states: &mut Vec<T>, link_id: usize, state: T) {
+    states.resize_with(states.len().max(link_id + 1), T::default);
+    states[link_id] = state;
 }
 
 #[cfg(test)]

@@ -1,5 +1,15 @@
 //! Derives the node's capacities from one cell budget, and computes the most memory that they
-//! allow. spec: rep-14
+//! allow.
+//!
+//! The default budget, which the driver chooses, is one cell per 40 bytes of table, and at least
+//! 4,096. It is one per 16 bytes if any rule is a token bucket or has more than two live buckets. A
+//! budget allows an average of four remote origins per cell, and one known origin per 32 cells,
+//! from 4,096 to 60,000. All other capacities derive from the budget and the rules.
+//! `gabion_driver::memory_bound` computes the total for a member.
+//!
+//! A *cell* holds the counts of one limiter, epoch and key, a *shelf* holds the cells of one
+//! limiter and epoch, and a *chunk* holds two remote origins' counts of a cell.
+// defines: rep-14
 
 use crate::limits::{FUTURE_EPOCHS_MAX, GRACE_EPOCHS, MAX_TOMBSTONES, Tunables};
 
@@ -52,13 +62,19 @@ impl Tunables {
         Tunables::default().max_shelves.max(cells / 4)
     }
 
-    /// The most reset generations, key resets and retirements, each. spec: ord-6, ord-15
+    /// The most reset generations, key resets and retirements, each: one per 128 cells, and at
+    /// least 4,096. Flags have a fixed limit of 1,024 instead. spec: ord-15
+    ///
+    /// The limits include the generations and flags that a member only passes on. Further names are
+    /// rejected, logged and counted (`refused_registers`), and existing ones keep working.
+    // defines: ord-6
     pub(crate) fn max_registers(&self) -> usize {
         MAX_TOMBSTONES.max(self.max_cells as usize / 128)
     }
 
     /// The most heap memory that a node with these tunables holds, whatever keys it is given.
     pub fn memory_bound(&self, limiters: usize) -> u64 {
+        // A dirty log entry takes 4 bytes, and a queued urgent row up to 24.
         let queues = 4 * u64::from(self.dirty_log_entries).next_power_of_two()
             + 24 * self.urgent_rows as u64;
         FIXED_BYTES
@@ -72,7 +88,9 @@ impl Tunables {
             + LIMITER_BYTES * limiters as u64
     }
 
-    /// Most (limiter, epoch, origin) digests held at once.
+    /// Most (limiter, epoch, origin) digests held at once. Room for every origin on every shelf
+    /// would be too much, so this assumes [`SUMS_PER_SHELF`], plus a share that grows with the
+    /// budget.
     pub(crate) fn max_origin_sums(&self) -> u64 {
         let shelves = u64::from(self.max_shelves);
         let origins = u64::from(self.max_origins);

@@ -2,30 +2,31 @@
 //!
 //! Membership, replication, repair and forwarding each keep their own state, including per-link
 //! state, and learn of changes to links through [`LinkEvent`]. None of them refers to the node.
+//!
+//! The methods of [`Node`] are grouped by job:
+//!
+//! - `receive`, `transmit` and `timers` are the event loop.
+//! - `counts` merges and reads counts, `publication` steers when local counts are sent, and `saved`
+//!   exports and restores them.
+//! - `commands` and `bans` replicate resets, flags and bans.
+//! - `reload`, `retention` and `retirement` deal with limiters and members that come and go.
+//! - `channels`, `parcels` and `detours` carry messages between two members.
+//! - `status` and `exports` report on the node.
 
 mod bans;
-pub(crate) mod bases;
 mod channels;
 mod commands;
-pub(crate) mod corrections;
 mod counts;
 mod detours;
-mod exactness;
 pub(crate) mod exports;
-mod former;
-pub(crate) mod lookups;
-pub(crate) mod manual;
-mod names;
 pub(crate) mod parcels;
 mod publication;
 mod receive;
 pub(crate) mod reload;
-pub(crate) mod rests;
 mod retention;
 mod retirement;
+pub(crate) mod saved;
 mod status;
-pub(crate) mod stops;
-pub(crate) mod surveys;
 mod timers;
 mod transmit;
 
@@ -39,9 +40,9 @@ use crate::denials::DenialLog;
 use crate::flows::Flows;
 use crate::forwarding::Forwarding;
 use crate::membership::{LinkEvent, Membership};
-use crate::node::bases::Bases;
 use crate::node::channels::Channels;
-use crate::node::stops::Stop;
+use crate::node::exports::Stop;
+use crate::node::saved::Bases;
 use crate::node::timers::Timers;
 use crate::registers::Registers;
 use crate::repair::Repairer;
@@ -56,7 +57,9 @@ pub struct Node {
     repair: Repairer,
     forwarding: Forwarding,
     registers: Registers,
+    /// The keys that this member has lately denied.
     denials: DenialLog,
+    /// Denials from peers, each with its sender's member id, until they are taken.
     received_denials: Vec<(u64, Denials)>,
     channels: Channels,
     parcels: parcels::Queues,
@@ -69,16 +72,21 @@ pub struct Node {
     /// The configured ack delay. The one in the context is stretched to match the send rounds.
     ack_delay_ns: u64,
     bases: Bases,
+    /// Reused buffers for the rows of a received section.
     received: counts::Batch,
+    /// Whether saved counts are still being restored.
     restoring: bool,
+    /// Whether [`Node::hand_over`] has been called.
     handing_over: bool,
     stop: Stop,
     /// Monotonic time at which this node was created.
     started_ns: u64,
     /// Monotonic time at which it got its limiters.
     configured_ns: u64,
-    /// Tells peers that the limiters have changed. spec: link-20
+    /// Tells peers that the limiters have changed. It is 0 at first, and then counts from 1 to 255
+    /// and round again. spec: link-20
     revision: u8,
+    /// The digests of this member's lookups, which are sent with its status.
     lookups: Vec<gabion_wire::internal::LookupDigest>,
 }
 
@@ -129,7 +137,13 @@ impl Node {
 
     /// Continues after [`Input::Leave`] under a higher session, like a restarted member but with
     /// all counts kept. The caller must pass the peer set again.
-    // spec: link-14
+    ///
+    /// Peers know a member by its address, so this is how a member changes its port. If the
+    /// configured port stays in use for 2 s, the driver binds a temporary one and peers with the
+    /// port's owner, which is usually the instance that it replaces. The driver retries twice a
+    /// second. On success the member publishes its pending rows, sends its leave message,
+    /// increments its session, drops its links and reconnects from the configured port.
+    // defines: link-14
     pub fn rejoin(&mut self, session: u32, now: Now) {
         self.advance_to(now);
         self.membership.start_session(session, &mut self.cx);
@@ -195,6 +209,8 @@ impl Node {
         self.begin_hand_over(has_orphans);
     }
 
+    /// Starts the hand-over. With `everything`, all counts are sent, and not only those of departed
+    /// origins.
     fn begin_hand_over(&mut self, everything: bool) {
         self.replication.begin_hand_over(
             everything,
@@ -211,8 +227,9 @@ impl Node {
         self.cx.now = now;
     }
 
-    /// Stretches the ack delay when send rounds are far apart, so that acks are piggybacked on the
-    /// next round instead of needing their own frames. spec: link-7, rep-3
+    /// Stretches the ack delay when send rounds are far apart, as in a large cluster, so that acks
+    /// are piggybacked on the next round instead of needing their own frames. An ack then waits up
+    /// to 1.25 rounds, and at most 250 ms. spec: link-7, rep-3
     fn pace_acks(&mut self) {
         let floor_ns = Replication::floor_ns(&self.forwarding, &self.cx);
         let next_round_ns = (floor_ns.saturating_mul(5) / 4).min(self.cx.t.rto_max_ns / 4);
@@ -230,11 +247,12 @@ impl Node {
     /// Passes link events on to the other components.
     fn dispatch_events(&mut self) {
         let now = self.cx.now.mono_ns;
-        while let Some((at, event)) = self.membership.poll_event() {
-            self.replication.on_link_event(at, &event, &self.membership);
-            self.forwarding.on_link_event(at, &event);
+        while let Some((link_id, event)) = self.membership.poll_event() {
+            self.replication
+                .on_link_event(link_id, &event, &self.membership);
+            self.forwarding.on_link_event(link_id, &event);
             self.repair
-                .on_link_event(at, &event, self.forwarding.is_active(), &mut self.cx);
+                .on_link_event(link_id, &event, self.forwarding.is_active(), &mut self.cx);
             match event {
                 LinkEvent::Proven { old, new } => {
                     if let Some(old) = old {
@@ -243,7 +261,7 @@ impl Node {
                     self.compactor.note_alive(new.incarnation, now);
                 }
                 LinkEvent::Up(_) => {
-                    self.review_channel(at);
+                    self.review_channel(link_id);
                     self.pace_acks();
                     self.replication
                         .choose_snapshot_source(&mut self.membership, &mut self.cx);
@@ -253,7 +271,7 @@ impl Node {
                 LinkEvent::Down { node, restarts, .. } => {
                     // A new nonce is usually the same process. If not, the channel times out.
                     if !restarts {
-                        self.close_channel(at);
+                        self.close_channel(link_id);
                     }
                     self.clock.forget(node);
                     self.pace_acks();
@@ -261,11 +279,12 @@ impl Node {
                         .choose_snapshot_source(&mut self.membership, &mut self.cx);
                 }
                 LinkEvent::TimedOut(lost) => {
-                    self.on_lost(at, &lost);
-                    if self.membership.became_unreached(at) {
+                    self.on_lost(link_id, &lost);
+                    // Upkeep announces the peer as unreachable, so that a relay takes over at once.
+                    if self.membership.became_unreached(link_id) {
                         self.timers.run_upkeep_at(now);
                     }
-                    self.touch(at);
+                    self.touch(link_id);
                 }
                 _ => {}
             }

@@ -1,4 +1,5 @@
-//! The effects that wait to be polled: events, throttled warnings, and changed totals.
+//! Holds what the node has to tell its caller until that is polled: events, throttled warnings,
+//! changed totals, and keys whose rows in the table need attention.
 //!
 //! Totals are queued by cell id and read when polled, so repeated increases yield one effect.
 
@@ -16,7 +17,8 @@ use notes::Notes;
 
 /// The capacity to which the queue of totals shrinks when it is empty.
 const TOTALS_KEPT: usize = 1 << 14;
-/// The most keys with a returned own count that are listed. The scrub finds the others.
+/// The most keys with a returned own count that are listed. The pump's periodic scan of the table
+/// finds the others.
 const RETURNED_MAX: usize = 1 << 14;
 
 #[derive(Debug, Default)]
@@ -25,6 +27,7 @@ pub(crate) struct Outbox {
     /// Cells whose new total waits to be polled.
     totals: VecDeque<u32>,
     max_cells: usize,
+    /// Keys that were reset, whose rows the pump must rebuild.
     resets: BTreeSet<(RuleIdx, Key)>,
     /// Keys whose own count a peer or a file has raised.
     returned: Vec<(RuleIdx, Key)>,
@@ -121,8 +124,8 @@ impl Outbox {
     pub(crate) fn total_rose(&mut self, cells: &mut Cells, id: u32) {
         if !cells.cell(id).has(TOTAL_QUEUED) {
             cells.set_flag(id, TOTAL_QUEUED);
-            // Evicted cells leave their ids behind, and reuse would queue those again.
-
+            // An evicted cell leaves its id in the queue, and a new cell with that id is queued
+            // again. Removing duplicates before the queue grows keeps it near `max_cells`.
             if self.totals.len() == self.totals.capacity() && self.totals.len() >= self.max_cells {
                 let mut ids = Vec::from(std::mem::take(&mut self.totals));
                 ids.sort_unstable();
@@ -134,6 +137,7 @@ impl Outbox {
         }
     }
 
+    /// The next effect: events and warnings first, and then the totals of cells that still exist.
     pub(crate) fn poll(&mut self, cells: &mut Cells) -> Option<Effect> {
         if let Some(effect) = self.effects.pop_front() {
             return Some(effect);
@@ -160,6 +164,7 @@ impl Outbox {
                 });
             }
         }
+        // Every total has been polled, so any remaining marks belong to none.
         self.undated.clear();
         None
     }

@@ -14,11 +14,18 @@ pub const REST_TURN_NS: u64 = 10 * MS;
 /// Most stalls kept; beyond that, the two latest are merged.
 const STALLS_MAX: usize = 32;
 
-/// Recent stalls as (end time, length), oldest first. Lengths decrease, because a stall makes
-/// earlier, shorter ones irrelevant.
+#[derive(Debug)]
+struct Stall {
+    end_ns: u64,
+    /// By how much the pause exceeded an idle turn.
+    length_ns: u64,
+}
+
+/// Recent stalls, oldest first. Lengths decrease, because a stall makes earlier, shorter ones
+/// irrelevant.
 #[derive(Debug, Default)]
 pub(crate) struct Stalls {
-    kept: VecDeque<(u64, u64)>,
+    kept: VecDeque<Stall>,
     /// The end of the driver's last rest, in which it had nothing to do.
     pub(crate) rested_until_ns: u64,
 }
@@ -42,34 +49,32 @@ impl Stalls {
     /// The longest stall that may have delayed collecting or sending an update up to `age_ns` old.
     /// spec: bnd-4
     pub(crate) fn stalled_ns(&self, age_ns: u64, now_ns: u64) -> u64 {
-        let leaves_ns = self.longest_ns(now_ns.saturating_sub(age_ns));
-        self.longest_ns(now_ns.saturating_sub(age_ns.saturating_add(leaves_ns)))
+        // A stall in that time makes the hit older by its length, so look back that much further.
+        let delay_ns = self.longest_ns(now_ns.saturating_sub(age_ns));
+        self.longest_ns(now_ns.saturating_sub(age_ns.saturating_add(delay_ns)))
     }
 
-    fn push(&mut self, end_ns: u64, for_ns: u64) {
-        while self.kept.back().is_some_and(|(_, other)| *other <= for_ns) {
-            self.kept.pop_back();
-        }
-        self.kept.push_back((end_ns, for_ns));
-        if self.kept.len() > STALLS_MAX {
-            self.kept.pop_back();
-            if let Some((last_end_ns, _)) = self.kept.back_mut() {
-                *last_end_ns = end_ns;
-            }
+    fn push(&mut self, end_ns: u64, length_ns: u64) {
+        self.kept.retain(|stall| stall.length_ns > length_ns);
+        if self.kept.len() < STALLS_MAX {
+            self.kept.push_back(Stall { end_ns, length_ns });
+        } else if let Some(latest) = self.kept.back_mut() {
+            // The latest stall is longer than this one, and stands in for it.
+            latest.end_ns = end_ns;
         }
     }
 
     /// Drops the stalls that ended before `since_ns`.
     fn forget(&mut self, since_ns: u64) {
-        while self.kept.front().is_some_and(|(end, _)| *end < since_ns) {
+        while self.kept.front().is_some_and(|old| old.end_ns < since_ns) {
             self.kept.pop_front();
         }
     }
 
     /// The length of the longest stall that ended at `since_ns` or later; 0 if there is none.
     fn longest_ns(&self, since_ns: u64) -> u64 {
-        let mut late = self.kept.iter().filter(|(end, _)| *end >= since_ns);
-        late.next().map_or(0, |(_, for_ns)| *for_ns)
+        let oldest = self.kept.iter().find(|stall| stall.end_ns >= since_ns);
+        oldest.map_or(0, |stall| stall.length_ns)
     }
 }
 

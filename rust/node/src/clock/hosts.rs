@@ -1,8 +1,11 @@
 //! Tracks each member's host wall clock and clock age, as reported in its status.
-//! spec: time-6, time-7
 //!
-//! The ages break ties between distant cluster clocks. The host clocks pull cluster time slowly
-//! back to real time, or overrule it outright while the cluster is new.
+//! A clock's *age* is the time for which it has run undisturbed. It restarts when the host's wall
+//! clock jumps by more than 1 s against its monotonic clock, after a step or a suspend. The ages
+//! break ties between distant cluster clocks. spec: time-6
+//!
+//! The hosts' clocks pull cluster time slowly back to real time ([`Hosts::decay_ns`]), or overrule
+//! it outright while the cluster is new ([`Hosts::overrule`]).
 
 use std::collections::BTreeMap;
 
@@ -17,8 +20,10 @@ const ESTABLISHED_NS: u64 = 60 * SECOND;
 /// Offsets from the hosts up to this size are ignored.
 const DEAD_BAND_MS: u64 = 20;
 
+/// What a peer last reported about its clocks.
 #[derive(Clone, Copy, Debug)]
 struct Report {
+    /// Its host's clock minus its cluster time.
     offset_ms: i64,
     age_ns: u64,
     received_ns: u64,
@@ -26,6 +31,7 @@ struct Report {
     base_ns: i128,
 }
 
+/// This host's clock, and the reports of peers by node id.
 #[derive(Debug)]
 pub(super) struct Hosts {
     /// This host's clock minus cluster time, as last announced.
@@ -71,9 +77,12 @@ impl Hosts {
             self.has_jumped = true;
             self.inherited_ns = 0;
         } else if before.is_none() && u128::from(host_ns.abs_diff(now.cluster_ns)) > JUMP_NS {
+            // Cluster time already differs from the host at the first reading, so it was corrected
+            // before a reload. It counts as established.
             self.inherited_ns = ESTABLISHED_NS;
         }
         let offset_ms = (host_ns / MS) as i64 - (now.cluster_ns / MS) as i64;
+        // Each report costs a frame to every peer, so small changes are not announced.
         let tolerance_ms = (offset_ms.unsigned_abs() / 64).max(2);
         let changed = jumped || offset_ms.abs_diff(self.offset_ms) > tolerance_ms;
         if changed {
@@ -90,7 +99,17 @@ impl Hosts {
 
     /// While the cluster is new, returns the offset that most hosts show, if it is far from
     /// `followed_ns`, the median of the cluster clocks. `heard` has each peer's newest sample.
-    /// spec: time-8
+    ///
+    /// This keeps a host with a wrong clock that starts first from setting the time. It applies in
+    /// a cluster of three or more whose clocks are all under a minute old, when a majority of hosts
+    /// agree within 1 s, and cluster time is more than 1 s from them. Replacing all members within
+    /// a minute triggers the same step, which can free quotas. A corrected clock that is kept
+    /// across a reload counts as a minute old.
+    ///
+    /// The rule is not applied while a peer's age is unknown, or while its newest sample
+    /// contradicts its last report by more than 1 s. Likewise, a tie waits 3 s for members that are
+    /// not yet heard from, or whose age is unknown.
+    // defines: time-8
     pub(super) fn overrule(
         &self,
         followed_ns: i64,
@@ -159,17 +178,23 @@ impl Hosts {
         self.peers.retain(|peer, _| is_known(*peer));
     }
 
-    /// How far cluster time moves towards the hosts in one second: a hundredth of the offset that
-    /// more than half of all `members` see, capped by [`DECAY_MAX_PPM`]. Only the `heard` peers and
-    /// this member have a vote.
+    /// How far cluster time moves towards the hosts in one second.
+    ///
+    /// When a majority of all `members` report that their hosts are more than 20 ms away in the
+    /// same direction, each member slews by a hundredth of that offset per second.
+    /// [`DECAY_MAX_PPM`] caps this at 1%, or 36 s an hour. For example, hosts that are 300 ms ahead
+    /// give 3 ms. A step would free quotas or create debt. The driver logs an offset above 1 s once
+    /// a minute.
+    ///
+    /// Only the `heard` peers and this member have a vote. Unreachable members count as 0.
+    // defines: time-7
     pub(super) fn decay_ns(&self, heard: impl Iterator<Item = u64>, members: usize) -> i64 {
         let reports = heard.filter_map(|peer| self.peers.get(&peer));
-        let mut votes: Vec<i64> = reports
-            .map(|r| r.offset_ms)
-            .chain([self.offset_ms])
-            .collect();
+        let mut votes: Vec<i64> = reports.map(|report| report.offset_ms).collect();
+        votes.push(self.offset_ms);
         votes.resize(votes.len().max(members), 0);
         votes.sort_unstable();
+        // Of the two middle votes take the one nearer to 0, or 0 if their signs differ.
         let agreed_ms = 0.clamp(votes[(votes.len() - 1) / 2], votes[votes.len() / 2]);
         if agreed_ms.unsigned_abs() <= DEAD_BAND_MS {
             return 0;

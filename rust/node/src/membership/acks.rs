@@ -1,15 +1,23 @@
 //! Sequence numbers, acks, round-trip estimation and loss detection on one link.
-//! spec: link-7, link-8, link-9
 //!
-//! At most [`MAX_IN_FLIGHT`] frames await an ack. A frame is lost when one at least
-//! [`LOSS_GAP_FRAMES`] numbers later is acknowledged first, or after a timeout with exponential
-//! backoff. Only frames that request an ack make one due, so acks never trigger acks.
+//! Only frames that request an ack make one due, so acks never trigger acks. The receiver sends the
+//! ack after 25 ms, after 3 ms on a gap, or after 32 such frames, and piggybacks it on any earlier
+//! frame. spec: link-7
+//!
+//! At most [`MAX_IN_FLIGHT`] (64) such frames await an ack. While that window is full, the link's
+//! cursor in the dirty log waits.
+//!
+//! A frame is lost when a frame at least [`LOSS_GAP_FRAMES`] (3) numbers later is acknowledged
+//! first, or after the retransmission timeout of [`Tx::rto_ns`]. Frames themselves are not resent.
+//! Their rows are queued again and sent with their current published counts, unless they have since
+//! been republished.
+// defines: link-8, link-9
 
 use std::collections::VecDeque;
 
 use gabion_wire::Ack;
 
-use crate::frame::Carried;
+use crate::frame::{Carried, Plan};
 use crate::limits::{ACK_EVERY_FRAMES, LOSS_GAP_FRAMES, MAX_IN_FLIGHT, MS, Tunables};
 
 /// A frame that awaits its ack.
@@ -20,6 +28,7 @@ pub(crate) struct Sent {
     pub(crate) carried: Carried,
 }
 
+/// How many of the latest frames have their send times kept.
 const RING: usize = 8;
 
 /// The sending half.
@@ -29,14 +38,17 @@ pub(crate) struct Tx {
     /// Lower numbers were never sent to this peer, so acks for them are ignored.
     first_seq: u64,
     in_flight: VecDeque<Sent>,
-    /// Send times of the latest frames, with or without an ack request, for round-trip samples.
+    /// The (sequence number, send time) of the latest frames, with or without an ack request, for
+    /// round-trip samples.
     ring: [(u64, u64); RING],
     /// Largest sequence number acknowledged.
     pub(crate) acked: u64,
     /// When `acked` last rose.
     pub(crate) acked_at_ns: u64,
+    /// The smoothed round trip, 0 until measured, and its mean deviation.
     pub(crate) srtt_ns: u64,
     rttvar_ns: u64,
+    /// Consecutive timeouts, each of which doubles the next.
     backoff: u32,
 }
 
@@ -75,20 +87,26 @@ impl Tx {
     }
 
     pub(crate) fn is_in_flight(&self, seq: u64) -> bool {
-        self.in_flight.binary_search_by_key(&seq, |s| s.seq).is_ok()
+        self.in_flight
+            .binary_search_by_key(&seq, |sent| sent.seq)
+            .is_ok()
     }
 
     /// Whether part of a digest list, or relayed or repaired rows, are in flight.
     pub(crate) fn relists(&self) -> bool {
-        self.in_flight.iter().any(|s| s.carried.relist)
+        self.in_flight.iter().any(|sent| sent.carried.relist)
     }
 
     pub(crate) fn has_status_in_flight(&self) -> bool {
-        self.in_flight.iter().any(|s| s.carried.status)
+        self.in_flight.iter().any(|sent| sent.carried.status)
     }
 
+    /// Whether registers from before the register log position `up_to` are in flight.
     pub(crate) fn has_registers_in_flight(&self, up_to: u64) -> bool {
-        let mut cursors = self.in_flight.iter().map(|s| s.carried.register_cursor);
+        let mut cursors = self
+            .in_flight
+            .iter()
+            .map(|sent| sent.carried.register_cursor);
         cursors.any(|cursor| cursor.is_some_and(|cursor| cursor < up_to))
     }
 
@@ -108,13 +126,13 @@ impl Tx {
 
     /// The oldest dirty log position in flight.
     pub(crate) fn oldest_range(&self) -> Option<u64> {
-        let ranges = self.in_flight.iter().filter_map(|s| s.carried.range);
+        let ranges = self.in_flight.iter().filter_map(|sent| sent.carried.range);
         ranges.map(|(from, _)| from).min()
     }
 
     /// Whether a dirty log position is in flight.
     pub(crate) fn holds(&self, pos: u64) -> bool {
-        let mut ranges = self.in_flight.iter().filter_map(|s| s.carried.range);
+        let mut ranges = self.in_flight.iter().filter_map(|sent| sent.carried.range);
         ranges.any(|(from, to)| (from..to).contains(&pos))
     }
 
@@ -132,6 +150,7 @@ impl Tx {
         }
     }
 
+    /// Removes the frames that an ack covers or shows to be lost, and samples the round trip.
     pub(crate) fn on_ack(&mut self, ack: &Ack, now_ns: u64) -> Acked {
         let mut out = Acked::default();
         if ack.largest >= self.next_seq || ack.largest < self.first_seq {
@@ -142,36 +161,37 @@ impl Tx {
             self.acked = ack.largest;
             self.acked_at_ns = now_ns;
             self.backoff = 0;
-            if let Some(at) = self.sent_at(ack.largest) {
+            if let Some(sent_ns) = self.sent_at(ack.largest) {
+                // The time for which the peer held the ack back is no part of the round trip.
                 let delay = u64::from(ack.delay_us) * 1_000;
-                let rtt = now_ns.saturating_sub(at).saturating_sub(delay).max(1);
+                let rtt = now_ns.saturating_sub(sent_ns).saturating_sub(delay).max(1);
                 self.measure(rtt);
                 out.rtt_ns = Some(rtt);
             }
         }
-        self.in_flight.retain(|s| {
-            let there = s.seq == ack.largest || covered(ack, s.seq);
-            let lost = !there && s.seq + LOSS_GAP_FRAMES <= ack.largest;
+        self.in_flight.retain(|sent| {
+            let arrived = sent.seq == ack.largest || covered(ack, sent.seq);
+            let lost = !arrived && sent.seq + LOSS_GAP_FRAMES <= ack.largest;
             if lost {
-                out.lost.push(*s);
+                out.lost.push(*sent);
             }
-            !there && !lost
+            !arrived && !lost
         });
         out
     }
 
     /// When a frame was sent, if that is still known.
     fn sent_at(&self, seq: u64) -> Option<u64> {
-        let (latest, at) = self.ring[ring_slot(seq)];
+        let (latest, sent_ns) = self.ring[ring_slot(seq)];
         if latest == seq {
-            return Some(at);
+            return Some(sent_ns);
         }
-        self.in_flight
-            .binary_search_by_key(&seq, |s| s.seq)
-            .ok()
-            .map(|i| self.in_flight[i].at_ns)
+        let index = self.in_flight.binary_search_by_key(&seq, |sent| sent.seq);
+        Some(self.in_flight[index.ok()?].at_ns)
     }
 
+    /// Updates the estimates as TCP does: a sample weighs 1/8 in the round trip, and 1/4 in its
+    /// deviation.
     fn measure(&mut self, rtt: u64) {
         if self.srtt_ns == 0 {
             self.srtt_ns = rtt;
@@ -182,6 +202,9 @@ impl Tx {
         }
     }
 
+    /// The retransmission timeout: the smoothed round trip plus four deviations plus the ack delay,
+    /// clamped to between 60 ms and 1 s. It is 240 ms before the first sample, and doubles with
+    /// each timeout until an ack arrives.
     pub(crate) fn rto_ns(&self, t: &Tunables) -> u64 {
         let base = match self.srtt_ns {
             0 => 4 * t.rto_min_ns,
@@ -193,17 +216,17 @@ impl Tx {
 
     /// When the oldest frame in flight counts as lost.
     pub(crate) fn deadline_ns(&self, t: &Tunables) -> Option<u64> {
-        self.in_flight.front().map(|s| s.at_ns + self.rto_ns(t))
+        self.in_flight
+            .front()
+            .map(|sent| sent.at_ns + self.rto_ns(t))
     }
 
     /// Removes and returns the frames that have timed out, and backs off if there are any.
     pub(crate) fn on_time(&mut self, t: &Tunables, now_ns: u64) -> Vec<Sent> {
         let rto = self.rto_ns(t);
         let mut lost = Vec::new();
-        while self
-            .in_flight
-            .front()
-            .is_some_and(|s| s.at_ns + rto <= now_ns)
+        while let Some(oldest) = self.in_flight.front()
+            && oldest.at_ns + rto <= now_ns
         {
             lost.extend(self.in_flight.pop_front());
         }
@@ -248,7 +271,8 @@ pub(crate) struct Rx {
     pending: u32,
     due_ns: Option<u64>,
     /// Whether any frame has arrived since the last ack.
-    pub(crate) fresh: bool,
+    fresh: bool,
+    /// When the frame with the `largest` sequence number arrived.
     largest_at_ns: u64,
     largest: u64,
     /// When a frame last arrived out of sequence.
@@ -256,6 +280,7 @@ pub(crate) struct Rx {
 }
 
 impl Rx {
+    /// Records a frame, and schedules an ack if it wants one.
     pub(crate) fn received(&mut self, seq: u64, wants_ack: bool, now_ns: u64, t: &Tunables) {
         let gap = self.largest > 0 && seq != self.largest + 1;
         if gap {
@@ -289,12 +314,18 @@ impl Rx {
     /// Whether a frame arrived out of sequence in the last `within_ns`.
     pub(crate) fn gap_within(&self, now_ns: u64, within_ns: u64) -> bool {
         self.gap_at_ns
-            .is_some_and(|at| now_ns.saturating_sub(at) <= within_ns)
+            .is_some_and(|gap_ns| now_ns.saturating_sub(gap_ns) <= within_ns)
     }
 
-    /// Whether any frame awaits an ack.
-    pub(crate) fn is_owed(&self) -> bool {
-        self.pending > 0
+    /// Whether a planned frame gets an ack: if one is due, or can be piggybacked.
+    pub(crate) fn adds_ack(&self, plan: &Plan, now_ns: u64) -> bool {
+        // Frames that requested no ack get one in the next keepalive, as a round-trip sample.
+        let may_piggyback = if plan.keepalive {
+            self.fresh
+        } else {
+            self.pending > 0
+        };
+        self.is_due(now_ns) || (may_piggyback && !plan.is_empty())
     }
 
     pub(crate) fn is_due(&self, now_ns: u64) -> bool {

@@ -1,5 +1,10 @@
-//! What one link knows of its detour: whether frames arrive only through a relay, in either
-//! direction. spec: link-21
+//! What one link knows of its *detour*: whether frames arrive only through a third member, the
+//! relay, in either direction. spec: link-21
+//!
+//! While the direct path seems broken, the node also sends a copy of each frame through a relay, in
+//! an envelope (see `node/detours.rs`). Only the receiver can tell that direct frames are missing,
+//! so each envelope says for how long its sender wants copies in return. A frame that is too large
+//! for one envelope travels in two halves, which are joined here.
 
 use std::collections::VecDeque;
 
@@ -25,6 +30,7 @@ pub(crate) struct Detour {
     wanted_until_ns: u64,
     /// Selects the relay. It advances while the peer does not answer.
     pub(crate) turn: usize,
+    /// Halves of frames that wait for their other half, oldest first.
     halves: VecDeque<(Piece, Vec<u8>)>,
 }
 
@@ -58,14 +64,14 @@ impl Detour {
             Piece::First(seq) => Piece::Second(seq),
             Piece::Second(seq) => Piece::First(seq),
         };
-        let Some(at) = self.halves.iter().position(|(half, _)| *half == wanted) else {
+        let Some(index) = self.halves.iter().position(|(half, _)| *half == wanted) else {
             if self.halves.len() == HALVES_MAX {
                 self.halves.pop_front();
             }
             self.halves.push_back((piece, bytes));
             return None;
         };
-        let (_, other) = self.halves.remove(at)?;
+        let (_, other) = self.halves.remove(index)?;
         match piece {
             Piece::First(_) => Some([bytes, other].concat()),
             _ => Some([other, bytes].concat()),
@@ -81,6 +87,7 @@ impl Link {
         self.misses_keepalive(now_ns, t) || (self.wants_hello() && repeats_hello)
     }
 
+    /// Whether the peer has been silent for 1.5 keepalive intervals.
     fn misses_keepalive(&self, now_ns: u64, t: &Tunables) -> bool {
         self.up && now_ns > self.last_in_ns + t.idle_heartbeat_ns * self.slow * 3 / 2
     }

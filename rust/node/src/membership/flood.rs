@@ -1,9 +1,14 @@
-//! Rate-limits frames from unverified sessions, and replies to unknown senders. spec: link-15
+//! Rate-limits frames from unverified sessions, and replies to unknown senders.
 //!
-//! The limits apply before the signature is checked or more than the header is parsed. Sources are
-//! hashed by address into [`STRANGER_SOURCES`] budgets, so a flood can delay the handshake of a
-//! peer whose budget it shares. Sources outside the peer set (unlisted) also share one further
-//! budget, which caps their total.
+//! Checking a signature and parsing a frame cost CPU, so the limits apply as soon as the header is
+//! read. Each source may send 200 introductions or other unverified frames per second. Sources are
+//! hashed by address into [`STRANGER_SOURCES`] (256) budgets, so a flood can delay the handshake of
+//! a peer whose budget it shares. Sources outside the peer set (unlisted) also share one further
+//! budget of 2,000 per second, which caps their total. The excess is dropped and counted
+//! (`refused_strangers`).
+//!
+//! Verified sessions are exempt, because spoofing one requires its 64-bit incarnation.
+// defines: link-15
 
 use std::net::SocketAddr;
 
@@ -81,8 +86,8 @@ impl Flood {
     pub(crate) fn admits(&mut self, from: SocketAddr, listed: bool, now_ns: u64) -> bool {
         let hash = address_hash(from);
         // Reduce before converting: with a 32-bit usize, all sources would otherwise map to 0.
-        let at = usize::try_from((hash ^ (hash >> 32)) % STRANGER_SOURCES as u64).unwrap_or(0);
-        let Some(source) = self.sources.get_mut(at) else {
+        let index = usize::try_from((hash ^ (hash >> 32)) % STRANGER_SOURCES as u64).unwrap_or(0);
+        let Some(source) = self.sources.get_mut(index) else {
             return false;
         };
         if !source.take(now_ns) {

@@ -1,7 +1,19 @@
-//! The envelope of frames: checks those that arrive, and writes headers, hellos and acks.
+//! The outer layer of frames: checks those that arrive, and writes headers, hellos and acks.
+//!
+//! A frame is either an *introduction*, which has only a hello and is outside the link's sequence,
+//! or a *sequenced* frame of a verified session. A verified session's frames are recognised by
+//! (node, incarnation, session) from any source address, and replies go to the link's address. If
+//! two addresses reach one member, the second is unused until the first goes down.
 //!
 //! The checks run in the order length, cluster, source, rate limit, signature, decoding, session,
-//! replay. A frame that fails one changes no count. spec: link-4, link-6
+//! replay. A frame that fails one changes no count, and only increments a statistic.
+//!
+//! Without authentication, a blindly spoofed hello with the right cluster tag costs one reply and a
+//! provisional link for 5 s. Other spoofed frames have no effect unless they carry a member's
+//! incarnation and session. An attacker who can observe traffic or join the cluster can raise
+//! counts and so deny requests, which is why operators must configure keys or keep the port
+//! private.
+// defines: link-6
 
 use std::net::SocketAddr;
 
@@ -15,16 +27,16 @@ use crate::frame::{KEEPALIVE_EARLY_PART, Plan};
 use crate::membership::Membership;
 
 impl Membership {
-    /// Makes the frame a keepalive if one is due, or nearly due and the frame is sent anyway.
-    /// spec: link-11
+    /// Makes the frame a keepalive if one is due, or nearly due and the frame is sent anyway. A
+    /// member that `forwards` sends keepalives less often. spec: link-11
     pub(crate) fn plan_keepalive(
         &mut self,
-        at: usize,
+        link_id: usize,
         forwards: bool,
         plan: &mut Plan,
         cx: &Context,
     ) {
-        let Some(link) = self.links.get_mut(at) else {
+        let Some(link) = self.links.get_mut(link_id) else {
             return;
         };
         let now = cx.now.mono_ns;
@@ -48,22 +60,22 @@ impl Membership {
         bytes: &'b [u8],
         cx: &mut Context,
     ) -> Result<Option<(usize, Frame<'b>)>, WireError> {
-        let h = peek_header(bytes)?;
-        h.check_cluster(self.cluster)?;
-        if h.node == cx.me.node && h.incarnation == cx.me.incarnation {
+        let header = peek_header(bytes)?;
+        header.check_cluster(self.cluster)?;
+        if header.node == cx.me.node && header.incarnation == cx.me.incarnation {
             return Err(WireError::OwnNode);
         }
-        let known = self.links.find(from, &h);
+        let known = self.links.find(from, &header);
         if known.is_none() && !cx.t.accept_unknown_sources {
             return Err(WireError::UnknownSource);
         }
         // Free checks come first, so that they do not use up the budget for unverified frames.
-        match (h.is_signed(), self.keys.is_some()) {
+        match (header.is_signed(), self.keys.is_some()) {
             (false, true) => return Err(WireError::NotSigned),
             (true, false) => return Err(WireError::UnexpectedSignature),
             _ => {}
         }
-        if !self.is_proven(&h) && !self.admits_unverified(from, known, cx) {
+        if !self.is_proven(&header) && !self.admits_unverified(from, known, cx) {
             cx.stats.refused_strangers += 1;
             return Ok(None);
         }
@@ -77,22 +89,22 @@ impl Membership {
         let frame = decode(bytes)?;
         Ok(known
             .or_else(|| self.provisional(from, cx))
-            .map(|at| (at, frame)))
+            .map(|link_id| (link_id, frame)))
     }
 
     /// Accepts a sequenced frame if it comes from the link's verified session and is not a replay.
     pub(crate) fn accept(
         &mut self,
-        at: usize,
-        h: &Header,
+        link_id: usize,
+        header: &Header,
         len: usize,
         cx: &mut Context,
     ) -> Result<bool, WireError> {
         let now = cx.now.mono_ns;
-        let Some(link) = self.links.get_mut(at) else {
+        let Some(link) = self.links.get_mut(link_id) else {
             return Ok(false);
         };
-        if !link.is_peer(h.node, h.incarnation, h.session) {
+        if !link.is_peer(header.node, header.incarnation, header.session) {
             // One side has restarted and this session is unverified, so start a handshake.
             link.handshake.unproven_in += len as u64;
             if now >= link.handshake.replied_ns + cx.t.hello_min_ns / 2 {
@@ -104,25 +116,25 @@ impl Membership {
         let Some(peer) = link.peer.as_mut() else {
             return Ok(false);
         };
-        peer.window.accept(h)?;
-        link.rx.received(h.seq, h.wants_ack(), now, &cx.t);
-        self.heard(at, cx);
+        peer.window.accept(header)?;
+        link.rx.received(header.seq, header.wants_ack(), now, &cx.t);
+        self.heard(link_id, cx);
         Ok(true)
     }
 
     /// Whether a frame claims to belong to a verified session. The signature confirms the claim.
     /// Without keys, only someone who has seen the session's frames can make it.
-    fn is_proven(&self, h: &Header) -> bool {
+    fn is_proven(&self, header: &Header) -> bool {
         let name = Origin {
-            node: h.node,
-            incarnation: h.incarnation,
+            node: header.node,
+            incarnation: header.incarnation,
         };
-        !h.is_introduction() && self.links.of_session(name, h.session).is_some()
+        !header.is_introduction() && self.links.of_session(name, header.session).is_some()
     }
 
     /// Applies the rate limit for unverified frames. spec: link-15
     fn admits_unverified(&mut self, from: SocketAddr, known: Option<usize>, cx: &Context) -> bool {
-        let link = known.and_then(|at| self.links.get(at));
+        let link = known.and_then(|link_id| self.links.get(link_id));
         let listed = link.is_some_and(|link| link.configured);
         self.flood.admits(from, listed, cx.now.mono_ns)
     }
@@ -139,22 +151,24 @@ impl Membership {
         }
     }
 
-    /// Writes a hello, echoing the peer's nonce, if one is due. spec: link-2
+    /// Writes a hello, echoing the peer's nonce, if one is due: periodically with backoff while a
+    /// configured peer does not answer, or in reply to the peer's. spec: link-2
     pub(crate) fn write_hello(
         &mut self,
-        at: usize,
+        link_id: usize,
         buf: &mut [u8],
         rng: &mut dyn FnMut() -> u64,
         cx: &mut Context,
     ) -> Option<usize> {
         let now = cx.now.mono_ns;
-        let link = self.links.get(at)?;
+        let link = self.links.get(link_id)?;
         let timed = link.wants_hello() && now >= link.handshake.hello_next_ns && !cx.leaving;
-        if !timed && (!link.handshake.hello_owed || !self.may_reply(at, cx)) {
+        if !timed && (!link.handshake.hello_owed || !self.may_reply(link_id, cx)) {
             return None;
         }
         let header = self.header(1, FLAG_INTRODUCTION, cx);
-        let link = self.links.get_mut(at)?;
+        let link = self.links.get_mut(link_id)?;
+        // A nonce of 0 means that none has been drawn.
         while link.handshake.my_nonce == 0 {
             link.handshake.my_nonce = rng();
         }
@@ -166,6 +180,7 @@ impl Membership {
         link.handshake.hello_owed = false;
         link.handshake.replied_ns = now;
         link.handshake.echoed = link.handshake.peer_nonce;
+        // The receiver's session may be unknown, so an introduction's signature is not bound to it.
         let auth = self.keys.as_ref().map(|ring| Auth {
             ring,
             receiver: Receiver::UNKNOWN,
@@ -188,13 +203,13 @@ impl Membership {
     /// Writes the header of a link's next sequenced frame, and its ack.
     pub(crate) fn begin_frame<'b>(
         &'b self,
-        at: usize,
+        link_id: usize,
         plan: &Plan,
         flags: u8,
         buf: &'b mut [u8],
         cx: &Context,
     ) -> Option<FrameWriter<'b>> {
-        let link = self.links.get(at)?;
+        let link = self.links.get(link_id)?;
         let peer = link.peer.as_ref()?;
         let flags = flags | if plan.wants_ack() { FLAG_WANT_ACK } else { 0 };
         let receiver = Receiver {

@@ -1,5 +1,12 @@
 //! The state of one link: the peer at an address, its handshake, acks, status and liveness.
-//! spec: link-1
+//!
+//! A *link* is the state for one peer address, and every configured address has one. The link
+//! outlives the processes that answer there: its [`Peer`] is the session that was last verified at
+//! the address. Replication and repair keep their own state for each link, under the link's id.
+//!
+//! A link's health has several levels. It is *up* while a verified peer is heard, *confirmed* once
+//! that peer has acknowledged a frame, and *caught up* once neither side lacks earlier counts.
+// defines: link-1
 
 use std::net::SocketAddr;
 
@@ -22,14 +29,17 @@ pub(crate) const REPLY_GAP_NS: u64 = 2 * MS;
 /// The state of the nonce exchange on one link. spec: link-2
 #[derive(Debug, Default)]
 pub(super) struct Handshake {
+    /// The nonce that the peer must echo; 0 until one is drawn.
     pub(super) my_nonce: u64,
     pub(super) peer_nonce: Option<u64>,
     /// The peer's nonce that this member last echoed.
     pub(super) echoed: Option<u64>,
     /// Whether a hello is due in reply.
     pub(super) hello_owed: bool,
+    /// When the next periodic hello is due, and the wait after that, which doubles.
     pub(super) hello_next_ns: u64,
     pub(super) hello_wait_ns: u64,
+    /// When the last hello was sent.
     pub(super) replied_ns: u64,
     /// Unverified bytes received and sent, which limit amplification.
     pub(super) unproven_in: u64,
@@ -55,6 +65,7 @@ pub(super) struct Relaying {
     pub(super) relay_of: Vec<Origin>,
     /// The members that the peer cannot reach, as node ids or address hashes. spec: link-12
     pub(super) unreached: Vec<u64>,
+    /// When the peer announced them.
     pub(super) unreached_ns: u64,
     /// The last keepalive listed unreachable peers, so an empty list must follow once.
     pub(super) announced_unreached: bool,
@@ -74,10 +85,12 @@ impl Relaying {
 /// Both directions of the status exchange on one link.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
+    /// Whether this member's status must be sent.
     pub(super) owed: bool,
+    /// The peer's latest status, and the sequence number of its frame.
     pub(super) received: Option<Status>,
     pub(super) received_seq: u64,
-    /// The digests that came with that status.
+    /// The digests of the peer's lookups, which came with that status.
     pub(crate) lookups: Vec<gabion_wire::internal::LookupDigest>,
 }
 
@@ -121,10 +134,12 @@ pub(crate) struct Peer {
     pub(super) window: ReplayWindow,
     /// Its nonce when it was verified. A different nonce may mean a different process.
     pub(super) nonce: Option<u64>,
+    /// When the link last came up.
     pub(super) since_ns: u64,
 }
 
-/// The latest sign of whether a member runs at an address. The later sign wins. spec: use-15
+/// The latest sign of whether a member runs at an address, from which a usage export learns that an
+/// unreachable peer has no further counts. The derived order makes the later sign win. spec: use-15
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Presence {
     /// In cluster time.
@@ -167,6 +182,7 @@ pub(crate) struct Link {
     pub(super) left: bool,
     /// Another link leads to the same member, so this one is unused.
     pub(super) alias_of: Option<usize>,
+    /// When the last valid frame arrived.
     pub(super) last_in_ns: u64,
     pub(super) rx: Rx,
     pub(super) tx: Tx,
@@ -255,6 +271,8 @@ impl Link {
         self.alias_of.is_some()
     }
 
+    /// Whether this member has sent its own leave message. For the peer's, see
+    /// [`Link::has_departed`].
     pub(crate) fn has_left(&self) -> bool {
         self.left
     }
@@ -350,6 +368,7 @@ impl Link {
         acked
     }
 
+    /// Records a frame that was just written.
     pub(crate) fn sent(&mut self, plan: &Plan, carried: Carried, now_ns: u64) {
         if plan.ack {
             self.rx.acked();
@@ -370,6 +389,7 @@ impl Link {
             soonest = soonest.min(hello.hello_next_ns);
         }
         if self.up {
+            // A member that is leaving sends its last frames at once.
             let keepalive_ns = if cx.leaving {
                 now
             } else {
@@ -394,16 +414,29 @@ impl Link {
     }
 
     pub(crate) fn origin(&self) -> Option<Origin> {
-        self.peer.as_ref().map(|p| p.origin)
+        self.peer.as_ref().map(|peer| peer.origin)
+    }
+
+    /// The peer's node id, once verified.
+    pub(crate) fn node(&self) -> Option<u64> {
+        self.origin().map(|origin| origin.node)
+    }
+
+    /// The release number in the peer's status, which is 0 up to release 0.2.
+    pub(crate) fn release(&self) -> Option<u8> {
+        self.status.peer().map(Status::release)
+    }
+
+    /// Forgets which limiters the peer has, since it lists them again after a restart or a reload.
+    pub(super) fn forget_limiters(&mut self) {
+        self.differences = Differences::default();
+        self.enforces = Vec::new();
     }
 
     /// Whether the peer has acknowledged a frame, or the link came up, within the last 2.5
     /// keepalive intervals plus the longest retransmission timeout.
     pub(crate) fn hears_us(&self, now_ns: u64, t: &Tunables) -> bool {
-        let since = self
-            .tx
-            .acked_at_ns
-            .max(self.peer.as_ref().map_or(0, |p| p.since_ns));
+        let since = self.tx.acked_at_ns.max(self.up_since_ns().unwrap_or(0));
         now_ns.saturating_sub(since) < t.idle_heartbeat_ns * self.slow * 5 / 2 + t.rto_max_ns
     }
 

@@ -1,5 +1,8 @@
-//! The table of links, with lookups by index, by address and by verified session. It also rotates
-//! which link sends next, and tracks the highest sequence number used. spec: link-1, link-3
+//! The table of links, with lookups by index, by address and by verified session.
+//!
+//! The table also rotates which link sends next, and tracks the highest sequence number used on any
+//! link. A new link starts above that number, so that a peer which remembers an earlier link does
+//! not take the new frames for replays. spec: link-3
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,6 +14,7 @@ use crate::membership::link::{Link, Peer};
 
 #[derive(Debug, Default)]
 pub(crate) struct Links {
+    /// Indexed by link id. The ids of removed links are reused.
     slots: Vec<Option<Link>>,
     by_address: BTreeMap<SocketAddr, usize>,
     by_session: BTreeMap<(Origin, u32), usize>,
@@ -32,16 +36,37 @@ impl Links {
         self.slots.len()
     }
 
-    pub(crate) fn get(&self, at: usize) -> Option<&Link> {
-        self.slots.get(at)?.as_ref()
+    pub(crate) fn get(&self, link_id: usize) -> Option<&Link> {
+        self.slots.get(link_id)?.as_ref()
     }
 
-    pub(crate) fn get_mut(&mut self, at: usize) -> Option<&mut Link> {
-        self.slots.get_mut(at)?.as_mut()
+    pub(crate) fn get_mut(&mut self, link_id: usize) -> Option<&mut Link> {
+        self.slots.get_mut(link_id)?.as_mut()
+    }
+
+    /// A link that may send frames, because it is no alias and has not sent its leave message.
+    pub(crate) fn sender(&self, link_id: usize) -> Option<&Link> {
+        self.get(link_id)
+            .filter(|link| !link.is_alias() && !link.left)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Link> {
         self.slots.iter().filter_map(Option::as_ref)
+    }
+
+    /// One link per member: all but the unused second addresses (aliases).
+    pub(crate) fn primary(&self) -> impl Iterator<Item = &Link> {
+        self.iter().filter(|link| !link.is_alias())
+    }
+
+    /// The primary links that are up.
+    pub(crate) fn live(&self) -> impl Iterator<Item = &Link> {
+        self.primary().filter(|link| link.up)
+    }
+
+    /// The primary links whose peers count as members, because they are configured or up.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Link> {
+        self.primary().filter(|link| link.configured || link.up)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Link> {
@@ -63,42 +88,42 @@ impl Links {
             incarnation: header.incarnation,
         };
         self.of_session(origin, header.session).or_else(|| {
-            let at = self.at_address(from)?;
-            Some(self.get(at)?.alias_of.unwrap_or(at))
+            let link_id = self.at_address(from)?;
+            Some(self.get(link_id)?.alias_of.unwrap_or(link_id))
         })
     }
 
     pub(super) fn insert(&mut self, mut link: Link) -> usize {
-        let at = match self.slots.iter().position(Option::is_none) {
+        let link_id = match self.slots.iter().position(Option::is_none) {
             Some(free) => free,
             None => {
                 self.slots.push(None);
                 self.slots.len() - 1
             }
         };
-        self.by_address.insert(link.addr, at);
-        link.id = at;
-        self.slots[at] = Some(link);
-        at
+        self.by_address.insert(link.addr, link_id);
+        link.id = link_id;
+        self.slots[link_id] = Some(link);
+        link_id
     }
 
-    pub(super) fn remove(&mut self, at: usize) {
-        self.set_peer(at, None);
-        if let Some(link) = self.slots[at].take() {
+    pub(super) fn remove(&mut self, link_id: usize) {
+        self.set_peer(link_id, None);
+        if let Some(link) = self.slots[link_id].take() {
             self.by_address.remove(&link.addr);
         }
     }
 
     /// Replaces the verified session of a link.
-    pub(super) fn set_peer(&mut self, at: usize, peer: Option<Peer>) {
-        let Some(link) = &mut self.slots[at] else {
+    pub(super) fn set_peer(&mut self, link_id: usize, peer: Option<Peer>) {
+        let Some(link) = &mut self.slots[link_id] else {
             return;
         };
         if let Some(old) = std::mem::replace(&mut link.peer, peer) {
             self.by_session.remove(&(old.origin, old.session));
         }
         if let Some(new) = &link.peer {
-            self.by_session.insert((new.origin, new.session), at);
+            self.by_session.insert((new.origin, new.session), link_id);
         }
     }
 
@@ -117,9 +142,9 @@ impl Links {
     }
 
     /// A link sent a frame, so the turn passes to the next one unless it `goes_on`.
-    pub(super) fn pass_turn(&mut self, at: usize, goes_on: bool) {
-        self.reserve_seq(self.get(at).map_or(0, |link| link.tx.next_seq - 1));
-        let next = if goes_on { at } else { at + 1 };
+    pub(super) fn pass_turn(&mut self, link_id: usize, goes_on: bool) {
+        self.reserve_seq(self.get(link_id).map_or(0, |link| link.tx.next_seq - 1));
+        let next = if goes_on { link_id } else { link_id + 1 };
         self.turn = next % self.slots.len();
     }
 }

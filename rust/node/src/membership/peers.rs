@@ -1,11 +1,18 @@
 //! The life cycle of links: changes to the peer set, handshakes, and peers going up and down.
-//! spec: link-2 to link-6, link-13
 //!
-//! A session is trusted only after it has echoed a nonce. Until then, replies to its address total
-//! at most [`UNPROVEN_REPLY_FACTOR`] times the bytes received from it. An address in the peer set
-//! also gets periodic hellos, whatever it has sent. When two addresses lead to one member, only one
-//! link is used.
+//! In the handshake, each side sends a hello with a nonce. A session is *verified* (`proven`) once
+//! it has echoed the other side's nonce, which shows that it receives datagrams at that address.
+//! spec: link-2, link-3
+//!
+//! Data from an unverified session is ignored. To prevent amplification, replies to its address
+//! total at most [`UNPROVEN_REPLY_FACTOR`] (3) times the bytes received from it, and all such
+//! addresses outside the peer set together get at most 100 replies per second. An address in the
+//! peer set also gets periodic hellos, whatever it has sent.
+//!
+//! When two addresses lead to one member, only one link is used, and the other is its *alias*.
+// defines: link-4
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use gabion_wire::{Header, Hello, Origin, ReplayWindow, WireError};
@@ -13,6 +20,7 @@ use gabion_wire::{Header, Hello, Origin, ReplayWindow, WireError};
 use crate::api::{Effect, Note};
 use crate::context::Context;
 use crate::limits::{MAX_PEERS, SECOND, UNPROVEN_REPLY_FACTOR};
+use crate::membership::acks::Rx;
 use crate::membership::address::canonical;
 use crate::membership::link::{Link, PROVISIONAL_LIFE_NS, Peer, Presence, REPLY_GAP_NS};
 use crate::membership::{LinkEvent, Membership};
@@ -35,28 +43,26 @@ impl Membership {
             wanted.truncate(MAX_PEERS);
             cx.note(Note::TooManyPeers);
         }
-        for at in 0..self.links.len() {
-            let gone = self
-                .links
-                .get(at)
-                .is_some_and(|l| l.configured && wanted.binary_search(&l.addr).is_err());
-            if gone {
-                self.remove_link(at, cx);
+        for link_id in 0..self.links.len() {
+            if let Some(link) = self.links.get(link_id)
+                && link.configured
+                && wanted.binary_search(&link.addr).is_err()
+            {
+                self.remove_link(link_id, cx);
             }
         }
         for addr in wanted {
-            match self.links.at_address(addr) {
-                Some(at) => {
-                    if let Some(link) = self.links.get_mut(at) {
-                        link.configured = true;
-                    }
-                }
-                None => {
-                    self.add_link(addr, true, cx);
-                }
+            if let Some(link) = self.link_at_address(addr) {
+                link.configured = true;
+            } else {
+                self.add_link(addr, true, cx);
             }
         }
         self.count_peers(cx);
+    }
+
+    fn link_at_address(&mut self, addr: SocketAddr) -> Option<&mut Link> {
+        self.links.get_mut(self.links.at_address(addr)?)
     }
 
     fn add_link(&mut self, addr: SocketAddr, configured: bool, cx: &mut Context) -> usize {
@@ -64,33 +70,45 @@ impl Membership {
         let seq = self.links.unused_seq();
         let link = Link::new(addr, configured, seq, cx.now.mono_ns, &cx.t);
         cx.due.invalidate();
-        let at = self.links.insert(link);
-        self.events.push_back((at, LinkEvent::Added));
-        at
+        let link_id = self.links.insert(link);
+        self.events.push_back((link_id, LinkEvent::Added));
+        link_id
     }
 
-    pub(super) fn remove_link(&mut self, at: usize, cx: &mut Context) {
-        self.link_down(at, cx);
+    pub(super) fn remove_link(&mut self, link_id: usize, cx: &mut Context) {
+        self.link_down(link_id, cx);
         cx.due.invalidate();
-        self.links.remove(at);
-        self.events.push_back((at, LinkEvent::Removed));
-        self.free_aliases(at, cx);
+        self.links.remove(link_id);
+        self.events.push_back((link_id, LinkEvent::Removed));
+        self.free_aliases(link_id, cx);
     }
 
-    /// Reactivates the links that were unused because `at` led to the same member.
-    fn free_aliases(&mut self, at: usize, cx: &Context) {
+    /// Reactivates the links that were unused because `link_id` led to the same member.
+    fn free_aliases(&mut self, link_id: usize, cx: &Context) {
         let now = cx.now.mono_ns;
         let seq = self.links.unused_seq();
-        for link in self.links.iter_mut().filter(|l| l.alias_of == Some(at)) {
+        for link in self
+            .links
+            .iter_mut()
+            .filter(|link| link.alias_of == Some(link_id))
+        {
             link.alias_of = None;
             link.tx.next_seq = seq;
             link.handshake.hello_next_ns = now;
         }
     }
 
-    /// Creates a provisional link for a source outside the peer set, if allowed. spec: link-5
+    /// Creates a *provisional* link for a source outside the peer set, if allowed.
+    ///
+    /// Containers and NAT often change a member's source address, so such sources are accepted.
+    /// There are at most 64 such links, and each is dropped after 5 s unless it is verified.
+    /// Without authentication, anyone who can exchange datagrams with the port and knows the 32-bit
+    /// cluster tag can therefore join. Direct users of this crate can turn off
+    /// `Tunables::accept_unknown_sources`, which drops these frames as `unknown_source`. The
+    /// adapters have no such setting.
+    // defines: link-5
     pub(super) fn provisional(&mut self, from: SocketAddr, cx: &mut Context) -> Option<usize> {
-        let others = self.links.iter().filter(|l| !l.configured).count();
+        let others = self.links.iter().filter(|link| !link.configured).count();
         if !cx.t.accept_unknown_sources || others >= cx.t.max_provisional_links {
             cx.stats.refused_provisional += 1;
             cx.stats.drop_frame(WireError::UnknownSource);
@@ -102,8 +120,8 @@ impl Membership {
     /// Handles a hello: schedules a reply, and verifies the sender if it echoes a nonce.
     pub(crate) fn on_hello(
         &mut self,
-        at: usize,
-        h: &Header,
+        link_id: usize,
+        header: &Header,
         hello: &Hello,
         bytes: usize,
         cx: &mut Context,
@@ -115,19 +133,23 @@ impl Membership {
         let proven = self
             .links
             .iter()
-            .find(|l| l.handshake.my_nonce != 0 && hello.echo == Some(l.handshake.my_nonce))
+            .find(|link| {
+                link.handshake.my_nonce != 0 && hello.echo == Some(link.handshake.my_nonce)
+            })
             .map(Link::id);
         let name = Origin {
-            node: h.node,
-            incarnation: h.incarnation,
+            node: header.node,
+            incarnation: header.incarnation,
         };
-        if let Some(link) = self.links.get_mut(at) {
+        if let Some(link) = self.links.get_mut(link_id) {
             link.handshake.unproven_in += bytes as u64;
             let known = link.handshake.peer_nonce == Some(hello.nonce);
             if !known || !link.up {
                 link.presence = Presence::running(cx);
             }
             link.handshake.peer_nonce = Some(hello.nonce);
+            // Reply while either nonce has yet to be echoed. An echo may be lost, so also reply, at
+            // most every 50 ms, until the peer acknowledges a frame.
             let first = !known || link.handshake.echoed != Some(hello.nonce);
             let again = !link.confirmed && now >= link.handshake.replied_ns + cx.t.hello_min_ns / 2;
             if proven.is_none() || first || again {
@@ -135,25 +157,24 @@ impl Membership {
             }
         }
         if let Some(proved) = proven {
-            self.prove(proved, name, h.session, cx);
+            self.prove(proved, name, header.session, cx);
         }
-        if hello.wants_digests && self.links.get(at).is_some_and(Link::is_up) {
-            self.events.push_back((at, LinkEvent::WantsDigests));
+        if hello.wants_digests && self.links.get(link_id).is_some_and(Link::is_up) {
+            self.events.push_back((link_id, LinkEvent::WantsDigests));
         }
     }
 
     /// Notes that some member runs at an address, although its hello cannot be accepted.
     pub(crate) fn on_refused_hello(&mut self, from: SocketAddr, cx: &Context) {
-        let at = self.links.at_address(canonical(from));
-        if let Some(link) = at.and_then(|at| self.links.get_mut(at)) {
+        if let Some(link) = self.link_at_address(from) {
             link.presence = Presence::running(cx);
         }
     }
 
     /// Notes that a peer has announced its stop, under each of its addresses.
-    pub(super) fn on_stop(&mut self, at: usize, cx: &Context) {
+    pub(super) fn on_stop(&mut self, link_id: usize, cx: &Context) {
         for link in self.links.iter_mut() {
-            if link.id == at || link.alias_of == Some(at) {
+            if link.id == link_id || link.alias_of == Some(link_id) {
                 link.presence = Presence {
                     at_ns: cx.now.cluster_ns,
                     has_stopped: true,
@@ -163,36 +184,31 @@ impl Membership {
     }
 
     /// Installs a newly verified session on a link.
-    fn prove(&mut self, at: usize, name: Origin, session: u32, cx: &mut Context) {
+    fn prove(&mut self, link_id: usize, name: Origin, session: u32, cx: &mut Context) {
         let now = cx.now.mono_ns;
-        let same = self
-            .links
-            .get(at)
-            .is_some_and(|l| l.is_peer(name.node, name.incarnation, session));
-        if same {
-            self.restarted_in_place(at, cx);
-            self.heard(at, cx);
+        if let Some(link) = self.links.get(link_id)
+            && link.is_peer(name.node, name.incarnation, session)
+        {
+            self.restarted_in_place(link_id, cx);
+            self.heard(link_id, cx);
             return;
         }
+        // The session may be known already under another address.
         if let Some(other) = self.links.of_session(name, session)
-            && !self.prefer(at, other, cx)
+            && !self.prefer(link_id, other, cx)
         {
             return;
         }
-        self.link_down(at, cx);
-        self.take_down_same_node(at, name.node, cx);
+        self.link_down(link_id, cx);
+        self.take_down_same_node(link_id, name.node, cx);
         let above = self.links.unused_seq();
-        let Some(link) = self.links.get_mut(at) else {
+        let Some(link) = self.links.get_mut(link_id) else {
             return;
         };
         link.tx.next_seq = link.tx.next_seq.max(above);
-        self.events.push_back((
-            at,
-            LinkEvent::Proven {
-                old: link.origin(),
-                new: name,
-            },
-        ));
+        let old = link.origin();
+        let event = LinkEvent::Proven { old, new: name };
+        self.events.push_back((link_id, event));
         if link.peer.is_some() {
             // Replace the nonce, so that a recorded hello of the previous peer cannot be replayed.
             link.handshake.my_nonce = 0;
@@ -207,24 +223,27 @@ impl Membership {
         };
         link.confirmed = false;
         link.tx.restart();
-        link.rx = crate::membership::acks::Rx::default();
+        link.rx = Rx::default();
         link.relaying.forget_peer();
         link.status = Default::default();
-        link.differences = Default::default();
-        link.enforces = Vec::new();
+        link.forget_limiters();
         link.ordinal = None;
         link.presence = Presence::running(cx);
-        self.links.set_peer(at, Some(peer));
-        self.heard(at, cx);
+        self.links.set_peer(link_id, Some(peer));
+        self.heard(link_id, cx);
     }
 
-    /// Takes down other links to the same node id once a new process is verified. Their addresses
-    /// may now lead to the new process, which would read two links as one sequence. A process that
-    /// is still alive answers the next hello and comes back up. spec: link-16
-    fn take_down_same_node(&mut self, at: usize, node: u64, cx: &mut Context) {
-        for other in (0..self.links.len()).filter(|other| *other != at) {
+    /// Takes down other links to the same node id once a new process is verified.
+    ///
+    /// Their addresses may now lead to the new process. That process would read two links as one
+    /// sequence, and acknowledge one link's frames to the other. For the same reason, the caller
+    /// raises the verified link's sequence above every number used on any link. A process that is
+    /// still alive answers the next hello and comes back up.
+    // defines: link-16
+    fn take_down_same_node(&mut self, link_id: usize, node: u64, cx: &mut Context) {
+        for other in (0..self.links.len()).filter(|other| *other != link_id) {
             let link = self.links.get(other);
-            if link.is_some_and(|l| l.up && l.origin().is_some_and(|o| o.node == node)) {
+            if link.is_some_and(|link| link.up && link.node() == Some(node)) {
                 self.link_down(other, cx);
             }
         }
@@ -232,8 +251,8 @@ impl Membership {
 
     /// Handles a peer with the same incarnation and session but a new nonce. It may be a new
     /// process whose session was not raised, so its sequence numbers start again.
-    fn restarted_in_place(&mut self, at: usize, cx: &mut Context) {
-        let Some(link) = self.links.get_mut(at) else {
+    fn restarted_in_place(&mut self, link_id: usize, cx: &mut Context) {
+        let Some(link) = self.links.get_mut(link_id) else {
             return;
         };
         let nonce = link.handshake.peer_nonce;
@@ -241,23 +260,25 @@ impl Membership {
             return;
         };
         peer.nonce = nonce;
-        link.status.restart();
-        link.differences = Default::default();
-        link.enforces = Vec::new();
-        link.ordinal = None;
         peer.window = ReplayWindow::new(peer.origin.incarnation, peer.session);
-        link.rx = crate::membership::acks::Rx::default();
+        link.status.restart();
+        link.forget_limiters();
+        link.ordinal = None;
+        link.rx = Rx::default();
         link.tx.restart();
         link.confirmed = false;
-        self.take_down(at, true, cx);
-        self.events.push_back((at, LinkEvent::Restarted));
+        self.take_down(link_id, true, cx);
+        self.events.push_back((link_id, LinkEvent::Restarted));
     }
 
     /// Resolves two links that lead to one member. True if `new` takes over from `old`.
+    ///
+    /// A configured link beats a provisional one, and otherwise the old link stays while it is up.
+    /// A provisional link that loses is removed, but a configured one must remain.
     fn prefer(&mut self, new: usize, old: usize, cx: &mut Context) -> bool {
-        let is_new_configured = self.links.get(new).is_some_and(|l| l.configured);
-        let is_old_configured = self.links.get(old).is_some_and(|l| l.configured);
-        let up = self.links.get(old).is_some_and(|l| l.up);
+        let is_new_configured = self.links.get(new).is_some_and(|link| link.configured);
+        let is_old_configured = self.links.get(old).is_some_and(|link| link.configured);
+        let up = self.links.get(old).is_some_and(|link| link.up);
         if (is_new_configured && !is_old_configured) || !up {
             if is_old_configured {
                 self.links.set_peer(old, None);
@@ -278,9 +299,9 @@ impl Membership {
     }
 
     /// Records a valid frame from the verified peer, and brings the link up if it was down.
-    pub(super) fn heard(&mut self, at: usize, cx: &mut Context) {
+    pub(super) fn heard(&mut self, link_id: usize, cx: &mut Context) {
         let now = cx.now.mono_ns;
-        let Some(link) = self.links.get_mut(at) else {
+        let Some(link) = self.links.get_mut(link_id) else {
             return;
         };
         link.last_in_ns = now;
@@ -297,7 +318,8 @@ impl Membership {
         let Some(name) = link.origin() else {
             return;
         };
-        link.keepalive_next_ns = now + cx.t.idle_heartbeat_ns * (1 + at as u64 % link.slow);
+        // With infrequent keepalives, the link id spreads them evenly over their period.
+        link.keepalive_next_ns = now + cx.t.idle_heartbeat_ns * (1 + link_id as u64 % link.slow);
         if let Some(peer) = link.peer.as_mut() {
             peer.since_ns = now;
         }
@@ -307,26 +329,30 @@ impl Membership {
             node: name.node,
             incarnation: name.incarnation,
         });
-        self.events.push_back((at, LinkEvent::Up(name)));
+        self.events.push_back((link_id, LinkEvent::Up(name)));
     }
 
     /// Marks a link as down, because its peer has said that it stops.
-    pub(crate) fn on_leave(&mut self, at: usize, cx: &mut Context) {
-        if let Some(peer) = self.links.get_mut(at).and_then(|link| link.peer.as_mut()) {
+    pub(crate) fn on_leave(&mut self, link_id: usize, cx: &mut Context) {
+        if let Some(peer) = self
+            .links
+            .get_mut(link_id)
+            .and_then(|link| link.peer.as_mut())
+        {
             peer.has_left = true;
         }
-        self.link_down(at, cx);
+        self.link_down(link_id, cx);
     }
 
     /// Marks a link as down, because its peer is silent, replaced or removed.
-    pub(crate) fn link_down(&mut self, at: usize, cx: &mut Context) {
-        self.take_down(at, false, cx);
+    pub(crate) fn link_down(&mut self, link_id: usize, cx: &mut Context) {
+        self.take_down(link_id, false, cx);
     }
 
     /// Whether a hello may be sent in reply. Replies to unverified sources are limited by bytes and
-    /// by rate. spec: link-4
-    pub(super) fn may_reply(&mut self, at: usize, cx: &mut Context) -> bool {
-        let Some(link) = self.links.get_mut(at) else {
+    /// by rate.
+    pub(super) fn may_reply(&mut self, link_id: usize, cx: &mut Context) -> bool {
+        let Some(link) = self.links.get_mut(link_id) else {
             return false;
         };
         let now = cx.now.mono_ns;
@@ -338,8 +364,7 @@ impl Membership {
         }
         let within = link.handshake.unproven_out + HELLO_FRAME_BYTES
             <= UNPROVEN_REPLY_FACTOR * link.handshake.unproven_in;
-        let free = link.configured;
-        if !within || (!free && !self.flood.take_reply(now)) {
+        if !within || (!link.configured && !self.flood.take_reply(now)) {
             link.handshake.hello_owed = false;
             cx.stats.refused_replies += 1;
             return false;
@@ -351,24 +376,24 @@ impl Membership {
     pub(crate) fn links_on_time(&mut self, cx: &mut Context) {
         let now = cx.now.mono_ns;
         let mut from = 0;
-        while let Some(at) = cx.due.next(from, self.links.len(), now) {
-            from = at + 1;
-            let Some(link) = self.links.get_mut(at) else {
+        while let Some(link_id) = cx.due.next(from, self.links.len(), now) {
+            from = link_id + 1;
+            let Some(link) = self.links.get_mut(link_id) else {
                 continue;
             };
             let silent = now.saturating_sub(link.last_in_ns);
             if !link.configured && !link.up && silent >= PROVISIONAL_LIFE_NS {
-                self.remove_link(at, cx);
+                self.remove_link(link_id, cx);
                 continue;
             }
             if link.up && silent >= cx.t.peer_timeout_ns * link.slow {
-                self.link_down(at, cx);
+                self.link_down(link_id, cx);
                 continue;
             }
             let lost = link.tx.on_time(&cx.t, now);
             if !lost.is_empty() {
                 cx.stats.rto_expired += 1;
-                self.events.push_back((at, LinkEvent::TimedOut(lost)));
+                self.events.push_back((link_id, LinkEvent::TimedOut(lost)));
             }
         }
     }
@@ -376,33 +401,31 @@ impl Membership {
     /// Whether a peer has been up for a while and was heard recently.
     pub(super) fn is_settled(link: &Link, cx: &Context) -> bool {
         let now = cx.now.mono_ns;
-        let since = link.peer.as_ref().map_or(now, |p| p.since_ns);
+        let since = link.up_since_ns().unwrap_or(now);
         link.up
             && now.saturating_sub(link.last_in_ns) < DUPLICATE_AFTER_NS
             && now.saturating_sub(since) >= DUPLICATE_AFTER_NS
     }
 
-    /// Warns about live members that share a node id. spec: link-13
+    /// Warns about live members that share a node id. Their incarnations differ, so both are
+    /// counted. Only settled links are compared, since a restart briefly shows one id twice.
+    /// spec: link-13
     pub(crate) fn find_duplicates(&mut self, cx: &mut Context) {
-        let mut seen: std::collections::BTreeMap<u64, u64> =
-            [(cx.me.node, cx.me.incarnation)].into();
-        let mut found = Vec::new();
-        for link in self.links.iter().filter(|l| Self::is_settled(l, cx)) {
-            let Some(o) = link.origin() else { continue };
-            if *seen.entry(o.node).or_insert(o.incarnation) != o.incarnation {
-                found.push(Note::DuplicateNode {
-                    node: o.node,
-                    addr: link.addr,
-                });
+        let mut seen = BTreeMap::from([(cx.me.node, cx.me.incarnation)]);
+        for link in self.links.iter() {
+            if Self::is_settled(link, cx)
+                && let Some(Origin { node, incarnation }) = link.origin()
+                && *seen.entry(node).or_insert(incarnation) != incarnation
+            {
+                let addr = link.addr;
+                cx.note(Note::DuplicateNode { node, addr });
             }
-        }
-        for note in found {
-            cx.note(note);
         }
     }
 
-    fn take_down(&mut self, at: usize, restarts: bool, cx: &mut Context) {
-        let Some(link) = self.links.get_mut(at) else {
+    /// Marks a link as down and starts its hellos again. `restarts` is as in [`LinkEvent::Down`].
+    fn take_down(&mut self, link_id: usize, restarts: bool, cx: &mut Context) {
+        let Some(link) = self.links.get_mut(link_id) else {
             return;
         };
         if !link.up {
@@ -417,19 +440,17 @@ impl Membership {
         link.tx.forget();
         link.sparse = false;
         let addr = link.addr;
-        let node = link.origin().map_or(0, |o| o.node);
-        self.free_aliases(at, cx);
+        let node = link.node().unwrap_or(0);
+        self.free_aliases(link_id, cx);
         self.count_peers(cx);
-        let was_last = self.links.iter().all(|l| !l.up);
-        self.events.push_back((
-            at,
-            LinkEvent::Down {
-                node,
-                in_flight,
-                restarts,
-                was_last,
-            },
-        ));
+        let was_last = self.links.iter().all(|link| !link.up);
+        let event = LinkEvent::Down {
+            node,
+            in_flight,
+            restarts,
+            was_last,
+        };
+        self.events.push_back((link_id, event));
         cx.effect(Effect::PeerDown { addr, node });
     }
 }

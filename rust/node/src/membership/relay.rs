@@ -24,7 +24,7 @@ const ANNOUNCED_FOR_NS: u64 = 4 * SECOND;
 
 /// Whether an announced name, a node id or an address hash, refers to this link's peer.
 fn refers_to(link: &Link, name: u64) -> bool {
-    name == address_hash(link.addr) || link.origin().is_some_and(|o| o.node == name)
+    name == address_hash(link.addr) || link.node() == Some(name)
 }
 
 /// Whether a link's peer has recently announced peers that it cannot reach.
@@ -36,46 +36,40 @@ fn has_announced(link: &Link, now_ns: u64) -> bool {
 
 /// Whether a link's peer has recently announced that it cannot reach the peer of `other`.
 fn cannot_reach(link: &Link, other: &Link, now_ns: u64) -> bool {
-    has_announced(link, now_ns)
-        && link
-            .relaying
-            .unreached
-            .iter()
-            .any(|name| refers_to(other, *name))
+    let mut names = link.relaying.unreached.iter();
+    has_announced(link, now_ns) && names.any(|name| refers_to(other, *name))
 }
 
 impl Membership {
     /// The configured peers with which this member lacks two-way contact.
     fn unreached(&self, cx: &Context) -> Vec<u64> {
         let now = cx.now.mono_ns;
-
         self.links
-            .iter()
-            .filter(|l| l.configured && l.alias_of.is_none())
-            .filter(|l| now >= l.created_ns + UNREACHED_AFTER_NS)
-            .filter(|l| {
-                let timed_out = l.tx.time_outs() >= UNREACHED_TIME_OUTS;
-                !l.up || timed_out || !l.hears_us(now, &cx.t)
+            .primary()
+            .filter(|link| link.configured && now >= link.created_ns + UNREACHED_AFTER_NS)
+            .filter(|link| {
+                let timed_out = link.tx.time_outs() >= UNREACHED_TIME_OUTS;
+                !link.up || timed_out || !link.hears_us(now, &cx.t)
             })
-            .map(|l| l.origin().map_or_else(|| address_hash(l.addr), |o| o.node))
+            .map(|link| link.node().unwrap_or_else(|| address_hash(link.addr)))
             .take(MAX_UNREACHED)
             .collect()
     }
 
     /// Recomputes the unreachable peers, and announces new ones immediately.
     pub(crate) fn renew_unreached(&mut self, forwards: bool, cx: &mut Context) {
+        // Forwarded updates find their own way around a broken link. spec: dis-10
         let unreached = if forwards {
             Vec::new()
         } else {
             self.unreached(cx)
-        }; // spec: dis-10
-
+        };
         let has_new = unreached.iter().any(|n| !self.relays.unreached.contains(n));
         self.relays.unreached = unreached;
         if has_new {
             let now = cx.now.mono_ns;
             cx.due.invalidate();
-            for link in self.links.iter_mut().filter(|l| l.up) {
+            for link in self.links.iter_mut().filter(|link| link.up) {
                 link.keepalive_next_ns = now;
             }
         }
@@ -86,21 +80,24 @@ impl Membership {
         let now = cx.now.mono_ns;
         self.links
             .iter()
-            .filter(|l| l.up && l.hears_us(now, &cx.t))
-            .filter(|l| l.origin().is_some_and(|o| o.node < cx.me.node))
-            .filter(|l| !std::ptr::eq(*l, target) && !cannot_reach(l, target, now))
-            .any(|l| {
-                !std::ptr::eq(l, origin)
-                    && !cannot_reach(l, origin, now)
-                    && !cannot_reach(origin, l, now)
+            .filter(|link| link.up && link.hears_us(now, &cx.t))
+            .filter(|link| link.node().is_some_and(|node| node < cx.me.node))
+            .filter(|link| link.id != target.id && !cannot_reach(link, target, now))
+            .any(|link| {
+                link.id != origin.id
+                    && !cannot_reach(link, origin, now)
+                    && !cannot_reach(origin, link, now)
             })
     }
 
     /// Recomputes which origins this member relays to each peer.
     pub(crate) fn choose_relays(&mut self, cx: &mut Context) {
         let now = cx.now.mono_ns;
-        let any_announced = self.links.iter().any(|l| has_announced(l, now));
-        let relaying = self.links.iter().any(|l| !l.relaying.relay_of.is_empty());
+        let any_announced = self.links.iter().any(|link| has_announced(link, now));
+        let relaying = self
+            .links
+            .iter()
+            .any(|link| !link.relaying.relay_of.is_empty());
         if !any_announced && !relaying {
             return;
         }
@@ -114,7 +111,9 @@ impl Membership {
             let wanted: Vec<_> = self
                 .links
                 .iter()
-                .filter(|l| cannot_reach(l, target, now) && !self.has_lower_relay(l, target, cx))
+                .filter(|link| {
+                    cannot_reach(link, target, now) && !self.has_lower_relay(link, target, cx)
+                })
                 .filter_map(Link::origin)
                 .collect();
             let Some(link) = self.links.get_mut(to) else {
@@ -129,7 +128,10 @@ impl Membership {
                 }
             }
         }
-        let relaying = self.links.iter().any(|l| !l.relaying.relay_of.is_empty());
+        let relaying = self
+            .links
+            .iter()
+            .any(|link| !link.relaying.relay_of.is_empty());
         self.relays.active = relaying;
     }
 
@@ -137,24 +139,20 @@ impl Membership {
     /// heard only through a relay.
     pub(crate) fn find_one_way(&mut self, cx: &mut Context) {
         let now = cx.now.mono_ns;
-        let notes: Vec<Note> = self
-            .links
-            .iter()
-            .filter(|l| l.up && l.configured)
-            .filter(|l| !l.hears_us(now, &cx.t) || l.depends_on_relay())
-            // A peer that has died is silent too, and is up until its timeout.
-            .filter(|l| now < l.last_in_ns() + 2 * crate::limits::SECOND)
-            .map(|l| Note::OneWay { addr: l.addr })
-            .collect();
-        for note in notes {
-            cx.note(note);
+        for link in self.links.iter().filter(|link| link.up && link.configured) {
+            // A peer that has died sends no acks either, and is up until its timeout.
+            let is_heard = now < link.last_in_ns + 2 * SECOND;
+            if is_heard && (!link.hears_us(now, &cx.t) || link.depends_on_relay()) {
+                cx.note(Note::OneWay { addr: link.addr });
+            }
         }
     }
 
-    pub(crate) fn on_heard(&mut self, at: usize, heard: &Heard<'_>, cx: &mut Context) {
+    /// Handles a peer's list of members. If they are `silent`, they are those that it cannot reach.
+    pub(crate) fn on_heard(&mut self, link_id: usize, heard: &Heard<'_>, cx: &mut Context) {
         let now = cx.now.mono_ns;
         if heard.silent
-            && let Some(link) = self.links.get_mut(at)
+            && let Some(link) = self.links.get_mut(link_id)
         {
             link.relaying.unreached = heard.ids.take(MAX_UNREACHED).collect();
             link.relaying.unreached_ns = now;
@@ -169,26 +167,27 @@ impl Membership {
         }
         self.links
             .iter()
-            .filter(|l| l.id != from && l.relays(origin))
+            .filter(|link| link.id != from && link.relays(origin))
             .map(Link::id)
             .collect()
     }
 
     /// Whether a link's peer has just stopped acknowledging.
-    pub(crate) fn became_unreached(&self, at: usize) -> bool {
+    pub(crate) fn became_unreached(&self, link_id: usize) -> bool {
         self.links
-            .get(at)
-            .is_some_and(|l| l.tx.time_outs() == UNREACHED_TIME_OUTS)
+            .get(link_id)
+            .is_some_and(|link| link.tx.time_outs() == UNREACHED_TIME_OUTS)
     }
 
     /// Adds this member's unreachable peers and its ordinal to a keepalive.
-    pub(crate) fn plan_reach(&mut self, at: usize, plan: &mut Plan) {
-        let Some(link) = self.links.get_mut(at) else {
+    pub(crate) fn plan_reach(&mut self, link_id: usize, plan: &mut Plan) {
+        let Some(link) = self.links.get_mut(link_id) else {
             return;
         };
         let names = self.relays.unreached.clone();
         let was_announced =
             std::mem::replace(&mut link.relaying.announced_unreached, !names.is_empty());
+        // The section has a head of up to 4 bytes, and 8 bytes per name.
         if (was_announced || !names.is_empty()) && plan.take(4 + 8 * names.len()) {
             plan.unreached = Some(names);
         }

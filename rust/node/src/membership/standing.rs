@@ -1,5 +1,5 @@
-//! This member's rank among the live members, and the ordinals configured for strict pacing. Warns
-//! when two members have the same ordinal.
+//! Two numberings of the members: this member's rank among the live members, which is computed, and
+//! the ordinals for strict pacing, which are configured. Released names call both a *place*.
 
 use std::collections::BTreeMap;
 
@@ -26,34 +26,38 @@ impl Membership {
         self.ordinal = place.filter(|place| *place <= gabion_wire::limits::MAX_PLACE);
     }
 
-    pub(crate) fn on_ordinal(&mut self, at: usize, place: u32) {
-        if let Some(link) = self.links.get_mut(at) {
+    pub(crate) fn on_ordinal(&mut self, link_id: usize, place: u32) {
+        if let Some(link) = self.links.get_mut(link_id) {
             link.ordinal = Some(place);
         }
     }
 
-    /// Warns about live members that share an ordinal. spec: pace-10
+    /// Warns about live members that share an ordinal, since both would use the same share of a
+    /// limit.
+    ///
+    /// A member with strict rules sends its ordinal in every keepalive. Any member that hears the
+    /// same ordinal from two members within 2 s reports [`Note::DuplicatePlace`], if both sessions
+    /// are at least 2 s old. The wait keeps a restart from looking like a duplicate.
+    // defines: pace-10
     pub(crate) fn find_duplicate_ordinals(&mut self, cx: &mut Context) {
         let mut seen: BTreeMap<u32, Origin> = BTreeMap::new();
         seen.extend(self.ordinal.map(|place| (place, cx.me)));
-        let mut found = Vec::new();
-        for link in self.links.iter().filter(|link| Self::is_settled(link, cx)) {
-            let (Some(place), Some(origin)) = (link.ordinal, link.origin()) else {
-                continue;
-            };
-            if *seen.entry(place).or_insert(origin) != origin {
-                found.push(Note::DuplicatePlace {
+        for link in self.links.iter() {
+            if Self::is_settled(link, cx)
+                && let Some(place) = link.ordinal
+                && let Some(origin) = link.origin()
+                && *seen.entry(place).or_insert(origin) != origin
+            {
+                cx.note(Note::DuplicatePlace {
                     place,
                     node: origin.node,
                     addr: link.addr,
                 });
             }
         }
-        for note in found {
-            cx.note(note);
-        }
     }
 
+    /// This member's rank. `floor_ns` is the minimum interval between send rounds.
     pub(crate) fn standing(&self, floor_ns: u64, cx: &Context) -> Standing {
         let me = (cx.me.node, cx.me.incarnation);
         let mut standing = Standing {
@@ -61,11 +65,7 @@ impl Membership {
             ..Standing::default()
         };
         let mut trip_ns = 0;
-        for link in self
-            .links
-            .iter()
-            .filter(|link| link.up && link.alias_of.is_none())
-        {
+        for link in self.links.live() {
             standing.members += 1;
             if link
                 .origin()

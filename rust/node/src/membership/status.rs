@@ -1,15 +1,19 @@
 //! Exchanges each member's [`Status`] with its peers, and compares the digests of their limits with
-//! this member's. spec: link-17, link-18
+//! this member's.
 //!
-//! A status is sent when a link comes up, when peers need a changed field (not merely a new number
-//! of counts) and when its frame is lost, so an idle link normally carries none. Received ones
-//! reveal peers with another counter secret or an older release.
+//! A member sends its status when a link comes up, when it starts to leave, and when a field that
+//! peers need changes, such as its key fingerprint, host clock offset or snapshot state. An idle
+//! link therefore normally carries none. A lost status is resent, and a status that arrives after a
+//! newer one is ignored.
+//!
+//! Received statuses reveal peers with another counter secret or an older release.
+// defines: link-17
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use gabion_wire::internal::LookupDigest;
-use gabion_wire::{LimitEntry, Origin, Status};
+use gabion_wire::{LimitEntry, Status};
 
 use crate::api::{LimiterSpec, Note};
 use crate::context::Context;
@@ -31,14 +35,15 @@ pub(crate) struct StatusChange {
 }
 
 impl Membership {
+    /// Whether this member or a peer has lately heard a member of wire revision 0 (release 0.1).
     pub(crate) fn has_legacy_peer(&self, cx: &Context) -> bool {
-        cx.now.mono_ns
-            < self
-                .legacy
-                .heard_until_ns
-                .max(self.legacy.reported_until_ns)
+        let legacy = &self.legacy;
+        cx.now.mono_ns < legacy.heard_until_ns.max(legacy.reported_until_ns)
     }
 
+    /// Records a frame of wire revision 0. The status reports that for 10 to 11 minutes, so that a
+    /// member which joins at the end of a rolling upgrade learns that some counts come from the
+    /// older release. The extra minute avoids a new status for every such frame. spec: link-19
     pub(crate) fn on_legacy_frame(&mut self, cx: &mut Context) {
         let until_ns = cx.now.mono_ns + LEGACY_MEMORY_NS;
         if self.legacy.heard_until_ns < until_ns {
@@ -54,18 +59,23 @@ impl Membership {
     }
 
     pub(crate) fn peers_with_other_secret(&self) -> impl Iterator<Item = SocketAddr> + '_ {
-        let links = self
-            .links
-            .iter()
-            .filter(|l| l.up && self.has_other_secret(l));
-        links.map(|link| link.addr)
+        let up = self.links.iter().filter(|link| link.up);
+        up.filter(|link| self.has_other_secret(link))
+            .map(Link::addr)
     }
 
+    /// Whether both key fingerprints are known and differ.
+    ///
+    /// Two such members hash one descriptor to different keys, so they share no counters. Each logs
+    /// a warning once a minute and treats the other as unreachable, which adds a full limit to its
+    /// bound.
+    // defines: link-18
     pub(crate) fn has_other_secret(&self, link: &Link) -> bool {
         let theirs = link.status.peer().map_or(0, |peer| peer.key_fingerprint);
         theirs != 0 && self.key_fingerprint != 0 && theirs != self.key_fingerprint
     }
 
+    /// Sends the status again on every link.
     pub(crate) fn announce_status(&mut self, cx: &mut Context) {
         cx.due.invalidate();
         for link in self.links.iter_mut() {
@@ -76,12 +86,12 @@ impl Membership {
     /// Starts a status with membership's fields, if one is due on the link and `bytes` fit.
     pub(crate) fn take_status(
         &mut self,
-        at: usize,
+        link_id: usize,
         plan: &mut Plan,
         bytes: usize,
         cx: &Context,
     ) -> Option<Status> {
-        let link = self.links.get_mut(at)?;
+        let link = self.links.get_mut(link_id)?;
         if !link.status.owed || !plan.take(bytes) {
             return None;
         }
@@ -96,25 +106,25 @@ impl Membership {
     /// Compares a peer's limit digests with this member's, and warns about differences.
     pub(crate) fn on_limits(
         &mut self,
-        at: usize,
+        link_id: usize,
         limits: impl IntoIterator<Item = LimitEntry>,
         cx: &mut Context,
     ) {
-        let Some(Origin { node, .. }) = self.links.get(at).and_then(|l| l.origin()) else {
+        let Some(link) = self.links.get_mut(link_id) else {
+            return;
+        };
+        let Some(node) = link.node() else {
             return;
         };
         let limits = limits.into_iter();
         for entry in limits.filter(|entry| entry.digest != LimiterSpec::UNLISTED) {
-            let ours = cx.limiters.named(entry.limiter);
-            let Some(link) = self.links.get_mut(at) else {
-                return;
-            };
             let theirs = entry.digest;
-            let Some(limiter) = ours else {
+            let Some(limiter) = cx.limiters.named(entry.limiter) else {
                 link.differences.heard_unknown(entry.limiter, entry.digest);
                 continue;
             };
             let digest = cx.limiters[usize::from(limiter)].digest;
+            // This member holds the limiter's counts, but does not enforce it with its peers.
             if digest == LimiterSpec::UNLISTED {
                 link.differences.heard_unknown(entry.limiter, entry.digest);
                 continue;
@@ -133,7 +143,9 @@ impl Membership {
         }
     }
 
-    /// Removes what is known of each peer's limits, to be compared with those of a reload.
+    /// Removes what is known of each peer's limits, and returns it by link id in the form in which
+    /// the peer sent it. A reload passes that to [`Membership::on_limits`] again, to compare it
+    /// with the new limiters.
     pub(crate) fn take_limits(&mut self, limiters: &Limiters) -> Vec<(usize, Vec<LimitEntry>)> {
         let mut taken = Vec::new();
         for link in self.links.iter_mut() {
@@ -141,13 +153,13 @@ impl Membership {
             let enforces = std::mem::take(&mut link.enforces);
             // The map keeps the last digest of each limiter.
             let mut digests = BTreeMap::new();
-            for (at, is_shared) in (0..limiters.len()).zip(enforces) {
+            for (index, is_shared) in (0..limiters.len()).zip(enforces) {
                 if is_shared {
-                    digests.insert(limiters.listed_name(at, false), limiters[at].digest);
+                    digests.insert(limiters.listed_name(index, false), limiters[index].digest);
                 }
             }
-            for (at, digest) in differences.differing {
-                digests.insert(limiters.listed_name(at.into(), false), digest);
+            for (limiter, digest) in differences.differing {
+                digests.insert(limiters.listed_name(limiter.into(), false), digest);
             }
             digests.extend(differences.not_here);
             let entries = digests
@@ -161,13 +173,13 @@ impl Membership {
     /// Stores a peer's status and returns how it relates to the last; `None` if it is out of date.
     pub(crate) fn keep_status(
         &mut self,
-        at: usize,
+        link_id: usize,
         seq: u64,
         status: Status,
         lookups: Vec<LookupDigest>,
         cx: &Context,
     ) -> Option<StatusChange> {
-        let link = self.links.get_mut(at)?;
+        let link = self.links.get_mut(link_id)?;
         let revision = link.status.peer().map(|last| last.revision());
         if !link.status.receive(seq, status) {
             return None;
@@ -178,13 +190,12 @@ impl Membership {
             has_reloaded: revision.is_some_and(|last| last != status.revision()),
         };
         if change.has_reloaded {
-            link.differences = Default::default();
-            link.enforces = Vec::new();
+            link.forget_limiters();
         }
         let until_ns = cx.now.mono_ns + u64::from(status.legacy_for_s) * SECOND;
         self.legacy.reported_until_ns = self.legacy.reported_until_ns.max(until_ns);
         if status.has_stopped() {
-            self.on_stop(at, cx);
+            self.on_stop(link_id, cx);
         }
         Some(change)
     }

@@ -1,21 +1,35 @@
-//! Replicates bans and the lists of denied keys. spec: ban-6, ban-8
+//! Replicates bans, exemptions and the lists of denied keys.
+//!
+//! Each travels in its own way:
+//!
+//! - An automatic ban, or its lifting, is encoded as the tombstone of a key reset, and so
+//!   replicates and is saved like one. The ban's packed word takes the place of the amount
+//!   forgiven, so the greater word wins. spec: ban-6
+//! - A manual ban or exemption is a register of its own, in which the greater word also wins.
+//!   spec: ban-13
+//! - Denials only inform operators of which keys are being denied. Each member sends its own
+//!   directly to its peers.
 
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
+use gabion_rule::manual::{Kind, Manual};
+use gabion_wire::internal::ManualEntry;
 use gabion_wire::origin_weight;
 
 use crate::denials::{ban_of, ban_tombstone};
-use crate::limits::MAX_DENIED_KEYS;
+use crate::limits::{MAX_DENIED_KEYS, MS};
 use crate::node::Node;
 
 #[doc(hidden)]
 impl Node {
-    /// Replicates a key's ban, or its lifting. That is kept for as long as the ban that it ends.
+    /// Replicates a key's ban, or its lifting.
     pub fn publish_ban(&mut self, subject: (Scope, Key), ban: Dated) {
         let (scope, key) = subject;
         let tombstones = self.registers.tombstones();
         let known = tombstones.resets(key, scope.0, 0).next();
         let until_ms = match ban.until_ms() {
+            // A lifting has no end of its own. It must outlast the ban that it ends, or a peer
+            // could bring that ban back.
             0 => (ban.at_ms() + RECENT_MS).max(known.map_or(0, |known| known.until_ms)),
             until_ms => until_ms,
         };
@@ -32,6 +46,13 @@ impl Node {
 
     /// Sends this member's denials of a key to its peers, and to those that join while the key is
     /// recent or banned.
+    ///
+    /// The pump limits this traffic. Every 500 ms, times one for each 32 peers, it publishes up to
+    /// 2,048 / min(peers, 32) of the keys that the member has denied since, each with the member's
+    /// own count. The log keeps the last 8,192 keys. Each link sends the log as it sends the
+    /// registers, but after all other content, and nobody forwards it. The receiving pump adds up
+    /// the latest count of each peer, for up to 32,768 pairs of key and peer.
+    // defines: ban-8
     pub fn publish_denials(&mut self, denials: Denials, ban: Dated) {
         self.denials.push(denials, ban.until_ms());
         self.cx.due.invalidate();
@@ -42,13 +63,68 @@ impl Node {
         std::mem::take(&mut self.received_denials)
     }
 
-    pub(super) fn on_denials(&mut self, at: usize, all: Vec<Denials>) {
-        let link = self.membership.links().get(at);
-        let link = link.filter(|link| !self.membership.has_other_secret(link));
-        if let Some(member) = link.and_then(|link| link.origin()).map(origin_weight) {
+    /// Queues a peer's denials, unless it has another counter secret, so that its keys mean nothing
+    /// here.
+    pub(super) fn on_denials(&mut self, link_id: usize, all: Vec<Denials>) {
+        if let Some(link) = self.membership.links().get(link_id)
+            && !self.membership.has_other_secret(link)
+            && let Some(member) = link.origin().map(origin_weight)
+        {
             let room = MAX_DENIED_KEYS.saturating_sub(self.received_denials.len());
             let all = all.into_iter().take(room).map(|denials| (member, denials));
             self.received_denials.extend(all);
         }
+    }
+}
+
+impl Node {
+    /// Replicates a manual ban or exemption that was given at this member. Its register is kept
+    /// until its end, and for at least ten minutes, so that a lifting has time to spread.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn publish_manual(&mut self, manual: Manual) {
+        let until_ms = manual.term.until_ms().max(manual.term.at_ms() + RECENT_MS);
+        self.merge_manual(vec![ManualEntry { manual, until_ms }]);
+    }
+
+    /// Merges manual bans and exemptions, such as those of a state file.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn merge_manual(&mut self, entries: Vec<ManualEntry>) {
+        let now_ms = self.cx.now.cluster_ns / MS;
+        for entry in entries {
+            let merged = self.registers.merge_manual(entry, now_ms);
+            self.merged(merged);
+        }
+    }
+
+    /// The manual bans and exemptions that arrived after a value of [`Node::orders_head`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn manual_since(&self, position: u64) -> impl Iterator<Item = &ManualEntry> {
+        self.registers.manual_after(position)
+    }
+
+    /// Whether gossip is authenticated, so that exemptions are replicated.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_signed(&self) -> bool {
+        self.membership.is_signed()
+    }
+
+    /// Merges a peer's entries. An entry from a clock that is far ahead is dropped, since it would
+    /// beat every later command. An exemption disables limits, so it needs authenticated gossip.
+    /// spec: ban-14
+    pub(super) fn on_manual(&mut self, link_id: usize, mut entries: Vec<ManualEntry>) {
+        let now_ms = self.cx.now.cluster_ns / MS;
+        entries.retain(|ManualEntry { manual, .. }| {
+            let is_credible = manual.term.credible(now_ms) == manual.term;
+            is_credible && (manual.kind == Kind::Ban || self.is_signed())
+        });
+        self.merge_without_echo(link_id, |node| node.merge_manual(entries));
     }
 }

@@ -1,24 +1,39 @@
-//! Keeps a [`Channel`] to each peer that has exact rules, for the owners' protocol.
+//! Keeps a reliable message stream, a [`Channel`], to each peer that has exact rules, and reports
+//! whether those rules are exact at present.
+//!
+//! Under an exact rule, one member *owns* each key and grants its quota to the others. That
+//! protocol is in `crate::ownership`, which the caller runs beside the node. The node only carries
+//! the messages: the caller passes them to [`Node::send_messages`], and polls
+//! [`Node::poll_channels`] for those that arrive. Members are named by *member id*, a hash of node
+//! id and incarnation.
+//!
+//! A link has a channel while it is up, both ends have exact rules or slots, and they share the
+//! counter secret.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
 use gabion_rule::{Key, RuleIdx};
+use gabion_wire::internal::RELEASE_WITH_TENANTS;
 use gabion_wire::{Message, Origin, Segment, origin_weight};
 
+use crate::api::Now;
 use crate::channel::{Channel, Env};
 use crate::frame::Plan;
-use crate::limits::WARM_CONNECT_NS;
+use crate::limits::{SECOND, WARM_CONNECT_NS};
 use crate::membership::link::Link;
 use crate::node::Node;
-use crate::ownership::{Event, Outgoing};
+use crate::ownership::{Event, ExactStatus, Inexact, Outgoing, Owner, Ownership, RuleStatus};
 
 /// The channels of a node. There are none unless it has exact rules.
 #[derive(Debug, Default)]
 pub(super) struct Channels {
     pub(super) is_enabled: bool,
+    /// The channels by link id, and the link ids by member id.
     by_link: BTreeMap<usize, Channel>,
     link_of: BTreeMap<u64, usize>,
+    /// The latest generation of any channel. It survives a reset, so that new channels supersede
+    /// old ones at the peers.
     generation: u64,
     was_given_up: bool,
     peer_timeouts: u64,
@@ -27,22 +42,22 @@ pub(super) struct Channels {
 }
 
 impl Channels {
-    pub(super) fn due_ns(&self, at: usize) -> u64 {
-        self.by_link.get(&at).map_or(u64::MAX, Channel::due_ns)
+    pub(super) fn due_ns(&self, link_id: usize) -> u64 {
+        self.by_link.get(&link_id).map_or(u64::MAX, Channel::due_ns)
     }
 
     /// Whether a link's channel has given up on its peer; `None` if it has none.
-    pub(super) fn is_silent(&self, at: usize) -> Option<bool> {
-        self.by_link.get(&at).map(|channel| channel.is_silent)
+    pub(super) fn is_silent(&self, link_id: usize) -> Option<bool> {
+        self.by_link.get(&link_id).map(|channel| channel.is_silent)
     }
 
-    pub(super) fn is_overdue(&self, at: usize, now_ns: u64) -> bool {
-        let channel = self.by_link.get(&at);
+    pub(super) fn is_overdue(&self, link_id: usize, now_ns: u64) -> bool {
+        let channel = self.by_link.get(&link_id);
         channel.is_some_and(|channel| channel.is_overdue(now_ns))
     }
 
-    fn close(&mut self, at: usize) {
-        if let Some(channel) = self.by_link.remove(&at) {
+    fn close(&mut self, link_id: usize) {
+        if let Some(channel) = self.by_link.remove(&link_id) {
             self.link_of.remove(&channel.member);
             self.events.push_back(Event::Closed(channel.member));
         }
@@ -67,8 +82,8 @@ impl Node {
                 ..Channels::default()
             };
             self.membership.announce_status(&mut self.cx);
-            for at in 0..self.membership.links().len() {
-                self.review_channel(at);
+            for link_id in 0..self.membership.links().len() {
+                self.review_channel(link_id);
             }
         }
     }
@@ -78,7 +93,8 @@ impl Node {
         self.channels.was_given_up
     }
 
-    /// How often this member has given up on a silent peer, and on which last. spec: exa-12
+    /// How often this member has given up on a silent peer, and the address of the last such peer.
+    /// spec: exa-12
     pub fn peer_timeouts(&self) -> (u64, Option<SocketAddr>) {
         (self.channels.peer_timeouts, self.channels.last_silent)
     }
@@ -97,33 +113,35 @@ impl Node {
     /// also waits for its peers' statuses, which say whether they have such rules. spec: exa-3
     pub fn is_opening_channels(&self) -> bool {
         let is_new = self.cx.now.mono_ns.saturating_sub(self.started_ns) < WARM_CONNECT_NS;
-        let mut all = self.channels.by_link.values();
-        all.any(|channel| !channel.is_open() && !channel.is_silent)
-            || (is_new
-                && self
-                    .membership
-                    .links()
-                    .iter()
-                    .any(|link| link.is_up() && link.status().peer().is_none()))
+        let mut channels = self.channels.by_link.values();
+        let mut links = self.membership.links().iter();
+        channels.any(|channel| !channel.is_open() && !channel.is_silent)
+            || (is_new && links.any(|link| link.is_up() && link.status().peer().is_none()))
     }
 
     /// The longest smoothed round trip over an open channel, in nanoseconds.
     pub fn channel_round_trip_ns(&self) -> u64 {
         let open = self.channels.by_link.iter().filter(|(_, c)| c.is_open());
-        let links = open.filter_map(|(at, _)| self.membership.links().get(*at));
+        let links = open.filter_map(|(link_id, _)| self.membership.links().get(*link_id));
         links.map(|link| link.tx().srtt_ns).max().unwrap_or(0)
     }
 
     /// Queues messages. Call [`Node::publish_all`] first if any is [`Outgoing::after_counts`].
     pub fn send_messages(&mut self, messages: impl Iterator<Item = Outgoing>) {
         for out in messages {
-            let Some(&at) = self.channels.link_of.get(&out.to) else {
+            let Some(&link_id) = self.channels.link_of.get(&out.to) else {
                 continue;
             };
-            let open = self.channels.by_link.get_mut(&at).filter(|c| c.is_open());
+            let open = self
+                .channels
+                .by_link
+                .get_mut(&link_id)
+                .filter(|c| c.is_open());
             let Some(channel) = open else {
                 continue;
             };
+            // A key's new owner must know this member's hits before it grants anything, so such a
+            // message waits until the peer has acknowledged all published rows.
             if out.after_counts {
                 channel
                     .deferred
@@ -131,7 +149,7 @@ impl Node {
             } else {
                 channel.push(out.message, self.cx.now.mono_ns);
             }
-            self.touch(at);
+            self.touch(link_id);
         }
     }
 
@@ -139,7 +157,7 @@ impl Node {
     pub fn ping_successor(&mut self) {
         let all = &self.channels.link_of;
         let mut ring = all.range(self.member_id()..).chain(all);
-        let next = ring.find(|(_, at)| self.channels.by_link[*at].is_open());
+        let next = ring.find(|(_, link_id)| self.channels.by_link[*link_id].is_open());
         let ping = next.map(|(&to, _)| Outgoing {
             to,
             message: Message::Ping,
@@ -153,18 +171,17 @@ impl Node {
     pub fn release_deferred(&mut self, prompt: bool) -> bool {
         let mut waiting = false;
         let mut changed = Vec::new();
-        for (at, channel) in &mut self.channels.by_link {
+        for (link_id, channel) in &mut self.channels.by_link {
             if channel.deferred.is_empty() {
                 continue;
             }
-            let Some(link) = self.membership.links().get(*at) else {
+            let Some(link) = self.membership.links().get(*link_id) else {
                 continue;
             };
             let acked = self.replication.acknowledged(link);
-            while let Some(&(position, message)) = channel.deferred.front() {
-                if position > acked {
-                    break;
-                }
+            while let Some(&(position, message)) = channel.deferred.front()
+                && position <= acked
+            {
                 channel.deferred.pop_front();
                 channel.push(message, self.cx.now.mono_ns);
             }
@@ -172,10 +189,10 @@ impl Node {
             if prompt && !channel.deferred.is_empty() {
                 channel.push(Message::Ping, self.cx.now.mono_ns);
             }
-            changed.push(*at);
+            changed.push(*link_id);
         }
-        for at in changed {
-            self.touch(at);
+        for link_id in changed {
+            self.touch(link_id);
         }
         waiting
     }
@@ -193,87 +210,188 @@ impl Node {
     /// One origin's replicated count; 0 when unknown.
     pub fn count_of(&self, origin: Origin, limiter: RuleIdx, key: Key, epoch: u64) -> u32 {
         let cells = &self.cx.cells;
-        match (
-            self.cell_of(limiter, key, epoch),
-            cells.origins().find(origin),
-        ) {
+        let cell = self.cell_of(limiter, key, epoch);
+        match (cell, cells.origins().find(origin)) {
             (Some(id), Some(origin)) => cells.count_of(id, origin),
             _ => 0,
         }
     }
 }
 
+/// How long a new link or a change of owners may take to settle. Requests wait meanwhile.
+const SETTLE_NS: u64 = SECOND;
+/// How long a peer that fell silent is suspected of admitting requests, before it counts as down.
+const SUSPECT_NS: u64 = 10 * SECOND;
+
+/// Whether a link's peer is of a release that does not serve tenants in turn.
+fn is_unfair(link: &Link) -> bool {
+    let release = link.release();
+    link.is_up() && release.is_some_and(|release| release < RELEASE_WITH_TENANTS)
+}
+
+fn has_settled(link: &Link, now: Now) -> bool {
+    link.is_up()
+        && link
+            .up_since_ns()
+            .is_some_and(|since_ns| now.mono_ns > since_ns + SETTLE_NS)
+}
+
 impl Node {
     pub(super) fn link_to(&self, member: u64) -> Option<&Link> {
-        let at = self.channels.link_of.get(&member)?;
-        self.membership.links().get(*at)
+        let link_id = self.channels.link_of.get(&member)?;
+        self.membership.links().get(*link_id)
     }
 
     /// Creates or closes a link's channel, after a change of the link or of its peer's status.
-    pub(super) fn review_channel(&mut self, at: usize) {
+    pub(super) fn review_channel(&mut self, link_id: usize) {
         if !self.channels.is_enabled {
             return;
         }
-        let link = self.membership.links().get(at).filter(|link| {
+        let link = self.membership.links().get(link_id).filter(|link| {
             link.is_up()
                 && link.status().peer().is_some_and(|status| status.exact)
                 && !self.membership.has_other_secret(link)
         });
         let member = link.and_then(Link::origin).map(origin_weight);
         let channels = &mut self.channels;
-        if channels.by_link.get(&at).map(|channel| channel.member) == member {
+        if channels.by_link.get(&link_id).map(|channel| channel.member) == member {
             return;
         }
-        channels.close(at);
+        channels.close(link_id);
         if let Some(member) = member {
             if let Some(&other) = channels.link_of.get(&member) {
                 channels.close(other);
             }
             let channel = Channel::new(member, &mut channels.generation);
-            channels.by_link.insert(at, channel);
-            channels.link_of.insert(member, at);
+            channels.by_link.insert(link_id, channel);
+            channels.link_of.insert(member, link_id);
         }
         self.cx.due.invalidate();
     }
 
     /// Closes the channel of a link that went down, even if it has come back up since.
-    pub(super) fn close_channel(&mut self, at: usize) {
-        self.parcels.forget(at);
-        self.channels.close(at);
+    pub(super) fn close_channel(&mut self, link_id: usize) {
+        self.parcels.forget(link_id);
+        self.channels.close(link_id);
     }
 
-    pub(super) fn on_segment(&mut self, at: usize, segment: Segment) {
-        if let Some((channel, mut env)) = self.channel(at) {
+    pub(super) fn on_segment(&mut self, link_id: usize, segment: Segment) {
+        if let Some((channel, mut env)) = self.channel(link_id) {
             let is_given_up = channel.is_given_up(&segment);
             channel.receive(segment, &mut env);
             self.channels.was_given_up |= is_given_up;
         }
     }
 
-    pub(super) fn plan_segment(&mut self, at: usize, plan: &mut Plan) {
+    /// Adds the channel's next segment to a frame, and counts a peer that has just fallen silent.
+    pub(super) fn plan_segment(&mut self, link_id: usize, plan: &mut Plan) {
         let bytes = plan.free_bytes.saturating_sub(Segment::HEAD_BYTES);
-        let Some((channel, mut env)) = self.channel(at) else {
+        let Some((channel, mut env)) = self.channel(link_id) else {
             return;
         };
         let was_silent = channel.is_silent;
         plan.segment = channel.transmit(bytes, &mut env);
         if channel.is_silent && !was_silent {
             self.channels.peer_timeouts += 1;
-            self.channels.last_silent = self.membership.links().get(at).map(Link::addr);
+            self.channels.last_silent = self.membership.links().get(link_id).map(Link::addr);
         }
         if let Some(segment) = &plan.segment {
             plan.free_bytes = bytes - segment.messages.iter().map(Message::bytes).sum::<usize>();
         }
     }
 
-    fn channel(&mut self, at: usize) -> Option<(&mut Channel, Env<'_>)> {
-        let channel = self.channels.by_link.get_mut(&at)?;
+    fn channel(&mut self, link_id: usize) -> Option<(&mut Channel, Env<'_>)> {
+        let channel = self.channels.by_link.get_mut(&link_id)?;
         let env = Env {
             now_ns: self.cx.now.mono_ns,
-            round_trip_ns: self.membership.links().get(at)?.tx().srtt_ns,
+            round_trip_ns: self.membership.links().get(link_id)?.tx().srtt_ns,
             generation: &mut self.channels.generation,
             events: &mut self.channels.events,
         };
         Some((channel, env))
+    }
+
+    /// Which rules are exact, and who owns their keys. Scans every link for every rule.
+    ///
+    /// Joins, departures and reloads delay requests but keep their verdicts. So only a disturbance
+    /// that lasts, or that was not announced, counts against a rule. spec: exa-14
+    #[doc(hidden)]
+    pub fn exact_status(&self, ownership: &Ownership, now: Now) -> ExactStatus {
+        let roster = ownership.roster();
+        let is_cut_off = self.may_be_partitioned(now);
+        let is_changing = !roster.is_agreed() && now.mono_ns > ownership.changed_ns() + SETTLE_NS;
+        let peers = self.staying_links().filter(|link| has_settled(link, now));
+        let peers =
+            Vec::from_iter(peers.filter_map(|link| Some((link, origin_weight(link.origin()?)))));
+        let mut rules = Vec::new();
+        for &name in roster.rules() {
+            let limiter = self.limiter_named(name);
+            let inexact = if roster.owners(name).next().is_none() {
+                Some(Inexact::Starting)
+            } else if is_cut_off {
+                Some(Inexact::PeerUnreachable)
+            } else if is_changing {
+                Some(Inexact::OwnersChanging)
+            } else if peers.iter().any(|(link, member)| {
+                limiter.is_some_and(|limiter| link.enforces(limiter))
+                    && !roster.has_rule(*member, name)
+            }) {
+                Some(Inexact::PeerNotExact)
+            } else {
+                None
+            };
+            rules.push((name, RuleStatus { inexact }));
+        }
+        let owners = roster.all_owners().map(|(member, rules)| {
+            let link = self.link_to(member);
+            let origin = link.and_then(Link::origin).unwrap_or(self.cx.me);
+            Owner {
+                member,
+                node: origin.node,
+                addr: link.map(Link::addr),
+                rules,
+            }
+        });
+        let (peer_timeouts, _) = self.peer_timeouts();
+        ExactStatus {
+            rules: rules.into_iter().collect(),
+            owners: owners.collect(),
+            dropped_gauges: ownership.dropped_gauges(),
+            peer_timeouts,
+            waiters: ownership.waiters(),
+            has_unfair_peer: self.has_legacy_peer() || self.staying_links().any(is_unfair),
+        }
+    }
+
+    /// The links whose peers have not said that they stop.
+    fn staying_links(&self) -> impl Iterator<Item = &Link> {
+        let links = self.membership.links().primary();
+        links.filter(|link| !link.has_departed())
+    }
+
+    /// Whether members that this one cannot ask may be admitting requests. Silence does not tell a
+    /// dead peer from a distant one, so after a while only the smaller side of a partition says so.
+    fn may_be_partitioned(&self, now: Now) -> bool {
+        let down = self
+            .staying_links()
+            .filter(|link| !link.is_up() && link.is_configured())
+            .count();
+        down > self.peers_up() + 1 || self.staying_links().any(|link| self.is_suspect(link, now))
+    }
+
+    /// Whether a link's peer may be admitting requests without asking this member.
+    fn is_suspect(&self, link: &Link, now: Now) -> bool {
+        match self.channels.is_silent(link.id()) {
+            Some(is_silent) => is_silent,
+            // Without a channel, a live peer is suspect if it cannot share counts, and a peer that
+            // is down is suspect for a while after it was last heard.
+            None if link.is_up() => {
+                has_settled(link, now) && !self.membership.can_share(link, &self.cx)
+            }
+            None => {
+                let was_heard = link.is_configured() && link.origin().is_some();
+                was_heard && now.mono_ns < link.last_in_ns() + SUSPECT_NS
+            }
+        }
     }
 }

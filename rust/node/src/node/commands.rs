@@ -1,8 +1,15 @@
 //! Control commands: limiter resets, flag changes and key resets, issued here or received from
 //! peers.
 //!
-//! Each is merged into the registers, from where it replicates. Flags are accepted only over
-//! authenticated gossip. A received value is not echoed to its sender if that link was up to date.
+//! Counts only grow, so no command changes one. Each is merged into the *registers*, the replicated
+//! settings, from where it reaches every member:
+//!
+//! - A limiter reset raises the limiter's reset generation (*era*), under which it counts afresh.
+//! - A flag change carries a version, and the higher version wins.
+//! - A key reset is a *tombstone* that says how much of the key's count is forgiven.
+//!
+//! Tombstones also record retired origins and retained limiters, so those arrive here as well.
+//! Released names call a command an *order*.
 
 use std::collections::BTreeSet;
 
@@ -34,12 +41,16 @@ impl Node {
         }
     }
 
-    /// Sets a flag (`gabion_rule::flag_name`); `None` restores its declared default. Without
-    /// signing keys, it applies to this member only.
+    /// Sets a flag (`gabion_rule::flag_name`); `None` restores its declared default.
+    ///
+    /// Flags can disable limits, so they replicate only over authenticated gossip. Without signing
+    /// keys, a change applies to this member only, and the result says so. The change then lasts
+    /// until a restart, unless there is a state file, and received flags are dropped
+    /// (`drop_unsigned_flags`).
     ///
     /// # Errors
     /// [`OrderError`]; nothing changed.
-    // spec: ord-5, ord-8
+    // defines: ord-8
     pub fn set_flag(
         &mut self,
         flag: u64,
@@ -97,35 +108,46 @@ impl Node {
         self.registers.commands_after(place)
     }
 
-    pub(super) fn on_eras(&mut self, at: usize, eras: EraIter<'_>) {
-        let up_to_date = self.replication.has_sent_registers(at, &self.registers);
-        for entry in eras {
-            let merged = self.registers.merge_era(entry);
-            self.merged_from_peer(merged);
-        }
+    /// Runs `merge` for registers that have arrived on a link. If the link had nothing else to
+    /// send, it skips the new log entries, so that they are not sent back. spec: ord-11
+    pub(super) fn merge_without_echo(&mut self, link_id: usize, merge: impl FnOnce(&mut Node)) {
+        let up_to_date = self
+            .replication
+            .has_sent_registers(link_id, &self.registers);
+        merge(self);
         self.replication
-            .skip_received_registers(at, up_to_date, &self.registers);
+            .skip_received_registers(link_id, up_to_date, &self.registers);
     }
 
-    pub(super) fn on_flags(&mut self, at: usize, flags: FlagIter<'_>) {
+    pub(super) fn on_eras(&mut self, link_id: usize, eras: EraIter<'_>) {
+        self.merge_without_echo(link_id, |node| {
+            for entry in eras {
+                let merged = node.registers.merge_era(entry);
+                node.merged_from_peer(merged);
+            }
+        });
+    }
+
+    pub(super) fn on_flags(&mut self, link_id: usize, flags: FlagIter<'_>) {
         if !self.membership.is_signed() {
-            self.cx.stats.drop_unsigned_flags += flags.count() as u64; // spec: ord-8
+            // A forged flag could disable limits.
+            self.cx.stats.drop_unsigned_flags += flags.count() as u64;
             return;
         }
-        let up_to_date = self.replication.has_sent_registers(at, &self.registers);
-        for entry in flags {
-            let merged = self.registers.merge_flag(entry);
-            self.merged_from_peer(merged);
-        }
-        self.replication
-            .skip_received_registers(at, up_to_date, &self.registers);
+        self.merge_without_echo(link_id, |node| {
+            for entry in flags {
+                let merged = node.registers.merge_flag(entry);
+                node.merged_from_peer(merged);
+            }
+        });
     }
 
-    pub(super) fn on_tombstones(&mut self, at: usize, tombstones: &[Tombstone]) {
-        let up_to_date = self.replication.has_sent_registers(at, &self.registers);
-        let follow_ups = self.apply_tombstones(tombstones);
-        self.replication
-            .skip_received_registers(at, up_to_date, &self.registers);
+    pub(super) fn on_tombstones(&mut self, link_id: usize, tombstones: &[Tombstone]) {
+        let mut follow_ups = Vec::new();
+        self.merge_without_echo(link_id, |node| {
+            follow_ups = node.apply_tombstones(tombstones)
+        });
+        // The sender does not have these, so they must go to it as well.
         self.apply_tombstones(&follow_ups);
     }
 
@@ -134,6 +156,7 @@ impl Node {
         self.merged(merged);
     }
 
+    /// Acts on the outcome of a merge into the registers.
     pub(super) fn merged(&mut self, merged: Merged) {
         match merged {
             Merged::Newer => {
@@ -202,6 +225,18 @@ impl Node {
         resets.map(|reset| reset.at_ms).max()
     }
 
+    /// The cluster time in milliseconds of a key's latest reset under any limiter, among those that
+    /// had arrived at a value of [`Node::orders_head`]. The pump uses it to lift a ban that began
+    /// after a reset of which this member had yet to learn. spec: ban-10
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn reset_ms_at(&self, key: Key, position: u64) -> Option<u64> {
+        let resets = self.registers.tombstones().resets_of(key);
+        let arrived = resets.filter(|(_, pos)| *pos <= position);
+        arrived.map(|(reset, _)| reset.at_ms).max()
+    }
+
     /// The tombstones that arrived after a value of [`Node::orders_head`]; all of them after 0.
     /// A saved copy needs them ahead of the counts that are exported afterwards.
     pub fn tombstones_since(&self, place: u64) -> Vec<Tombstone> {
@@ -226,6 +261,7 @@ impl Node {
         self.restoring
     }
 
+    /// A view of one key's counts and resets.
     pub(super) fn counter(&self, limiter: RuleIdx, key: Key) -> Counter<'_> {
         Counter {
             limiter,
@@ -237,8 +273,8 @@ impl Node {
         }
     }
 
-    /// Applies tombstones, and returns further resets for the checkpoints that they made stale.
-    /// spec: ord-14
+    /// Applies tombstones. A checkpoint of a token bucket includes the debt of hits that a reset
+    /// forgives, so this returns further resets that void the checkpoints held here. spec: ord-14
     fn apply_tombstones(&mut self, tombstones: &[Tombstone]) -> Vec<Tombstone> {
         let mut retired = Vec::new();
         let mut follow_ups = Vec::new();
@@ -265,6 +301,8 @@ impl Node {
         follow_ups
     }
 
+    /// Stores a key reset. If it empties a token bucket later than any earlier reset did, returns
+    /// the resets for that bucket's checkpoints.
     fn apply_reset(&mut self, reset: KeyReset) -> Vec<KeyReset> {
         let limiter = self.cx.limiters.named(reset.limiter);
         let before_ms = limiter.and_then(|limiter| self.counter(limiter, reset.key).emptied_ms());

@@ -1,15 +1,25 @@
-//! Merges counts into the store, from this member, its peers and saved state, and reads them back.
+//! Merges counts into the store, from this member and its peers, and reads them back.
 //!
-//! Counts merge by maximum per origin. A local increase is queued for publication. A remote one
-//! queues the key's new total as an effect, and may be relayed or forwarded.
+//! Counts merge by maximum per origin (one run of a member), so repeated or reordered updates do no
+//! harm. A local increase is queued for publication. A remote increase queues the key's new total
+//! as an effect, and may be relayed or forwarded. Both are also recorded as hit rates, for the
+//! reported bound.
+//!
+//! Remote counts arrive in two forms. A *rows* section has the counts of one origin, and a *spread*
+//! section has forwarded counts of many. Each section covers one limiter and epoch, whose cells
+//! make up a *shelf* of the store. A cell, named by its `id`, holds every origin's count of one
+//! key.
+//!
+//! For a token bucket, the epoch is a time slot and the count is an encoded [`Record`].
+
+use std::cmp::Ordering;
 
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::{Origin, Row, Rows, Scope, Spread};
 
-use crate::api::{Count, Input, Now};
+use crate::api::{Input, Now};
 use crate::membership::link::Link;
 use crate::node::Node;
-use crate::node::exports::LOSS_MARK;
 use crate::slot::{Record, Slot, hits_between};
 use crate::store::Refused;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
@@ -34,11 +44,7 @@ impl Batch {
 impl Node {
     /// Handles [`Input::Own`].
     pub(super) fn on_own(&mut self, limiter: RuleIdx, key: Key, epoch: u64, count: u32) {
-        let accepted = self
-            .cx
-            .classify_epoch(limiter, epoch)
-            .is_some_and(|class| class.is_eq());
-        if !accepted {
+        if self.cx.classify_epoch(limiter, epoch) != Some(Ordering::Equal) {
             self.cx.stats.drop_own += 1;
             return;
         }
@@ -56,6 +62,8 @@ impl Node {
         let cell = self.cx.cells.cell(id);
         if self.cx.cells.raise_own(id, count) {
             let hits = u64::from(hits_between(epoch, cell.own, count));
+            // Peers see the increase since the last published count as one jump, except that hits
+            // which gathered in a deferred row say nothing about the key's rate.
             let has_gathered = self.replication.deferred.has_gathered(shelf, id, &self.cx);
             let before = if has_gathered { cell.own } else { cell.emitted };
             let jump = hits_between(epoch, before, count);
@@ -66,8 +74,8 @@ impl Node {
         }
     }
 
-    /// Merges a rows section received on link `at`.
-    pub(super) fn on_rows(&mut self, at: usize, rows: &Rows<'_>) {
+    /// Merges a rows section received on link `link_id`.
+    pub(super) fn on_rows(&mut self, link_id: usize, rows: &Rows<'_>) {
         let mut batch = std::mem::take(&mut self.received);
         batch.keys.clear();
         batch.counts.clear();
@@ -75,28 +83,29 @@ impl Node {
             batch.keys.push(row.key);
             batch.counts.push(row.count);
         }
-        self.on_batch(at, &rows.scope, &batch);
+        self.on_batch(link_id, &rows.scope, &batch);
         self.received = batch;
     }
 
-    fn on_batch(&mut self, at: usize, scope: &Scope, batch: &Batch) {
+    fn on_batch(&mut self, link_id: usize, scope: &Scope, batch: &Batch) {
         let count = batch.keys.len() as u64;
         self.cx.stats.rows_in += count;
         let Some(limiter) = self.cx.accept_scope(scope.limiter, scope.epoch, count) else {
             return;
         };
-        let Some(peer) = self.membership.links().get(at).and_then(|l| l.origin()) else {
+        let Some(peer) = self.membership.links().get(link_id).and_then(Link::origin) else {
             return;
         };
+        // A sender names itself as the origin only for rows that it has deferred.
         if scope.origin == Some(peer) {
             self.replication.deferred.note_arrival(self.cx.now.mono_ns);
         }
         let origin = scope.origin.unwrap_or(peer);
         let before = self.cx.stats.rows_raised;
-        self.take_rows(at, limiter, origin, scope, batch);
+        self.take_rows(link_id, limiter, origin, scope, batch);
         let raised = self.cx.stats.rows_raised - before;
         self.repair.repair_progressed(
-            at,
+            link_id,
             (limiter, scope.epoch, origin),
             raised,
             &self.membership,
@@ -104,9 +113,11 @@ impl Node {
         );
     }
 
+    /// Merges the rows of one origin, and relays the increases to peers that the origin cannot
+    /// reach.
     fn take_rows(
         &mut self,
-        at: usize,
+        link_id: usize,
         limiter: RuleIdx,
         origin: Origin,
         scope: &Scope,
@@ -121,19 +132,21 @@ impl Node {
             self.on_own_echo(shelf, batch);
             return;
         }
+        // An archive of other retired origins than those known here could count hits twice.
         if !self.cx.cells.accepts(shelf, origin) {
             return;
         }
         let Some(idx) = self.cx.cells.intern_on(shelf, origin) else {
             return self.cx.refused(Refused::Origins, Some(origin));
         };
-        let link = self.membership.links().get(at);
+        let link = self.membership.links().get(link_id);
         let caught_up = link.is_some_and(Link::is_caught_up);
         let was_deferred = scope.origin == link.and_then(Link::origin);
+        // Rows from catching up, a relay or a repair may stand for old hits.
         let is_recent = caught_up
             && scope.origin.is_none()
-            && !self.repair.awaits(at, (limiter, scope.epoch, origin));
-        let relays = self.membership.relay_targets(origin, at);
+            && !self.repair.awaits(link_id, (limiter, scope.epoch, origin));
+        let relays = self.membership.relay_targets(origin, link_id);
         let mut hits = 0u64;
         let mut jump = 0u32;
         for row in batch.rows() {
@@ -157,6 +170,8 @@ impl Node {
                     self.replication
                         .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
                     for &to in &relays {
+                        // If the relay queue is full, a list of digests lets the peer fetch the
+                        // rest.
                         if !self.replication.relay(to, id, idx, &mut self.cx) {
                             self.repair.relist(to);
                         }
@@ -171,15 +186,15 @@ impl Node {
         }
     }
 
-    /// Adopts counts of this incarnation that a peer kept and this node lacks, after a takeover or
-    /// an eviction, and publishes them. spec: rep-11
+    /// Adopts counts of this incarnation that a peer kept and this node lacks, and publishes them.
+    ///
+    /// A peer may hold a higher count than this node after a change of leader or an eviction.
+    /// Without adopting it, this member's further hits would stay hidden behind the peer's maximum.
+    // defines: rep-11
     fn on_own_echo(&mut self, shelf: u32, batch: &Batch) {
         for row in batch.rows() {
-            match self
-                .cx
-                .cells
-                .find_or_insert(shelf, row.key, None, row.count)
-            {
+            let cells = &mut self.cx.cells;
+            match cells.find_or_insert(shelf, row.key, None, row.count) {
                 Ok(id) => {
                     if self.cx.cells.raise_own(id, row.count) {
                         self.cx.stats.rows_raised += 1;
@@ -191,33 +206,33 @@ impl Node {
         }
     }
 
-    /// Merges a forwarded section, which has rows of many origins. spec: dis-1, dis-12, dis-13
-    pub(super) fn on_spread(&mut self, at: usize, spread: &Spread<'_>) {
+    /// Merges a forwarded section, which has rows of many origins, and passes its increases on. A
+    /// member does this whatever its own fanout, so that members with different settings
+    /// interoperate. spec: dis-1, dis-12, dis-13
+    pub(super) fn on_spread(&mut self, link_id: usize, spread: &Spread<'_>) {
         let now = self.cx.now.mono_ns;
         let rows = spread.rows().count() as u64;
         self.cx.stats.rows_in += rows;
         let Some(limiter) = self.cx.accept_scope(spread.limiter, spread.epoch, rows) else {
             return;
         };
-        let Some(sender) = self.membership.links().get(at).and_then(|l| l.origin()) else {
+        let Some(sender) = self.membership.links().get(link_id).and_then(Link::origin) else {
             return;
         };
         let shelf = match self.cx.cells.shelf_or_new(limiter, spread.epoch) {
             Ok(shelf) => shelf,
             Err(why) => return self.cx.refused(why, Some(sender)),
         };
+        // The section refers to origins by number, and 0 is its sender.
         let names: Vec<Origin> = std::iter::once(sender).chain(spread.origins()).collect();
         let before = self.cx.stats.rows_raised;
-        let answer = self.repair.is_answer(at, limiter, spread.epoch);
+        let answer = self.repair.is_answer(link_id, limiter, spread.epoch);
         let forward = self.forwarding.may_forward(rows, answer, now);
         let mut rises = self.take_spread(shelf, spread, &names, forward);
         // Catch-up traffic does not reflect the current hit rate. spec: bnd-5
-        let caught_up = self
-            .membership
-            .links()
-            .get(at)
-            .is_some_and(|link| link.is_caught_up());
-        if !answer || caught_up {
+        let link = self.membership.links().get(link_id);
+        if !answer || link.is_some_and(Link::is_caught_up) {
+            // Sorting groups the increases by origin, with each origin's largest last.
             rises.sort_unstable();
             for run in rises.chunk_by(|(a, _), (b, _)| a == b) {
                 let hits = run.iter().map(|(_, rise)| u64::from(*rise)).sum();
@@ -227,7 +242,7 @@ impl Node {
         }
         let raised = self.cx.stats.rows_raised - before;
         self.repair.whole_progressed(
-            at,
+            link_id,
             limiter,
             spread.epoch,
             raised,
@@ -254,12 +269,14 @@ impl Node {
             }
         }
         let mut counts: Vec<(OriginIdx, u32)> = Vec::new();
-        for (key, each) in spread.keys() {
+        for (key, numbered) in spread.keys() {
             counts.clear();
             let mut own = 0;
-            for (number, count) in each {
-                let at = usize::from(number);
-                match (index.get(at).copied().flatten(), names.get(at)) {
+            for (number, count) in numbered {
+                let number = usize::from(number);
+                // An origin has no index if it is this member, is an archive that is not accepted,
+                // or found no space.
+                match (index.get(number).copied().flatten(), names.get(number)) {
                     (Some(origin), _) => counts.push((origin, count)),
                     (None, Some(name)) if *name == self.cx.me => own = own.max(count),
                     (None, Some(name)) if !self.cx.cells.accepts(shelf, *name) => {}
@@ -275,14 +292,17 @@ impl Node {
         rises
     }
 
+    /// Merges the forwarded counts of one key: `own` for this incarnation, and `counts` for other
+    /// origins. Afterwards `counts` has only the origins that rose, each with its increase in hits.
     fn take_key(
         &mut self,
         shelf: u32,
-        key: gabion_rule::Key,
+        key: Key,
         own: u32,
         counts: &mut Vec<(OriginIdx, u32)>,
         forward: bool,
     ) {
+        // A new cell is charged to its first remote origin's share, unless it has local hits.
         let creator = counts.first().map(|(origin, _)| *origin);
         let creator = if own > 0 { None } else { creator };
         let all = counts.clone();
@@ -296,12 +316,14 @@ impl Node {
                 return self.cx.refused_all(why, &all);
             }
         };
-        // Adopt counts of this incarnation that a peer kept. spec: rep-11
+        // Adopt a count of this incarnation that a peer kept, as `on_own_echo` does.
         if own > 0 && self.cx.cells.raise_own(id, own) {
             self.cx.stats.rows_raised += 1;
             self.own_count_returned(shelf, id);
         }
-        // A full store cannot tell a new count from one that it has evicted. spec: dis-15
+        // A full store forwards only increases of counts that it holds. An evicted count would
+        // otherwise look new on each return, and circulate until its epoch ends.
+        // defines: dis-15
         let mut doubtful = Vec::new();
         if forward && self.cx.cells.is_saturated(shelf) {
             let origins = all.iter().map(|(origin, _)| *origin);
@@ -397,105 +419,13 @@ impl Node {
     pub fn reconsider(&mut self, limiter: RuleIdx, key: Key, current: Slot, used: u64) {
         for back in 0..=WAITING_SLOTS {
             let slot = current.at(current.start_ns.saturating_sub(back * current.width_ns));
-            let Some(shelf) = self.cx.cells.shelf_at(limiter, slot.epoch()) else {
-                continue;
-            };
-            if let Some(id) = self.cx.cells.find(shelf, key) {
+            if let Some(shelf) = self.cx.cells.shelf_at(limiter, slot.epoch())
+                && let Some(id) = self.cx.cells.find(shelf, key)
+            {
                 self.replication
                     .queue_owing(shelf, id, used, &mut self.forwarding, &mut self.cx);
             }
         }
-    }
-
-    /// About `batch` counts from `cursor` on, and the next cursor unless the scan is complete.
-    /// A scan starts at 0 and sees every count that exists throughout it.
-    pub fn export(&self, mut cursor: u32, batch: usize) -> (Vec<Count>, Option<u32>) {
-        let mut counts = Vec::with_capacity(batch);
-        let mut remote = Vec::new();
-        for id in (cursor..self.cx.cells.id_limit()).take(batch) {
-            if counts.len() >= batch {
-                break;
-            }
-            cursor = id + 1;
-            let Some(shelf) = self
-                .cx
-                .cells
-                .shelf_of(id)
-                .and_then(|at| self.cx.cells.shelf(at))
-            else {
-                continue;
-            };
-            let Some(limiter) = self.cx.limiters.wire_name(shelf.limiter, shelf.epoch) else {
-                continue;
-            };
-            let cell = self.cx.cells.cell(id);
-            self.cx.cells.counts_of(id, &mut remote);
-            let named = remote.iter().filter_map(|&(origin, value)| {
-                Some((self.cx.cells.origins().name(origin)?, value))
-            });
-            let own = (cell.own > 0).then_some((self.cx.me, cell.own));
-            let all = named.chain(own);
-            counts.extend(all.map(|(origin, value)| Count {
-                limiter,
-                epoch: shelf.epoch,
-                origin,
-                key: cell.key(),
-                value,
-            }));
-        }
-        let next = (cursor < self.cx.cells.id_limit()).then_some(cursor);
-        if next.is_none() {
-            counts.extend(self.saved_loss_marks());
-        }
-        (counts, next)
-    }
-
-    /// Merges exported counts as if a peer had sent them, so merging twice changes nothing.
-    /// Returns how many belong to a known limiter and a live epoch.
-    pub fn restore(&mut self, counts: &[Count], now: Now) -> usize {
-        self.advance_to(now);
-        self.replication.note_restore();
-        let mut live = 0;
-        for count in counts.iter().filter(|count| count.value > 0) {
-            // Expired counts are normal here, so they are not counted as dropped rows.
-            let Some(limiter) = self.cx.accept_scope(count.limiter, count.epoch, 0) else {
-                continue;
-            };
-            live += 1;
-            if let Err(why) = self.restore_one(limiter, count) {
-                self.cx.refused(why, Some(count.origin));
-            }
-        }
-        self.handle(Input::Tick, now);
-        live
-    }
-
-    fn restore_one(&mut self, limiter: RuleIdx, count: &Count) -> Result<(), Refused> {
-        let cells = &mut self.cx.cells;
-        if count.key == LOSS_MARK {
-            cells.restore_loss_mark(limiter, count.epoch);
-        }
-        let shelf = cells.shelf_or_new(limiter, count.epoch)?;
-        if count.origin == self.cx.me {
-            let id = cells.find_or_insert(shelf, count.key, None, count.value)?;
-            if cells.raise_own(id, count.value) {
-                self.own_count_returned(shelf, id);
-            }
-            return Ok(());
-        }
-        if !cells.accepts(shelf, count.origin) {
-            return Ok(());
-        }
-        let origin = cells
-            .intern_on(shelf, count.origin)
-            .ok_or(Refused::Origins)?;
-        let id = cells.find_or_insert(shelf, count.key, Some(origin), count.value)?;
-        if cells.raise_remote(shelf, id, origin, count.value)? > 0 {
-            self.cx.queue_undated_total(shelf, id);
-            self.replication
-                .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
-        }
-        Ok(())
     }
 
     /// Whether the [`crate::Effect::RemoteTotal`] that was just polled is a token bucket's legacy
@@ -530,7 +460,7 @@ impl Node {
         self.prefetch_newest(limiter, keys, Slot::LIVE as usize);
     }
 
-    /// The same for so many of the newest epochs.
+    /// Like [`Node::prefetch`], for the given number of newest epochs.
     ///
     /// Unstable.
     #[doc(hidden)]

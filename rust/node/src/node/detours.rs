@@ -1,9 +1,13 @@
 //! Keeps a link with a channel working when its direct path fails, by sending a copy of each frame
-//! through a third member. spec: link-21
+//! through a third member, the *relay*. spec: link-21
 //!
 //! Counts can be relayed as rows, but slots, grants and leases need a conversation between the two
-//! ends. The frames are unchanged, so every protocol above the link works as before, and the replay
-//! window drops whichever copy arrives second.
+//! ends. The sender wraps the frame in an [`Envelope`] that names the receiver. The relay passes it
+//! on with the sender's name in that place, and the receiver handles the frame as if it had come
+//! directly. The frames are unchanged, so every protocol above the link works as before, and the
+//! replay window drops whichever copy arrives second.
+//!
+//! A relay uses only links that need no detour themselves, so a detour has exactly two hops.
 
 use gabion_wire::internal::{Envelope, Parcel, Piece, RELEASE_WITH_DETOURS};
 use gabion_wire::peek_header;
@@ -13,6 +17,7 @@ use crate::membership::link::Link;
 use crate::node::Node;
 use crate::node::receive::Path;
 
+/// Whether the peer is up, and its release understands envelopes.
 fn takes_envelopes(link: &Link) -> bool {
     let status = link.status().peer();
     link.is_up() && status.is_some_and(|status| status.release() >= RELEASE_WITH_DETOURS)
@@ -22,21 +27,17 @@ fn has_channels(link: &Link) -> bool {
     link.status().peer().is_some_and(|status| status.exact)
 }
 
-fn node_id(link: &Link) -> u64 {
-    link.origin().map_or(0, |origin| origin.node)
-}
-
 /// Whether an envelope names a link's node id, and whether it names its address.
 fn likeness(link: &Link, envelope: &Envelope) -> (bool, bool) {
-    let has_node = envelope.node != 0 && node_id(link) == envelope.node;
+    let has_node = envelope.node != 0 && link.node() == Some(envelope.node);
     let has_address = address_hash(link.addr()) == envelope.address_hash;
     (has_node, has_address)
 }
 
 impl Node {
     /// Sends a copy of a link's frame through a relay, if the frame itself may not arrive.
-    pub(super) fn copy_through_relay(&mut self, at: usize, frame: &[u8]) {
-        let Some(link) = self.membership.links().get(at) else {
+    pub(super) fn copy_through_relay(&mut self, link_id: usize, frame: &[u8]) {
+        let Some(link) = self.membership.links().get(link_id) else {
             return;
         };
         if !self.needs_detour(link) {
@@ -47,14 +48,15 @@ impl Node {
         if relays.is_empty() {
             return;
         }
+        // While the peer does not answer, each copy tries the next relay.
         let is_unanswered = self.is_unanswered(link);
         let turn = link.detour.turn.wrapping_add(usize::from(is_unanswered));
         let relay = relays[turn % relays.len()];
         let now_ns = self.cx.now.mono_ns;
-        let owes_ack = self.channels.is_overdue(at, now_ns);
+        let owes_ack = self.channels.is_overdue(link_id, now_ns);
         for (piece, bytes) in pieces(frame) {
             let envelope = Envelope {
-                node: node_id(link),
+                node: link.node().unwrap_or(0),
                 address_hash: address_hash(link.addr()),
                 is_forwarded: false,
                 copies_for_ms: link.copies_wanted_ms(owes_ack, now_ns, &self.cx.t),
@@ -64,7 +66,7 @@ impl Node {
             self.parcels.push(relay, &Parcel::Envelope(envelope));
         }
         self.touch(relay);
-        if let Some(link) = self.membership.link_mut(at) {
+        if let Some(link) = self.membership.link_mut(link_id) {
             link.detour.turn = turn;
         }
     }
@@ -99,7 +101,7 @@ impl Node {
             return;
         }
         let forwarded = Envelope {
-            node: node_id(sender),
+            node: sender.node().unwrap_or(0),
             address_hash: address_hash(sender.addr()),
             is_forwarded: true,
             ..envelope
@@ -121,16 +123,19 @@ impl Node {
         }
     }
 
-    /// A member that has restarted may have another node id, and one behind NAT another address.
+    /// The link that an envelope names. A member that has restarted may have another node id, and a
+    /// member behind NAT another address, so either may match. A link that is up is preferred, and
+    /// then a match of the node id.
     fn link_named_by(&self, envelope: &Envelope) -> Option<usize> {
-        let links = self.membership.links().iter();
-        let named =
-            links.filter(|link| !link.is_alias() && likeness(link, envelope) != (false, false));
-        named
+        let links = self.membership.links().primary();
+        links
+            .filter(|link| likeness(link, envelope) != (false, false))
             .max_by_key(|link| (link.is_up(), likeness(link, envelope)))
             .map(Link::id)
     }
 
+    /// Whether a link's frames should be copied. A peer whose status is unknown might take copies,
+    /// so a member that starts behind a failed link tries them too.
     fn needs_detour(&self, link: &Link) -> bool {
         if !self.channels.is_enabled {
             return false;
@@ -157,6 +162,7 @@ fn is_in_service(link: &Link) -> bool {
     link.is_up() && !link.is_alias() && !link.has_left()
 }
 
+/// Splits a frame that does not fit one envelope into halves, labelled with its sequence number.
 fn pieces(frame: &[u8]) -> Vec<(Piece, &[u8])> {
     if frame.len() <= Envelope::MAX_BYTES {
         return vec![(Piece::Whole, frame)];

@@ -1,15 +1,34 @@
-//! What an export of usage needs from the node: room for quotas, and word of the counts that may be
-//! missing. spec: use-4 to use-6
+//! What an export of usage needs from the node. An export lists each customer's hits in a period,
+//! for billing, so it must be complete or say what it lacks. spec: use-4 to use-6
+//!
+//! - *Losses.* A full store keeps the counts of quotas in preference to others, and a member that
+//!   loses some all the same replicates a [`LOSS_MARK`].
+//! - *Sources.* [`Node::sources`] tells for each peer whether its counts are here.
+//! - *Names.* Counter keys are hashes, so members replicate the customers' names, and the keys that
+//!   have left a lookup (*former keys*). Any member can then export their usage. spec: use-8
+//! - *Stops.* A peer that is down leaves no gap if it handed over all its counts first.
+//!   spec: use-15
+//!
+//! A leave message does not show such a stop: nginx also sends one at each reload, and a member
+//! sends one when its hand-over has timed out. So the member that stops announces the fact in its
+//! status. Its peers write the stop into a register for its address, which reaches later members
+//! too. Whoever hears a hello from that address overwrites the register.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use gabion_admit::period::Priority;
+use gabion_rule::limits::MAX_WINDOW_NS;
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::internal::RELEASE_WITH_PERIODS;
+use gabion_wire::internal::{FormerKey, RELEASE_WITH_PERIODS};
 
 use crate::api::{Count, Input, Now};
-use crate::membership::link::Link;
+use crate::limits::SECOND;
+use crate::membership::address::{address_hash, canonical};
+use crate::membership::link::{Link, Presence};
 use crate::node::Node;
+use crate::registers::{Merged, NameSource};
+use crate::replication::transfer::is_responsive;
 
 /// The key under which a member counts that it has lost hits. The count is replicated like any
 /// other, is saved even if the store has no room for it, and expires with its epoch.
@@ -21,13 +40,14 @@ pub const LOSS_MARK: Key = Key {
 /// Whether a member has a peer's counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// All that the peer had published by its last frame.
+    /// It has all that the peer had published by its last frame.
     Current,
-    /// The same, but the peer does not publish what it counts at the very end of a period.
+    /// Like `Current`, but the peer's release does not publish what it counts at the very end of a
+    /// period.
     EarlierRelease,
     /// The link is up, and counts are still arriving.
     CatchingUp,
-    /// All of them: the peer has handed them over and stopped. spec: use-15
+    /// It has all of them: the peer has handed them over and stopped. spec: use-15
     Stopped,
     /// The link is down or silent.
     Unreachable,
@@ -44,7 +64,7 @@ pub struct Source {
     pub node: Option<u64>,
     /// Whether this member has its counts.
     pub standing: Standing,
-    /// As in its status; 0 without one.
+    /// The release number in its status; 0 without one.
     pub release: u8,
     /// Whether discovery lists it.
     pub is_listed: bool,
@@ -54,8 +74,37 @@ pub struct Source {
     pub silent_ns: u64,
 }
 
-fn release_of(link: &Link) -> u8 {
-    link.status().peer().map_or(0, |status| status.release())
+/// No honest member keeps a former key for longer.
+const KEPT_MAX_S: u64 = 3 * (MAX_WINDOW_NS / SECOND);
+
+/// Stands for the lookup in the registers of stops, which are stored like former keys.
+pub const STOPS: u64 = u64::from_be_bytes(*b"stopped ");
+/// The register of a stop lasts this long. Members that list its address renew it half-way.
+const KEPT_S: u64 = 600;
+
+/// How far this member's own stop has come.
+pub(super) enum Stop {
+    No,
+    /// `lagging` has the links that were not caught up, and therefore get all counts.
+    HandingOver {
+        lagging: Vec<usize>,
+    },
+    Announced,
+}
+
+/// The id of an address's register.
+fn id_of(addr: SocketAddr) -> Key {
+    let hash = address_hash(addr);
+    Key::new(hash, hash >> 48)
+}
+
+/// The inverse of [`Node::register_of`].
+fn presence_in(register: &FormerKey) -> Option<Presence> {
+    let (at_ns, rest) = register.sealed.split_first_chunk()?;
+    Some(Presence {
+        at_ns: u64::from_be_bytes(*at_ns),
+        has_stopped: rest.first() == Some(&1),
+    })
 }
 
 impl Node {
@@ -106,23 +155,21 @@ impl Node {
         })
     }
 
-    /// Every link but the second addresses of members.
+    /// Every peer, with whether this member has its counts.
     ///
     /// Unstable.
     #[doc(hidden)]
     pub fn sources(&self, now: Now) -> impl Iterator<Item = Source> + '_ {
-        let links = self.membership.links().iter();
-        links
-            .filter(|link| !link.is_alias())
-            .map(move |link| Source {
-                addr: link.addr(),
-                node: link.origin().map(|origin| origin.node),
-                standing: self.standing_of(link, now),
-                release: release_of(link),
-                is_listed: link.is_configured(),
-                is_up: link.is_up(),
-                silent_ns: now.mono_ns.saturating_sub(link.last_in_ns()),
-            })
+        let links = self.membership.links().primary();
+        links.map(move |link| Source {
+            addr: link.addr(),
+            node: link.node(),
+            standing: self.standing_of(link, now),
+            release: link.release().unwrap_or(0),
+            is_listed: link.is_configured(),
+            is_up: link.is_up(),
+            silent_ns: now.mono_ns.saturating_sub(link.last_in_ns()),
+        })
     }
 
     fn standing_of(&self, link: &Link, now: Now) -> Standing {
@@ -135,10 +182,222 @@ impl Node {
             Standing::OtherSecret
         } else if !link.is_caught_up() || self.replication.is_catching_up() {
             Standing::CatchingUp
-        } else if release_of(link) < RELEASE_WITH_PERIODS {
+        } else if link.release().unwrap_or(0) < RELEASE_WITH_PERIODS {
             Standing::EarlierRelease
         } else {
             Standing::Current
+        }
+    }
+
+    /// Sets the store from which customers' names are sent. Returns whether it is the first store,
+    /// in which case the caller must publish the names that it already has.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_name_source(&mut self, source: Arc<dyn NameSource>) -> bool {
+        self.registers.names.source.replace(source).is_none()
+    }
+
+    /// Sends the names at these indexes of the store to every peer.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn publish_names(&mut self, places: &[u32]) {
+        if !places.is_empty() {
+            self.registers.log_names(places);
+            self.merged(Merged::Newer);
+        }
+    }
+
+    /// Keeps names from a state file, in their sealed wire form, for [`Node::take_names`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn load_names(&mut self, sealed: Vec<Vec<u8>>) {
+        self.registers.names.waiting.extend(sealed);
+    }
+
+    /// The sealed names that have arrived since the last call.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn take_names(&mut self) -> Vec<Vec<u8>> {
+        self.registers.names.take()
+    }
+
+    /// What a state file must keep: the sealed names that nobody has taken, and the store.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn names_to_save(&self) -> (Vec<Vec<u8>>, Option<Arc<dyn NameSource>>) {
+        let names = &self.registers.names;
+        (names.waiting.clone(), names.source.clone())
+    }
+
+    /// Merges former keys that this member has found or saved. Their expiry is not checked against
+    /// the clock, because the node may not know the time yet.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn merge_former_keys(&mut self, entries: Vec<FormerKey>) {
+        let now_s = self.cx.now.cluster_ns / SECOND;
+        for entry in entries {
+            if entry.left_s <= entry.until_s {
+                match self.registers.merge_former(entry, now_s) {
+                    // The driver logs these, since `Note::RegistersFull` names another cause.
+                    Merged::Refused => self.cx.stats.refused_registers += 1,
+                    merged => self.merged(merged),
+                }
+            }
+        }
+    }
+
+    /// The former key with this id.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn former_key(&self, id: Key) -> Option<&FormerKey> {
+        self.registers.former().get(id)
+    }
+
+    /// All former keys.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn former_keys(&self) -> impl Iterator<Item = &FormerKey> {
+        self.registers.former().all()
+    }
+
+    /// A number that rises when a former key is added or replaced.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn former_keys_revision(&self) -> u64 {
+        self.registers.former().revision
+    }
+
+    /// How often there was no space for a former key.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn former_key_refusals(&self) -> u64 {
+        self.registers.former().refusals
+    }
+
+    pub(super) fn on_former(&mut self, link_id: usize, mut entries: Vec<FormerKey>) {
+        let latest_s = self.cx.now.cluster_ns / SECOND + KEPT_MAX_S;
+        entries.retain(|entry| entry.until_s <= latest_s);
+        self.merge_without_echo(link_id, |node| node.merge_former_keys(entries));
+    }
+
+    /// As [`Node::hand_over`], for a member that will count no more hits.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn hand_over_for_good(&mut self, now: Now) {
+        self.hand_over(now);
+        // Forwarded rows go to a few peers, so no ack shows that all peers have them.
+        if !self.forwarding.is_active() {
+            let lagging = self
+                .replication
+                .hand_over_to_lagging(&self.membership, &mut self.cx);
+            self.stop = Stop::HandingOver { lagging };
+        }
+    }
+
+    /// Announces the stop if [`Node::hand_over_for_good`] has reached every peer that is up. Keep
+    /// driving the node until [`Node::has_handed_over`] again.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn announce_stop(&mut self) {
+        let Stop::HandingOver { lagging } = &self.stop else {
+            return;
+        };
+        let misses_peer = self.membership.links().iter().any(|link| {
+            let is_reached = is_responsive(link, &self.cx)
+                && self.membership.can_share(link, &self.cx)
+                && (link.is_caught_up() || lagging.contains(&link.id()));
+            link.is_up() && !is_reached
+        });
+        if !misses_peer && self.has_handed_over() && !self.restoring && !self.is_retired() {
+            self.stop = Stop::Announced;
+            self.membership.announce_status(&mut self.cx);
+        }
+    }
+
+    pub(super) fn has_announced_stop(&self) -> bool {
+        matches!(self.stop, Stop::Announced)
+    }
+
+    /// Whether a peer has yet to acknowledge the announcement.
+    pub(super) fn is_stop_in_flight(&self) -> bool {
+        self.has_announced_stop()
+            && self.membership.links().iter().any(|link| {
+                is_responsive(link, &self.cx)
+                    && (link.status().is_owed() || link.tx().has_status_in_flight())
+            })
+    }
+
+    /// The latest sign that this member or another has had from a link's address.
+    pub(super) fn presence_at(&self, link: &Link) -> Presence {
+        let shared = self.former_key(id_of(link.addr())).and_then(presence_in);
+        link.presence().max(shared.unwrap_or_default())
+    }
+
+    /// Writes the stops and returns of listed peers into their registers. Call it regularly.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn share_stops(&mut self) {
+        let renew_before_s = self.cx.now.cluster_ns / SECOND + KEPT_S / 2;
+        let mut changed = Vec::new();
+        for link in self.membership.links().iter() {
+            let register = self.former_key(id_of(link.addr()));
+            let shared = register.and_then(presence_in).unwrap_or_default();
+            // A return stays on record for as long as this member could write the stop again.
+            if !link.is_configured() || !(link.presence().has_stopped || shared.has_stopped) {
+                continue;
+            }
+            let expires_soon = register.is_none_or(|register| register.until_s < renew_before_s);
+            if link.presence() > shared || expires_soon {
+                changed.push(self.register_of(link.addr(), link.presence().max(shared)));
+            }
+        }
+        self.merge_former_keys(changed);
+    }
+
+    /// Voids the stops of the peers that a new peer set lacks. If discovery lists such an address
+    /// again, a new member runs there.
+    pub(super) fn forget_unlisted_stops(&mut self, listed: &[SocketAddr]) {
+        let mut voided = Vec::new();
+        for link in self.membership.links().iter() {
+            let presence = self.presence_at(link);
+            if link.is_configured()
+                && presence.has_stopped
+                && !listed.iter().any(|addr| canonical(*addr) == link.addr())
+            {
+                let unknown = Presence {
+                    at_ns: presence.at_ns.saturating_add(1).max(self.cx.now.cluster_ns),
+                    has_stopped: false,
+                };
+                voided.push(self.register_of(link.addr(), unknown));
+            }
+        }
+        self.merge_former_keys(voided);
+    }
+
+    /// Encodes a presence as its time in big-endian bytes, followed by 1 for a stop or 0 for a
+    /// return. Of two registers the greater text wins, so the time comes first.
+    fn register_of(&self, addr: SocketAddr, presence: Presence) -> FormerKey {
+        let mut sealed = presence.at_ns.to_be_bytes().to_vec();
+        sealed.push(presence.has_stopped.into());
+        FormerKey {
+            lookup: STOPS,
+            id: id_of(addr),
+            left_s: 0,
+            until_s: self.cx.now.cluster_ns / SECOND + KEPT_S,
+            sealed,
         }
     }
 }

@@ -1,15 +1,24 @@
-//! Sends and receives [`Parcel`]s. Each goes out once, in the link's next frame. spec: wire-96
+//! Sends and receives [`Parcel`]s: single messages to one peer, each of which goes out once, in the
+//! link's next frame. The node does not resend a lost parcel. spec: wire-96
+//!
+//! Three features use parcels, and each has its own queue of arrivals:
+//!
+//! - *Leases*, the slots that a request holds in gabiond, which any member may be asked to release.
+//! - *Surveys*, in which a member asks its peers for their busiest keys. spec: wire-99
+//! - The *envelopes* of detours, which the node handles itself.
+//!
+//! Peers are named by *member id*, a hash of node id and incarnation.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
 
-use gabion_wire::internal::{Envelope, LeaseRole, Parcel};
+use gabion_wire::internal::{Envelope, LeaseRole, Parcel, Surveying};
 use gabion_wire::origin_weight;
 
 use crate::LimiterSpec;
 use crate::frame::Plan;
 use crate::membership::link::Link;
 use crate::node::Node;
-use crate::node::surveys::SurveyArrival;
 
 /// The most parcels that wait for one link, and the most that wait to be read.
 const QUEUED_MAX: usize = 4_096;
@@ -38,23 +47,24 @@ pub enum Arrival {
 /// [opened](Node::open_for_parcels).
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    /// `None` while nobody reads the arrivals.
+    /// What this member does with leases; `None` while nobody reads the arrivals.
     pub(super) role: Option<LeaseRole>,
+    /// Encoded parcels that wait to be sent, by link id. No queue is empty.
     by_link: BTreeMap<usize, VecDeque<Vec<u8>>>,
     arrivals: VecDeque<Arrival>,
     pub(super) surveys: VecDeque<SurveyArrival>,
-    /// Those of the frame that is being read. They are handled after it.
+    /// The envelopes of the frame that is being read. They are handled after it.
     pub(super) envelopes: Vec<Envelope>,
 }
 
 impl Queues {
-    pub(super) fn has_any(&self, at: usize) -> bool {
-        self.by_link.contains_key(&at)
+    pub(super) fn has_any(&self, link_id: usize) -> bool {
+        self.by_link.contains_key(&link_id)
     }
 
     /// Queues a parcel for a link, unless that is busy.
-    pub(super) fn push(&mut self, at: usize, parcel: &Parcel) {
-        let queue = self.by_link.entry(at).or_default();
+    pub(super) fn push(&mut self, link_id: usize, parcel: &Parcel) {
+        let queue = self.by_link.entry(link_id).or_default();
         if queue.len() < QUEUED_MAX {
             queue.push_back(parcel.encode());
         }
@@ -75,15 +85,15 @@ impl Queues {
         }
     }
 
-    pub(super) fn plan(&mut self, at: usize, plan: &mut Plan) {
-        let Some(queue) = self.by_link.get_mut(&at) else {
+    /// Moves as many of a link's parcels into a frame as fit.
+    pub(super) fn plan(&mut self, link_id: usize, plan: &mut Plan) {
+        let Some(queue) = self.by_link.get_mut(&link_id) else {
             return;
         };
         let room = plan.free_bytes.saturating_sub(Parcel::HEAD_BYTES);
-        while let Some(next) = queue.front() {
-            if plan.parcels.len() + next.len() > room {
-                break;
-            }
+        while let Some(next) = queue.front()
+            && plan.parcels.len() + next.len() <= room
+        {
             plan.parcels.extend(next);
             queue.pop_front();
         }
@@ -91,14 +101,55 @@ impl Queues {
             plan.free_bytes = room - plan.parcels.len();
         }
         if queue.is_empty() {
-            self.by_link.remove(&at);
+            self.by_link.remove(&link_id);
         }
     }
 
     /// Drops what waits for a link that went down. Its next peer may be another member.
-    pub(super) fn forget(&mut self, at: usize) {
-        self.by_link.remove(&at);
+    pub(super) fn forget(&mut self, link_id: usize) {
+        self.by_link.remove(&link_id);
     }
+}
+
+/// The most entries that [`CarriesSurveys::lacking`] returns.
+const LACKING_MAX: usize = 64;
+
+/// Whether a peer can be asked in a survey.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Respondent {
+    /// It can, under this member id.
+    Member(u64),
+    /// It can, but its release takes no inquiry, and would drop the parcels beside one.
+    WithoutInquiries(u64),
+    /// Its link is down.
+    Down,
+    /// Its release has no surveys.
+    Earlier,
+    /// It counts under another secret, so its keys mean nothing here.
+    OtherSecret,
+}
+
+/// A message of a survey that has arrived.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SurveyArrival {
+    /// The sender's member id.
+    pub from: u64,
+    /// Identifies the survey.
+    pub token: u64,
+    /// What it says.
+    pub message: Surveying,
+}
+
+/// A node as a carrier of surveys.
+pub trait CarriesSurveys {
+    /// The peers that are up or configured. Scans every link.
+    fn respondents(&self) -> Vec<(SocketAddr, Respondent)>;
+    /// The wire names of the limiters that a peer lacks, each with its address. The list is capped.
+    fn lacking(&self) -> Vec<(SocketAddr, u64)>;
+    /// Queues a message, unless the member's link is down or busy.
+    fn send_survey(&mut self, member: u64, token: u64, message: Surveying);
+    /// The next message from a peer.
+    fn next_survey_arrival(&mut self) -> Option<SurveyArrival>;
 }
 
 impl Node {
@@ -140,13 +191,15 @@ impl Node {
             self.reachable_links()
                 .find(|link| link.origin().map(origin_weight) == Some(member))
         });
-        let Some(at) = link.map(Link::id) else {
+        let Some(link_id) = link.map(Link::id) else {
             return;
         };
-        let status = link.and_then(|link| link.status().peer());
-        let earlier = status.and_then(|status| parcel.for_release(status.release()));
-        self.parcels.push(at, earlier.as_ref().unwrap_or(parcel));
-        self.touch(at);
+        // A peer of an earlier release may need the parcel in an earlier form.
+        let release = link.and_then(Link::release);
+        let earlier = release.and_then(|release| parcel.for_release(release));
+        self.parcels
+            .push(link_id, earlier.as_ref().unwrap_or(parcel));
+        self.touch(link_id);
     }
 
     /// Whether a peer has listed its limiters, and not the one that has this wire name here.
@@ -180,13 +233,66 @@ impl Node {
     pub fn next_arrival(&mut self) -> Option<Arrival> {
         self.parcels.arrivals.pop_front()
     }
+
+    fn reachable_links(&self) -> impl Iterator<Item = &Link> {
+        let links = self.membership.links().live();
+        links.filter(|link| !self.membership.has_other_secret(link))
+    }
+
+    fn respondent(&self, link: &Link) -> Respondent {
+        if !link.is_up() {
+            return Respondent::Down;
+        }
+        if self.membership.has_other_secret(link) {
+            return Respondent::OtherSecret;
+        }
+        match (link.origin(), link.release()) {
+            (Some(origin), Some(release)) if release >= Surveying::RELEASE_WITH_INQUIRIES => {
+                Respondent::Member(origin_weight(origin))
+            }
+            (Some(origin), Some(1..)) => Respondent::WithoutInquiries(origin_weight(origin)),
+            // Its status may be on its way, unless it is of the release that sends none.
+            (_, None) if !self.has_legacy_peer() => Respondent::Down,
+            _ => Respondent::Earlier,
+        }
+    }
 }
 
-impl Node {
-    fn reachable_links(&self) -> impl Iterator<Item = &Link> {
-        let links = self.membership.links().iter();
-        links.filter(|link| {
-            link.is_up() && !link.is_alias() && !self.membership.has_other_secret(link)
-        })
+impl CarriesSurveys for Node {
+    fn respondents(&self) -> Vec<(SocketAddr, Respondent)> {
+        let peers = self.membership.links().members();
+        peers
+            .map(|link| (link.addr(), self.respondent(link)))
+            .collect()
+    }
+
+    fn lacking(&self) -> Vec<(SocketAddr, u64)> {
+        let links = Vec::from_iter(self.membership.links().live());
+        let limiters = &self.cx.limiters;
+        let mut lacking = Vec::new();
+        for index in 0..limiters.configured() {
+            if limiters[index].digest == LimiterSpec::UNLISTED {
+                continue;
+            }
+            let Ok(limiter) = index.try_into() else {
+                continue;
+            };
+            let name = limiters.listed_name(index, false);
+            for link in links.iter().filter(|link| !link.enforces(limiter)) {
+                lacking.push((link.addr(), name));
+                if lacking.len() == LACKING_MAX {
+                    return lacking;
+                }
+            }
+        }
+        lacking
+    }
+
+    fn send_survey(&mut self, member: u64, token: u64, message: Surveying) {
+        self.send_parcel(member, &Parcel::Survey(token, message));
+    }
+
+    fn next_survey_arrival(&mut self) -> Option<SurveyArrival> {
+        self.parcels.surveys.pop_front()
     }
 }

@@ -1,6 +1,14 @@
-//! Lets the node's host see and steer when local counts are published.
+//! Lets the node's caller see and steer when local counts are published.
+//!
+//! A changed count is *urgent* once its unpublished hits reach this member's share of the error
+//! budget, and then goes out in the next *send round*. Other counts wait for a flush within the
+//! heartbeat, or longer if they are *deferred*. Replication implements that schedule. These methods
+//! pass it what only the caller knows: which counts are refunds, which keys have limits of their
+//! own, and which limiters may be deferred.
 
 use std::collections::BTreeSet;
+
+use gabion_rule::{Key, RuleIdx};
 
 use crate::node::Node;
 
@@ -25,7 +33,8 @@ impl Node {
             .publish_all(&mut self.forwarding, &mut self.cx);
     }
 
-    /// The same, except for deferred rows, which could hold up what is sent next.
+    /// Like [`Node::publish_all`], but leaves the deferred rows, which could hold up what is sent
+    /// next.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -34,11 +43,67 @@ impl Node {
             .publish_undeferred(&mut self.forwarding, &mut self.cx);
     }
 
-    /// Lets the rows of the limiters with these digests be deferred. spec: rep-27
+    /// Lets the rows of the limiters with these digests wait for up to 1.75 s, so that more hits
+    /// share an update. spec: rep-27
     ///
     /// Unstable.
     #[doc(hidden)]
     pub fn set_deferrable(&mut self, digests: &BTreeSet<u64>) {
         self.replication.deferred.allow(digests);
+    }
+
+    /// Sends this member's count of a key with the next round, if the key counts refunds.
+    ///
+    /// A late hit only lets a client pass, but a late refund denies a client that is within its
+    /// limit. Refunds are therefore always urgent.
+    ///
+    /// Unstable.
+    // defines: bud-9
+    #[doc(hidden)]
+    pub fn hurry_refund(&mut self, limiter: RuleIdx, key: Key, epoch: u64) {
+        let cells = &self.cx.cells;
+        let Some(shelf) = cells.shelf_at(limiter, epoch) else {
+            return;
+        };
+        let Some(id) = cells.find(shelf, key) else {
+            return;
+        };
+        let is_urgent = match key {
+            // The mark tells peers that the rule has refunds, so only its first count matters.
+            Key::REFUND_MARK => cells.cell(id).emitted == 0,
+            // Refunds are counted under a second key, at a fixed offset from a key with hits.
+            _ => self.counter(limiter, key.refunded()).is_known(),
+        };
+        if is_urgent {
+            self.replication
+                .queue_urgent(shelf, id, &mut self.forwarding, &mut self.cx);
+        }
+    }
+
+    /// Sets the limit under which a key was last charged here; `None` if that is not known.
+    ///
+    /// In a window whose keys have limits of their own, that limit decides when the key's hits are
+    /// urgent. Decisions leave it for the pump in a direct-mapped cache of 16,384 keys. A key that
+    /// is not in the cache gets the rule's smallest limit, and so is published too early rather
+    /// than too late. The reported bound uses the largest limit that this member has seen.
+    ///
+    /// Unstable.
+    // defines: rep-26
+    #[doc(hidden)]
+    pub fn set_key_limit(&mut self, limiter: RuleIdx, key: Key, limit: Option<u32>) {
+        self.cx.key_limits.set(limiter, key, limit);
+    }
+
+    /// By a limiter's name, the largest limit of a key, which is the one that its bound is for.
+    /// Only limiters with a key above their own limit are listed.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn largest_limits(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
+        let limiters = self.cx.limiters.iter().zip(0..=RuleIdx::MAX);
+        limiters.filter_map(|(spec, limiter)| {
+            let largest = self.cx.key_limits.largest(limiter);
+            (largest > spec.limit).then_some((spec.short, largest))
+        })
     }
 }

@@ -1,4 +1,8 @@
 //! The receive path: checks a datagram, and routes its sections to the components.
+//!
+//! Membership authenticates the frame and finds its link. An *introduction* only advances the
+//! handshake. A *sequenced* frame is accepted once, and only from the link's verified session. Any
+//! section can change a link, so link events are dispatched after each.
 
 use std::net::SocketAddr;
 
@@ -18,7 +22,7 @@ use crate::node::parcels::Arrival;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Path {
     Direct,
-    /// In an envelope. spec: link-21
+    /// In an envelope, through a third member. spec: link-21
     Relayed,
 }
 
@@ -29,7 +33,7 @@ impl Node {
         self.cx.stats.bytes_in += bytes.len() as u64;
         if let Err(cause) = self.take_frame(from, bytes, Path::Direct) {
             self.cx.stats.drop_frame(cause);
-            let is_hello = peek_header(bytes).is_ok_and(|h| h.is_introduction());
+            let is_hello = peek_header(bytes).is_ok_and(|header| header.is_introduction());
             if is_hello {
                 // A member that returns with a wrong key serves requests all the same.
                 self.membership.on_refused_hello(from, &self.cx);
@@ -47,25 +51,26 @@ impl Node {
         }
     }
 
+    /// Handles a frame, and then the envelopes that it carries.
     pub(super) fn take_frame(
         &mut self,
         from: SocketAddr,
         bytes: &[u8],
         path: Path,
     ) -> Result<(), WireError> {
-        let Some((at, frame)) = self.membership.open(from, bytes, &mut self.cx)? else {
+        let Some((link_id, frame)) = self.membership.open(from, bytes, &mut self.cx)? else {
             return Ok(());
         };
-        let h = frame.header;
-        let taken = if h.is_introduction() {
-            self.take_introduction(at, &frame, bytes.len());
+        let header = frame.header;
+        let taken = if header.is_introduction() {
+            self.take_introduction(link_id, &frame, bytes.len());
             Ok(())
         } else {
-            let taken = self.take_sequenced(at, &h, &frame, bytes.len());
-            self.touch(at);
+            let taken = self.take_sequenced(link_id, &header, &frame, bytes.len());
+            self.touch(link_id);
             taken
         };
-        if let Some(link) = self.membership.link_mut(at) {
+        if let Some(link) = self.membership.link_mut(link_id) {
             match path {
                 Path::Direct => link.detour.on_direct_frame(),
                 Path::Relayed if taken.is_ok() => link.detour.on_relayed_frame(self.cx.now.mono_ns),
@@ -76,17 +81,17 @@ impl Node {
         let envelopes = std::mem::take(&mut self.parcels.envelopes);
         if path == Path::Direct {
             for envelope in envelopes {
-                self.on_envelope(at, envelope);
+                self.on_envelope(link_id, envelope);
             }
         }
         taken
     }
 
-    fn take_introduction(&mut self, at: usize, frame: &Frame<'_>, len: usize) {
+    fn take_introduction(&mut self, link_id: usize, frame: &Frame<'_>, len: usize) {
         for section in frame.sections() {
             if let Section::Hello(hello) = section {
                 self.membership
-                    .on_hello(at, &frame.header, &hello, len, &mut self.cx);
+                    .on_hello(link_id, &frame.header, &hello, len, &mut self.cx);
             }
         }
         self.dispatch_events();
@@ -94,53 +99,55 @@ impl Node {
 
     fn take_sequenced(
         &mut self,
-        at: usize,
-        h: &Header,
+        link_id: usize,
+        header: &Header,
         frame: &Frame<'_>,
         len: usize,
     ) -> Result<(), WireError> {
         let now = self.cx.now.mono_ns;
-        let accepted = self.membership.accept(at, h, len, &mut self.cx);
+        let accepted = self.membership.accept(link_id, header, len, &mut self.cx);
         self.dispatch_events();
         if !accepted? {
             return Ok(());
         }
-        if self.membership.heard_sparse(at, h.is_sparse()) {
+        if self.membership.heard_sparse(link_id, header.is_sparse()) {
             self.forwarding
                 .choose_dissemination(&mut self.membership, &mut self.cx);
         }
-        if h.version < gabion_wire::VERSION_WITH_STATUS {
+        if header.version < gabion_wire::VERSION_WITH_STATUS {
             self.membership.on_legacy_frame(&mut self.cx);
         }
         let sender = origin_weight(Origin {
-            node: h.node,
-            incarnation: h.incarnation,
+            node: header.node,
+            incarnation: header.incarnation,
         });
-        self.take_later_sections(at, h, frame, sender);
+        self.take_later_sections(link_id, header, frame, sender);
         for section in frame.sections() {
             let membership = &mut self.membership;
             let repair = &mut self.repair;
             let cx = &mut self.cx;
             match section {
-                Section::Ack(ack) => self.on_ack(at, h, &ack),
-                Section::Rows(rows) => self.on_rows(at, &rows),
-                Section::Hello(hello) => membership.on_hello(at, h, &hello, len, cx),
-                Section::Digest(digest) => repair.on_digest(at, &digest, membership, cx),
-                Section::DigestRequest(request) => repair.on_request(at, &request, membership, cx),
-                Section::NotKept(scope) => repair.on_not_kept(at, &scope, membership, cx),
-                Section::Heard(heard) => membership.on_heard(at, &heard, cx),
-                Section::Limits(limits) => membership.on_limits(at, limits, cx),
-                Section::Leave => {
-                    self.compactor.note_exit(h.incarnation, now);
-                    self.parcels.receive(Arrival::Left(sender));
-                    membership.on_leave(at, cx);
+                Section::Ack(ack) => self.on_ack(link_id, header, &ack),
+                Section::Rows(rows) => self.on_rows(link_id, &rows),
+                Section::Hello(hello) => membership.on_hello(link_id, header, &hello, len, cx),
+                Section::Digest(digest) => repair.on_digest(link_id, &digest, membership, cx),
+                Section::DigestRequest(request) => {
+                    repair.on_request(link_id, &request, membership, cx)
                 }
-                Section::Eras(eras) => self.on_eras(at, eras),
-                Section::Flags(flags) => self.on_flags(at, flags),
-                Section::Place(place) => membership.on_ordinal(at, place),
-                Section::Spread(spread) => self.on_spread(at, &spread),
-                Section::WholeDigest(whole) => repair.on_whole_digest(at, &whole, cx),
-                Section::WholeRequest(request) => repair.on_whole_request(at, &request, cx),
+                Section::NotKept(scope) => repair.on_not_kept(link_id, &scope, membership, cx),
+                Section::Heard(heard) => membership.on_heard(link_id, &heard, cx),
+                Section::Limits(limits) => membership.on_limits(link_id, limits, cx),
+                Section::Leave => {
+                    self.compactor.note_exit(header.incarnation, now);
+                    self.parcels.receive(Arrival::Left(sender));
+                    membership.on_leave(link_id, cx);
+                }
+                Section::Eras(eras) => self.on_eras(link_id, eras),
+                Section::Flags(flags) => self.on_flags(link_id, flags),
+                Section::Place(place) => membership.on_ordinal(link_id, place),
+                Section::Spread(spread) => self.on_spread(link_id, &spread),
+                Section::WholeDigest(whole) => repair.on_whole_digest(link_id, &whole, cx),
+                Section::WholeRequest(request) => repair.on_whole_request(link_id, &request, cx),
                 Section::Unknown { .. } => {}
             }
             self.dispatch_events();
@@ -148,8 +155,15 @@ impl Node {
         Ok(())
     }
 
-    /// Takes the sections that [`Section`] has no variant for.
-    fn take_later_sections(&mut self, at: usize, h: &Header, frame: &Frame<'_>, sender: u64) {
+    /// Takes the sections that were added after [`Section`] was released, and so have no variant in
+    /// it. They are applied before the frame's other sections.
+    fn take_later_sections(
+        &mut self,
+        link_id: usize,
+        header: &Header,
+        frame: &Frame<'_>,
+        sender: u64,
+    ) {
         let status = frame.status();
         let tombstones = frame.tombstones();
         let segment = frame.grants();
@@ -159,6 +173,7 @@ impl Node {
         let former = read_former(frame);
         let names = read_names(frame);
         let lookups = read_lookups(frame);
+        // The decoder counts all of these as unknown.
         self.cx.stats.sections_unknown += frame.unknown_sections() as u64
             - u64::from(status.is_some())
             - u64::from(tombstones.is_some())
@@ -176,84 +191,84 @@ impl Node {
             }
         }
         if let Some(tombstones) = tombstones {
-            self.on_tombstones(at, &tombstones);
+            self.on_tombstones(link_id, &tombstones);
         }
         for entries in manual.into_iter().flatten() {
-            self.on_manual(at, entries);
+            self.on_manual(link_id, entries);
         }
         if let Some(entries) = former {
-            self.on_former(at, entries);
+            self.on_former(link_id, entries);
         }
         if let Some(sealed) = names {
             self.registers.names.receive(sealed);
         }
         if let Some(status) = status {
-            self.on_status(at, h, status, lookups.unwrap_or_default());
+            self.on_status(link_id, header, status, lookups.unwrap_or_default());
         }
         if let Some(segment) = segment {
-            self.on_segment(at, segment);
+            self.on_segment(link_id, segment);
         }
         if let Some(denials) = denials {
-            self.on_denials(at, denials);
+            self.on_denials(link_id, denials);
         }
     }
 
-    fn on_ack(&mut self, at: usize, h: &Header, ack: &Ack) {
+    fn on_ack(&mut self, link_id: usize, header: &Header, ack: &Ack) {
         let now = self.cx.now;
-        let Some(link) = self.membership.link_mut(at) else {
+        let Some(link) = self.membership.link_mut(link_id) else {
             return;
         };
         let acked = link.on_ack(ack, now.mono_ns);
-        let node = link.origin().map(|o| o.node);
-        if let (Some(rtt), Some(node)) = (acked.rtt_ns, node) {
+        if let (Some(rtt), Some(node)) = (acked.rtt_ns, link.node()) {
             // A clock sample: the peer's send time plus half the round trip, minus the local time.
             // spec: time-1
-            let theirs = i128::from(h.sent_at_us) * 1_000 + i128::from(rtt / 2);
+            let theirs = i128::from(header.sent_at_us) * 1_000 + i128::from(rtt / 2);
             let offset = theirs - i128::from(now.cluster_ns);
             let offset =
                 i64::try_from(offset).unwrap_or(if offset < 0 { i64::MIN } else { i64::MAX });
             self.clock.sample(node, offset, rtt, now.mono_ns);
         }
-        self.on_lost(at, &acked.lost);
+        self.on_lost(link_id, &acked.lost);
     }
 
     /// Queues the content of lost frames again. Rows are resent with their current counts.
     /// spec: link-9
-    pub(super) fn on_lost(&mut self, at: usize, lost: &[Sent]) {
+    pub(super) fn on_lost(&mut self, link_id: usize, lost: &[Sent]) {
         self.cx.stats.frames_lost += lost.len() as u64;
         if self
             .replication
-            .settle_frames(at, lost, &mut self.membership)
+            .settle_frames(link_id, lost, &mut self.membership)
         {
-            self.repair.relist(at);
+            self.repair.relist(link_id);
         }
         if self.revision > 0 && lost.iter().any(|sent| sent.carried.status) {
             // The peer forgets the listed limiters when the status arrives after all.
-            self.repair.list_again(at);
+            self.repair.list_again(link_id);
         }
         for packets in lost.iter().rev().filter_map(|sent| sent.carried.packets) {
             self.forwarding
-                .packets_lost(at, packets, &self.membership, &mut self.cx);
+                .packets_lost(link_id, packets, &self.membership, &mut self.cx);
         }
     }
 
+    /// Applies a peer's status to its channel, the clock, catching up and any hand-over.
     fn on_status(
         &mut self,
-        at: usize,
+        link_id: usize,
         header: &Header,
         status: Status,
         lookups: Vec<LookupDigest>,
     ) {
         let Some(change) = self
             .membership
-            .keep_status(at, header.seq, status, lookups, &self.cx)
+            .keep_status(link_id, header.seq, status, lookups, &self.cx)
         else {
             return;
         };
-        self.review_channel(at);
+        self.review_channel(link_id);
         if change.has_reloaded {
             // It has dropped the counts of the limiters that it did not have.
-            self.repair.list_all(at, self.forwarding.is_active());
+            self.repair.list_all(link_id, self.forwarding.is_active());
         }
         let report = (status.host_offset_ms, status.clock_age_ms);
         self.clock.on_report(
@@ -263,7 +278,7 @@ impl Node {
             self.cx.now.mono_ns,
         );
         if self.replication.follow_status(
-            at,
+            link_id,
             &status,
             change.is_first,
             &mut self.membership,
@@ -274,6 +289,7 @@ impl Node {
         self.replication
             .choose_snapshot_source(&mut self.membership, &mut self.cx);
         if status.leaving && self.handing_over {
+            // This peer may have been the last other member with some limiter.
             let has_orphans = self.retain_orphans();
             if has_orphans {
                 self.begin_hand_over(true);

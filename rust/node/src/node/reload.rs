@@ -1,5 +1,10 @@
 //! Changes a running node's limiters and settings. Its session, links, channels and counts stay, so
 //! the limiters that a reload leaves alone do not notice it. spec: rel-1 to rel-3
+//!
+//! The node's state refers to limiters by index, and a reload may reorder, add or remove them. Each
+//! old limiter is therefore matched to the new one that counts under the same name, and the
+//! resulting [`Renumbering`] is applied to every component. A removed limiter is retained, in case
+//! it returns.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -27,7 +32,7 @@ pub struct Settings {
 }
 
 impl Node {
-    /// Adopts `settings`, and returns where its limiters went.
+    /// Adopts `settings`, and returns the new index of each old limiter.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -47,8 +52,8 @@ impl Node {
         for limiter in retained {
             self.retain(limiter);
         }
-        for (at, limits) in heard {
-            self.membership.on_limits(at, limits, &mut self.cx);
+        for (link_id, limits) in heard {
+            self.membership.on_limits(link_id, limits, &mut self.cx);
         }
         self.configured_ns = now.mono_ns;
         if has_changed {
@@ -68,9 +73,7 @@ impl Node {
             }
         }
     }
-}
 
-impl Node {
     /// Pairs the limiters that count under the same name, in their order if several do.
     fn match_limiters(&self, new: &Limiters) -> Renumbering {
         let mut by_name = BTreeMap::<u64, VecDeque<RuleIdx>>::new();
@@ -80,6 +83,7 @@ impl Node {
         let old = &self.cx.limiters;
         let mut successors = Vec::new();
         for (limiter, name) in old.counter_names() {
+            // A retained limiter keeps its index after its retention ends, but has no successor.
             let is_live =
                 usize::from(limiter) < old.configured() || old.added(name) == Some(limiter);
             let successor = match by_name.get_mut(&name) {
@@ -107,6 +111,7 @@ impl Node {
         self.repair.renumber(renumbering);
     }
 
+    /// Applies the tunables and signing keys of a reload.
     fn retune(&mut self, tunables: Tunables, keys: Option<KeyRing>) {
         if keys.is_some() != self.membership.is_signed() {
             self.replication.resend_registers(); // flags pass only over signed links
@@ -129,6 +134,7 @@ impl Node {
 
     /// Gives the peers the new list of limiters, and asks for the counts of those that are new.
     fn announce_limiters(&mut self) {
+        // Counts from 1 to 255 and round again, since 0 means that there was no reload.
         self.revision = self.revision % u8::MAX + 1;
         self.membership.announce_status(&mut self.cx);
         for link in self.membership.links().iter().filter(|link| link.is_up()) {

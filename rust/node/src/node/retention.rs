@@ -1,8 +1,22 @@
-//! Keeps the counts of limiters that this member does not have, so that they survive restarts while
-//! their rule is absent. spec: ret-2, ret-3
+//! Keeps the counts of limiters that this member does not have, so that they survive reloads and
+//! restarts while their rule is absent.
 //!
-//! A limiter tombstone describes such a limiter and its expiry. It replicates like any register,
-//! and each member that learns of it accepts the limiter's counts until then.
+//! A reload keeps a removed rule's rows in the table, after those of the configured rules, for 24
+//! hours or for as long as its hits can count, if that is shorter. The first reload after that
+//! frees them. The rule is not enforced or charged, but is still replicated and saved, so its
+//! counts are right at the first request after it returns. A rule is the same if it has the same
+//! counter identity, or for a token bucket the same keys. Retained rules that do not fit are
+//! dropped with a warning, those removed first going first. In nginx, the rules removed from a zone
+//! move to a hidden zone of about that size, and a zone that is removed as a whole keeps its
+//! memory. The runtime and the nginx module manage those rows, and give the node such a rule as an
+//! *unlisted* limiter.
+//!
+//! Members that start later have no such rows, so the node writes a *limiter tombstone*, which
+//! describes the limiter and its expiry. The tombstone replicates like any register, and each
+//! member that learns of it accepts the limiter's counts until then. A restart can remove a rule
+//! too. A state file therefore describes every limiter that has counts, and a leaving member writes
+//! tombstones for the limiters that no remaining peer has (*orphans*). spec: ret-2, ret-3
+// defines: ret-1
 
 use std::collections::BTreeSet;
 
@@ -72,6 +86,8 @@ impl Node {
         all.filter(|limiter| usize::from(*limiter) < self.cx.limiters.configured())
     }
 
+    /// The content of a limiter's tombstone. A token bucket is described by the name of its slots,
+    /// and an epoch length of 0.
     fn describe(&self, limiter: RuleIdx, until_ms: u64) -> Option<RetainedLimiter> {
         let spec = self.cx.limiters.get(usize::from(limiter))?;
         let (name, epoch_ns) = match self.cx.limiters.series(limiter) {
@@ -122,6 +138,7 @@ impl Node {
     /// Stores the tombstone of a retained limiter, and accepts its counts from now on.
     pub(super) fn retain(&mut self, mut limiter: RetainedLimiter) {
         let is_known = self.cx.limiters.named(limiter.name).is_some();
+        // A state file's tombstone has no time. If the limiter is absent, its 24 hours start now.
         if limiter.until_ms == 0 && !is_known {
             limiter.until_ms = end_ms(self.cx.now.cluster_ns);
         }
@@ -141,8 +158,8 @@ impl Node {
         }
     }
 
-    /// Adds to a reload's `limiters` those that it lacks, if they are retained already or their
-    /// counts are worth it. Returns the tombstones that the latter need.
+    /// Adds to a reload's `limiters` the old limiters that it lacks, if they are retained already
+    /// or have counts worth retaining. Returns the tombstones for those that are newly retained.
     pub(super) fn keep_removed(
         &self,
         limiters: &mut Limiters,

@@ -1,5 +1,9 @@
-//! Retires departed origins, which merges their counts into one archive count per key. A live
-//! member that was retired by mistake, as in a partition, continues under a new incarnation.
+//! Retires departed origins, so that memory does not grow with every restart in the cluster.
+//!
+//! Each run of a member is an origin with its own counts. Retiring origins merges their counts into
+//! one *archive* count per key, and a replicated tombstone makes every member do the same. The
+//! compactor decides which origins have departed, and this module decides when it is safe to act. A
+//! live member that was retired by mistake, as in a partition, continues under a new incarnation.
 //! spec: rep-21, rep-24, rep-25
 
 use gabion_wire::{Origin, Retirement, Tombstone, origin_weight};
@@ -38,6 +42,7 @@ impl Node {
         let mut incarnation = dated_incarnation(now.cluster_ns, random);
         // A member whose clock ran ahead may have retired this minute.
         while let Some(range) = self.cx.cells.retired_ranges().around(incarnation) {
+            // Skip the range, and add 24 random bits so that members do not all pick one number.
             incarnation = range.end + (random >> 40);
         }
         incarnation
@@ -57,11 +62,8 @@ impl Node {
             self.cx.refused(Refused::Full, None);
         }
         self.queue_all_totals();
-        let listed = self
-            .membership
-            .links()
-            .iter()
-            .filter(|link| link.is_configured());
+        let links = self.membership.links().iter();
+        let listed = links.filter(|link| link.is_configured());
         let peers: Vec<_> = listed.map(|link| link.addr()).collect();
         self.rejoin(self.membership.session(), now);
         self.handle(Input::Peers(&peers), now);
@@ -79,13 +81,17 @@ impl Node {
                 }
             }
         }
-        self.registers
-            .expire_manual(self.cx.now.cluster_ns / crate::limits::MS);
-        self.registers
-            .expire_former(self.cx.now.cluster_ns / SECOND);
+        let now_ns = self.cx.now.cluster_ns;
+        self.registers.expire_manual(now_ns / MS);
+        self.registers.expire_former(now_ns / SECOND);
         self.retire_departed();
     }
 
+    /// Retires the origins that the compactor finds eligible.
+    ///
+    /// An archive can only have the counts that are known here, so this waits until every member is
+    /// reached and no restore or repair is running. It also waits while there are members of
+    /// release 0.1, which receive no archives.
     fn retire_departed(&mut self) {
         let now = self.cx.now.mono_ns;
         let at_ms = self.cx.now.cluster_ns / MS;
@@ -93,13 +99,11 @@ impl Node {
             self.restoring || self.cx.leaving || self.membership.has_legacy_peer(&self.cx);
         // Only members with a dated incarnation understand ranges.
         let mut by_range = DATED.contains(&self.cx.me.incarnation);
-        let links = self.membership.links().iter();
-        for link in links.filter(|l| !l.is_alias() && (l.is_configured() || l.is_up())) {
+        for link in self.membership.links().members() {
             waits |= !self.membership.is_reached(link, now, &self.cx);
-            if !link.is_up() {
-                continue;
-            }
-            if let Some(peer) = link.origin() {
+            if link.is_up()
+                && let Some(peer) = link.origin()
+            {
                 self.compactor.note_alive(peer.incarnation, now);
                 // Defer to the member with the oldest clock, normally the longest-running one,
                 // which knows best who vanished unannounced.
@@ -107,6 +111,7 @@ impl Node {
                 by_range &= DATED.contains(&peer.incarnation);
             }
         }
+        // The review runs even while waiting, since it times how long counts stay unchanged.
         let (digests, until_ms) = self.cx.cells.compactable(at_ms, by_range);
         let eligible = self
             .compactor

@@ -3,9 +3,11 @@
 
 use std::net::SocketAddr;
 
+use gabion_wire::internal::LookupDigest;
+
 use crate::api::{Now, PeerView};
 use crate::bound::{Bounds, Estimate};
-use crate::limits::{WARM_CATCH_UP_NS, WARM_CONNECT_NS};
+use crate::limits::{EARLIER_PEER_MEMORY_NS, WARM_CATCH_UP_NS, WARM_CONNECT_NS};
 use crate::membership::Membership;
 use crate::membership::link::Link;
 use crate::membership::standing::Standing;
@@ -18,22 +20,13 @@ impl Node {
     /// The over-admission bounds at `now`. The cost grows with links, limiters and recently active
     /// origins, so call it periodically rather than per request.
     pub fn bounds(&self, now: Now) -> Bounds {
-        let Node {
-            cx,
-            membership,
-            replication,
-            forwarding,
-            flows,
-            stalls,
-            ..
-        } = self;
         Estimate {
-            cx,
-            membership,
-            replication,
-            forwarding,
-            flows,
-            stalls,
+            cx: &self.cx,
+            membership: &self.membership,
+            replication: &self.replication,
+            forwarding: &self.forwarding,
+            flows: &self.flows,
+            stalls: &self.stalls,
         }
         .estimate(now)
     }
@@ -93,28 +86,21 @@ impl Node {
 
     /// How far this member has caught up. Scans every link.
     pub fn progress(&self) -> Progress {
+        let links = self.membership.links();
         if self.replication.is_catching_up()
             || self.cx.outbox.has_totals()
-            || self
-                .primary_links()
+            || links
+                .primary()
                 .any(|link| self.awaits_counts_by_digest(link))
         {
             Progress::Transferring
-        } else if self.primary_links().any(|link| self.awaits_contact(link))
+        } else if links.primary().any(|link| self.awaits_contact(link))
             || (self.cx.stats.peers_up > 0 && !self.clock.is_compared())
         {
             Progress::Connecting
         } else {
             Progress::CaughtUp
         }
-    }
-
-    /// Every link but the second addresses of members.
-    fn primary_links(&self) -> impl Iterator<Item = &Link> {
-        self.membership
-            .links()
-            .iter()
-            .filter(|link| !link.is_alias())
     }
 
     /// An older release sends no status and no snapshot; digests fetch its counts.
@@ -145,22 +131,21 @@ impl Node {
     /// out.
     pub fn peers(&self) -> impl Iterator<Item = PeerView> + '_ {
         let now = self.cx.now.mono_ns;
-        self.primary_links().map(move |l| PeerView {
-            addr: l.addr(),
-            identity: l.origin().map(|o| (o.node, o.incarnation)),
-            up: l.is_up(),
-            configured: l.is_configured(),
-            hears_us: l.is_up() && l.hears_us(now, &self.cx.t),
-            rtt_ns: l.tx().srtt_ns,
-            offset_ns: l
-                .origin()
-                .and_then(|o| self.clock.peer(o.node))
-                .map(|(o, _)| o),
-            silent_ns: now.saturating_sub(l.last_in_ns()),
-            staleness_ns: self.staleness_ns(l),
-            in_flight: l.tx().in_flight(),
-            backlog: self.replication.backlog(l.id()),
-            differences: l.differences().clone(),
+        self.membership.links().primary().map(move |link| PeerView {
+            addr: link.addr(),
+            identity: link.origin().map(|peer| (peer.node, peer.incarnation)),
+            up: link.is_up(),
+            configured: link.is_configured(),
+            hears_us: link.is_up() && link.hears_us(now, &self.cx.t),
+            rtt_ns: link.tx().srtt_ns,
+            offset_ns: link
+                .node()
+                .and_then(|node| Some(self.clock.peer(node)?.offset_ns)),
+            silent_ns: now.saturating_sub(link.last_in_ns()),
+            staleness_ns: self.staleness_ns(link),
+            in_flight: link.tx().in_flight(),
+            backlog: self.replication.backlog(link.id()),
+            differences: link.differences().clone(),
         })
     }
 
@@ -175,5 +160,41 @@ impl Node {
     /// Counters since start, and gauges.
     pub fn stats(&self) -> &NodeStats {
         &self.cx.stats
+    }
+
+    /// Sets the digests of this member's lookups. They are sent with its status, so that members
+    /// can report lookups that differ. spec: lkp-7
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_lookups(&mut self, digests: Vec<LookupDigest>) {
+        if self.lookups != digests {
+            self.lookups = digests;
+            self.membership.announce_status(&mut self.cx);
+        }
+    }
+
+    /// The digests of the lookups of the peers that are up.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn lookups_of_peers(&self) -> impl Iterator<Item = (SocketAddr, LookupDigest)> + '_ {
+        self.membership.links().live().flat_map(|link| {
+            let digests = link.status().lookups.iter();
+            digests.map(|digest| (link.addr(), *digest))
+        })
+    }
+
+    /// Whether a member of release 0.2 or before was heard in the last ten minutes. Such a member
+    /// counts a client with an override under another key, which is then used here too.
+    /// spec: rule-37
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_earlier_peer(&self) -> bool {
+        let since_ns = self.cx.now.mono_ns.saturating_sub(EARLIER_PEER_MEMORY_NS);
+        let links = self.membership.links().iter();
+        let mut recent = links.filter(|link| !link.has_left() && link.last_in_ns() >= since_ns);
+        self.has_legacy_peer() || recent.any(|link| link.release() == Some(0))
     }
 }

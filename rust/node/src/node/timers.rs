@@ -4,9 +4,13 @@
 //! Once a second it also runs upkeep. At [`Node::next_deadline`], a tick followed by
 //! `poll_transmit` until `None` clears that deadline, so a caller that waits for it neither spins
 //! nor runs late.
+//!
+//! Computing a link's deadline asks every component, so deadlines are cached. Code that changes one
+//! link calls [`Node::touch`], and code that may affect all links invalidates the cache.
 
 use crate::api::{Effect, Note};
 use crate::chore::Chore;
+use crate::clock::Correction;
 use crate::context::is_future;
 use crate::limits::{MS, SECOND};
 use crate::membership::link::Link;
@@ -55,27 +59,22 @@ impl Node {
         self.dispatch_events();
         self.run_repairs();
         let members = usize::try_from(self.cx.members).unwrap_or(1);
-        if let Some(c) = self
-            .clock
-            .adjust(self.cx.now, self.cx.stats.rows_published > 0, members)
-        {
-            self.cx.stats.clock_steps += u64::from(c.step);
-            self.cx.stats.clock_slews += u64::from(!c.step);
-            self.cx.effect(Effect::ClockOffset {
-                offset_ns: c.offset_ns,
-                step: c.step,
-            });
+        let published = self.cx.stats.rows_published > 0;
+        let correction = self.clock.adjust(self.cx.now, published, members);
+        if let Some(Correction { offset_ns, step }) = correction {
+            self.cx.stats.clock_steps += u64::from(step);
+            self.cx.stats.clock_slews += u64::from(!step);
+            self.cx.effect(Effect::ClockOffset { offset_ns, step });
         }
         // Detect a clock step by a change in cluster time relative to monotonic time. spec: time-5
         let base = self.cx.now.cluster_ns.wrapping_sub(now);
-        let set = base
-            .wrapping_sub(self.timers.clock_base)
-            .min(self.timers.clock_base.wrapping_sub(base));
-        if self.timers.expire.is_due(now) || set > CLOCK_SET_NS {
+        let shift_ns = base.wrapping_sub(self.timers.clock_base).cast_signed();
+        let has_stepped = shift_ns.unsigned_abs() > CLOCK_SET_NS;
+        if self.timers.expire.is_due(now) || has_stepped {
             self.timers.clock_base = base;
-            self.expire(set > CLOCK_SET_NS);
+            self.expire(has_stepped);
         }
-        if set > CLOCK_SET_NS {
+        if has_stepped {
             // Ask only once the step has taken effect, or the old clock would reject the replies.
             Repairer::request_all_digests(&mut self.membership, &mut self.cx);
             self.replication
@@ -102,11 +101,7 @@ impl Node {
 
     /// Forgets the reports of departed peers. During a tie, peers get a fresh one. spec: time-6
     fn review_clock_reports(&mut self) {
-        let nodes = self
-            .membership
-            .links()
-            .iter()
-            .filter_map(|link| Some(link.origin()?.node));
+        let nodes = self.membership.links().iter().filter_map(Link::node);
         self.clock.retain_reports(&nodes.collect());
         if self.clock.is_tied() {
             self.membership.announce_status(&mut self.cx);
@@ -114,19 +109,16 @@ impl Node {
     }
 
     fn update_gauges(&mut self) {
-        let s = &mut self.cx.stats;
-        s.cells = u64::from(self.cx.cells.len());
-        s.origins = self.cx.cells.origins().len() as u64;
-        s.shelves = self.cx.cells.shelf_count() as u64;
+        let stats = &mut self.cx.stats;
+        stats.cells = u64::from(self.cx.cells.len());
+        stats.origins = self.cx.cells.origins().len() as u64;
+        stats.shelves = self.cx.cells.shelf_count() as u64;
     }
 
     /// Drops expired epochs and, after a clock step, those that are now too far ahead. spec: time-5
     fn expire(&mut self, clock_stepped: bool) {
-        let period_ns = self
-            .cx
-            .limiters
-            .shortest_epoch_ns()
-            .clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
+        let epoch_ns = self.cx.limiters.shortest_epoch_ns();
+        let period_ns = epoch_ns.clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
         self.timers.expire = Chore::after(self.cx.now.mono_ns, period_ns);
         if clock_stepped {
             self.cx.stats.void_cells += self.cx.cells.drop_future(|limiter, epoch| {
@@ -143,7 +135,7 @@ impl Node {
     pub fn next_deadline(&self) -> Option<u64> {
         let links = if self.cx.due.is_stale() {
             (0..self.membership.links().len())
-                .map(|at| self.due_ns(at))
+                .map(|link_id| self.due_ns(link_id))
                 .min()
         } else {
             self.cx.due.soonest()
@@ -152,65 +144,56 @@ impl Node {
             self.cx.due.is_stale() || self.deadline_cache_is_valid(),
             "a cached link deadline is wrong"
         );
-        let links = links.filter(|d| *d < u64::MAX);
+        let links = links.filter(|due_ns| *due_ns < u64::MAX);
         let cells = (self.cx.cells.len() > 0 || self.cx.stats.shelves > 0)
             .then_some(self.timers.expire.deadline_ns());
         let reclaim = self.timers.reclaiming.then_some(self.cx.now.mono_ns + MS);
         let upkeep =
             (self.membership.links().len() > 0).then_some(self.timers.upkeep.deadline_ns());
-        links
-            .into_iter()
-            .chain(cells)
-            .chain(reclaim)
-            .chain(upkeep)
-            .chain(
-                self.replication
-                    .emit_deadline_ns(&self.forwarding, &self.cx),
-            )
-            .chain(self.clock.deadline_ns())
-            .chain(
-                self.repair
-                    .repairs_deadline_ns(&self.replication, &self.membership, &self.cx),
-            )
-            .chain(self.forwarding.spread_deadline_ns(&self.cx))
-            .min()
-            .map(|d| d.max(self.cx.now.mono_ns))
+        let cx = &self.cx;
+        let emit = self.replication.emit_deadline_ns(&self.forwarding, cx);
+        let clock = self.clock.deadline_ns();
+        let repairs = self
+            .repair
+            .repairs_deadline_ns(&self.replication, &self.membership, cx);
+        let spread = self.forwarding.spread_deadline_ns(cx);
+        let all = [links, cells, reclaim, upkeep, emit, clock, repairs, spread];
+        let earliest = all.into_iter().flatten().min()?;
+        Some(earliest.max(cx.now.mono_ns))
     }
 
     /// Computes when a link is next due; `u64::MAX` for never.
-    fn due_ns(&self, at: usize) -> u64 {
-        let Some(link) = self
-            .membership
-            .links()
-            .get(at)
-            .filter(|l| !l.is_alias() && !l.has_left())
-        else {
+    fn due_ns(&self, link_id: usize) -> u64 {
+        let Some(link) = self.membership.links().sender(link_id) else {
             return u64::MAX;
         };
-        let content_ns = self.content_due_ns(link, at).min(self.channels.due_ns(at));
+        let content_ns = self
+            .content_due_ns(link, link_id)
+            .min(self.channels.due_ns(link_id));
         content_ns.min(link.deadline_ns(&self.cx))
     }
 
     /// When a link next has counts, registers, digests or parcels to send; `u64::MAX` for never.
-    fn content_due_ns(&self, link: &Link, at: usize) -> u64 {
+    fn content_due_ns(&self, link: &Link, link_id: usize) -> u64 {
         if !link.is_up() {
             return u64::MAX;
         }
-        if self.repair.has_wholes(at) || self.parcels.has_any(at) {
+        // These request no ack, so they need no space in the link's window.
+        if self.repair.has_wholes(link_id) || self.parcels.has_any(link_id) {
             return self.cx.now.mono_ns;
         }
         if !link.tx().may_send() {
             return u64::MAX;
         }
         let has_content = self.replication.has_rows(link, &self.registers)
-            || self.forwarding.queued_packets(at) > 0
-            || self.replication.has_denials(at, &self.denials)
+            || self.forwarding.queued_packets(link_id) > 0
+            || self.replication.has_denials(link_id, &self.denials)
             || link.status().is_owed()
-            || (self.repair.has_list(at) && self.replication.has_resumed(link));
+            || (self.repair.has_list(link_id) && self.replication.has_resumed(link));
         if has_content {
             self.cx.now.mono_ns
         } else {
-            self.repair.next_frame_ns(at, &self.cx)
+            self.repair.next_frame_ns(link_id, &self.cx)
         }
     }
 
@@ -219,13 +202,13 @@ impl Node {
         let now = self.cx.now.mono_ns;
         self.cx.stats.frames_in % 16 != 0
             || (0..self.membership.links().len())
-                .all(|at| self.cx.due.at(at).max(now) == self.due_ns(at).max(now))
+                .all(|link_id| self.cx.due.at(link_id).max(now) == self.due_ns(link_id).max(now))
     }
 
     /// Updates the cached deadline of a link that changed.
-    pub(super) fn touch(&mut self, at: usize) {
-        if !self.cx.due.is_stale() && at < self.cx.due.len() {
-            self.cx.due.set(at, self.due_ns(at));
+    pub(super) fn touch(&mut self, link_id: usize) {
+        if !self.cx.due.is_stale() && link_id < self.cx.due.len() {
+            self.cx.due.set(link_id, self.due_ns(link_id));
         }
     }
 
@@ -233,31 +216,27 @@ impl Node {
     pub(super) fn refresh(&mut self) {
         if self.cx.due.is_stale() {
             let mut due = std::mem::take(&mut self.cx.due);
-            due.set_all((0..self.membership.links().len()).map(|at| self.due_ns(at)));
+            due.set_all((0..self.membership.links().len()).map(|link_id| self.due_ns(link_id)));
             self.cx.due = due;
         }
     }
 
-    /// Warns about peers whose clocks are still more than an epoch off after settling. spec: time-4
+    /// Reports [`Note::ClockSkew`] for each peer whose offset exceeds the smallest epoch, 10 ms and
+    /// two round trips. Clocks take some rounds to converge, so this waits 10 s after the last
+    /// large step.
+    // defines: time-4
     fn find_skew(&mut self) {
         let now = self.cx.now.mono_ns;
-        if now < self.clock.settled_ns() + 10_000 * MS {
+        if now < self.clock.settled_ns() + 10 * SECOND {
             return;
         }
         let epoch = self.cx.limiters.shortest_epoch_ns();
-        let nodes: Vec<u64> = self
-            .membership
-            .links()
-            .iter()
-            .filter(|l| l.is_up())
-            .filter_map(|l| Some(l.origin()?.node))
-            .collect();
-        for node in nodes {
-            let Some((offset, rtt)) = self.clock.peer(node) else {
-                continue;
-            };
-            if offset.unsigned_abs() > epoch.max(2 * rtt).max(10 * MS) {
-                let skew_ms = offset / 1_000_000;
+        for link in self.membership.links().iter().filter(|link| link.is_up()) {
+            if let Some(node) = link.node()
+                && let Some(best) = self.clock.peer(node)
+                && best.offset_ns.unsigned_abs() > epoch.max(2 * best.rtt_ns).max(10 * MS)
+            {
+                let skew_ms = best.offset_ns / 1_000_000;
                 self.cx.note(Note::ClockSkew { node, skew_ms });
             }
         }
@@ -267,18 +246,15 @@ impl Node {
     /// or repair is outstanding. spec: bnd-6
     fn find_caught_up(&mut self) {
         let now = self.cx.now.mono_ns;
-        for at in 0..self.membership.links().len() {
-            let repaired = self.repair.is_done_with(at)
-                && !self.replication.is_sending_snapshot(at)
+        for link_id in 0..self.membership.links().len() {
+            let repaired = self.repair.is_done_with(link_id)
+                && !self.replication.is_sending_snapshot(link_id)
                 && !self.replication.is_catching_up();
-            let reached = self
-                .membership
-                .links()
-                .get(at)
-                .filter(|link| self.membership.is_reached(link, now, &self.cx));
+            let link = self.membership.links().get(link_id);
+            let reached = link.filter(|link| self.membership.is_reached(link, now, &self.cx));
             let acked_ns = reached
                 .map(|link| now.saturating_sub(self.replication.unacknowledged_ns(link, now)));
-            if let Some(link) = self.membership.link_mut(at) {
+            if let Some(link) = self.membership.link_mut(link_id) {
                 link.review(acked_ns, repaired, &self.cx);
             }
         }
@@ -312,21 +288,34 @@ impl Node {
             .request_full_list(&mut self.membership, &mut self.cx);
         self.cx.stats.cell_bytes = self.cx.cells.bytes() as u64;
         self.cx.stats.spread_bytes = self.forwarding.spread_bytes() as u64;
-        let oldest = self
-            .membership
-            .links()
-            .iter()
-            .map(|l| self.staleness_ns(l))
-            .max();
+        let links = self.membership.links().iter();
+        let oldest = links.map(|link| self.staleness_ns(link)).max();
         self.cx.stats.staleness_ns = oldest.unwrap_or(0);
     }
 
     pub(super) fn run_repairs(&mut self) {
-        for at in self
-            .repair
-            .repairs_on_time(&self.replication, &self.membership, &mut self.cx)
+        for link_id in
+            self.repair
+                .repairs_on_time(&self.replication, &self.membership, &mut self.cx)
         {
-            self.touch(at);
+            self.touch(link_id);
         }
+    }
+
+    /// Whether the pump has taken all that the node has for the table, so that the driver may rest
+    /// (sleep until the next request). spec: pmp-18
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_drained(&self) -> bool {
+        self.cx.outbox.is_empty()
+    }
+
+    /// Notes that the driver is not needed before this monotonic time, so its absence is no stall.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn rested_until(&mut self, mono_ns: u64) {
+        self.stalls.rested_until_ns = mono_ns;
     }
 }

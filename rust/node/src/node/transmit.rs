@@ -1,5 +1,13 @@
-//! The send path: visits due links round-robin, and fills each frame from the components in
-//! priority order. spec: link-7, link-10
+//! The send path: visits due links round-robin, and fills each frame from the components.
+//!
+//! Links send one frame at a time, or up to 32 while a link has published rows left, so that its
+//! peer wakes once for them.
+//!
+//! A frame is filled in priority order: ack, status, channel messages, parcels, registers,
+//! forwarded packets, limits, repair replies and requests, retransmitted or new rows, relayed rows,
+//! repair rows, digests, snapshot rows, and denials. Content that needs an ack is added only while
+//! the link's window has space.
+// defines: link-10
 
 use std::net::SocketAddr;
 
@@ -21,6 +29,7 @@ impl Node {
         buf: &mut [u8],
         rng: &mut dyn FnMut() -> u64,
     ) -> Option<(SocketAddr, usize)> {
+        // Run all timers if a millisecond has passed, and otherwise only those that send.
         let turned = now.mono_ns >= self.cx.now.mono_ns + MS;
         self.advance_to(now);
         if turned {
@@ -39,8 +48,8 @@ impl Node {
             &self.membership,
             &self.cx,
         ));
-        for at in chosen {
-            self.touch(at);
+        for link_id in chosen {
+            self.touch(link_id);
         }
         self.repair
             .choose_departed_digest(&self.forwarding, &self.membership, &self.cx);
@@ -48,17 +57,17 @@ impl Node {
         let n = self.membership.links().len();
         let turn = self.membership.links().turn();
         for (mut from, end) in [(turn, n), (0, turn)] {
-            while let Some(at) = self.cx.due.next(from, end, now.mono_ns) {
-                from = at + 1;
-                let sent = self.frame_for(at, buf, rng);
-                self.touch(at);
+            while let Some(link_id) = self.cx.due.next(from, end, now.mono_ns) {
+                from = link_id + 1;
+                let sent = self.frame_for(link_id, buf, rng);
+                self.touch(link_id);
                 if let Some((addr, len)) = sent {
-                    self.copy_through_relay(at, &buf[..len]);
+                    self.copy_through_relay(link_id, &buf[..len]);
                     self.cx.stats.frames_out += 1;
                     // A peer that gets its frames together wakes up once for them.
-                    let goes_on = self.replication.backlog(at) > 0
+                    let goes_on = self.replication.backlog(link_id) > 0
                         && self.cx.stats.frames_out % FRAMES_IN_A_ROW != 0;
-                    self.membership.pass_turn(at, goes_on);
+                    self.membership.pass_turn(link_id, goes_on);
                     self.cx.stats.bytes_out += len as u64;
                     return Some((addr, len));
                 }
@@ -67,24 +76,23 @@ impl Node {
         None
     }
 
+    /// Writes a link's hello if one is due, and otherwise its next sequenced frame, if it has
+    /// content.
     fn frame_for(
         &mut self,
-        at: usize,
+        link_id: usize,
         buf: &mut [u8],
         rng: &mut dyn FnMut() -> u64,
     ) -> Option<(SocketAddr, usize)> {
-        let link = self
-            .membership
-            .links()
-            .get(at)
-            .filter(|l| !l.is_alias() && !l.has_left())?;
-        let addr = link.addr();
-        if let Some(len) = self.membership.write_hello(at, buf, rng, &mut self.cx) {
+        let addr = self.membership.links().sender(link_id)?.addr();
+        if let Some(len) = self.membership.write_hello(link_id, buf, rng, &mut self.cx) {
             return Some((addr, len));
         }
-        let plan = self.plan(at, buf.len()).filter(|plan| !plan.is_empty())?;
+        let plan = self
+            .plan(link_id, buf.len())
+            .filter(|plan| !plan.is_empty())?;
         let mut w = self.membership.begin_frame(
-            at,
+            link_id,
             &plan,
             self.forwarding.spread_flags(),
             buf,
@@ -97,36 +105,40 @@ impl Node {
         );
         let len = w.finish();
         self.membership
-            .link_mut(at)?
+            .link_mut(link_id)?
             .sent(&plan, carried, self.cx.now.mono_ns);
         plan.count(&mut self.cx.stats);
         Some((addr, len))
     }
 
     /// The content of a link's next frame, most urgent first; `None` when the link is down.
-    fn plan(&mut self, at: usize, buffer_bytes: usize) -> Option<Plan> {
-        let may_send = self
-            .membership
-            .links()
-            .get(at)
-            .filter(|l| l.is_up())?
-            .tx()
-            .may_send();
+    fn plan(&mut self, link_id: usize, buffer_bytes: usize) -> Option<Plan> {
+        let link = self.membership.links().get(link_id)?;
+        if !link.is_up() {
+            return None;
+        }
+        let may_send = link.tx().may_send();
         let mut plan = Plan::new(buffer_bytes, self.membership.is_signed());
         if may_send {
-            self.plan_status(at, &mut plan);
+            self.plan_status(link_id, &mut plan);
         }
-        self.plan_segment(at, &mut plan);
-        self.parcels.plan(at, &mut plan);
+        self.plan_segment(link_id, &mut plan);
+        self.parcels.plan(link_id, &mut plan);
         if may_send {
-            self.plan_rows(at, &mut plan)?;
+            self.plan_rows(link_id, &mut plan)?;
         }
         plan.spread.wholes = self
             .repair
-            .plan_wholes(at, &mut plan.free_bytes, &mut self.cx);
-        let drained = self.replication.is_drained(at) && self.forwarding.queued_packets(at) == 0;
-        let link = self.membership.links().get(at)?;
-        if may_send && drained && self.repair.has_list(at) && self.replication.has_resumed(link) {
+            .plan_wholes(link_id, &mut plan.free_bytes, &mut self.cx);
+        let drained =
+            self.replication.is_drained(link_id) && self.forwarding.queued_packets(link_id) == 0;
+        let link = self.membership.links().get(link_id)?;
+        // A digest list waits for the rows ahead of it, or the peer would start to repair them.
+        if may_send
+            && drained
+            && self.repair.has_list(link_id)
+            && self.replication.has_resumed(link)
+        {
             self.repair.plan_list(
                 link,
                 &mut plan,
@@ -137,65 +149,66 @@ impl Node {
         }
         let forwards = self.forwarding.is_active();
         self.membership
-            .plan_keepalive(at, forwards, &mut plan, &self.cx);
-        // spec: dis-10
+            .plan_keepalive(link_id, forwards, &mut plan, &self.cx);
+        // With forwarding, digests of all origins replace these, and updates route around broken
+        // links. spec: dis-10
         if plan.keepalive && !forwards {
-            self.repair.plan_digests(at, drained, &mut plan, &self.cx);
-            self.membership.plan_reach(at, &mut plan);
+            self.repair
+                .plan_digests(link_id, drained, &mut plan, &self.cx);
+            self.membership.plan_reach(link_id, &mut plan);
         }
         if may_send && !self.cx.leaving {
             self.replication.plan_snapshot(
-                at,
+                link_id,
                 &mut plan,
                 &self.registers,
                 &mut self.membership,
                 &self.cx,
             );
-            self.plan_status(at, &mut plan);
-            self.replication.plan_denials(at, &mut plan, &self.denials);
+            // Planning the snapshot may have changed the status.
+            self.plan_status(link_id, &mut plan);
+            self.replication
+                .plan_denials(link_id, &mut plan, &self.denials);
         }
-        let link = self.membership.links().get(at)?;
+        let link = self.membership.links().get(link_id)?;
+        // The leave message is a link's last, so it follows all rows unless the window is full.
         plan.leave = self.cx.leaving && (drained || !may_send) && !self.stays_as_relay(link);
-        // Frames that requested no ack get one in the next keepalive, as a round-trip sample.
-        let rx = link.rx();
-        let rides = if plan.keepalive {
-            rx.fresh
-        } else {
-            rx.is_owed()
-        };
-        plan.ack = rx.is_due(self.cx.now.mono_ns) || (rides && !plan.is_empty());
+        plan.ack = link.rx().adds_ack(&plan, self.cx.now.mono_ns);
         Some(plan)
     }
 
-    fn plan_rows(&mut self, at: usize, plan: &mut Plan) -> Option<()> {
-        let link = self.membership.links().get(at)?;
+    /// Adds the registers, counts and repair messages, all of which need an ack.
+    fn plan_rows(&mut self, link_id: usize, plan: &mut Plan) -> Option<()> {
+        let link = self.membership.links().get(link_id)?;
         self.replication
-            .plan_registers(at, plan, &self.registers, &self.membership);
+            .plan_registers(link_id, plan, &self.registers, &self.membership);
         self.repair
             .feed_whole_jobs(link, &mut self.forwarding, &mut self.cx);
         plan.spread = self
             .forwarding
-            .plan_packets(at, &mut plan.free_bytes, &mut self.cx);
+            .plan_packets(link_id, &mut plan.free_bytes, &mut self.cx);
         self.repair.plan_answers(link, plan, &mut self.cx);
-        let overran = self.replication.plan_log(at, plan, &mut self.cx);
+        let overran = self.replication.plan_log(link_id, plan, &mut self.cx);
         self.replication
             .note_superseded(link, plan.range, &plan.superseded, &self.cx);
-        self.replication.plan_relays(at, plan, &self.cx);
-        self.repair.plan_jobs(at, plan, &self.cx);
+        self.replication.plan_relays(link_id, plan, &self.cx);
+        self.repair.plan_jobs(link_id, plan, &self.cx);
+        // The dirty log has overwritten rows that this link had not sent, so the peer must find
+        // them by digest.
         if overran {
-            self.membership.link_mut(at)?.fell_behind();
-            self.repair.relist(at);
+            self.membership.link_mut(link_id)?.fell_behind();
+            self.repair.relist(link_id);
         }
         Some(())
     }
 
-    fn plan_status(&mut self, at: usize, plan: &mut Plan) {
+    fn plan_status(&mut self, link_id: usize, plan: &mut Plan) {
         let bytes = Status::MAX_BYTES + LookupDigest::section_bytes(self.lookups.len());
-        if let Some(mut status) = self.membership.take_status(at, plan, bytes, &self.cx) {
+        if let Some(mut status) = self.membership.take_status(link_id, plan, bytes, &self.cx) {
             let (host_offset_ms, clock_age_ms) = self.clock.report(self.cx.now);
             status.host_offset_ms = host_offset_ms;
             status.clock_age_ms = clock_age_ms;
-            self.replication.fill_status(at, &mut status, &self.cx);
+            self.replication.fill_status(link_id, &mut status, &self.cx);
             status.leaving = self.handing_over;
             status.set_stopped(self.has_announced_stop());
             status.exact = self.channels.is_enabled;

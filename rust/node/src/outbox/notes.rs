@@ -12,6 +12,7 @@ const NOTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
+    /// When each note was last reported.
     reported: BTreeMap<Note, u64>,
 }
 
@@ -20,7 +21,7 @@ impl Notes {
     pub(super) fn admit(&mut self, note: Note, now_ns: u64) -> bool {
         if self.reported.len() >= NOTES_MAX {
             self.reported
-                .retain(|_, at| now_ns.saturating_sub(*at) < NOTE_EVERY_NS);
+                .retain(|_, last_ns| now_ns.saturating_sub(*last_ns) < NOTE_EVERY_NS);
         }
         // Skew warnings about one peer are throttled together, whatever the offset.
         let subject = match note {
@@ -28,7 +29,7 @@ impl Notes {
             other => other,
         };
         match self.reported.get(&subject) {
-            Some(at) if now_ns.saturating_sub(*at) < NOTE_EVERY_NS => false,
+            Some(last_ns) if now_ns.saturating_sub(*last_ns) < NOTE_EVERY_NS => false,
             None if self.reported.len() >= NOTES_MAX => false,
             _ => {
                 self.reported.insert(subject, now_ns);
