@@ -1,8 +1,20 @@
-//! Decides which departed origins to retire, and when. spec: rep-21
+//! Decides which departed origins to retire, and when.
 //!
-//! An origin is one run of a member. Retiring it merges its counts into one archive count per key,
-//! so that memory does not grow with restarts. An origin is eligible once its counts have stopped
-//! changing and it is unlikely to be running behind a partition.
+//! An origin is one run of a member. Retiring it merges its counts into one archive count per key
+//! (see `store::archive`), so that memory does not grow with restarts. Retiring an origin that is
+//! still running loses hits, so the conditions are cautious:
+//!
+//! - Only the longest-running member retires origins. It must reach every listed peer, have no
+//!   repair running, and have seen no recent member of release 0.1. The node checks these
+//!   conditions before it asks the [`Compactor`].
+//! - The origin's counts must have been unchanged for 3 s, or for 10 minutes on a gossiping member
+//!   without peers.
+//! - A peer that vanished without a leave message or a successor at its address is *protected* for
+//!   an hour, since it may be running behind a partition. So is the writer of a loaded state file.
+//! - At least four origins must be eligible, since retiring takes a pass over the store.
+//!
+//! A member without gossip that holds 16 origins does not wait for their counts to settle.
+// defines: rep-21
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,6 +42,7 @@ pub(crate) struct Compactor {
     protected: BTreeMap<u64, u64>,
     /// The digest of each candidate's counts, and when it last changed.
     settled: BTreeMap<Origin, (u64, u64)>,
+    /// Whether this member runs without gossip.
     standalone: bool,
 }
 
@@ -38,6 +51,7 @@ impl Compactor {
         self.standalone = true;
     }
 
+    /// Protects an incarnation for an hour from now.
     pub(crate) fn note_alive(&mut self, incarnation: u64, now_ns: u64) {
         if self.protected.len() < PROTECTED_MAX || self.protected.contains_key(&incarnation) {
             self.protected.insert(incarnation, now_ns + SILENT_NS);
@@ -103,6 +117,7 @@ impl Compactor {
             .filter(|origin| eligible.binary_search(origin).is_err());
         let running = ineligible.chain([&me]).map(|origin| origin.incarnation);
         let spared: BTreeSet<u64> = running.chain(self.protected.keys().copied()).collect();
+        // Everything below `end` is retired, apart from a gap for each spared incarnation.
         let mut ranges = Vec::new();
         let mut start = DATED.start;
         for gap in spared.range(DATED.start..end).copied().chain([end]) {
@@ -111,6 +126,8 @@ impl Compactor {
             }
             start = gap + 1;
         }
+        // An unknown member may have started within the last hour, so later incarnations are
+        // retired one by one.
         let recent = eligible.iter().map(|origin| origin.incarnation);
         let recent = recent.filter(|at| *at >= end && !spared.contains(at));
         ranges.extend(recent.map(|at| at..at + 1));

@@ -1,8 +1,11 @@
-//! The log of the keys that this member has denied, and the encoding of bans as registers.
-//! spec: ban-6, ban-8
+//! Shares denied keys with peers, and encodes bans as replicated registers. spec: ban-6, ban-8
 //!
-//! The log has one entry per key. Each link sends the entries after its cursor, and peers do not
-//! forward them.
+//! The denial log has one entry for each key that this member has denied recently or banned. A key
+//! moves to the end of the log when its entry changes, and each link sends the entries after its
+//! cursor. Peers do not forward them.
+//!
+//! A ban must reach every member, so it travels as a tombstone instead. It uses the encoding of a
+//! key reset with an impossible epoch, which releases without bans pass on unharmed.
 
 use std::collections::BTreeMap;
 
@@ -44,6 +47,7 @@ pub(crate) struct DenialLog {
     /// Each entry with its expiry, by position.
     log: BTreeMap<u64, (Denials, u64)>,
     positions: BTreeMap<(Scope, Key), u64>,
+    /// The position of the latest entry.
     head: u64,
 }
 
@@ -80,7 +84,7 @@ impl DenialLog {
         cursor < self.head
     }
 
-    /// Fills what is left of a frame with the entries after `cursor`, and advances that.
+    /// Fills what is left of a frame with the entries after `cursor`, and advances the cursor.
     pub(crate) fn plan(&self, cursor: &mut u64, plan: &mut Plan) {
         if !self.has_changes_after(*cursor) || !plan.take(SECTION_HEAD_BYTES) {
             return;
@@ -90,6 +94,7 @@ impl DenialLog {
                 return;
             }
             plan.denials.push(denials.clone());
+            // If the frame is lost, the link returns to the cursor from before its first entry.
             plan.denial_cursor.get_or_insert(*cursor);
             *cursor = *position;
         }

@@ -1,10 +1,33 @@
-//! Forwarding, the alternative to the full mesh: each round sends updates to a few random peers,
-//! which pass on those that are new to them. spec: dis-1 to dis-5
+//! Forwarding, the alternative to the full mesh for large clusters.
 //!
-//! Updates are queued, encoded once per round into numbered packets, and the packet numbers are
-//! queued on the chosen links. Every queue is bounded, and anti-entropy (`repair::entropy`)
-//! recovers what is dropped. `replication::emit` decides when local counts are published, and the
-//! caller supplies randomness.
+//! In the mesh, each member sends its own counts to every peer: one hop, but O(n) frames per round
+//! for n members. With forwarding, each round goes to a few random peers, which pass on what is new
+//! to them in their next round: several hops, but O(log n) frames.
+//!
+//! # Rounds
+//!
+//! An *update* is an increase in the count of one limiter, epoch, key and origin, either published
+//! locally or received in a `spread` section. Updates queue for the next round, coalesced per cell
+//! and origin. Beyond 65,536, they are counted (`news_overflow`) and left to anti-entropy
+//! (`repair::entropy`), which recovers whatever forwarding drops.
+//!
+//! A round sends the queued updates, with their current counts, to `k = ceil(ln n) + 2` random live
+//! peers. With `fanout=N`, k is `max(N, ceil(ln n) + 1)`. Peers that have failed to acknowledge
+//! their last three frames are chosen only if there are too few others. A member receives each
+//! update from k peers on average, so it misses one with a probability of about e^-k. For 100
+//! members, k is 7 and that probability is about 0.1%.
+//!
+//! A round is encoded once, into as few frame-sized *packets* as possible, and the packets' numbers
+//! are queued on the chosen links. Updates beyond 64 packets wait for the next round.
+//!
+//! Rounds are at least `max(min emit interval, 2 x k x packets / packets per second)` apart. The
+//! factor 2 counts each frame's ack, so the packet budget holds under any load. With k = 7, 5
+//! packets and a budget of 10,000 a second, the next round follows after 7 ms.
+//!
+//! Packets use the links' usual acks, window and loss detection. A lost packet is resent unchanged,
+//! unless it is over 4 s old or the peer has missed three frames. Other forwarders and anti-entropy
+//! then cover it.
+// defines: dis-1, dis-2, dis-3, dis-4, dis-5
 
 mod packet;
 
@@ -51,6 +74,7 @@ struct Packet {
     at_ns: u64,
 }
 
+/// The queued updates and the recent packets. The caller supplies all randomness.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
     /// Whether this member's own rows are sent by forwarding. spec: dis-11
@@ -63,8 +87,11 @@ pub(crate) struct Forwarding {
     first: u64,
     /// The earliest time for the next round.
     next_ns: u64,
+    /// The minimum interval between rounds, as set by the last round's size.
     floor_ns: u64,
+    /// When forwarded rows last arrived.
     heard_ns: Option<u64>,
+    /// When the next exchange of whole digests is due.
     entropy_next_ns: u64,
     /// For each link, the numbers of the packets to send.
     queues: Vec<VecDeque<u64>>,
@@ -99,6 +126,7 @@ impl Forwarding {
         self.packets.get(usize::try_from(at).ok()?)
     }
 
+    /// The number that the next packet gets.
     pub(crate) fn end(&self) -> u64 {
         self.first + self.packets.len() as u64
     }
@@ -132,7 +160,12 @@ impl Forwarding {
         round.into_iter().chain(entropy).min()
     }
 
-    /// Whether to forward rows that just arrived. Those that `answer` a repair are rate-limited.
+    /// Whether to forward rows that have just arrived.
+    ///
+    /// Rows that `answer` a repair are forwarded too, since other members may have missed them, but
+    /// only up to 1,000 per second. The cap keeps a member that is catching up from flooding its
+    /// peers with counts that they already have.
+    // defines: dis-7
     pub(crate) fn may_forward(&mut self, rows: u64, answer: bool, now_ns: u64) -> bool {
         if !answer {
             self.heard_ns = Some(now_ns);
@@ -168,7 +201,11 @@ impl Forwarding {
     }
 
     /// Switches between mesh and forwarding, and scales the keepalive interval to the cluster size.
-    /// spec: dis-11
+    ///
+    /// `fanout=mesh` and `fanout=auto` use the mesh, which needs fewer bytes and less CPU at every
+    /// measured size. `fanout=N` forwards once there are more peers than a round reaches, which is
+    /// at least N. Configured peers count, and so do any others that are up.
+    // defines: dis-11
     pub(crate) fn choose_dissemination(&mut self, membership: &mut Membership, cx: &mut Context) {
         let members = Self::members_seen(membership);
         self.members = members;
@@ -208,6 +245,7 @@ impl Forwarding {
     ) {
         let updates = &mut self.updates;
         if updates.len() >= UPDATES_MAX {
+            // Duplicates are removed lazily, when the queue is full or a round runs.
             updates.sort_unstable();
             updates.dedup();
         }
@@ -320,12 +358,13 @@ impl Forwarding {
         updates.dedup();
         let done = self.encode(&updates, ROUND_PACKETS, cx);
         updates.drain(..done);
+        // Returns the memory of a burst.
         updates.shrink_to(UPDATES_MAX / 16);
         self.updates = updates;
     }
 
-    /// Takes as many of a link's queued packets as fit in the frame. Their numbers are consecutive.
-    /// spec: dis-5
+    /// Takes as many of a link's queued packets as fit in the frame. Their numbers must be
+    /// consecutive, because a sent frame records them as one range.
     pub(crate) fn plan_packets(
         &mut self,
         at: usize,
@@ -350,6 +389,7 @@ impl Forwarding {
         plan
     }
 
+    /// Writes the planned packets and whole digests, and returns whether all of them fitted.
     pub(crate) fn write_packets(
         &self,
         w: &mut gabion_wire::FrameWriter<'_>,
@@ -433,7 +473,7 @@ impl Forwarding {
     }
 }
 
-/// Keeps `k` random elements of `from`.
+/// Keeps `k` random elements of `from`, by a partial Fisher-Yates shuffle.
 fn draw(from: &mut Vec<usize>, k: usize, rng: &mut dyn FnMut() -> u64) {
     let k = k.min(from.len());
     for i in 0..k {

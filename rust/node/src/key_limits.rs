@@ -1,6 +1,8 @@
-//! The limits of recently charged keys that have one of their own. spec: rep-26
+//! Remembers the limits of recently charged keys that have a limit of their own. spec: rep-26
 //!
-//! A key that is missing here is treated as if it had its limiter's smallest limit.
+//! How soon a key's hits must be replicated depends on how close the key is to its limit, but the
+//! store knows only the limiter's smallest limit. This cache supplies the real one. A key that is
+//! missing is treated as if it had the smallest limit, which only publishes its hits sooner.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +14,8 @@ use crate::limits::KEY_LIMIT_SLOTS;
 pub(crate) struct KeyLimits {
     /// A direct-mapped cache, which is allocated at its first use.
     slots: Vec<Option<(Key, u32)>>,
-    /// By limiter, leaving out keys without a limit.
+    /// The largest limit seen for each limiter, for the reported bound. Unlimited keys are left
+    /// out.
     largest: BTreeMap<RuleIdx, u32>,
 }
 
@@ -21,6 +24,8 @@ fn slot_of(key: Key) -> usize {
 }
 
 impl KeyLimits {
+    /// Records the limit under which a key was charged: `u32::MAX` for an unlimited key, and `None`
+    /// for a key without a limit of its own.
     pub(crate) fn set(&mut self, limiter: RuleIdx, key: Key, limit: Option<u32>) {
         if let Some(limit) = limit {
             self.slots.resize(KEY_LIMIT_SLOTS, None);

@@ -1,5 +1,11 @@
-//! The configured and retained limiters, and the mapping between their indexes and their names on
-//! the wire.
+//! The node's limiters, and the mapping between their local indexes and their names on the wire.
+//!
+//! A limiter is a rule's set of counters. Members may order their rules differently, so frames name
+//! a limiter by a hash (`LimiterSpec::short`). A token bucket has a second name for the time slots
+//! of its history, which does not depend on its rate.
+//!
+//! After the configured limiters come the *retained* ones: limiters that this member does not
+//! enforce, but whose counts it keeps because a removed rule may return.
 
 use std::collections::BTreeMap;
 
@@ -70,6 +76,7 @@ impl Limiters {
         self.shortest_epoch_ns
     }
 
+    /// Declares a limiter a token bucket, whose slots travel under `name` and are like `series`.
     pub(crate) fn name_bucket(&mut self, limiter: RuleIdx, name: u64, series: Slot) {
         if usize::from(limiter) < self.len() {
             self.buckets.insert(limiter, (name, series));

@@ -1,10 +1,39 @@
-//! The protocol of `pace: exact`: each key has an owner, which grants its quota to the members.
+//! The protocol of `pace: exact`, in which one member, a key's *owner*, grants the key's quota to
+//! all others.
 //!
-//! The roster finds the owners, the asker collects the grants that a request needs, and the ledger
-//! answers for the keys that this member owns. The gauges hold the slots that peers have in use,
-//! and the queues the requests that wait for a slot or for quota.
-//! They exchange messages over ordered channels and read counters through [`Books`], so a model
-//! checker can run them without a node or a table. See `docs/spec/exact.md` and `slots.md`.
+//! # How a request is decided
+//!
+//! A request that needs `hits` on an exact counter has a *claim* on it. The request is *parked*
+//! while its member sends the owner an *ask* for each claim. The owner answers with a *grant* if
+//! the hits that have been charged and granted leave room. The member then decides the request,
+//! charges its own counter, and *releases* the grant together with the new count. A claim that gets
+//! no answer in time is decided from local counts, which is called a *lapse*.
+//!
+//! - `roster` finds each key's owner, and makes sure that only one member answers for it.
+//! - `asker` is the asking side, which collects a ruling for each claim of a request.
+//! - `ledger` is the owner's side.
+//! - `gauges` holds the number of slots (requests in flight) that each peer has in use.
+//! - `queues` holds the requests that wait for a slot or for quota.
+//!
+//! These exchange messages over ordered channels and read counters through [`Books`], so a model
+//! checker can run them without a node or a table. A member that owns a key itself sends itself the
+//! same messages. `docs/spec/exact.md` specifies what members must agree on.
+//!
+//! # Guarantee
+//!
+//! While all members reach each other and no request lapses, the cluster admits what one limiter
+//! would, with each request taking effect at some time between its arrival and its answer. The
+//! exceptions are:
+//!
+//! - Requests in flight count against the limit even if they are then not charged, so they can
+//!   cause a denial.
+//! - A member that crashes loses the hits that it had not replicated, and the grants that it held.
+//!   The same happens if a member and the key's owner are both nginx and reload together, and to
+//!   hits in a full table.
+//! - Clocks can differ. A hit counts in the window that the clock of the charging member shows.
+//! - A new owner computes a token bucket's debt from replicated history, which can forgive the
+//!   refill of one time slot.
+// defines: exa-15
 
 mod ask_id;
 mod asker;
@@ -152,7 +181,8 @@ struct Step<'s> {
 }
 
 impl Step<'_> {
-    /// The member that rules on a claim.
+    /// The member that rules on a claim: the key's owner, unless the claim only needs the peers'
+    /// slots confirmed.
     fn judge(&self, claim: &Claim) -> Option<u64> {
         match claim.hold {
             Hold::Confirm => Some(self.roster.me()),
@@ -222,6 +252,7 @@ impl Ownership {
         self.roster.set_ready(is_ready, is_opening);
     }
 
+    /// Borrows the asker and the ledger apart from what they share.
     fn parts<'s>(
         &'s mut self,
         books: &'s mut dyn Books,
@@ -350,6 +381,8 @@ impl Ownership {
         }
         self.gauges.advance(&self.roster, books, times.mono_ns);
         let me = self.me();
+        // Messages to this member itself are handled at once and can cause more, so the loop runs
+        // until nothing is left to do.
         let mut for_peers = Vec::new();
         loop {
             self.with_queues(books, times, |queuer| queuer.balance());
@@ -367,6 +400,7 @@ impl Ownership {
             }
             let (_, ledger, mut step) = self.parts(books, times);
             ledger.answer(&mut step);
+            // Timeouts come last, so that no request times out while its answer is queued.
             if self.out.is_empty() {
                 self.with_queues(books, times, |queuer| {
                     queuer.asker.expire(queuer.step);

@@ -1,10 +1,22 @@
-//! Registers: the replicated reset generations (eras), flags and tombstones, the bans and
-//! exemptions that were given by hand, the names of customers, and the keys that have left a
-//! lookup.
+//! Registers: the replicated values that are not counts.
 //!
-//! Merging keeps the higher value, so the result does not depend on arrival order. A changed
-//! register moves to the end of a log with one entry per register, and each link sends the entries
-//! after its cursor until they are acknowledged. The number of registers is bounded.
+//! They are the limiters' reset generations (`era` in the code), flags, tombstones (key resets,
+//! bans and retirements), manual bans and exemptions, customers' names, and the keys that have left
+//! a lookup. Merging keeps the higher value, so the result does not depend on arrival order and
+//! needs no coordinator. The number of registers of each kind is bounded.
+//!
+//! # Replication
+//!
+//! A changed register moves to the end of a log that has one entry per register. Each link sends
+//! the entries after its cursor, ahead of any counts and at most 24 per frame. These frames require
+//! an ack, and a loss rewinds the cursor to the frame's first entry. A link that comes up, or whose
+//! peer has restarted, sends the entire log.
+//!
+//! A newer value from a peer is a change too, and is sent on every other link until it is
+//! acknowledged. A control command therefore survives if its writer dies after reaching one peer.
+//! The value is not echoed to its sender if that link was up to date, so one command costs between
+//! n - 1 and n (n - 1) frames in a cluster of n.
+// defines: ord-10, ord-11
 
 use std::collections::BTreeMap;
 
@@ -48,6 +60,7 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
+    /// The most space that registers take in a frame, which leaves about half of it for counts.
     pub(crate) const MAX_BYTES: usize = 3 * SECTION_HEAD_BYTES + FLAG_BYTES * REGISTERS_PER_FRAME;
 
     pub(crate) fn bytes(&self) -> usize {
@@ -139,6 +152,7 @@ pub(crate) enum Merged {
 /// A flag's (version, node, percent). The highest tuple wins. spec: ord-4, ord-5
 type FlagValue = (u64, u64, Option<u8>);
 
+/// Identifies a register in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Name {
     Era(u64),
@@ -158,11 +172,12 @@ pub(crate) struct Registers {
     tombstones: Tombstones,
     manual: ByHand,
     former: FormerKeys,
-    /// These take positions in the log too, but are not in `log`.
+    /// Customers' names take positions in the same sequence, but are listed here and not in `log`.
     pub(crate) names: NameLog,
     /// The register whose latest change is at each position.
     log: BTreeMap<u64, Name>,
     head: u64,
+    /// The position of the latest change that a snapshot must wait for.
     head_before_bans: u64,
 }
 
@@ -193,7 +208,8 @@ impl Registers {
         self.head
     }
 
-    /// The position of the latest change that is not a ban.
+    /// The position of the latest change that is not a ban, an exemption, a name or a former key.
+    /// Those do not affect counts, so a snapshot need not wait for them.
     pub(crate) fn head_before_bans(&self) -> u64 {
         self.head_before_bans
     }
@@ -244,7 +260,7 @@ impl Registers {
         Ok((known + 1).max(now_ms.min(MAX_FLAG_VERSION / 2)))
     }
 
-    /// Keeps the higher generation.
+    /// Keeps the higher generation. Every limiter starts at 0, which is not stored. spec: ord-4
     pub(crate) fn merge_era(&mut self, entry: EraEntry) -> Merged {
         let EraEntry { limiter, era } = entry;
         let pos = match self.eras.get(&limiter) {
@@ -260,7 +276,8 @@ impl Registers {
         Merged::Newer
     }
 
-    /// Keeps the flag with the higher (version, node, percent).
+    /// Keeps the flag with the higher (version, node, percent). The version follows the clock, so
+    /// the last write wins, and the other two resolve ties in the same way everywhere. spec: ord-5
     pub(crate) fn merge_flag(&mut self, entry: FlagEntry) -> Merged {
         let value = (entry.version, entry.node, entry.percent);
         let pos = match self.flags.get(&entry.flag) {
@@ -292,9 +309,11 @@ impl Registers {
         }
     }
 
-    /// Drops the tombstones that have lingered long enough, and returns them. One that lingers is
-    /// not in the log: a node that got it from a peer or a file would start its wait again, so it
-    /// would last as long as nodes are replaced. spec: ord-15
+    /// Drops the tombstones that have been expired for a minute, and returns them.
+    ///
+    /// During that minute a tombstone is out of the log, so it is neither sent nor saved. A member
+    /// that got it from a peer or a file would start the minute again, and the tombstone would last
+    /// for as long as members are replaced. spec: ord-15
     pub(crate) fn expire_tombstones(&mut self, now: Now) -> Vec<Tombstone> {
         let mut dropped = Vec::new();
         let mut revived = BTreeMap::new();
@@ -375,6 +394,8 @@ impl Registers {
         is_lacked: &dyn Fn(u64) -> bool,
     ) -> (Changes, u64) {
         let mut changes = Changes::default();
+        // Names have a log of their own. A frame carries either a run of names or a run of other
+        // registers, so that one cursor covers both logs.
         let next = self.log.range(cursor + 1..).next();
         let next_pos = next.map_or(u64::MAX, |(pos, _)| *pos);
         let room = Changes::MAX_BYTES - changes.bytes() - SECTION_HEAD_BYTES;
@@ -404,6 +425,7 @@ impl Registers {
                     limiter: *limiter,
                     era: self.era(*limiter),
                 }),
+                // Flags and exemptions can switch limits off, so they need authenticated gossip.
                 Name::Flag(_) if !signed => {}
                 Name::Flag(flag) => changes.flags.extend(self.flag(*flag)),
                 Name::Tombstone(tombstone) => tombstone.encode(&mut changes.tombstones),

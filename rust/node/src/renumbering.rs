@@ -1,4 +1,8 @@
 //! Maps the limiters' indexes from before a reload to those after it.
+//!
+//! A limiter's index is its position in the configuration, so it changes when a rule is added or
+//! removed before it. Every component that stores indexes passes them through a [`Renumbering`],
+//! which also drops the entries of limiters that are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 

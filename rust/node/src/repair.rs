@@ -1,10 +1,34 @@
-//! Digest repair: requests the rows that differ from a peer's, and serves peers' requests.
-//! spec: rep-7, rep-8, rep-9
+//! Digest repair: finds and fetches the rows that ordinary replication has missed.
 //!
-//! When a digest does not match, a member sends its sums per key partition, and the peer replies
-//! with the rows of the partitions that differ. Only a few repairs run at once, rows that a peer
-//! holds for other origins come from one peer at a time, replies are rate-limited per link, and
-//! every wait times out.
+//! Rows can be missed through a partition, a full store, or the death of their *origin* (the run of
+//! a member that counted them). Repair takes three steps:
+//!
+//! 1. Members announce *digests*: the row count and hash of one origin's counts on one *shelf*, the
+//!    part of the store for one limiter and epoch (`digest`). With forwarding they announce *whole*
+//!    digests, which cover all origins (`entropy`).
+//! 2. A member whose own digest differs queues a *repair* (`queue`). It splits the keys into
+//!    partitions of about 64 rows, and sends the peer its sum of row hashes for each partition.
+//! 3. The peer queues that request as a *job*, and replies with the rows of the partitions whose
+//!    sums differ. They travel as ordinary rows, within a rate limit per link (`session`).
+//!
+//! If one row of 10,000 is missing, the request thus has 256 sums and the reply about 40 rows.
+//! spec: rep-7, rep-8
+//!
+//! # Retries
+//!
+//! A repair ends when the digest matches, or when the peer has none of the rows and replies "not
+//! kept". Some differences last, as when a store is full, so the retries depend on the outcome.
+//! They start over whenever the peer reconnects.
+//!
+//! | Outcome | Retry |
+//! |---|---|
+//! | The reply raised counts | After 0.5 s |
+//! | The reply changed nothing | After 2 s, doubling to 128 s |
+//! | No reply | Five times after 50 ms, doubling; then within 4 s |
+//! | The peer's nonce changed | Unanswered requests are resent |
+//! | The shelf has lost counts to a full store | When there is space |
+//! | The peer holds fewer rows | Six attempts, then only when its digest changes |
+// defines: rep-9
 
 mod digest;
 mod entropy;
@@ -27,6 +51,7 @@ use crate::replication::Replication;
 use crate::store::low_half;
 use crate::store::origins::is_archive;
 
+/// Both sides of repair: the repairs that this member runs, and the requests that it serves.
 #[derive(Default)]
 pub(crate) struct Repairer {
     repairs: Repairs,
@@ -35,6 +60,7 @@ pub(crate) struct Repairer {
     sessions: Vec<Session>,
     /// The shelf after which the next exchange of whole digests starts.
     walk: Option<(u16, u64)>,
+    /// The backoff of whole repairs, by limiter and epoch.
     waits: BTreeMap<(u16, u64), WholeBackoff>,
 }
 
@@ -90,6 +116,7 @@ impl Repairer {
     /// Shortens the backoff after a repair that raised counts or got no reply. Only one that was
     /// answered and changed nothing keeps backing off. spec: rep-9
     fn repair_ended(r: &Repair, cx: &mut Context) {
+        // Whole repairs have a backoff of their own, in `waits`. spec: dis-8
         if r.origin == ALL {
             return; // spec: dis-8
         }
@@ -140,9 +167,11 @@ impl Repairer {
                 cx.cells
                     .partition_sums(shelf, which, bits, first, n as usize)
             }
+            // This member holds nothing, so every partition that has rows at the peer will differ.
             _ => vec![0; n as usize],
         };
         let short = cx.limiters.wire_name(limiter, epoch)?;
+        // A request that names no origin is about the peer's own counts.
         let named = (!whole && (peer != Some(origin) || own)).then_some(origin);
         cx.stats.requests_out += 1;
         Some(Request {
@@ -205,6 +234,7 @@ impl Repairer {
             return;
         };
         let session = &mut self.sessions[at];
+        // A peer whose release cannot take an archive is told that there is none.
         if !kept || (origin.is_some_and(is_archive) && !link.takes_archives()) {
             if session.not_kept.len() < MAX_JOBS_PER_LINK {
                 session.not_kept.push_back(NotKept {
@@ -215,6 +245,7 @@ impl Repairer {
             return;
         }
         if session.jobs.len() >= MAX_JOBS_PER_LINK {
+            // The peer repeats a request that gets no reply.
             cx.stats.requests_refused += 1;
             return;
         }
@@ -294,13 +325,14 @@ impl Repairer {
         }
     }
 
-    /// After a start or a time without peers, requests all digests from a few peers in turn.
-    /// spec: rep-8
+    /// After a start or a time without peers, requests all digests from a few peers in turn. That
+    /// finds the counts of origins that departed meanwhile. spec: rep-8
     pub(crate) fn request_full_list(&mut self, membership: &mut Membership, cx: &mut Context) {
         let now = cx.now.mono_ns;
         if !self.repairs.wants_full_list(now) {
             return;
         }
+        // Peers are asked in order of node id, since the lowest holder serves departed origins.
         let next = membership
             .links()
             .iter()

@@ -1,9 +1,12 @@
 //! Replication: publishes this member's counts, and streams them to each peer.
 //!
-//! In a full mesh, published rows go into one dirty log, which each link reads with its own cursor.
-//! With forwarding, they go to `forwarding` instead. A link that reconnects to the same process
-//! resumes at its oldest unacknowledged entry. A joining member catches up from a snapshot, and a
-//! leaving one hands its counts over.
+//! - `emit` decides when a changed count is published, and `deferred` holds some back under load.
+//! - In the full mesh, published rows go into one *dirty log* (`log`), which each link reads with
+//!   its own cursor (`stream`, `send`). With forwarding, they go to `forwarding` instead.
+//! - A joining member catches up from a snapshot of a peer's counts, and a leaving member hands its
+//!   counts over in the same way (`catch_up`, `transfer`, `snapshot`).
+//!
+//! Whatever still gets lost is found by the digests of `repair`.
 
 pub(crate) mod catch_up;
 pub(crate) mod deferred;
@@ -45,18 +48,26 @@ impl Replication {
         }
     }
 
+    /// Keeps a link's stream in step with the link.
+    ///
+    /// A link that reconnects to the same process resumes at its oldest unacknowledged log entry,
+    /// so healing a partition costs only the rows that changed. A new process is sent the entire
+    /// log if that has at most 4,096 entries, and otherwise catches up by snapshot or by digests.
+    /// The digest list follows once everything published before the link came up is acknowledged.
+    /// However far a link is behind, building one frame scans at most 16,384 entries.
+    // defines: rep-12
     pub(crate) fn on_link_event(&mut self, at: usize, event: &LinkEvent, membership: &Membership) {
         if let LinkEvent::Added | LinkEvent::Removed = event {
             set_for_link(&mut self.streams, at, Stream::default());
         }
         let stream = &mut self.streams[at];
         match event {
+            // The peer may be a new process, which has none of what was acknowledged so far.
             LinkEvent::Proven { .. } | LinkEvent::Restarted => {
                 stream.resume = None;
                 stream.relay.clear();
             }
             LinkEvent::Up(_) => {
-                // spec: rep-12
                 stream.cursor = stream.resume.take().unwrap_or(self.log.start());
                 stream.up_at = self.log.head();
                 stream.register_cursor = 0;
@@ -92,6 +103,8 @@ impl Replication {
         !self.emit.urgent.is_empty()
     }
 
+    /// Whether a single hit has had to wait for the flush at `since_ns` or later, which the
+    /// reported bound must allow for.
     pub(crate) fn held_since(&self, since_ns: u64) -> bool {
         self.emit.held_since(since_ns)
     }

@@ -1,5 +1,8 @@
-//! Encodes the three kinds of retirement tombstone: one origin, a range of incarnations, or a
-//! retained limiter. spec: wire-92
+//! Encodes and decodes the three meanings of a retirement tombstone. spec: wire-92
+//!
+//! A retirement is a replicated record that originally named one departed origin (one run of a
+//! member), whose counts are then compacted. It can also name a range of incarnations to compact,
+//! or a removed limiter whose counts must be kept.
 //!
 //! The last two use a reserved node id and a time beyond every epoch, so that earlier releases
 //! store and forward them without applying them.
@@ -12,6 +15,7 @@ use crate::incarnation::DATED;
 
 const RANGE_NODE: u64 = u64::from_le_bytes(*b"\xffretired");
 const LIMITER_NODE: u64 = u64::from_le_bytes(*b"\xfflimiter");
+/// The top bit of `at_ms`, which puts a limiter's tombstone beyond every epoch.
 const NEVER: u64 = 1 << 63;
 const EPOCH_BITS: u32 = 56;
 
@@ -28,6 +32,7 @@ pub(crate) struct RetainedLimiter {
     pub(crate) until_ms: u64,
 }
 
+/// What a retirement is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     /// One origin, in some epochs. spec: rep-19
@@ -60,6 +65,7 @@ impl Subject {
     }
 }
 
+/// The retirement of a range, which never expires. The range's end travels in `at_ms`.
 pub(crate) fn of_range(range: Range<u64>) -> Retirement {
     Retirement {
         origin: Origin {

@@ -115,6 +115,9 @@ impl Slot {
     }
 
     /// The epoch number and count that carry `record`.
+    ///
+    /// The hits are the upper bits, so the count rises with every hit and merges by maximum like a
+    /// window's. Unlike a window's, the counts of different origins cannot be added. spec: bkt-3
     pub(crate) fn encode(self, record: Record) -> (u64, u32) {
         let (epoch, value) = match record {
             Record::Hits { hits, first_ns } => {

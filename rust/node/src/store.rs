@@ -1,10 +1,26 @@
-//! The cell store: counts per (limiter, epoch, key) and origin. spec: rep-1, rep-2
+//! The cell store, which holds every count that this member knows, its own and its peers'.
 //!
-//! A *cell* (29 bytes) holds one key's local count and a linked list of *chunks* (16 bytes), each
-//! with the counts of two remote origins. All rules draw these from two bounded pools. The cells of
-//! one (limiter, epoch) are indexed by one *shelf*, which keeps a running digest per origin, and
-//! expire together. A count only rises until its cell expires or is evicted, or it moves to another
-//! origin, as in compaction (`archive`).
+//! A count is an absolute value for one limiter, epoch (time bucket), key and *origin* (one run of
+//! a member). Merging takes the maximum per origin, and a key's total is the sum over its origins.
+//! Lost, duplicated or reordered frames therefore only delay convergence. spec: rep-1
+//!
+//! # Layout
+//!
+//! - A *cell* (29 bytes) holds one key's local count in one epoch, and the start of a linked list
+//!   of *chunks* (16 bytes), each with the counts of two remote origins.
+//! - A *shelf* indexes the cells of one limiter and epoch, which expire together. It also keeps a
+//!   running *digest* (row count and hash) per origin, which repair compares with a peer's.
+//!
+//! A count only rises, until its cell expires or is evicted, or until compaction moves the count to
+//! another origin (see `archive`).
+//!
+//! # Capacity
+//!
+//! The cell budget caps the cells, the chunks, the origins and the shelves. All rules draw cells
+//! and chunks from two shared pools, so an idle rule holds none. When a pool is full, `evict`
+//! decides which count is lost. Rejections and evictions are logged and counted by cause, and they
+//! widen the over-admission bound that the rule reports.
+// defines: rep-2
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -61,17 +77,20 @@ pub enum Refused {
     Shelves,
 }
 
-/// Room for one origin's count in a cell's chain.
+/// An unused place for one origin's count in a cell's chain of chunks.
 #[derive(Clone, Copy)]
 struct Gap {
     chunk: u32,
     slot: usize,
 }
 
+/// The store. Shelves and cells are addressed by ids, which are reused after they are freed.
 #[derive(Debug)]
 pub(crate) struct Cells {
+    /// Indexed by shelf id.
     shelves: Vec<Option<Box<Shelf>>>,
     free_shelves: Vec<u32>,
+    /// The shelf id of each (limiter, epoch).
     by_epoch: BTreeMap<(u16, u64), u32>,
     /// Dropped shelves whose cells are still being freed. Their indexes are not reused until that
     /// is done, so a stale cell id never resolves to a new shelf.
@@ -81,10 +100,12 @@ pub(crate) struct Cells {
     /// Shelves in their grace period, by the cluster time at which it ends.
     ended: BTreeSet<(u64, u32)>,
     limiters: Vec<LimiterSpec>,
+    /// How many cells and chunks each rule holds, which decides whose counts are evicted.
     cell_usage: Usage,
     chunk_usage: Usage,
     /// Where the next eviction takes its sample.
     hand: u64,
+    /// Cells evicted since [`Cells::take_evicted`] was last called.
     evicted: u64,
     /// Published own counts and remote counts on all shelves that have not been dropped.
     counts: u64,
@@ -102,12 +123,14 @@ pub(crate) struct Cells {
     given_up: BTreeMap<u16, u64>,
     /// The cluster time of the last expiry.
     expired_ns: u64,
+    /// The number of cells on shelves that have not been dropped.
     count: u32,
     /// How many more per-origin digests may be created.
     sums_left: u64,
     max_shelves: u32,
     /// How many more shelves retained limiters may add to `max_shelves`.
     spare_shelves: u32,
+    /// The number of rows on a shelf from which a remote origin is taken to be flooding the store.
     share: u32,
 }
 
@@ -208,6 +231,10 @@ impl Cells {
         Some((*at, self.shelf(*at)?))
     }
 
+    /// The shelf of a limiter and epoch, which is created if necessary.
+    ///
+    /// When all shelves are in use, an epoch that has ended is dropped first, and then an epoch of
+    /// a limiter that is no longer configured.
     pub(crate) fn shelf_or_new(&mut self, limiter: u16, epoch: u64) -> Result<u32, Refused> {
         if let Some(at) = self.shelf_at(limiter, epoch) {
             return Ok(at);
@@ -271,6 +298,8 @@ impl Cells {
         if let Some(id) = self.find(shelf, key) {
             return Ok(id);
         }
+        // The loss mark is a reserved key which tells peers that this epoch lacks counts. It is
+        // needed most when the store is full, so it outranks every real count.
         let count = if key == LOSS_MARK {
             evict::MARK_WORTH
         } else {
@@ -324,6 +353,7 @@ impl Cells {
         }
     }
 
+    /// Raises this member's own count, and returns whether the count changed.
     pub(crate) fn raise_own(&mut self, id: u32, count: u32) -> bool {
         match self.cells.get_mut(id) {
             Some(c) if c.own < count => {
@@ -334,8 +364,12 @@ impl Cells {
         }
     }
 
-    /// Publishes the own count at dirty log position `pos`, and updates the shelf's digest.
-    /// spec: rep-4
+    /// Publishes a cell: copies its local count to its published count, and updates the digest.
+    ///
+    /// The caller appends the cell to the dirty log at position `pos`. Links and digests use only
+    /// published counts, so a digest describes exactly what peers are sent, even while a hot key's
+    /// local count keeps rising.
+    // defines: rep-4
     pub(crate) fn publish(&mut self, shelf: u32, id: u32, pos: u64) {
         let Some(c) = self.cells.get_mut(id) else {
             return;
@@ -399,6 +433,7 @@ impl Cells {
         origin: OriginIdx,
         count: u32,
     ) -> Result<(), Refused> {
+        // A count that no digest covers could not be repaired, so the digest is created first.
         if self.sum_of(shelf, origin).is_none() {
             self.note_loss_on(shelf);
             return Err(Refused::Origins);
@@ -458,6 +493,7 @@ impl Cells {
                 let role = self.role_on(s, origin);
                 self.sums_left = self.sums_left.checked_sub(1)?;
                 let s = self.shelves[shelf as usize].as_mut()?;
+                // Every shelf has such a list, so it grows by a quarter instead of doubling.
                 if s.origins.len() == s.origins.capacity() {
                     s.origins.reserve_exact(s.origins.len() / 4 + 1);
                 }
@@ -493,6 +529,7 @@ impl Cells {
 
     /// Sum of all origins but this incarnation.
     pub(crate) fn remote_total(&self, id: u32) -> u64 {
+        // Some of these counts may be in the archive as well, and must not be added twice.
         if let Some(shelf) = self.shelf(self.cell(id).shelf)
             && shelf.overlaps_archive()
             && Slot::of(shelf.epoch).is_none()
@@ -504,6 +541,7 @@ impl Cells {
         total
     }
 
+    /// A remote origin's count in a cell; 0 if it has none.
     pub(crate) fn count_of(&self, id: u32, origin: OriginIdx) -> u32 {
         let mut found = 0;
         self.each_origin(id, &mut |o, count| {
@@ -514,6 +552,7 @@ impl Cells {
         found
     }
 
+    /// Calls `f` with each remote origin of a cell and its count.
     pub(crate) fn each_origin(&self, id: u32, f: &mut dyn FnMut(OriginIdx, u32)) {
         let mut at = self.cells.get(id).chain & CHAIN_MASK;
         while at != CHAIN_END {

@@ -1,8 +1,13 @@
-//! Encodes counts of many origins into packets: ready-made spread sections that are copied
-//! unchanged into frames for several peers. spec: dis-3
+//! Encodes the counts of many origins into *packets*, for forwarding. spec: dis-3
 //!
-//! A packet always fits a frame beside the header, an ack and the signature. It holds the counts as
-//! they were when it was built.
+//! A forwarding round sends the same updates to several peers. They are therefore encoded once, as
+//! ready-made `spread` sections that are copied unchanged into each peer's frame. A packet always
+//! fits a frame beside the header, an ack and the signature. It holds the counts as they were when
+//! it was built.
+//!
+//! A section covers one limiter and epoch. It lists its origins once, and then each key with a
+//! count per origin. A row from one member thus takes about 16 bytes, and a key that is hot on m
+//! members takes 12 + 19 m.
 
 use gabion_wire::{MAX_FRAME_BYTES, Origin, SpreadRow, encode_spread};
 
@@ -11,7 +16,8 @@ use crate::forwarding::{Forwarding, Packet, Update};
 use crate::frame::varint_len;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
-/// Bytes of sections in a packet: what is left of a frame after header, ack and trailer.
+/// Bytes of sections in a packet: what is left of a frame after the header (42), an ack (23) and
+/// the trailer.
 const PACKET_BYTES: usize = MAX_FRAME_BYTES - 42 - 23 - gabion_wire::limits::TRAILER_BYTES;
 /// Maximum sizes of a section head, an origin, a key entry and an origin index.
 const SECTION_BYTES: usize = 3 + 8 + 7 + 2;
@@ -54,6 +60,7 @@ impl Forwarding {
         done
     }
 
+    /// Adds the current counts for `run`, the updates of one cell. `counts` is scratch space.
     fn build_cell(
         builder: &mut Builder,
         run: &[Update],
@@ -97,8 +104,10 @@ impl Forwarding {
 
 /// Fills packets with rows, section by section. spec: dis-3
 struct Builder {
+    /// The packets that are complete.
     packets: Vec<Packet>,
     now_ns: u64,
+    /// The encoded sections of the open packet, and their number.
     bytes: Vec<u8>,
     sections: usize,
     /// The open section: (limiter, epoch), origins, rows, and an upper bound on its size.
@@ -106,6 +115,7 @@ struct Builder {
     origins: Vec<Origin>,
     rows: Vec<SpreadRow>,
     most: usize,
+    /// For the statistics: all rows added, and those of other origins.
     rows_all: u64,
     foreign: u64,
 }
@@ -126,6 +136,7 @@ impl Builder {
         }
     }
 
+    /// Adds a row. `name` is its origin, or `None` for this member.
     fn push(&mut self, scope: (u64, u64), key: gabion_rule::Key, name: Option<Origin>, count: u32) {
         if self.rows.is_empty() || self.scope != scope || self.origins.len() >= ORIGINS_MAX {
             self.close_section();
@@ -136,6 +147,7 @@ impl Builder {
             self.close_packet();
             self.scope = scope;
         }
+        // The cost is computed again, since a new packet repeats the section head, key and origin.
         self.most += self.cost(key, name, count);
         let origin = match name {
             Some(name) => self.intern(name),
@@ -159,6 +171,7 @@ impl Builder {
         self.origins.len()
     }
 
+    /// An origin's number in the open section. Numbers start at 1, since 0 is the sender.
     fn number(&self, name: Origin) -> Option<usize> {
         self.origins.iter().position(|o| *o == name).map(|i| i + 1)
     }

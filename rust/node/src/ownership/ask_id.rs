@@ -1,14 +1,16 @@
-//! What the id of an ask says about its request. spec: que-13
+//! Packs a queued request's tenant and priority into the id of its *ask*, the message that requests
+//! quota from a key's owner. spec: que-13
 //!
-//! Earlier releases count their ids from 1, and read nothing into those of others. So asks from a
-//! queue need no message of their own, and any owner can answer them.
+//! The owner needs both to serve tenants in turn. Earlier releases count their ids from 1, and read
+//! nothing into those of others. So asks from a queue need no message of their own, and any owner
+//! can answer them.
 //!
 //! | Bits | Meaning |
 //! |---|---|
 //! | 63 | Only in an answer: it is an estimate, and the ask goes on waiting |
 //! | 62 | The ask is from a queue |
 //! | 61 | It goes before the other asks of its tenant at its member |
-//! | 35 to 60 | Its tenant |
+//! | 35 to 60 | Its tenant, a hash of the request's value of `fair_by` |
 //! | 0 to 34 | A serial number |
 
 use gabion_rule::queue::Tenant;

@@ -1,8 +1,39 @@
-//! The asking side: parks requests, and collects a grant for each of their claims.
+//! The asking side of exact limits: parks each request, and collects a ruling on each of its
+//! claims.
 //!
-//! A request asks for all its claims at once. If one is contended, it gives back those after the
-//! first that is still open, and takes them one at a time. All members share that order, so
-//! requests cannot wait for each other in a cycle. spec: exa-7 to exa-10, exa-13
+//! A *claim* is a request's need for hits on one counter. An *ask* is the message that requests
+//! them from the counter's owner. The owner grants it, denies it, or reports the limit as *full*:
+//! only grants to other requests are in the way, and it will answer when those end. The adapter
+//! later ends each claim, and the asker *releases* the grant with the hits that were charged.
+//! spec: exa-7, exa-8
+//!
+//! # Avoiding deadlock
+//!
+//! A request first asks for all its claims at once, which takes one round trip. But if request 1 is
+//! granted counter A and request 2 counter B, each could wait for the other's grant. So as soon as
+//! an owner reports a limit as full, the request gives back every ask after its first open one, and
+//! then asks one at a time. All members sort claims in the same order, so requests cannot wait for
+//! each other in a cycle.
+//!
+//! # Grants that last until the response
+//!
+//! A rule that is charged after the response holds its grant until then. In gabiond any member may
+//! learn of the response, without knowing which request it belongs to. Its *report* therefore ends
+//! the key's oldest such grant, whoever holds it. If that grant's request is not admitted after
+//! all, or had ended already, its member passes the report on, so that each report ends exactly one
+//! running request. spec: exa-10
+//!
+//! # Changes of owner
+//!
+//! When a key moves, an ask that still waits is withdrawn and sent to the new owner. A grant that
+//! is held is registered with the new owner, its *heir*, which thus counts it too. spec: exa-6
+//!
+//! # Capacity
+//!
+//! A member has at most 65,536 asks and grants. Further requests *lapse*, which means that they are
+//! decided from local counts. From half that many parked requests, a request is denied if those
+//! parked for its key already want the whole limit. One key can therefore not cause its own lapse.
+// defines: exa-13
 
 mod deadlines;
 mod replies;
@@ -28,17 +59,17 @@ const AT_ONCE_MAX: usize = PARKED_MAX / 4;
 const REPORT_NS: u64 = 15 * SECOND;
 /// How many withdrawn asks are remembered, for reports that cross their release.
 const WITHDRAWN_MAX: usize = 4_096;
-/// The least wait for a claim that follows one which timed out, besides its round trips.
+/// The least wait for a claim that follows a claim which timed out, besides its round trips.
 const NEXT_CLAIM_NS: u64 = 2 * MS;
 
-/// A request's ticket, and the index of one of its claims.
+/// A request's ticket (the number that its adapter gave it), and the index of one of its claims.
 type ClaimId = (u64, usize);
 
 /// A parked request.
 #[derive(Clone, Debug, Hash)]
 struct Request {
     claims: Vec<Claim>,
-    /// For the claims before the *current* one, which is the first that is still open.
+    /// The rulings on the claims before the *current* claim, which is the first that is still open.
     rulings: Vec<Ruling>,
     /// How many claims have been asked.
     asked: usize,
@@ -47,6 +78,7 @@ struct Request {
     /// The rulings that it brought from its queues, by index. Those claims are not asked again.
     turns: Vec<Option<Ruling>>,
     started_ns: u64,
+    /// When the wait for the current claim ends.
     deadline_ns: u64,
     /// The longest wait that its caller allows.
     patience_ns: u64,
@@ -69,23 +101,27 @@ pub(super) struct Ask {
     owner: Option<u64>,
     /// The later owners that were told of the grant.
     heirs: Vec<u64>,
-    /// Whether its request was admitted, and awaits a report.
+    /// Whether its request was admitted, and awaits the report of its response.
     is_running: bool,
-    /// The reports that ended the grant before that.
+    /// How many reports have ended the grant at its owner before its request was admitted.
     reports: u8,
     /// Whether its end is added to [`Asker::reported`].
     is_watched: bool,
 }
 
+/// This member's parked requests, and its asks and grants.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Asker {
+    /// By ticket.
     parked: BTreeMap<u64, Request>,
     /// The hits that parked requests want from each counter.
     wanted: BTreeMap<Counter, u64>,
     /// The parked requests whose owner has said that grants exhaust the limit.
     full: BTreeSet<u64>,
+    /// The deadline and ticket of each parked request.
     deadlines: BTreeSet<(u64, u64)>,
     asks: BTreeMap<ClaimId, Ask>,
+    /// The claim of each ask, by the id that its messages carry.
     by_id: BTreeMap<u64, ClaimId>,
     last_id: u64,
     /// When any view last changed.
@@ -94,6 +130,7 @@ pub(super) struct Asker {
     expiries: BTreeSet<(u64, ClaimId)>,
     /// The counters of the latest shared asks that were withdrawn, by id.
     withdrawn: BTreeMap<u64, Counter>,
+    /// The tickets and rulings of finished requests, until the driver takes them.
     rulings: Vec<(u64, Vec<Ruling>)>,
     /// The watched asks that have ended.
     pub(super) reported: Vec<ClaimId>,
@@ -113,6 +150,7 @@ impl Request {
         }
     }
 
+    /// The ruling that a claim has brought from its queue.
     fn turn(&self, index: usize) -> Option<Ruling> {
         *self.turns.get(index)?
     }
@@ -122,6 +160,7 @@ impl Request {
         self.started_ns + times.timeout.max_ns.min(self.patience_ns)
     }
 
+    /// Whether the current claim is for a slot.
     fn is_for_slot(&self) -> bool {
         let current = self.claims.get(self.rulings.len());
         current.is_some_and(|claim| claim.hold.is_for_slot())
@@ -167,6 +206,7 @@ fn release(id: u64, counter: Counter, how: Ending, step: &mut Step<'_>) -> Messa
     }
 }
 
+/// The state of a claim's counter after `used` hits.
 fn reading(claim: &Claim, used: u64, reset_ns: u64) -> Reading {
     let remaining = u64::from(claim.limit).saturating_sub(used);
     Reading {
@@ -177,13 +217,15 @@ fn reading(claim: &Claim, used: u64, reset_ns: u64) -> Reading {
     }
 }
 
-/// The denial of a claim whose limit is taken up by requests in flight.
+/// The denial of a claim whose limit is taken up by requests in flight. Nothing tells when those
+/// will end, so the client is told to wait for 1 s.
 fn crowded_out(claim: &Claim) -> Ruling {
     let reading = reading(claim, claim.limit.into(), SECOND);
     Ruling::Denied(Verdict::denied(reading, SECOND))
 }
 
 impl Asker {
+    /// Parks a request and sends its asks. `turns` has the rulings that it brings from its queues.
     pub(super) fn ask(
         &mut self,
         ticket: u64,
@@ -192,6 +234,7 @@ impl Asker {
         patience_ns: u64,
         step: &mut Step<'_>,
     ) {
+        // Its queues have ruled on every claim.
         if let Some(rulings) = turns.iter().copied().collect::<Option<Vec<_>>>()
             && !rulings.is_empty()
         {
@@ -236,7 +279,8 @@ impl Asker {
         self.proceed(ticket, None, step);
     }
 
-    /// One key must not fill the queue, and so have its requests decided locally.
+    /// Whether the member is short of capacity, and the requests parked for this counter already
+    /// want its whole limit.
     fn is_crowded(&self, claim: &Claim) -> bool {
         let wanted = self.wanted.get(&claim.counter).copied().unwrap_or(0);
         self.parked.len() >= PARKED_MAX / 2 && wanted >= claim.limit.into()
@@ -272,6 +316,7 @@ impl Asker {
         }
         self.deadlines.remove(&(request.deadline_ns, ticket));
         let wait_ns = times.timeout.for_claims(index + 1, times.round_trip_ns);
+        // Even if earlier claims have used up the wait, this one gets time for its answer.
         let least_ns = times.mono_ns + 4 * times.round_trip_ns + NEXT_CLAIM_NS;
         request.deadline_ns = (request.started_ns + wait_ns).max(least_ns).min(last_ns);
         self.deadlines.insert((request.deadline_ns, ticket));
@@ -316,12 +361,14 @@ impl Asker {
         let current = request.rulings.len();
         if index == current {
             self.full.insert(ticket);
+            // The deadline was put off only until the slots' holders answered, as they now have.
             if request.is_for_slot() && request.is_extended {
                 self.deadlines.remove(&(request.deadline_ns, ticket));
                 request.deadline_ns = step.times.mono_ns;
                 self.deadlines.insert((request.deadline_ns, ticket));
             }
         }
+        // A request that waits must hold no later grant, or it could be part of a cycle.
         self.give_back(ticket, current + 1, step);
     }
 
@@ -337,7 +384,7 @@ impl Asker {
         self.open(at, id, claim, false, step);
     }
 
-    /// Tells the owner of a claim that is granted already.
+    /// Registers a claim that is granted already, so that its owner counts it.
     pub(super) fn register(&mut self, at: ClaimId, claim: Claim, step: &mut Step<'_>) {
         let id = self.new_id(None);
         self.open(at, id, claim, true, step);
@@ -349,6 +396,7 @@ impl Asker {
         tag.map_or(self.last_id, |tag| tag.id(self.last_id))
     }
 
+    /// Records an ask or a held grant, and sends it to the owner if there is one.
     fn open(&mut self, at: ClaimId, id: u64, claim: Claim, is_granted: bool, step: &mut Step<'_>) {
         let to = step.judge(&claim);
         let ask = Ask {
@@ -400,6 +448,8 @@ impl Asker {
         Some(request)
     }
 
+    /// Ends a claim, and abandons its request if that is still parked. The grant of a running
+    /// request is kept until its report, unless a report has ended it already.
     pub(super) fn end(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) {
         let (ticket, _) = at;
         self.unpark(ticket);
@@ -416,7 +466,8 @@ impl Asker {
     /// Withdraws an ask, and passes on the reports that ended its grant early.
     fn close(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) {
         if let Some(ask) = self.withdraw(at, how, step) {
-            // A grant stands in for the one that its report was for only if it gets a report too.
+            // Each report was meant for some running request. If this request runs, its own report
+            // will end another grant, so one early report is settled. The rest are passed on.
             let kept = if how == Ending::Running { 1 } else { 0 };
             for _ in kept..ask.reports {
                 self.report(ask.claim.counter, Ending::Unused, step);
@@ -428,6 +479,7 @@ impl Asker {
     /// spec: exa-10
     pub(super) fn report(&mut self, counter: Counter, how: Ending, step: &mut Step<'_>) {
         if let Some(owner) = step.roster.owner(counter) {
+            // The id 0 lets the owner choose the grant.
             let message = release(0, counter, how, step);
             return send(step.out, owner, message);
         }
@@ -454,6 +506,7 @@ impl Asker {
         self.end(at, Ending::Running, step);
     }
 
+    /// Forgets an ask, without telling its owner.
     fn take(&mut self, at: ClaimId) -> Option<Ask> {
         let ask = self.asks.remove(&at)?;
         if ask.is_watched {
@@ -486,7 +539,8 @@ impl Asker {
         if let Some(owner) = ask.owner {
             send(step.out, owner, message);
         }
-        // An heir learns a token bucket's hits from gossip alone.
+        // An heir learns a token bucket's hits from gossip alone, so the grant must last there
+        // until the counts have arrived.
         step.out.extend(ask.heirs.iter().map(|&to| Outgoing {
             to,
             message,
@@ -507,7 +561,7 @@ impl Asker {
         }
     }
 
-    /// Moves waiting asks to their new owners, and tells those of the grants that are held.
+    /// Moves waiting asks to their new owners, and registers held grants with them.
     pub(super) fn follow_owners(&mut self, step: &mut Step<'_>) {
         self.changed_ns = step.times.mono_ns;
         let mut moved = Vec::new();
@@ -532,7 +586,7 @@ impl Asker {
         self.asks.values().any(|ask| ask.is_running)
     }
 
-    /// Whether an owner has said that an ask must wait.
+    /// Whether an owner has reported the limit of this ask as full.
     pub(super) fn is_full(&self, at: ClaimId) -> bool {
         self.asks.get(&at).is_some_and(|ask| ask.is_full)
     }

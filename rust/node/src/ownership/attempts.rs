@@ -22,10 +22,17 @@ impl Ownership {
         asker.ask(ticket, claims, Vec::new(), patience_ns, &mut step);
     }
 
-    /// Holds the claim of an admitted request until its response is reported, even if the owner
-    /// has not granted it. [`Self::take_reported`] has it from then on. spec: exa-16
+    /// Holds the claim of an admitted request until its response is reported, even if the owner has
+    /// not granted it. [`Self::take_reported`] returns the claim once it has ended.
+    ///
+    /// A rule that is charged after the response has no hits yet for the requests in flight. So a
+    /// member counts the requests that it has admitted under such a rule in its slot table, until
+    /// their response. While any of them has lapsed, it denies a request that would make them
+    /// exceed the remaining hits, with a wait of 1 s. In gabiond any member may learn of the
+    /// response, so a lapsed request is registered here as a grant, which a report can end.
     ///
     /// Unstable.
+    // defines: exa-16
     #[doc(hidden)]
     pub fn run(&mut self, at: (u64, usize), claim: Claim, books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);

@@ -1,7 +1,18 @@
-//! The slots that peers hold, as one absolute weight per key and peer. spec: slt-5
+//! Tracks the slots (requests in flight) that peers have in use.
 //!
-//! A channel delivers a peer's gauges in order, so the last one is the latest. When it closes they
-//! become stale: they still make requests wait, but cannot be confirmed and so deny none.
+//! Each member sends a *gauge* per key: the absolute weight of its slots. Keys are named by a
+//! 64-bit id. The sum of the peers' gauges is written to this member's slot table, where requests
+//! read it. spec: slt-5
+//!
+//! A channel delivers a peer's gauges in order, so the last one is the latest. When the channel
+//! closes they become *stale*, and are dropped after 500 ms unless the peer has sent them again, as
+//! it does after a reload. Meanwhile they still make requests wait, but cannot be confirmed and so
+//! deny none.
+//!
+//! Gauges also carry *marks*, which say that a key has waiters (see `queues::marks`).
+//!
+//! In nginx the slot table outlives the driver that runs this code. A new driver therefore rewrites
+//! the weights that the earlier driver left, once it has heard from every peer.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +66,7 @@ pub(super) fn publish(id: u64, roster: &Roster, books: &mut dyn Books, out: &mut
 }
 
 impl Gauges {
+    /// Sends a peer all of this member's gauges and shared marks.
     fn send_all(&self, to: u64, books: &dyn Books, out: &mut Vec<Outgoing>) {
         let marks = self.marks.iter().filter(|(_, is_shared)| **is_shared);
         let marks = marks.map(|(id, _)| (*id, 1));
@@ -63,6 +75,7 @@ impl Gauges {
         }
     }
 
+    /// Sets or clears a mark in the slot table, and at the peers if it is shared.
     pub(super) fn set_mark(
         &mut self,
         mark: Mark,
@@ -93,6 +106,7 @@ impl Gauges {
         gauges.map(|((_, member), gauge)| (*member, gauge.weight.into()))
     }
 
+    /// Writes the total weight of an id from peers and marks to the slot table.
     fn store(&mut self, id: u64, books: &mut dyn Books) {
         let of_peers: u64 = self.holders(id).map(|(_, weight)| weight).sum();
         let is_marked = self.marks.contains_key(&id) || id == HAS_MARKS && !self.marks.is_empty();
@@ -126,7 +140,8 @@ impl Gauges {
         }
     }
 
-    /// Call it before the roster sees the event: a peer's gauges are complete at its greeting.
+    /// Handles an event of a channel. Must be called before the roster sees the event, because a
+    /// first greeting (which follows all of a peer's gauges) must be told from a repeated one.
     pub(super) fn handle(
         &mut self,
         event: Event,
@@ -137,10 +152,11 @@ impl Gauges {
         match event {
             Event::Opened(to) => self.send_all(to, books, out),
             Event::Closed(member) => self.doubt(|other| other == member),
-            // A reload may have given it its first slots.
+            // The peer has reloaded, and may have its first rule with slots.
             Event::Message(from, Message::Greeted) if roster.has_greeted(from) => {
                 self.send_all(from, books, out)
             }
+            // The peer has sent all its gauges, so those that are still stale are gone.
             Event::Message(from, Message::Greeted) => self.drop_stale(from, books),
             Event::Message(from, Message::Gauge { id, weight }) if books.has_slots() => {
                 let is_stale = false;

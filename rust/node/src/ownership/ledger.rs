@@ -1,7 +1,32 @@
-//! The owner's side: grants hits while charged and granted ones leave room. spec: exa-7, exa-8
+//! The owner's side of exact limits: answers the members' asks for the keys that this member owns.
+//!
+//! An *ask* requests hits on one counter. The owner grants it while the hits that have been charged
+//! and granted leave room. Each counter with asks or grants has an [`Account`], which makes that
+//! decision. The ledger routes messages to the accounts, and decides when each is evaluated.
+//! spec: exa-7
 //!
 //! A grant ends in the same message that reports its hits, so they count at every moment. If gossip
 //! brings them sooner, they count twice for a while, which can delay an ask but never denies one.
+//! spec: exa-8
+//!
+//! # When asks are evaluated
+//!
+//! An ordinary ask that must wait is evaluated at every step, and at least every 2 ms. Asks in a
+//! queue can wait for minutes, so their counter *sleeps* instead:
+//!
+//! - Asks that wait only for a slot are evaluated when a peer's gauge, a grant or one of the
+//!   owner's own slots changes. The owner has the slot table report the next change of its slots,
+//!   as does a member that is asked to confirm its own.
+//! - Asks for quota are evaluated when the quota has accrued, and at least every 100 ms.
+//!
+//! A member whose requests all wait can therefore let its gossip thread rest.
+//!
+//! # Members that fail
+//!
+//! The owner pings the holders of its grants, to notice soon if one dies. When a member's channel
+//! closes, its asks and grants are dropped. The grants of requests in flight stay for a second as
+//! *orphans*, since the member may only be reloading and will then register them again.
+// defines: que-6
 
 mod account;
 mod debts;
@@ -45,19 +70,24 @@ fn slot_id(counter: Counter) -> u64 {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Ledger {
     accounts: BTreeMap<Counter, Account>,
+    /// The tenants' debts under counters that have no account at present.
     debts: IdleDebts,
     /// The counters that may have waiting asks.
     asked: BTreeSet<Counter>,
     /// The counters whose asks wait for a slot or in a queue, by their slots' id. They are not in
-    /// `asked`, so they cost nothing until something changes. spec: que-6
+    /// `asked`, so they cost nothing until something changes.
     asleep: BTreeSet<(u64, Counter)>,
     /// When to wake those that wait for quota.
     alarms: BTreeSet<(u64, Counter)>,
     /// The grants without a channel, by the time at which they end.
     orphans: BTreeSet<(u64, Counter, AskId)>,
+    /// The number of asks and grants in all accounts.
     records: usize,
+    /// The number of records so far, which orders them by arrival.
     arrivals: u64,
+    /// When the counters in `asked` are next due.
     retry_ns: u64,
+    /// When the holders of grants are next pinged.
     ping_ns: u64,
 }
 
@@ -79,6 +109,7 @@ impl Ledger {
                     limit,
                     hold,
                 };
+                // A grant that is registered again replaces an orphan of the same member.
                 let orphan = if held {
                     self.first_orphan(counter, from)
                 } else {
@@ -97,12 +128,14 @@ impl Ledger {
                 counts,
                 cost,
             } => {
+                // The id 0 is the report of a response, which ends the oldest shared grant.
                 let id = match id {
                     0 => self.end_shared(counter, step),
                     _ => Some((from, id)),
                 };
                 let account = self.accounts.get(&counter);
                 let grant = account.zip(id).and_then(|(a, id)| a.grants.get(&id));
+                // The hits of an inherited grant are not added here; they arrive as counts.
                 let own = grant.filter(|grant| charged && !grant.is_inherited);
                 let settled = Settled {
                     member: from,
@@ -171,6 +204,7 @@ impl Ledger {
         }
     }
 
+    /// Records an ask, or a grant that `is_inherited` from an earlier owner or channel.
     fn add(&mut self, id: AskId, claim: Claim, is_inherited: bool, step: &mut Step<'_>) {
         self.remove(claim.counter, id, step.books);
         if self.accounts.is_empty() {
@@ -199,6 +233,7 @@ impl Ledger {
         Some((holder, id))
     }
 
+    /// Ends an ask or a grant, which may make room for the asks that are asleep.
     fn remove(&mut self, counter: Counter, id: AskId, books: &mut dyn Books) {
         self.wake(slot_id(counter));
         let Some(account) = self.accounts.get_mut(&counter) else {
@@ -212,6 +247,7 @@ impl Ledger {
         }
     }
 
+    /// Drops an empty account, and keeps its tenants' debts.
     fn close(&mut self, counter: Counter) {
         if let Some(account) = self.accounts.remove(&counter) {
             self.debts.keep(counter, account.debts);
@@ -234,6 +270,7 @@ impl Ledger {
         for (id, claim, stays) in found {
             if stays {
                 let orphan = (member, ORPHAN | self.arrivals);
+                // No report may end an orphan, since its holder could not be told.
                 let hold = Hold::Response;
                 self.add(orphan, Claim { hold, ..claim }, true, step);
                 let until_ns = step.times.mono_ns + ORPHAN_NS;
@@ -268,6 +305,7 @@ impl Ledger {
         let mut asked = std::mem::take(&mut self.asked);
         asked.retain(|counter| match self.may_answer(*counter, step) {
             Ok(()) => self.answer_for(*counter, step),
+            // Someone takes another member for the owner. A ping finds out if that has died.
             Err(rival) => {
                 if has_paused {
                     pinged.extend(rival);
@@ -291,7 +329,8 @@ impl Ledger {
         account.is_some_and(|account| !account.asks.is_empty())
     }
 
-    /// As [`super::Roster::may_answer`]. A member judges some claims itself.
+    /// As [`super::Roster::may_answer`], except for the claims that a member judges itself. Those
+    /// only need the gauges of all peers.
     fn may_answer(&self, counter: Counter, step: &Step<'_>) -> Result<(), Option<u64>> {
         let account = self.accounts.get(&counter).ok_or(None)?;
         let first_ask = account.asks.values().next();

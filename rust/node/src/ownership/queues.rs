@@ -1,8 +1,31 @@
-//! The requests that wait for a slot or for quota at this member. See `docs/spec/queues.md`.
+//! The requests that wait at this member for a slot or for quota, called *waiters*.
 //!
-//! Each key has a [`Line`], whose waiters ask the key's owner. The owner serves tenants and members
-//! in turn. A request first gets a *turn* in each of its queues, and then the asker collects its
-//! other claims.
+//! A waiter joins the [`Line`] of its key and limit, and sends an ask to the key's owner. The owner
+//! serves tenants and members in turn, and its grant is the waiter's *turn*. A request first gets a
+//! turn in each of its queues, one after the other, and then the asker collects its other claims.
+//!
+//! # Which waiters ask
+//!
+//! A line has a *lane* for each tenant, in order of arrival. All its requests ask at once, until
+//! the owner reports the key as full. From then until it is empty, the line is *contended*. Slots
+//! come free one by one, so only the *front* of each lane then asks: one request for every 8 slots
+//! of the limit, from 1 to 64.
+//!
+//! An ask that gets neither a grant nor that report within the exact timeout's maximum lapses. Its
+//! request is admitted if this member's own slots and counts leave room, and otherwise rejoins.
+//!
+//! # When a waiter is denied
+//!
+//! A waiter is denied when its queue's timeout or its caller's deadline has passed. The client is
+//! told to wait for 1 s. If it waited for quota, it is told to wait until the line's latest
+//! estimate ends or its own counter has room, whichever is later.
+//!
+//! A request that arrives beyond the queue's size gets the exact timeout as a *grace period*, since
+//! a slot may have been freed just before it came. If the line is still too long then, it loses the
+//! newest waiter of its longest lane, so that one tenant cannot fill the queue. On a tie, the
+//! latest arrival loses. That happens at once beyond the size plus the limit, or if the key has
+//! 16,384 requests in lines, or in a contended line while the member has 32,768.
+// defines: que-2, que-4
 
 mod line;
 pub(super) mod marks;
@@ -31,8 +54,10 @@ const WAITERS_MAX: usize = PARKED_MAX / 2;
 const OF_KEY_MAX: usize = WAITERS_MAX / 2;
 /// One ask for this many slots keeps them in use, if requests last that many round trips.
 const SLOTS_PER_ASK: u32 = 8;
+/// The longest front of a lane.
 const ASKS_MAX: u32 = 64;
 
+/// The state of all queues.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Queues {
     /// By ticket.
@@ -46,11 +71,12 @@ pub(super) struct Queues {
     pauses: BTreeSet<(u64, LineId)>,
     /// When every wait ends, because the member stops.
     closing_ns: Option<u64>,
+    /// Set while the waiters are back at their adapter, to be selected again.
     recall: Option<Recall>,
     pub(super) marks: Marks,
 }
 
-/// The queues during one step.
+/// The queues, with all that they need to send and withdraw asks during one step.
 pub(super) struct Queuer<'q, 's> {
     pub(super) queues: &'q mut Queues,
     pub(super) asker: &'q mut Asker,
@@ -82,7 +108,8 @@ impl Queues {
         self.unbalanced.is_empty() || self.recall.is_some()
     }
 
-    /// Has all lanes of a line balanced, since the length of its front has changed.
+    /// Marks all lanes of a line for [`Queuer::balance`], since the length of the front has
+    /// changed.
     fn unbalance(&mut self, id: LineId) {
         if let Some(line) = self.lines.get_mut(&id) {
             line.unbalance();
@@ -138,6 +165,7 @@ impl Queuer<'_, '_> {
             .ask(waiter.ticket, claims, turns, patience_ns, self.step);
     }
 
+    /// Puts a request into the line of its current claim, or denies it if there is no room.
     fn enter(&mut self, mut waiter: Waiter) {
         let is_crowded = self.queues.waiters.len() >= WAITERS_MAX;
         if !self.make_room(&waiter, is_crowded) {
@@ -148,6 +176,7 @@ impl Queuer<'_, '_> {
         let end_of_grace_ns = self.end_of_grace_ns();
         let line = self.queues.lines.entry(id).or_default();
         let is_contended = line.is_contended;
+        // A crowded member still lets a request find out if its key is free, but not wait.
         line.size = if is_crowded && !is_contended {
             0
         } else {
@@ -161,18 +190,19 @@ impl Queuer<'_, '_> {
         } else {
             NEVER
         };
-        // Others that come back with it must not ask in the order of their return.
         let is_returning = std::mem::take(&mut waiter.is_returning);
         let has_lacked_quota = std::mem::take(&mut waiter.has_lacked_quota);
         self.queues.waiters.insert(ticket, waiter);
         self.queues.unbalanced.insert(id);
         if has_lacked_quota {
-            // The owner would grant it again at once, as long as it lacks some of these hits.
+            // This member's counter has just turned down a grant. The owner would grant again at
+            // once, for as long as it lacks some of this member's hits.
             self.pause(id, self.step.times.timeout.min_ns);
         }
         if is_contended {
             self.begin_wait(ticket);
         } else if is_returning {
+            // Others that come back with it must not ask in the order of their return.
             self.contend(ticket);
         } else {
             self.queues.rearm(ticket);
@@ -187,6 +217,7 @@ impl Queuer<'_, '_> {
         let Some(line) = self.queues.lines.get(&id) else {
             return !is_key_full;
         };
+        // Even if every slot were free, the line would still be beyond its size.
         let is_hopeless = line.len() >= waiter.size() + limit as usize;
         let is_full = is_hopeless || is_key_full || (is_crowded && line.is_contended);
         if !is_full {
@@ -200,7 +231,7 @@ impl Queuer<'_, '_> {
         true
     }
 
-    /// Notes that the line of a waiter must wait for its key.
+    /// Notes that a waiter's key is full, which makes its line contended.
     fn contend(&mut self, ticket: u64) {
         let Some(waiter) = self.queues.waiters.get(&ticket) else {
             return;
@@ -251,8 +282,8 @@ impl Queuer<'_, '_> {
         self.queues.rearm(ticket);
     }
 
-    /// Has the front of each lane ask, and nobody else. Doing that once for all that has come
-    /// together makes them ask in order of arrival.
+    /// Sends and withdraws asks so that exactly the front of each lane asks. Doing that once for
+    /// all requests that have come together makes them ask in order of arrival.
     pub(super) fn balance(&mut self) {
         if self.queues.is_balanced() {
             return;
@@ -309,6 +340,7 @@ impl Queuer<'_, '_> {
         Some(waiter)
     }
 
+    /// Ends a request's wait in its line, and moves it on to its next queue.
     fn give_turn(&mut self, ticket: u64, turn: Turn) {
         if let Some(mut waiter) = self.take(ticket) {
             waiter.need_mut().turn = Some(turn);
@@ -316,7 +348,7 @@ impl Queuer<'_, '_> {
         }
     }
 
-    /// Returns all that a request in no line has asked for.
+    /// Withdraws every ask and grant of a request that is in no line.
     fn withdraw_all(&mut self, waiter: &mut Waiter) {
         for (index, need) in waiter.needs.iter_mut().enumerate() {
             self.queues.marks.release_turn(need);
@@ -333,7 +365,8 @@ impl Queuer<'_, '_> {
         self.asker.rule(waiter.ticket, rulings);
     }
 
-    /// Denies a request that is in no line. Nothing tells when a slot will be free.
+    /// Denies a request that is in no line. Without an estimate from the owner, nothing tells when
+    /// a slot will be free, so the client is told to wait for 1 s.
     fn refuse(&mut self, waiter: Waiter, exit: Exit) {
         let line = self.queues.lines.get(&waiter.line());
         let now_ns = self.step.times.mono_ns;

@@ -1,8 +1,17 @@
 //! Finds the owner of a key, and makes sure that only one member answers for it.
 //!
-//! A member's *view* is the set of members that it takes for owners. It asks the one that ranks
-//! highest for the key, and announces its view to every peer. A member answers only for keys on
-//! which all announced views agree. spec: exa-2 to exa-6
+//! A member's *view* is the set of members that it takes for owners. It asks the member of its view
+//! that ranks highest for the key, by rendezvous hashing, so a change of members moves only that
+//! member's keys. spec: exa-2
+//!
+//! Views differ while members join and leave, and two owners of one key could each grant its whole
+//! limit. So every member announces its view to every peer. An owner answers for a key only while
+//! it is in every announced view, and ranks highest in their union. spec: exa-4, exa-5
+//!
+//! A channel begins with a *greeting*: the sender's exact rules, itself if it is an owner, and
+//! `Greeted`. The peer replies with its view and `Synced`. View changes wait until the receiver has
+//! the sender's counts, and follow the registration of held grants, so a new owner knows every
+//! earlier grant or its hits. spec: exa-3, exa-6
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,12 +38,14 @@ fn mix(x: u64) -> u64 {
 /// What a peer with an open channel has said, and has been told.
 #[derive(Clone, Debug, Default, Hash)]
 struct Peer {
+    /// The wire names of its exact limiters.
     rules: Arc<BTreeSet<u64>>,
     /// The rules of a greeting that is not complete yet.
     next_rules: BTreeSet<u64>,
     view: BTreeSet<u64>,
     has_greeted: bool,
     has_synced: bool,
+    /// This member's view, as last announced to the peer.
     told: BTreeSet<u64>,
     /// Each greeting is answered by one `Synced`. These count the answers that are still to be sent
     /// and to be received.
@@ -42,6 +53,7 @@ struct Peer {
     syncs_awaited: u32,
 }
 
+/// This member's view, and its peers'.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Roster {
     me: u64,
@@ -50,8 +62,10 @@ pub(crate) struct Roster {
     joining: BTreeSet<u64>,
     peers: BTreeMap<u64, Peer>,
     is_ready: bool,
+    /// Whether some peer's channel is not open yet.
     is_opening: bool,
     is_owner: bool,
+    /// Whether the view must be computed again.
     is_stale: bool,
     view: BTreeSet<u64>,
     /// The union of this member's view and its peers'.
@@ -154,6 +168,7 @@ impl Roster {
         if self.joining.contains(&name) {
             return Err(None);
         }
+        // A member whose rules are unknown may have this one.
         let named = self.named.iter().copied().filter(|member| {
             self.rules_of(*member)
                 .is_none_or(|rules| rules.contains(&name))
@@ -295,6 +310,8 @@ impl Roster {
                 .map(Message::Added)
                 .chain(removed.map(Message::Removed))
                 .collect();
+            // First what restricts the peer: its own removal, and new rivals. Then what lets it
+            // answer.
             changes.sort_by_key(|change| match *change {
                 Message::Removed(member) if member == to => 0,
                 Message::Added(member) if member != to => 1,

@@ -1,4 +1,5 @@
-//! What operators see of exact rules. spec: exa-14
+//! What operators see of the rules with `pace: exact`: who owns their keys, and whether each rule
+//! is exact at present.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,17 +29,23 @@ pub struct RuleStatus {
     pub inexact: Option<Inexact>,
 }
 
-/// Why a rule is not exact.
+/// Why a rule is not exact. A rule is reported as exact unless one of these holds.
+///
+/// Its over-admission bound stays that of `pace: fast`, and applies whenever the rule is not exact.
+// defines: exa-14
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Inexact {
-    /// This member does not have its peers' counts yet.
+    /// This member knows no owner for the rule, as when it does not have its peers' counts yet.
     Starting,
-    /// A peer does not answer, and may be admitting requests.
+    /// A peer may be admitting requests without asking: it has another counter secret, or fell
+    /// silent in the last 10 s. So may any peer while this member reaches fewer than half of the
+    /// listed members. A peer that has announced its leave does not count.
     PeerUnreachable,
-    /// The members do not agree on the owners.
+    /// The members still disagree on the owners a second after their views last changed.
     OwnersChanging,
-    /// A peer enforces the rule without asking: it is of an earlier release, or has another pace.
+    /// A peer whose link has been up for a second enforces the rule without asking: it is of an
+    /// earlier release, or has another pace.
     PeerNotExact,
 }
 

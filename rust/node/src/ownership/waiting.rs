@@ -1,4 +1,7 @@
-//! What the driver does with the requests that wait in queues. See `docs/spec/queues.md`.
+//! The driver's entry points for requests that wait in a queue, for a slot or for quota.
+//!
+//! The driver (the gossip thread's loop) passes such a request to [`Ownership::enqueue`], and later
+//! gets its rulings as for any parked request. `queues` does the work.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,8 @@
-//! The registers of keys that have left a lookup. spec: use-8
+//! The registers of *former keys*: keys that have left a lookup. spec: use-8
+//!
+//! A usage export lists the keys of a lookup, and must still list a customer who was removed during
+//! the period. Each removal is therefore replicated, and kept until its expiry. The same registers
+//! carry *notes*, which say what an export may lack.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +35,8 @@ impl FormerKeys {
         self.entries.values().map(|(entry, _)| entry)
     }
 
-    /// Notes have room of their own. Otherwise a purge of many keys would hide a gap.
+    /// Notes have a capacity of their own. Otherwise a purge of many keys would crowd out the note
+    /// that reports a gap.
     fn has_room_for(&self, entry: &FormerKey) -> bool {
         if is_note(entry) {
             self.notes < MAX_EXPORT_NOTES
@@ -41,12 +46,12 @@ impl FormerKeys {
     }
 }
 
-/// Whether an entry is no key, but says what an export may lack, as a lapse does.
+/// Whether an entry is a note. A note has no time of departure.
 fn is_note(entry: &FormerKey) -> bool {
     entry.left_s == 0
 }
 
-/// The later departure wins, and then the one with a text.
+/// Orders the values of one register: the later departure wins, and then the entry with a text.
 fn rank(entry: &FormerKey) -> impl Ord + '_ {
     (entry.left_s, &entry.sealed, entry.until_s)
 }

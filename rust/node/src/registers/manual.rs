@@ -1,4 +1,8 @@
-//! The registers of bans and exemptions that were given by hand. spec: ban-13
+//! The registers of bans and exemptions that an operator has given manually. spec: ban-13
+//!
+//! An entry has a *term*, which says when the ban or exemption was given and when it ends, and a
+//! separate expiry of the register. An entry that has ended or was lifted stays until that expiry,
+//! so that an older copy at a peer cannot bring it back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +16,7 @@ use crate::limits::MAX_MANUAL;
 pub(super) struct ByHand {
     /// Each with its log position.
     entries: BTreeMap<manual::Name, (ManualEntry, u64)>,
-    /// The same by [`end_of`].
+    /// The same entries, ordered by [`end_of`], to find the first to evict.
     by_end: BTreeSet<(u64, manual::Name)>,
 }
 
@@ -39,7 +43,8 @@ impl Registers {
             new.until_ms = new.until_ms.max(old.until_ms);
             self.remove_manual(&name);
         } else if self.manual.entries.len() >= MAX_MANUAL {
-            // Every member prefers the same ones, so that none goes round for ever.
+            // Only an entry that has ended is evicted, and only for one that ends later. Every
+            // member thus prefers the same entries, so that none circulates for ever.
             match self.manual.by_end.first().copied() {
                 Some((end_ms, _)) if end_ms > now_ms => return Merged::Refused,
                 Some(oldest @ (_, other)) if oldest < end_of(&new.manual) => {

@@ -1,8 +1,9 @@
-//! The part of the register log that has the names of customers. spec: use-8
+//! The part of the register log that replicates customers' names, for usage exports. spec: use-8
 //!
 //! A member can have a name for each of its customers, so the node keeps no copy of them. Its log
-//! only says which *places* in the adapter's store have changed, and a frame gets what is there
-//! when it is sent. Names that arrive wait here until the adapter merges them.
+//! only says which *places* (indexes) in the adapter's store have changed, and a frame gets what is
+//! there when it is sent. The adapter *seals* (encrypts) the names, so they are opaque bytes here.
+//! Names that arrive wait here until the adapter merges them.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -94,6 +95,7 @@ impl NameLog {
 }
 
 impl Registers {
+    /// Records that the names at these places have changed.
     pub(crate) fn log_names(&mut self, places: &[u32]) {
         for &place in places {
             self.head += 1;

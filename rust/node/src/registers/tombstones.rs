@@ -1,8 +1,18 @@
 //! The bounded set of tombstones: key resets, bans, retired origins and retained limiters.
-//! spec: ord-12, ord-15
 //!
-//! A higher reset of the same key and epoch replaces the lower one, a later expiry replaces an
-//! earlier one of the same limiter, and retired ranges that touch are joined.
+//! Counts only rise, so whatever cancels or moves them is replicated as a separate record, a
+//! tombstone. A higher reset of the same key and epoch replaces the lower one (spec: ord-12).
+//!
+//! A later expiry replaces an earlier one of the same limiter, and retired ranges that touch are
+//! joined.
+//!
+//! Tombstones replicate as registers, with or without authentication, until their epochs end. A
+//! member drops them a minute later, in case its clock is wrong. It neither sends nor saves them in
+//! that minute, so restarts and reloads do not prolong it.
+//!
+//! Each kind has its own capacity, and further tombstones are rejected. A member keeps as many key
+//! resets as reset generations, as many retirements again, and 65,535 retained limiters.
+// defines: ord-15
 
 use std::collections::BTreeMap;
 
@@ -23,6 +33,7 @@ const LINGER_NS: u64 = 60 * SECOND;
 struct Entry {
     /// Its position in the register log.
     pos: u64,
+    /// The monotonic time since which it has looked expired.
     expired_since_ns: Option<u64>,
 }
 
@@ -63,6 +74,7 @@ pub(crate) struct Tombstones {
     entries: BTreeMap<Tombstone, Entry>,
     /// The most key resets, and the most retirements of origins.
     pub(super) max: usize,
+    /// How many of the entries are key resets, and how many are bans.
     resets: usize,
     bans: usize,
     /// Indexes of the entries that retire ranges, and of those that retain limiters.
@@ -174,6 +186,8 @@ impl Tombstones {
         Ok((new, positions))
     }
 
+    /// Checks that a reset or a ban is newer and fits, and counts it. Returns the one that it
+    /// replaces.
     fn admit_reset(&mut self, reset: KeyReset) -> Result<Option<KeyReset>, Merged> {
         let old = self.reset(reset.key, reset.limiter, reset.epoch);
         let (count, max) = match ban_of(&Tombstone::Reset(reset)) {
@@ -189,6 +203,8 @@ impl Tombstones {
         Ok(old)
     }
 
+    /// Checks that a retirement is newer and fits. Returns it as it must be stored, and the
+    /// retirements that it replaces.
     fn admit_retirement(
         &mut self,
         new: Retirement,

@@ -1,10 +1,23 @@
 //! Chooses the per-origin digests to announce, and compares those that arrive.
-//! spec: rep-6, rep-8, rep-10
 //!
-//! A digest summarises one origin's counts on a shelf (one limiter and epoch). A member sends its
-//! own only after all published rows, so without loss it matches even for hot keys. A mismatch
-//! means that rows were lost, delayed or rejected, and queues a repair. The digests of departed
-//! origins are announced by the holder with the lowest node id.
+//! A digest is the row count and hash of one origin's counts on a shelf (one limiter and epoch). A
+//! member sends its own digests only after all published rows, so without loss they match even for
+//! hot keys. A mismatch means that rows were lost, delayed or rejected, and queues a repair.
+//! spec: rep-6
+//!
+//! Digests are announced in three ways:
+//!
+//! - A *digest list* covers every shelf at once, when a link comes up or has lost rows. spec: rep-8
+//! - Each keepalive carries one of this member's own digests, in rotation.
+//! - Each keepalive also carries one digest of a *departed* origin, which has no live session to
+//!   announce its own. A member skips a digest that a peer with a lower node id has announced
+//!   lately, so the lowest holder does the work, and holders that disagree still find out.
+//!   spec: rep-10
+//!
+//! A member that uses forwarding sends none of these, because its whole digests (see `entropy`)
+//! cover every origin. Nor does it announce unreachable peers, because forwarded updates route
+//! around broken links.
+// defines: dis-10
 
 use gabion_wire::{Digest, Origin, Scope};
 
@@ -84,6 +97,8 @@ impl Repairer {
                         break;
                     };
                     list.origins += 1;
+                    // The list includes the peer's own counts, which the peer may have lost, the
+                    // origins that are relayed to it, and on request the departed origins.
                     if cx.cells.origins().name(sum.origin).is_some_and(|o| {
                         link.origin() == Some(o)
                             || link.relays(o)
@@ -92,6 +107,7 @@ impl Repairer {
                         out.extend(Self::digest_of(at, Some(sum.origin), cx));
                     }
                 }
+                // The frame is full, and the next one continues on this shelf.
                 if shelf.origins.len() >= list.origins {
                     break;
                 }
@@ -162,6 +178,7 @@ impl Repairer {
     ) {
         let now = cx.now.mono_ns;
         if now >= self.announcer.until_ns {
+            // With forwarding, whole digests cover the departed origins.
             let active = forwarding.is_active(); // spec: dis-10
             let digest = if active {
                 None
@@ -205,6 +222,7 @@ impl Repairer {
         let Ok(shelf) = cx.cells.shelf_or_new(limiter, scope.epoch) else {
             return;
         };
+        // This is the archive of another set of retired origins, which must not be merged.
         if !cx.cells.accepts(shelf, origin) {
             return;
         }
@@ -223,6 +241,7 @@ impl Repairer {
         }
         cx.stats.digests_mismatched += 1;
         if !direct {
+            // The holders disagree, so this member announces its own digest again.
             Self::mark_served(shelf, origin, 0, now, cx);
         }
         if rows > 0 {

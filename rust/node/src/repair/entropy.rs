@@ -1,9 +1,17 @@
-//! Anti-entropy for forwarding: random pairs of members compare whole digests and repair the
-//! differences. spec: dis-6, dis-7, dis-8
+//! Anti-entropy for forwarding: random pairs of members compare their counts and repair the
+//! differences.
 //!
-//! A whole digest covers all origins on a shelf (one limiter and epoch). A mismatch queues a repair
-//! and is answered with the local digest, so both sides converge within a few exchanges. Repairs
-//! that change nothing back off, so a lasting difference costs little.
+//! Forwarding misses a few members with each update, and a member gets an origin's rows from many
+//! peers. So the members compare *whole digests*, which cover all origins on a shelf (one limiter
+//! and epoch). Twice a second, a member sends its next 16 to a random peer. On a mismatch, the peer
+//! queues a repair and replies once with its own digest, so both sides converge. spec: dis-6
+//!
+//! Digests of busy shelves rarely match, so repairs are throttled. A shelf is repaired at most
+//! every 0.5 s, or every 1 s if the last repair raised nothing and nothing has changed locally.
+//! After 16 such fruitless repairs, peers with fewer rows are skipped. Repair pauses while the
+//! store is full. Repairs start in order of arrival, and a repair from a peer with fewer rows is
+//! not retried. A starting member requests all whole digests from three peers in turn.
+// defines: dis-8
 
 use gabion_rule::RuleIdx;
 use gabion_wire::{Digest, DigestRequest, Scope, WholeDigest};
@@ -79,6 +87,7 @@ impl Repairer {
             };
             let next = cx.cells.shelf_after(list.after);
             list.after = next.map(|(_, shelf)| (shelf.limiter, shelf.epoch));
+            // A list of all shelves, which a starting peer has requested, is not an exchange.
             if list.left <= PER_EXCHANGE {
                 self.walk = list.after; // the next exchange continues there
             }
@@ -137,6 +146,7 @@ impl Repairer {
         cx.stats.digests_mismatched += 1;
         let (held_rows, _) = held;
         let answers = &mut self.sessions[at].answers;
+        // A reply is never answered, or two members that differ would exchange digests for ever.
         if !whole.answer && held_rows > 0 && answers.len() < ANSWERS_MAX && !answers.contains(&name)
         {
             answers.push_back(name);
@@ -146,7 +156,8 @@ impl Repairer {
         }
     }
 
-    /// Queues a repair of all origins, unless it is backed off or would be futile. spec: dis-8
+    /// Queues a repair of all origins, unless it is backed off or would be futile. `held` and
+    /// `announced` are this member's and the peer's digest, each a row count and a hash.
     fn want_whole(
         &mut self,
         at: usize,
@@ -290,6 +301,7 @@ impl Repairer {
         (forwarding.packets_of(&updates, cx), rows, done)
     }
 
+    /// The shelf and id of the next cell to send for a job; `None` when the job is done.
     fn whole_next(job: &mut Job, cx: &Context) -> Option<(u32, u32)> {
         let shelf = cx.cells.shelf_at(job.limiter, job.epoch)?;
         if job.differ.is_none() {
@@ -327,7 +339,12 @@ impl Repairer {
         self.repair_progressed(at, (limiter, epoch, ALL), raised, membership, cx);
     }
 
-    /// Drops the backoff state of expired epochs. spec: dis-13
+    /// Drops the backoff state of expired epochs.
+    ///
+    /// A rolling change of rules must leak nothing. So a row for an unknown rule is counted
+    /// (`drop_unknown_limiter`) and neither stored nor forwarded, all state for a rule expires with
+    /// the rule's epochs, and origins without rows are recycled.
+    // defines: dis-13
     pub(crate) fn expire_whole_backoffs(&mut self, cx: &Context) {
         self.waits
             .retain(|&(limiter, epoch), _| cx.cells.shelf_at(limiter, epoch).is_some());

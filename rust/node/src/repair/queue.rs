@@ -1,8 +1,12 @@
 //! Schedules repairs: which run, when each sends its next request, and when it ends.
 //! spec: rep-8, rep-9
 //!
-//! A repair splits the keys into partitions of about 64 rows and requests them in batches. Replies
-//! have no end marker, so a batch counts as finished when its rows stop arriving.
+//! A repair fetches from one peer the rows behind a digest that did not match. It splits the keys
+//! into partitions of about 64 rows, and requests them in batches. Replies have no end marker, so a
+//! batch counts as finished when its rows stop arriving.
+//!
+//! Only a few repairs run at once. Every peer may hold the rows of a third member, so those are
+//! fetched from one peer at a time; otherwise a joining member would get each row from all of them.
 
 use gabion_wire::Origin;
 
@@ -36,13 +40,16 @@ pub(super) struct Repair {
     pub(super) parts_log2: u8,
     /// The next partition to request.
     next: u32,
+    /// Whether it is one of the repairs that are running.
     active: bool,
     /// Attempts that got no reply, and the earliest time for the next one.
     unanswered: u32,
     retry_at_ns: u64,
+    /// When the latest request was sent; 0 before the first.
     asked_ns: u64,
     /// When the current request counts as finished, unless more rows arrive.
     quiet_ns: u64,
+    /// Whether any row has arrived in reply.
     answered: bool,
     /// How many counts it has raised.
     raised: u64,
@@ -139,6 +146,7 @@ impl Repair {
     }
 }
 
+/// The repairs that are running or waiting.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
     queue: Vec<Repair>,
@@ -175,6 +183,7 @@ impl Repairs {
     pub(crate) fn push(&mut self, link: usize, subject: Subject, announced: (u32, u64), held: u32) {
         let (limiter, epoch, origin) = subject;
         let (announced_rows, _) = announced;
+        // Partitions of a whole repair are sized for whichever member holds more rows.
         let rows = if origin == ALL {
             announced_rows.max(held)
         } else {
@@ -205,6 +214,7 @@ impl Repairs {
 
     /// Queues the repairs of a link again, from their start.
     pub(super) fn restart_link(&mut self, link: usize) {
+        // The stable sort moves them to the back of the queue.
         self.queue.sort_by_key(|r| r.link == link);
         for repair in self.queue.iter_mut().filter(|r| r.link == link) {
             repair.start_over();
@@ -317,6 +327,8 @@ impl Repairs {
         let parts = SUMS_PER_REQUEST.min(r.parts() - r.next);
         r.next += parts;
         r.asked_ns = now_ns.max(1);
+        // The first row gets a long wait, since the peer must compute its sums. Later rows follow
+        // closely.
         r.quiet_ns = now_ns + (8 * rtt_ns).clamp(200 * MS, FIRST_ROW_NS);
         Some((r, first, parts))
     }

@@ -1,5 +1,13 @@
-//! Adds repair traffic to a link's frames: digest lists, keepalive digests, requests, and
-//! rate-limited replies. Also resets a link's repair state when the link changes.
+//! Adds repair traffic to a link's frames, and resets a link's repair state when the link changes.
+//!
+//! A frame is first collected in a [`Plan`], which tracks the space that is left. Each `plan_*`
+//! method adds one kind of content:
+//!
+//! - A *list*, when a link comes up or has lost rows: a digest of each limiter's settings, so that
+//!   the peer can report differences, and then the digests of the counts. spec: rep-8
+//! - The digests that a keepalive carries.
+//! - This member's repair requests, and "not kept" replies to the peer's requests.
+//! - The rows that the peer has requested (*jobs*), within the link's rate limit.
 
 use gabion_wire::LimitEntry;
 
@@ -44,6 +52,7 @@ impl Repairer {
             }
             // It may be the same process with another nonce, which does not list its digests again.
             LinkEvent::Restarted => self.repairs.restart_link(at),
+            // The peer needs the digests of the origins that are now relayed to it.
             LinkEvent::RelaysMore => session.list = Some(List::default()),
             LinkEvent::Up(origin) => {
                 session.list = Some(List::default());
@@ -63,6 +72,7 @@ impl Repairer {
                     self.restart_full_lists();
                 }
             }
+            // A full list is costly, so a peer gets at most one per keepalive interval.
             LinkEvent::WantsDigests
                 if session.last_list_ns == 0
                     || now >= session.last_list_ns + cx.t.idle_heartbeat_ns =>
@@ -142,6 +152,7 @@ impl Repairer {
         self.repairs.is_empty()
     }
 
+    /// Whether a link has no repair, list or job left.
     pub(crate) fn is_done_with(&self, at: usize) -> bool {
         !self.repairs.uses(at) && !self.has_list(at) && self.sessions[at].jobs.is_empty()
     }
@@ -158,7 +169,8 @@ impl Repairer {
         }
     }
 
-    /// Adds one own digest and one of a departed origin to a keepalive. spec: link-11
+    /// Adds one own digest and one of a departed origin to a keepalive. The own digest could not
+    /// match unless the link is `drained`, with all published rows sent. spec: link-11
     pub(crate) fn plan_digests(&mut self, at: usize, drained: bool, plan: &mut Plan, cx: &Context) {
         if drained && plan.take(DIGEST_BYTES) {
             plan.digests
@@ -171,6 +183,7 @@ impl Repairer {
         }
     }
 
+    /// Adds the "not kept" replies, and this member's next repair request.
     pub(crate) fn plan_answers(&mut self, link: &Link, plan: &mut Plan, cx: &mut Context) {
         let at = link.id();
         let session = &mut self.sessions[at];
@@ -183,6 +196,8 @@ impl Repairer {
         }
     }
 
+    /// Adds the rows that the peer has requested, until the frame is full or the rate limit is
+    /// reached.
     pub(crate) fn plan_jobs(&mut self, at: usize, plan: &mut Plan, cx: &Context) {
         let session = &mut self.sessions[at];
         let tokens = session.repair_tokens(cx.now.mono_ns, cx.t.repair_rows_per_second);
@@ -227,6 +242,7 @@ impl Repairer {
         let from = list.limits.min(MAX_LIMITERS);
         let has_legacy_peer = membership.has_legacy_peer(cx);
         for (at, spec) in cx.limiters.iter().enumerate().skip(from) {
+            // A limiter that is only retained has no settings to compare.
             if spec.digest != LimiterSpec::UNLISTED {
                 if plan.limits.len() == LIST_LIMITS || !plan.take(LIMIT_BYTES + 3) {
                     return;
@@ -238,6 +254,7 @@ impl Repairer {
             }
             list.limits += 1;
         }
+        // With forwarding, whole digests replace the rest of the list. spec: dis-10
         if forwarding.is_active() {
             session.list = None; // spec: dis-10
             return;

@@ -1,5 +1,9 @@
-//! The data that repair keeps: each link's digest lists, queued replies and row budget, and the
-//! cursors and backoffs that all links share.
+//! The data that digest repair keeps between frames.
+//!
+//! Lists of digests and replies to requests can be far longer than a frame, so each has a cursor
+//! from which the next frame continues. A cursor names a shelf (the cells of one limiter and epoch)
+//! by its limiter and epoch, which stays valid when shelves come and go. A *whole* digest or
+//! request covers the counts of all origins, and any other covers one origin's.
 
 use std::collections::VecDeque;
 
@@ -41,6 +45,7 @@ impl Job {
 /// The progress of a digest list.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct List {
+    /// The last shelf that has been listed completely.
     pub(super) after: Option<(u16, u64)>,
     /// On the shelf after `after`: origins already listed, the own one included.
     pub(super) origins: usize,
@@ -53,7 +58,9 @@ pub(super) struct List {
 /// Whole digests to be sent on one link.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WholeList {
+    /// The last shelf that has been sent.
     pub(super) after: Option<(u16, u64)>,
+    /// How many more digests to send.
     pub(super) left: usize,
 }
 
@@ -86,8 +93,11 @@ pub(super) struct Session {
     pub(super) asked: bool,
     /// When the peer's last request for all digests was honoured.
     pub(super) last_list_ns: u64,
+    /// The digest list that is being sent.
     pub(super) list: Option<List>,
+    /// The peer's requests, in order of arrival.
     pub(super) jobs: VecDeque<Job>,
+    /// The token bucket that limits repair rows, and when it was last refilled.
     pub(super) tokens: u64,
     pub(super) tokens_ns: u64,
     /// The last shelf whose own digest went into a keepalive.
@@ -97,7 +107,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Refills the token bucket for repair rows, and returns its level.
+    /// Refills the token bucket for repair rows, and returns its level. The bucket holds the rows
+    /// of 50 ms, plus a few frames.
     pub(super) fn repair_tokens(&mut self, now_ns: u64, per_second: u64) -> u64 {
         let per_second = per_second.max(1);
         let gained = u128::from(now_ns.saturating_sub(self.tokens_ns)) * u128::from(per_second);
@@ -126,6 +137,7 @@ pub(crate) struct Announcer {
     /// The shelf before the current one, and the next origin on the current one.
     pub(super) cursor: (Option<(u16, u64)>, usize),
     pub(super) digest: Option<Digest>,
+    /// When the next digest is chosen.
     pub(super) until_ns: u64,
 }
 

@@ -1,12 +1,32 @@
-//! Chooses the peer from which a joining member takes a snapshot of all counts.
-//! spec: rep-15, rep-16, rep-17
+//! Chooses the peer from which a joining member takes a snapshot of all counts. spec: rep-15
 //!
-//! Each new peer announces how many counts it holds. The largest offer wins, if it exceeds what
-//! this member has; after a restore from saved state, any non-empty offer qualifies for the first
-//! snapshot. Another peer takes over if the source becomes unusable.
+//! Each new peer announces how many counts it holds, its *offer*. The largest offer wins, if it
+//! exceeds what this member has; after a restore from saved state, any non-empty offer qualifies
+//! for the first snapshot. Another peer takes over if the source becomes unusable.
 //!
 //! Members that join together must not settle for each other's partial counts. So a member does not
 //! offer what a running snapshot has delivered, and a far larger offer replaces the source.
+//!
+//! # Phases of a start
+//!
+//! From the [`Progress`] of catching up, the pump derives four phases. They decide everything that
+//! waits for the peers' counts, and each has a time limit so that a silent peer cannot block a
+//! start.
+//!
+//! | Phase | Meaning | Ends at the latest |
+//! |---|---|---|
+//! | meeting | Waits for peers to answer | 2 s after the start, or 250 ms after the first peer |
+//! | transferring | Counts are arriving | 10 s after the start |
+//! | warm | Applies resets, and may own exact keys | 60 s after the start |
+//! | ready | May take traffic | Never |
+//!
+//! The warm phase ends after 5 s instead if the member waits only for discovery or for silent
+//! peers. A member that becomes ready by a timeout logs a warning.
+//!
+//! A member is ready at once when discovery has returned, every configured peer has acknowledged a
+//! frame, clocks have been compared, no snapshot is running, and the totals have reached the table.
+//! With a peer that sends no status, it waits for digest repair instead of a snapshot.
+// defines: rep-16
 
 use std::collections::BTreeMap;
 
@@ -30,7 +50,9 @@ pub enum Progress {
 pub(crate) struct CatchUp {
     /// How many counts each new peer announced, by link, until the offer is used or discarded.
     offers: BTreeMap<usize, u64>,
+    /// The link from which the running snapshot comes.
     pub(super) source: Option<usize>,
+    /// The number of the latest snapshot requested. The source echoes it when it is done.
     request: u32,
     /// The largest offer taken so far, from a peer that was not catching up itself.
     pub(super) taken: Option<u64>,
@@ -77,6 +99,8 @@ impl CatchUp {
         if done {
             self.source = None;
             let offer = self.offers.remove(&link);
+            // A source that delivered far more than it offered was itself catching up. Its offer is
+            // not recorded, so that any peer with more counts qualifies next.
             let whole = offer.filter(|offer| self.restored || *offer >= held / PARTIAL_FACTOR);
             self.taken = self.taken.max(whole);
         }

@@ -1,5 +1,19 @@
-//! The cold rows that a member under heavy load keeps beyond the flush, so that more hits share one
-//! update. spec: rep-27
+//! Holds back non-urgent rows under heavy load, so that more hits share one update.
+//!
+//! Non-urgent (*cold*) rows normally wait for a flush within the heartbeat. When so many keys
+//! change that the flush comes early, most rows carry a single hit. Such a flush therefore *defers*
+//! the rows of rules that only count. They reach every member within 1.75 s, or within the
+//! heartbeat once this member has no more hits. A deferred row still becomes urgent as any other
+//! does (see `emit`).
+//!
+//! These rows are never deferred:
+//!
+//! - A row whose epoch or slot ends within 1.75 s, and any row while 131,072 are deferred.
+//! - Those of a rule with a pace other than `fast`, a queue, slots, reservations, limits per key or
+//!   `notify`, or of a rule that a usage export lists. The runtime names the other rules with
+//!   [`Deferred::allow`].
+//! - Any row if the heartbeat is not the default, or with forwarding.
+// defines: rep-27
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -60,6 +74,8 @@ pub(crate) struct Deferred {
 }
 
 impl Deferred {
+    /// Sets the limiters whose rows may be deferred. A change releases all rows, since some may no
+    /// longer qualify.
     pub(crate) fn allow(&mut self, limiters: &BTreeSet<u64>) {
         if self.limiters != *limiters {
             self.limiters.clone_from(limiters);
@@ -73,6 +89,7 @@ impl Deferred {
         }
     }
 
+    /// Puts off the time at which the member counts as idle.
     pub(crate) fn note_hit(&mut self, cx: &Context) {
         self.idle_ns = cx.now.mono_ns + cx.t.heartbeat_ns.saturating_sub(COLD_EARLY_NS);
     }
@@ -96,7 +113,8 @@ impl Deferred {
         }
     }
 
-    /// A row never waits beyond its epoch. The key's next row would hold back a second share.
+    /// Whether a row may be deferred. It never waits beyond its epoch, because the key's row in the
+    /// next epoch would hold back a second share of the error budget.
     fn may_wait(&self, id: u32, cx: &Context) -> bool {
         let Some(shelf) = cx.cells.shelf_of(id).and_then(|at| cx.cells.shelf(at)) else {
             return false;
@@ -112,8 +130,9 @@ impl Deferred {
             && self.limiters.contains(&spec.digest)
     }
 
-    /// Whether a row's unpublished hits have gathered here, and are within what the bound lets a
-    /// member hold back. Their number then says nothing about how fast a key grows. spec: bnd-5
+    /// Whether a row's unpublished hits have gathered while it was deferred, and are within what
+    /// the bound lets a member hold back. Their number then says nothing about how fast the key
+    /// grows. spec: bnd-5
     pub(crate) fn has_gathered(&self, shelf: u32, id: u32, cx: &Context) -> bool {
         self.waiting.contains(id)
             && cx.cells.shelf(shelf).is_some_and(|shelf| {
@@ -124,7 +143,8 @@ impl Deferred {
             })
     }
 
-    /// Call it before any row is published.
+    /// Ends a row's deferral, and records whether its update is late. Must be called before any row
+    /// is published.
     pub(super) fn note_update(&mut self, shelf: u32, id: u32, cx: &mut Context) {
         self.late.set(id, self.has_gathered(shelf, id, cx));
         if self.waiting.contains(id) {
@@ -141,7 +161,8 @@ impl Deferred {
         }
     }
 
-    /// The origin under which a published row is sent. A late one names this member.
+    /// The origin under which a published row is sent. A late row names this member explicitly,
+    /// which is otherwise implied, and so tells the peer that it was deferred.
     pub(super) fn origin_of(&self, id: u32) -> Option<OriginIdx> {
         self.late.contains(id).then_some(NO_ORIGIN)
     }

@@ -1,10 +1,41 @@
-//! Decides when this member's counts are published. spec: rep-3, rep-4, rep-18
+//! Decides when this member's changed counts (rows) are published to its peers.
 //!
-//! A row is urgent once its unpublished hits reach this member's share of the error budget, and
-//! goes out in the next send round. All others are cold: they wait for one shared flush, at most a
-//! heartbeat after the oldest of them changed, so that they fill frames together. As an exception,
-//! a busy member treats a single hit on a key far from its limit as cold, even if that hit is its
-//! whole share. If cold rows pile up before their flush, some are deferred beyond it.
+//! Sending every hit at once would flood the network, and waiting lets the cluster admit too much.
+//! So each member may hold back a *share* of the error budget:
+//!
+//! ```text
+//! share = max(error budget x remaining / members, 1)
+//! ```
+//!
+//! `remaining` is the limit minus all known counts in the live epochs. With a budget of 5%, 4
+//! members and 800 hits remaining, the share is 10 hits. It shrinks to 1 as the key nears its
+//! limit.
+//!
+//! # Urgent rows
+//!
+//! A row is *urgent* once its unpublished hits reach the share, and goes out in the next *send
+//! round*. If the urgent rows exceed one frame, those closest to their limit go first.
+//!
+//! On average, rounds are at least `max(1 ms, peers / packets per second)` apart, which is called
+//! the *floor*. A quiet member saves up to 32 rounds, capped at 50 ms of its packet budget. It
+//! spends them up to eight times as fast, to report a burst while the burst lasts.
+//!
+//! # Cold rows
+//!
+//! All other rows are *cold*, and reach every member within the *heartbeat*, 500 ms by default.
+//! They are flushed together so that they fill frames: 30 ms (at most a quarter heartbeat) before
+//! the oldest is due, or as soon as more than 2,560 are waiting. Such an early flush may defer some
+//! rows (see `deferred`). Rows whose window has ended by the flush are left out, unless the window
+//! is a fixed period, which exports still read.
+//!
+//! # Single hits
+//!
+//! With a small limit the share is always one hit, which would make every request urgent. So a
+//! single unpublished hit still waits for the flush if the error budget is not 0, and the key's
+//! known total plus one hit per member is at most half the limit. It becomes urgent on a second
+//! hit, or when remote counts end that condition. A quiet member sends such hits at once
+//! (*eagerly*), within a budget of 10 frames a second and a burst of 32.
+// defines: rep-3, rep-18
 
 use crate::api::LimiterSpec;
 use crate::context::Context;
@@ -114,6 +145,8 @@ impl Replication {
         }
     }
 
+    /// The time until the next round, if a round has just run and saved rounds remain. The driver
+    /// then collects new hits sooner than usual.
     pub(crate) fn burst_round_in_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
         let now = cx.now.mono_ns;
         let lately = self.emit.last_ns.is_some_and(|l| now < l + 2 * MS);
@@ -193,6 +226,7 @@ impl Replication {
         if cell.own <= cell.emitted || cell.has(URGENT) {
             return;
         }
+        // The queue is bounded, so further rows do not wait for the round.
         if self.emit.urgent.len() >= cx.t.urgent_rows {
             return self.publish(shelf, id, forwarding, cx);
         }
@@ -208,17 +242,19 @@ impl Replication {
         if Slot::of(s.epoch).is_some() {
             let cell = cx.cells.cell(id);
             return match hits_between(s.epoch, cell.emitted, cell.own) {
+                // The row is a checkpoint of a token bucket's debt, which has no hits to gather.
                 0 => Urgency::Urgent, // a checkpoint
                 hits => urgency(spec, hits.into(), owed, cx.members),
             };
         }
-        // spec: rep-26
+        // A key can have a limit of its own. spec: rep-26
         let limit = cx.key_limits.get(cx.cells.cell(id).key());
         let spec = &LimiterSpec {
             limit: limit.unwrap_or(spec.limit),
             ..*spec
         };
         let here = cx.cells.total(id);
+        // Hits in earlier epochs can only add urgency, so they need not be read in this case.
         if urgency(spec, pending, here, cx.members) == Urgency::Urgent {
             return Urgency::Urgent;
         }
@@ -346,11 +382,13 @@ impl Replication {
         }
     }
 
+    /// Publishes every pending row now, including the deferred ones.
     pub(crate) fn publish_all(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
         self.deferred.make_due();
         self.publish_undeferred(forwarding, cx);
     }
 
+    /// Publishes the urgent and the cold rows now.
     pub(crate) fn publish_undeferred(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
         self.flush_cold(forwarding, cx);
         self.emit.last_ns = None;

@@ -1,8 +1,13 @@
-//! The dirty log: a ring buffer of cell ids in order of publication, which each link reads with its
-//! own cursor. spec: rep-5
+//! The dirty log: a ring buffer of cell ids, in the order in which their counts were published.
 //!
-//! Positions are 64-bit numbers that are never reused, so a link that has fallen behind the ring
-//! can detect that its entries were overwritten.
+//! All links share one log of up to 2^20 entries, and each link has its own cursor. An entry holds
+//! no count, so a link always sends the latest published count. A row that has been published again
+//! is sent only from its latest position.
+//!
+//! Positions are 64-bit numbers that are never reused, so a link can tell that it has fallen behind
+//! the ring. It then resumes at the oldest entry, and sends a digest list from which the peer finds
+//! the rows that it has missed.
+// defines: rep-5
 
 use super::timestamps::Timestamps;
 

@@ -1,5 +1,15 @@
-//! Fills a link's frames from its stream: changed registers, published rows from the dirty log,
-//! relayed rows and snapshot rows. When a frame is lost, queues its content again.
+//! Fills a link's frames with what its peer lacks, and queues the content of lost frames again.
+//!
+//! A frame is first collected in a [`Plan`], which tracks the space that is left. Each `plan_*`
+//! method adds one kind of content, and advances the link's cursor for it:
+//!
+//! - registers that have changed (resets, flags and tombstones), and denied keys;
+//! - this member's published rows, from the dirty log;
+//! - rows of other members that this member relays, because the peer cannot reach them;
+//! - rows of a snapshot, in whatever space remains.
+//!
+//! Frames are never retransmitted as they were. A loss rewinds a cursor or queues a range of the
+//! log, so the next frame carries the current counts.
 
 use crate::context::Context;
 use crate::denials::DenialLog;
@@ -38,6 +48,7 @@ impl Replication {
         fits
     }
 
+    /// Whether a link has rows or registers that it may send now.
     pub(crate) fn has_rows(&self, link: &Link, registers: &Registers) -> bool {
         let at = link.id();
         !self.is_drained(at)
@@ -146,6 +157,7 @@ impl Replication {
                 stream.resend.push_front((end.max(from), to));
             }
             if !plan.rows.is_empty() {
+                // A frame records one range of the log, so it takes no further entries.
                 plan.range = Some((from, end));
                 plan.resent = true;
                 return false;
@@ -218,8 +230,8 @@ impl Replication {
         !registers.has_changes_after(self.streams[at].register_cursor)
     }
 
-    /// Advances the cursor past registers just received on this link, if it was `up_to_date`.
-    /// spec: ord-11
+    /// Advances the cursor past registers just received on this link, so that they are not echoed.
+    /// That is safe only if the link was `up_to_date`, with no other change to send. spec: ord-11
     pub(crate) fn skip_received_registers(
         &mut self,
         at: usize,
@@ -244,6 +256,7 @@ impl Replication {
             || link.tx().has_registers_in_flight(position)
     }
 
+    /// Whether every published row has been sent on a link.
     pub(crate) fn is_drained(&self, at: usize) -> bool {
         self.streams[at].drained(self.log.head())
     }
@@ -278,6 +291,7 @@ impl Replication {
                 Some(range) => stream.lost(range),
                 None => true,
             };
+            // Too many ranges wait already, so the peer must find these rows by digests.
             if !fits {
                 link.fell_behind();
             }
@@ -290,6 +304,7 @@ impl Replication {
             }
         }
         let served = stream.snapshot.settle(|seq| link.tx().is_in_flight(seq));
+        // The status section tells the peer that its snapshot is complete.
         if served || lost.iter().any(|sent| sent.carried.status) {
             link.resend_status();
         }
@@ -316,7 +331,7 @@ impl Replication {
         self.streams[link.id()].superseded = superseded;
     }
 
-    /// The current log position of cell `id`, if it is after `at`.
+    /// The current log position of cell `id`, if it is after `skipped`.
     fn later_position(&self, at: u64, id: u32, cx: &Context) -> Option<u64> {
         let newest = self.log.head().checked_sub(1)?;
         let low = u64::from(cx.cells.cell(id).pos);

@@ -16,12 +16,14 @@ const BATCH_ROWS: usize = 2_048;
 /// One count: a cell id and an origin, [`NO_ORIGIN`] for this member.
 pub(crate) type RowRef = (u32, OriginIdx);
 
+/// One snapshot in progress.
 #[derive(Debug, Default)]
 struct Transfer {
     /// The peer's request number; 0 for an unsolicited hand-over.
     request: u32,
     /// Origins to leave out, sorted.
     skipped: Vec<OriginIdx>,
+    /// The next cell id to read, and whether all have been read.
     next_id: u32,
     scanned: bool,
     queue: VecDeque<RowRef>,
@@ -30,6 +32,7 @@ struct Transfer {
 }
 
 impl Transfer {
+    /// Reads the next batch of cells into the queue.
     fn refill(&mut self, cells: &Cells) {
         let mut batch = Vec::new();
         let mut counts = Vec::new();
@@ -109,7 +112,8 @@ impl SnapshotSender {
     }
 
     /// Offers (shelf, origin, cell, count) to `add` until it refuses one. The accepted rows travel
-    /// in frame `seq`; returns their number.
+    /// in frame `seq`; returns their number. `archives` is false for a peer whose release cannot
+    /// take the compacted counts of retired origins.
     pub(crate) fn fill(
         &mut self,
         cells: &Cells,

@@ -1,5 +1,9 @@
-//! The sending state of one link: its cursors in the dirty log and the register log, lost ranges to
-//! resend, and rows to relay.
+//! What one link has sent to its peer, and what it has yet to send.
+//!
+//! The logs are shared by all links, so a link's state is mostly cursors: in the dirty log of this
+//! member's published rows, in the log of registers, and in the log of denied keys. A position in
+//! the dirty log is unacknowledged if it is at or after the cursor, in a frame in flight, or in a
+//! lost range that waits to be resent.
 
 use std::collections::VecDeque;
 
@@ -13,6 +17,7 @@ use crate::store::origins::OriginIdx;
 /// One link's replication progress.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
+    /// The next position of the dirty log to send.
     pub(super) cursor: u64,
     /// The oldest unacknowledged position, where the link resumes if the same process reconnects.
     /// spec: rep-12
@@ -23,9 +28,11 @@ pub(super) struct Stream {
     pub(super) register_cursor: u64,
     /// The cursor in the denial log. spec: ban-8
     pub(super) denial_cursor: u64,
+    /// The ranges of the dirty log whose frames were lost.
     pub(super) resend: VecDeque<Range>,
     /// Skipped entries whose updates the peer still lacks. spec: bnd-4
     pub(super) superseded: Superseded,
+    /// Other members' counts to pass on, each as a cell id and an origin.
     pub(super) relay: VecDeque<(u32, OriginIdx)>,
     pub(super) snapshot: SnapshotSender,
 }

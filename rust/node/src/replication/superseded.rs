@@ -1,9 +1,13 @@
-//! Tracks the age of superseded, unacknowledged updates on one link, for the reported bound.
-//! spec: bnd-4
+//! Tracks the age of superseded, unacknowledged updates on one link, for the reported
+//! over-admission bound. spec: bnd-4
 //!
-//! A row that is republished before its ack is sent only from its later dirty log position. Until
-//! that position is acknowledged, the peer's data is still as old as the earlier one. Ages are
-//! tracked individually for [`MAX_SUPERSEDED_ROWS`] rows; further rows share one overestimate.
+//! A row that is published again before its ack is sent only from its later position in the dirty
+//! log. Until that position is acknowledged, the peer's data is still as old as the earlier one. If
+//! a row at position 3 is skipped because it is now at 7, the link's lag counts from the time of
+//! position 3 until 7 is acknowledged.
+//!
+//! Ages are tracked individually for [`MAX_SUPERSEDED_ROWS`] rows; further rows share one
+//! overestimate.
 
 use crate::frame::Range;
 use crate::limits::MAX_SUPERSEDED_ROWS;
@@ -24,7 +28,8 @@ impl Superseded {
         self.others = None;
     }
 
-    /// Records that position `at` was skipped. Its row is now at `later`, if that was found.
+    /// Records that position `skipped` was not sent. Its row is now at `later`, if that was found.
+    /// `head` is the end of the log, and `lacks` tests whether a position is unacknowledged.
     pub(super) fn skip(
         &mut self,
         at: u64,
@@ -32,11 +37,13 @@ impl Superseded {
         head: u64,
         lacks: impl Fn(u64) -> bool,
     ) {
+        // The skipped entry may be one of the untracked rows, which has now moved further on.
         if let Some((_, until)) = &mut self.others
             && at < *until
         {
             *until = head;
         }
+        // A row that is superseded again keeps its first position.
         let mut oldest = at;
         if let Some(known) = self.rows.iter().position(|(pos, _)| *pos == at) {
             let (_, from) = self.rows.swap_remove(known);

@@ -1,8 +1,15 @@
-//! Snapshot transfers: catch-up when a member joins, and hand-over when it leaves.
-//! spec: rep-15, rep-16, rep-17
+//! Starts and follows snapshot transfers: catch-up when a member joins, and hand-over when it
+//! leaves.
 //!
-//! Requests and completions travel in the status section. A leaving member publishes its pending
-//! rows, sends the counts of departed origins to its newest peer, and waits for the acks.
+//! A joining member requests a snapshot of all counts from the peer that `catch_up` chooses. The
+//! request and its completion travel in the status section of frames. spec: rep-15
+//!
+//! A leaving member must not take counts with it. It publishes its pending rows, and finishes the
+//! snapshots that it is serving. It may also be the last holder of the counts of departed origins
+//! (earlier runs of members), so it sends those to its newest peer that is not leaving too. It then
+//! waits for the acks for half its shutdown time, at most 5 s, and gives up on a peer after three
+//! retransmissions.
+// defines: rep-17
 
 use gabion_wire::Status;
 
@@ -30,6 +37,7 @@ fn live_origins(membership: &Membership, cx: &Context) -> Vec<OriginIdx> {
 }
 
 impl Replication {
+    /// Whether every responsive peer has acknowledged all that a leaving member must pass on.
     pub(crate) fn has_handed_over(
         &self,
         registers: &Registers,
@@ -60,6 +68,7 @@ impl Replication {
                 link.status().peer().is_some() && membership.can_share(link, cx)
             })
         });
+        // A new status cancels the request at the old source, and makes it at the new one.
         if catch_up.source != before {
             cx.due.invalidate();
             for at in before.into_iter().chain(catch_up.source) {
@@ -98,6 +107,7 @@ impl Replication {
         }
     }
 
+    /// Writes the snapshot fields of the status for a link.
     pub(crate) fn fill_status(&self, at: usize, status: &mut Status, cx: &Context) {
         status.counts = self.catch_up.own_offer(cx.cells.counts());
         status.snapshot_wanted = self.catch_up.wanted_from(at);
@@ -105,6 +115,7 @@ impl Replication {
     }
 
     /// Applies the snapshot fields of a peer's status; true if it completes the running snapshot.
+    /// Only the `first` status of a session counts as an offer.
     pub(crate) fn follow_status(
         &mut self,
         at: usize,

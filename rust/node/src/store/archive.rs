@@ -1,10 +1,20 @@
-//! Compaction: sums the counts of retired origins into one count per key, the archive.
-//! spec: rep-19, rep-20
+//! Compaction: sums the counts of departed members into one count per key, the *archive*.
 //!
-//! An archive count never exceeds what its retired origins admitted. Counts that arrive late from
-//! such an origin may be in the archive already, so the larger of the two is used, not their sum.
-//! The archive's name is a hash of the retired origins, so only members that agree on them merge
-//! their archives. Epochs that count for ten minutes or less are never compacted.
+//! Every restart creates a new origin (one run of a member), so a window of a month would otherwise
+//! collect counts of ever more origins. One member therefore *retires* departed origins, singly or
+//! as a range of incarnations, by replicating a tombstone. Every member that learns of it moves
+//! those origins' counts into the archive, which replicates like any other origin.
+//! spec: rep-19, rep-20, rep-24
+//!
+//! No hit may count twice, which takes two precautions:
+//!
+//! - The archive's incarnation is a hash of the retired origins, so only members that agree on
+//!   those origins merge their archives.
+//! - A count that arrives late from a retired origin may be in the archive already, so the larger
+//!   of the two is used instead of their sum. With an archive of 30, late counts of 12 and 8 leave
+//!   the total at 30. Late counts of 25 and 10 raise it to 35.
+//!
+//! Epochs that count for ten minutes or less are never compacted, since they soon expire anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,11 +39,12 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Whether retired ranges apply. spec: rep-24
+    /// Whether the epoch counts for long enough that retired ranges apply to it. spec: rep-24
     fn is_long(self) -> bool {
         self.end_ms - self.start_ms > MIN_REMAINING_MS
     }
 
+    /// Whether the epoch had begun at `at_ms`, and had over ten minutes left.
     fn outlasts(self, at_ms: u64) -> bool {
         self.start_ms <= at_ms && self.end_ms.saturating_sub(at_ms) > MIN_REMAINING_MS
     }
@@ -103,13 +114,17 @@ impl Sums {
     }
 }
 
+/// All retirements that this member knows.
 #[derive(Debug, Default)]
 pub(super) struct Retired {
+    /// The retirements of single origins.
     entries: BTreeSet<Retirement>,
+    /// The retired ranges of incarnations.
     ranges: Ranges,
     /// The part of an archive's name that stands for the ranges.
     ranges_hash: u64,
     me: Option<Origin>,
+    /// Whether peers have retired this member, which they took for departed.
     includes_me: bool,
 }
 
@@ -172,6 +187,7 @@ impl Retired {
     }
 }
 
+/// Identifies a set of origins, whatever their order.
 fn hash_of(origins: impl IntoIterator<Item = Origin>) -> u64 {
     origins
         .into_iter()
@@ -290,6 +306,7 @@ impl Cells {
     pub(crate) fn retire(&mut self, new: Vec<Retirement>, me: Origin) {
         self.retired.extend(new);
         self.retired.set_me(me);
+        // A summary scans all retirements, and the epochs of many limiters have the same span.
         let mut summaries = BTreeMap::new();
         for ((limiter, epoch), at) in self.by_epoch.clone() {
             let span = self.span_ms(limiter, epoch);
@@ -305,6 +322,11 @@ impl Cells {
         self.retired.set_me(me);
     }
 
+    /// Rewrites a shelf for the set of retired origins that `hash` identifies. `new_role` is this
+    /// member's role under that set.
+    ///
+    /// The first pass removes the digests of the retired origins and of the previous archive. The
+    /// second replaces their counts in each cell by one count of the new archive.
     fn compact_shelf(&mut self, at: u32, span: Span, hash: u64, new_role: Role) {
         let Some(shelf) = self.shelves[at as usize]
             .as_deref_mut()
@@ -356,7 +378,8 @@ impl Cells {
             });
             if let count @ 1.. = u32::try_from(sums.archived()).unwrap_or(u32::MAX) {
                 self.replace_chain(at, id, &kept);
-                // With a full pool this would evict a cell that has not been rewritten yet.
+                // An odd number of counts leaves a place in the last chunk. Otherwise a new chunk
+                // is needed, and a full pool would evict a cell that has not been rewritten yet.
                 let has_room = kept.len() % 2 == 1 || !self.chunks.is_full();
                 let is_stored = match archive {
                     Some(archive) if has_room => self.raise_remote(at, id, archive, count).is_ok(),

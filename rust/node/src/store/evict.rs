@@ -1,8 +1,20 @@
-//! Evicts counts when the store is full. spec: rep-2, rep-13
+//! Makes space for a new count when the store's pool of cells or of chunks is full.
 //!
-//! Epochs that no longer count go first. After that the rule that [`Usage`] names loses the cell
-//! with the lowest total in a sample. A count below half the limit that would displace a higher one
-//! of its own rule is rejected instead.
+//! Space is taken in this order:
+//!
+//! 1. From shelves (the cells of one limiter and epoch) that have expired but are not freed yet.
+//! 2. From epochs that have ended, and are only kept for their grace period.
+//! 3. From the *donor*, the rule that [`Usage`] names. Among rules of equal priority that is the
+//!    largest, so a flood of keys under one rule never stops a smaller rule's replication. The
+//!    donor loses the cell with the lowest total among 16 sampled cells.
+//!
+//! If the new count belongs to the donor itself, it displaces that cell only if it is at least half
+//! the limit, or at least the cell's total. The store thus keeps the keys that are closest to being
+//! denied. A count from a remote origin that holds half of all cells must be strictly higher, since
+//! that origin is probably being flooded with keys.
+//!
+//! Eviction can cause an undercount, but never a double count.
+// defines: rep-13
 
 use gabion_admit::period::Priority;
 
@@ -15,7 +27,8 @@ use crate::store::origins::OriginIdx;
 const SAMPLE_CELLS: usize = 16;
 /// Cells visited at most to fill that sample.
 const SEARCH_CELLS: usize = 2_048;
-/// The total that a loss mark ranks as. Only a member that holds the mark passes it on.
+/// The total that a loss mark ranks as, so that it is evicted last. The mark is a reserved key
+/// which says that an epoch lacks counts, and only a member that holds the mark passes it on.
 pub(super) const MARK_WORTH: u32 = u32::MAX;
 
 /// One of the two pools that rules share.
@@ -80,6 +93,7 @@ impl Cells {
             if !self.dropped.is_empty() {
                 self.reclaim(1);
             } else if self.is_expendable(limiter, epoch) {
+                // The count is for a period that has ended, which must displace nothing.
                 self.give_up(limiter, epoch);
                 return Err(Refused::Full);
             } else if !self.drop_ended_shelf(limiter, epoch, is_donor) {
@@ -109,7 +123,9 @@ impl Cells {
         }
     }
 
+    /// The cell to evict for a claim, or the reason to reject the claim instead.
     fn choose_victim(&mut self, resource: Resource, claim: Claim) -> Result<u32, Refused> {
+        // Steps of 2^64 over the golden ratio spread the samples evenly without randomness.
         self.hand = self.hand.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let shelf = self.shelf(claim.shelf).ok_or(Refused::Shelves)?;
         let donor = self.usage(resource).donor_for(shelf.limiter);

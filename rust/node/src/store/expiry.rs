@@ -1,8 +1,14 @@
 //! Drops shelves (the cells of one limiter and epoch) whose epoch is over, and frees their records
-//! in bounded batches. spec: time-5
+//! in bounded batches, so that the end of a large epoch does not stall gossip. spec: time-5
 //!
-//! A window's epoch that stops counting stays for a grace period; a token bucket's slot has none.
-//! That of a fixed window lasts until the next period ends, and is replicated meanwhile.
+//! An epoch has two deadlines: when it stops counting, and when it is dropped. The time between
+//! them is its *grace period*:
+//!
+//! - A sliding window's epoch stays for one more epoch, or at most a day.
+//! - A fixed window's epoch, called a *period*, stays until the next period ends. It is replicated
+//!   meanwhile, because usage exports read it.
+//! - A token bucket's time slot has no grace period.
+//!
 //! Shelves are queued by deadline, so the cost depends on how many expire, not on the number of
 //! rules.
 
@@ -30,6 +36,7 @@ impl Cells {
         (end_ns, drop_ns.min(end_ns.saturating_add(GRACE_MAX_NS)))
     }
 
+    /// The periods of a fixed window; `None` for any other kind of limiter.
     pub(crate) fn periods_of(&self, limiter: u16) -> Option<Periods> {
         let spec = self.limiters.get(usize::from(limiter))?;
         Periods::of_epochs(spec.epoch_ns, spec.live_epochs)
@@ -82,8 +89,8 @@ impl Cells {
         u64::from(before - self.count)
     }
 
-    /// Cuts short the grace period of one shelf, to make room for an epoch of `limiter`. False when
-    /// there is none. `is_donor` tells whether the room has to come from that rule itself.
+    /// Drops one shelf in its grace period, to make space for an epoch of `limiter`. False when
+    /// there is none. `is_donor` tells whether the space has to come from that rule itself.
     pub(super) fn drop_ended_shelf(&mut self, limiter: u16, epoch: u64, is_donor: bool) -> bool {
         let mut ended = self.ended.iter();
         let found = ended.find_map(|&(_, at)| {
@@ -103,7 +110,8 @@ impl Cells {
         true
     }
 
-    /// Whether an epoch is a previous period that takes room from nothing else.
+    /// Whether an epoch is a fixed window's ended period that may displace nothing else, because
+    /// its rule has the lowest priority.
     pub(super) fn is_expendable(&self, limiter: u16, epoch: u64) -> bool {
         let (end_ns, _) = self.deadlines_ns(limiter, epoch);
         end_ns <= self.expired_ns
@@ -117,8 +125,9 @@ impl Cells {
         self.given_up.insert(limiter, epoch);
     }
 
-    /// Whether `owner` holds quotas, whose previous period must not be dropped whole. One of less
-    /// than a day gives way if the rule must make room at its own cost. spec: use-4
+    /// Whether the ended period of `owner` must be kept, because the rule holds quotas (it is above
+    /// the lowest priority). A period shorter than a day is dropped all the same if the rule must
+    /// make space at its own cost. spec: use-4
     fn keeps_previous(&self, owner: u16, is_own_cost: bool) -> bool {
         let is_long = self.limiters[usize::from(owner)].epoch_ns >= DAY_NS;
         self.periods_of(owner).is_some()
@@ -126,6 +135,7 @@ impl Cells {
             && (is_long || !is_own_cost)
     }
 
+    /// Removes a shelf at once, and leaves its cells for [`Cells::reclaim`] to free.
     pub(super) fn drop_shelf(&mut self, at: u32) {
         let Some(shelf) = self.shelves[at as usize].take() else {
             return;

@@ -59,6 +59,7 @@ impl Page {
     }
 
     fn put(&mut self, key: Key, id: u32) {
+        // The id does not fit below the tag, so every slot of the page gives up one tag bit.
         while id >= self.id_mask() && self.tag_bits > 0 {
             let lowest_tag_bit = self.id_mask() + 1;
             let in_use = self.slots.iter_mut().filter(|slot| **slot != EMPTY);
@@ -103,6 +104,7 @@ impl DroppedPages {
     }
 }
 
+/// The directory has 2^`depth` entries. A page of a lower depth fills several consecutive entries.
 #[derive(Debug)]
 pub(crate) struct Index {
     depth: u8,
@@ -180,6 +182,7 @@ impl Index {
             let at = self.directory[prefix(key, self.depth)] as usize;
             let page = &mut self.pages[at];
             let slots = page.slots.len();
+            // A page is at most 80% full, which keeps probes short and lets every search end.
             if (page.used as usize + 1) * 5 <= slots * 4 {
                 page.put(key, id);
                 return;
@@ -241,6 +244,7 @@ impl Index {
             .filter(|(key, _)| goes_high(*key, depth))
             .count();
         let used = entries.len();
+        // The keys share the next bit, so a split would leave one half nearly as full as before.
         if ones.min(used - ones) < used / 8 {
             return false;
         }

@@ -1,6 +1,10 @@
-//! Remembers which limiters have lost counts for lack of capacity, so that the reported bound can
-//! allow for them, and an export can say so.
-//! spec: bnd-13, use-6
+//! Remembers where the store has lost counts for lack of capacity. spec: bnd-13, use-6
+//!
+//! A loss has two readers. The reported over-admission bound allows for it until the lost counts
+//! would have expired. A usage export must say that its figures are incomplete, so the pump (which
+//! moves counts between the node and the counter table) takes each lost epoch and sets its *loss
+//! mark*: a reserved key that replicates like a count. The marks are also kept here, outside the
+//! pools, so that they reach the state file even when no cell is free.
 
 use gabion_wire::Origin;
 
@@ -8,6 +12,7 @@ use super::Cells;
 use super::origins::OriginIdx;
 
 impl Cells {
+    /// Records that an epoch of a limiter has lost a count.
     pub(crate) fn note_loss(&mut self, limiter: u16, epoch: u64) {
         let (end_ns, _) = self.deadlines_ns(limiter, epoch);
         let until_ns = self.losses.entry(limiter).or_default();
@@ -31,7 +36,7 @@ impl Cells {
         self.loss_marks.insert((limiter, epoch));
     }
 
-    /// The same for a saved mark, of which the pump has yet to learn.
+    /// Keeps a loss mark from the state file, and queues its epoch for the pump.
     pub(crate) fn restore_loss_mark(&mut self, limiter: u16, epoch: u64) {
         self.keep_loss_mark(limiter, epoch);
         self.lost_epochs.insert((limiter, epoch));
@@ -42,6 +47,7 @@ impl Cells {
         marks.filter(|mark| self.is_kept(*mark))
     }
 
+    /// Whether the epoch of a loss mark has yet to be dropped.
     fn is_kept(&self, (limiter, epoch): (u16, u64)) -> bool {
         let (_, drop_ns) = self.deadlines_ns(limiter, epoch);
         self.expired_ns < drop_ns

@@ -1,4 +1,8 @@
-//! The store's two kinds of record: cells, and the chunks that hold their remote counts.
+//! The store's two kinds of record.
+//!
+//! A *cell* holds one key's local count in one epoch. The counts of remote origins (runs of other
+//! members) hang off it in a linked list of *chunks*, its *chain*. Both kinds live in pools and
+//! refer to each other by id, which takes half the space of a pointer.
 
 use gabion_rule::Key;
 

@@ -1,4 +1,7 @@
-//! Gives the store other limiters and capacities, without moving a cell.
+//! Applies a configuration reload to the store, without moving a cell.
+//!
+//! Cells refer to their limiter only through their shelf (the cells of one limiter and epoch). So a
+//! reload drops the shelves that no longer apply, and changes the limiter's index in the others.
 
 use super::usage::Usage;
 use super::{CHAIN_END, Cells};
@@ -32,6 +35,8 @@ impl Cells {
         for shelf in self.shelves.iter_mut().flatten() {
             renumbering.apply(&mut shelf.limiter);
         }
+        // Deadlines follow from the limiters' settings, so all are computed again. The next call of
+        // `expire` moves the epochs that have ended back to `ended`.
         self.ended.clear();
         self.live = self
             .by_epoch
@@ -54,6 +59,7 @@ impl Cells {
         self.max_shelves = t.max_shelves;
         self.spare_shelves = Tunables::most_shelves(t.max_cells).saturating_sub(t.max_shelves);
         self.sums_left = t.max_origin_sums();
+        // The tunables cover only configured limiters. Retained ones add their own shelves.
         for spec in self.limiters.clone() {
             if spec.digest == LimiterSpec::UNLISTED {
                 self.add_shelves_for(&spec);

@@ -1,6 +1,8 @@
-//! Store capacity for retained limiters: those whose counts are kept although they are not
-//! configured. They get spare shelves (one per epoch), and yield them to configured limiters.
-//! spec: ret-2
+//! Store capacity for *retained* limiters. spec: ret-2
+//!
+//! A member keeps the counts of a rule that was removed from the configuration, so that the rule is
+//! right at once if it returns. Such a limiter gets spare shelves (one holds the cells of one
+//! epoch), and gives them up when a configured limiter needs one.
 
 use super::Cells;
 use crate::api::LimiterSpec;

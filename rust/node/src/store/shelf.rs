@@ -1,4 +1,8 @@
-//! A shelf: the key index and the per-origin digests of one (limiter, epoch).
+//! A *shelf*: the part of the store for one limiter and epoch, whose cells expire together.
+//!
+//! A shelf has the index from keys to cells, and a running digest for each origin (one run of a
+//! member) that has counts on it. A digest is a row count and a sum of row hashes, so it can be
+//! updated with each count and compared with a peer's without reading any cell.
 
 use super::archive::Role;
 use super::index::Index;
@@ -8,6 +12,7 @@ use crate::store::origins::OriginIdx;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Backoff {
     pub(crate) next_ns: u64,
+    /// How often the wait has doubled.
     pub(crate) doublings: u8,
     /// Low half of the digest that the last repair was for.
     pub(crate) hash: u32,
@@ -32,9 +37,11 @@ pub(crate) struct OriginSum {
 pub(crate) struct Shelf {
     pub(crate) limiter: u16,
     pub(crate) epoch: u64,
+    /// With `own_sum`, the digest of this member's published counts.
     pub(crate) own_rows: u32,
     pub(crate) own_sum: u64,
     pub(crate) own_backoff: Backoff,
+    /// The digests of remote origins, sorted by origin index.
     pub(crate) origins: Vec<OriginSum>,
     /// Counts were refused or evicted, which explains why digests differ. spec: rep-9
     pub(super) lossy: bool,

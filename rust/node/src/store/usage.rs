@@ -1,7 +1,9 @@
-//! How many records of one pool each rule holds, and which rule gives one up when it is full.
+//! Tracks how many records of one pool (cells or chunks) each rule holds, and chooses the *donor*:
+//! the rule that gives up a record when the pool is full.
 //!
-//! Of rules with the same priority that is the largest, which shares the pool max-min fairly. Those
-//! of a higher priority keep their records until they pass the pool's rated load.
+//! Among rules of the same priority the donor is the largest, which shares the pool max-min fairly.
+//! Rules of a higher priority keep their records until together they hold more than the pool's
+//! rated load.
 //!
 //! Rules are ranked by their count rounded down to five significant bits. The ranking therefore
 //! changes rarely, and two rules of nearly equal size do not take records from each other in turn.
@@ -12,9 +14,9 @@ use std::collections::BTreeSet;
 use gabion_admit::period::Priority;
 use gabion_rule::RuleIdx;
 
-/// The rated load.
+/// The rated load: the share of the pool up to which a high priority protects its rules' records.
 const HOARDING_PERCENT: u64 = 82;
-/// A rule with at most this part of the pool loses no record to a larger one.
+/// A rule with at most an eighth of the pool loses no record to a larger rule of higher priority.
 const SPARED_DIVISOR: u64 = 8;
 
 /// The rules of one priority.
@@ -111,6 +113,8 @@ impl Usage {
             };
             let is_larger = size > self.of(rule) + 1;
             let gives_way = match priority.cmp(&own) {
+                // A lower priority donates even if it is smaller, unless it holds very little or
+                // the higher priorities are beyond the rated load.
                 Ordering::Less => {
                     let is_spared = u64::from(size) <= self.total() / SPARED_DIVISOR;
                     is_larger || !is_spared && !self.is_hoarded_from(own)

@@ -1,8 +1,13 @@
-//! Store operations over all origins at once, for forwarding and anti-entropy. spec: wire-82
+//! Digests by key partition, and operations on the counts of all origins at once.
 //!
-//! Several origins' counts of one key are merged in one pass over its cell. A whole digest sums
-//! each origin's digest times its weight, so two members match only if they hold the same counts
-//! from the same origins.
+//! Repair finds the rows that differ between two members by splitting a shelf (the cells of one
+//! limiter and epoch) into 2^`bits` partitions of keys, and comparing a sum of row hashes for each
+//! partition. Only the partitions that differ are sent. spec: rep-7
+//!
+//! In the mesh, those sums cover one origin (one run of a member); an origin of `None` is this
+//! member. With forwarding they cover all origins, and are called *whole* sums. A whole digest adds
+//! up each origin's digest times a hash of the origin's name, its *weight*, so two members match
+//! only if they hold the same counts from the same origins. spec: wire-82
 
 use gabion_wire::{Origin, origin_weight, partition_of, row_digest};
 
@@ -48,6 +53,7 @@ impl Cells {
         let mut at = cell.chain & CHAIN_MASK;
         let mut gap = None;
         let mut found = 0;
+        // One pass raises the counts that exist, and finds a free place for a new origin.
         while at != CHAIN_END && (found < changes.len() || gap.is_none()) {
             let Some(chunk) = self.chunks.get_mut(at) else {
                 break;
@@ -119,6 +125,7 @@ impl Cells {
         let Some(s) = self.shelf(shelf) else {
             return sums;
         };
+        // A weight is a SipHash, so it is computed once per origin rather than once per count.
         let most = s.origins.last().map_or(0, |o| usize::from(o.origin) + 1);
         let mut weights = vec![0u64; most];
         for held in &s.origins {

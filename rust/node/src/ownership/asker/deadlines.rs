@@ -1,4 +1,20 @@
-//! Ends the waits of parked requests that no ruling has ended. spec: exa-9
+//! Ends the waits of parked requests whose owners have not ruled in time.
+//!
+//! A request waits at most the timeout's minimum plus four round trips for each counter, up to the
+//! maximum. The round trip is the longest smoothed one to a peer. With the default of 50 to 500 ms
+//! and a round trip of 5 ms, a request with two counters waits up to 90 ms. Then:
+//!
+//! - If the owner has reported the limit as full, the request is denied, with a wait of 1 s.
+//! - Otherwise that counter is decided from local counts, which is a *lapse*.
+//!
+//! A lapse can admit too much, so it is put off to 1.75 times the wait, up to the maximum, in two
+//! cases. One is while the members' views of the owners are changing, since an answer is likely to
+//! come soon. The other is when the peers' slots or reservations leave no room. The member then
+//! asks their holders to confirm them, and denies the request if they do. Those holders are called
+//! *witnesses* here, since they stand in for the silent owner.
+//!
+//! An adapter whose driver does not answer at all lapses by itself, after twice the usual wait.
+// defines: exa-9
 
 use std::collections::BTreeMap;
 
@@ -22,7 +38,8 @@ impl Asker {
             }
             let at = (ticket, self.parked[&ticket].rulings.len());
             let ruling = match self.withdraw(at, Ending::Unused, step) {
-                // Otherwise a burst would pass by making its own requests time out.
+                // A full limit denies. Otherwise a burst would pass by making its requests time
+                // out.
                 Some(ask) if self.full.contains(&ticket) => crowded_out(&ask.claim),
                 Some(ask) if self.is_witnessed_full(ticket, &ask.claim, step) => {
                     crowded_out(&ask.claim)
@@ -31,6 +48,7 @@ impl Asker {
             };
             self.proceed(ticket, Some(ruling), step);
         }
+        // These grants have waited in vain for the report of their response.
         while let Some(&(due_ns, at)) = self.expiries.first() {
             if due_ns > now_ns {
                 break;
@@ -40,9 +58,11 @@ impl Asker {
         }
     }
 
-    /// Puts off a lapse, once, while views are changing or holders confirm their slots. The wait
-    /// stays below the adapter's, which is twice the usual one. A request for a slot waits as long
-    /// as any may, until the holders of the others have answered. spec: exa-9, slt-6
+    /// Puts off a request's deadline if there is a reason to, and returns whether it did.
+    ///
+    /// A request for a slot waits as long as any request may, until the holders of the other slots
+    /// have answered. Any other is put off once, while views are changing or witnesses are asked.
+    /// Its wait stays below the adapter's, which is twice the usual one. spec: slt-6
     fn extend(&mut self, ticket: u64, step: &mut Step<'_>) -> bool {
         let is_first = self.parked.get(&ticket).is_some_and(|own| !own.is_extended);
         let is_in_doubt =
@@ -58,6 +78,7 @@ impl Asker {
             return self.deadlines.insert((last_ns, ticket));
         }
         let waited_ns = request.deadline_ns - request.started_ns;
+        // A view has changed during the wait, or no more than one such wait before it.
         let is_moving = self.changed_ns + waited_ns >= request.started_ns;
         let is_final = request.is_extended || request.is_for_slot() || self.full.contains(&ticket);
         if is_final || !(is_moving || is_in_doubt) {

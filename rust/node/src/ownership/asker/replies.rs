@@ -18,7 +18,8 @@ pub(in crate::ownership) enum Reply {
 }
 
 impl Asker {
-    /// Returns the reply to an ask, with its ticket.
+    /// Handles a message for the asking side. If it is a reply to an ask, returns it with the
+    /// request's ticket, for the queues.
     pub(in crate::ownership) fn handle(
         &mut self,
         from: u64,
@@ -57,6 +58,7 @@ impl Asker {
                 }
                 let (at @ (ticket, _), ask) = self.awaiting(id, from)?;
                 let reading = reading(&ask.claim, used, reset_ns);
+                // On the wire, a denial is an answer with a time to wait.
                 let ruling = if wait_ns == 0 {
                     ask.is_granted = true;
                     Ruling::Granted(reading)
@@ -78,7 +80,8 @@ impl Asker {
         (!ask.is_granted && ask.owner == Some(owner)).then_some((at, ask))
     }
 
-    /// Another member's report has ended a shared grant. spec: exa-10
+    /// Handles the owner's notice that another member's report has ended a grant of this member.
+    /// spec: exa-10
     fn on_ended(&mut self, id: u64, step: &mut Step<'_>) {
         let Some(&at) = self.by_id.get(&id) else {
             if let Some(&counter) = self.withdrawn.get(&id) {

@@ -1,4 +1,38 @@
-//! One counter's grants, and the asks that wait for one. spec: exa-7, slt-6, que-2, que-10
+//! One counter's grants at its owner, and the asks that wait for a grant.
+//!
+//! An ask fits if its hits, the hits of all open grants, and (for a slot) the slots in use are
+//! within what the charged hits have left. With a limit of 10, 6 hits charged and 3 granted, an ask
+//! for 1 is granted, and an ask for 5 is denied. An ask for 2 is told that the limit is *full*, and
+//! waits, because a grant may come back unused. spec: exa-7
+//!
+//! Ordinary asks are answered in order of arrival. Asks from queues are in a [`Schedule`], which
+//! serves tenants in turn; those for quota are kept until they fit instead of being denied.
+//! spec: que-10
+//!
+//! # Confirming slots
+//!
+//! A peer's gauge (the weight of its slots in use) may be out of date, so it never denies a request
+//! by itself. If the member's own slots leave room and the gauges do not, the request is parked,
+//! and each holder is asked for its gauge. Only weights that were confirmed after the request
+//! arrived count against it. If they leave no room, the request waits for a release until its
+//! timeout, and is then denied with a wait of 1 s. If a holder does not answer within the timeout's
+//! maximum, the request is admitted.
+//!
+//! The member's own slots need no confirmation, and deny at once as with nginx's `limit_conn`. In
+//! gabiond they make the request wait too, since Envoy releases them only after the response.
+//!
+//! # Estimates
+//!
+//! An ask that must wait for quota is answered with an *estimate*: the time in which the key
+//! accrues the costs that are served before the ask and with it, if no ask comes or leaves. A
+//! request that is charged when it ends counts only its own estimated cost. If the estimate, or the
+//! asking member's own counts, put a request's turn after its timeout, that member denies it at
+//! once, as if the queue were full, and tells the client that wait.
+//!
+//! If charges put the turn of the first ask a second or more later than expected, all asks of that
+//! key and limit get new estimates. Later asks of other members and tenants can still make a waiter
+//! time out.
+// defines: slt-6, que-11
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +60,7 @@ pub(super) struct Record {
     pub(super) number: u64,
     /// Whether another owner granted it.
     pub(super) is_inherited: bool,
+    /// Whether its member has been told that the limit is full.
     is_told_full: bool,
     /// Set while it waits for its turn in a schedule.
     entry: Option<Entry>,
@@ -43,22 +78,25 @@ impl Record {
     }
 }
 
+/// The asks and grants of one counter.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Account {
     pub(super) grants: BTreeMap<AskId, Record>,
+    /// The sum of the hits of `grants`.
     granted_hits: u64,
-    /// The reading after the latest grant, which bounds the next one. Delays follow the readings,
-    /// so hits that count twice for a while must not show in them.
+    /// The hits in use after the latest grant, which bounds what the next answer reports. Members
+    /// compute delays from that figure, so hits that count twice for a while must not show in it.
     latest_used: u64,
     pub(super) asks: BTreeMap<AskId, Record>,
     /// The asks that are in no schedule, by [`Record::number`].
     unscheduled: BTreeSet<(u64, AskId)>,
     /// By limit. Tiers that share a counter have a schedule each, so none blocks another.
     schedules: BTreeMap<u32, Schedule>,
+    /// What tenants without asks have cost beyond their estimates.
     pub(super) debts: Debts,
     /// The asks in schedules that have had no reply, by limit and number.
     untold: BTreeSet<(u32, u64, AskId)>,
-    /// By the member that holds slots.
+    /// For each member that holds slots, how far its gauge has been confirmed.
     confirmations: BTreeMap<u64, Confirmation>,
     /// When its asks are woken, if they wait for quota.
     pub(super) alarm_ns: u64,
@@ -94,7 +132,8 @@ pub(super) enum Next {
 }
 
 impl Next {
-    /// That of an ask which waits with this verdict, and not for a known time.
+    /// When to evaluate an ask that waits with this verdict, and not for a known time. Charged hits
+    /// expire with time, so only an ask that waits for slots alone can sleep.
     fn of(claim: &Claim, verdict: Option<Verdict>) -> Next {
         let is_uncharged = verdict.is_some_and(|verdict| verdict.reading.used == 0);
         if claim.hold.is_for_slot() && is_uncharged {
@@ -105,7 +144,7 @@ impl Next {
     }
 }
 
-/// The verdict on the latest claim. Most asks of a counter have the same.
+/// Caches the verdict on the latest claim, since most asks of a counter make the same claim.
 #[derive(Default)]
 struct Verdicts(Option<(Claim, Option<Verdict>)>);
 
@@ -118,7 +157,8 @@ impl Verdicts {
     }
 }
 
-/// The verdict on a claim. A rule that counts alone has no counter here, but it has slots.
+/// The verdict on a claim by the charged hits. A rule that each member enforces on its own has no
+/// counter here, but it has slots.
 fn peek(claim: &Claim, books: &mut dyn Books) -> Option<Verdict> {
     match books.peek(claim) {
         None if claim.hold == Hold::Confirm => Some(Verdict::allowed(Reading::unused(claim.limit))),
@@ -126,7 +166,7 @@ fn peek(claim: &Claim, books: &mut dyn Books) -> Option<Verdict> {
     }
 }
 
-/// The least time until a claim is served, if `cost` is served up to its end.
+/// The least time until a claim is served. `cost` is its hits plus all that are served before it.
 fn least_wait_ns(claim: &Claim, cost: u64, step: &mut Step<'_>) -> u64 {
     // Requests that are charged when they end may cost less than they ask for, or nothing.
     let hits = if claim.hold.outlasts_decision() {
@@ -154,6 +194,8 @@ impl Account {
         self.len() == 0
     }
 
+    /// Adds an ask: to the schedule of its limit if it is from a queue, or else in order of
+    /// arrival.
     pub(super) fn add(&mut self, ask: AskId, mut record: Record) {
         let (_, id) = ask;
         let Claim { limit, hits, .. } = record.claim;
@@ -176,10 +218,12 @@ impl Account {
     /// Takes over a grant of another owner.
     pub(super) fn inherit(&mut self, id: AskId, mut record: Record, books: &mut dyn Books) {
         record.is_inherited = true;
+        // The earlier owner's readings are unknown, so the next one includes all grants.
         self.latest_used = u64::MAX;
         self.hold(id, record, books);
     }
 
+    /// Records a grant.
     fn hold(&mut self, id: AskId, record: Record, books: &mut dyn Books) {
         if self.grants.is_empty() {
             books.set_granting(record.claim.counter, true);
@@ -188,7 +232,8 @@ impl Account {
         self.grants.insert(id, record);
     }
 
-    /// Has the turn of a granted reservation count its real cost. spec: que-12
+    /// Corrects a tenant's place in the schedule once the real cost of its granted reservation is
+    /// known. spec: que-12
     pub(super) fn correct_turn(&mut self, ask: AskId, cost: u32) {
         let (_, id) = ask;
         let (Some(tag), Some(grant)) = (Tag::of(id), self.grants.get(&ask)) else {
@@ -201,9 +246,9 @@ impl Account {
         }
     }
 
-    /// For how long the first ask of a schedule waits for room for its tenant's debt. Tenants that
-    /// are between two asks wait for no turn, so a low estimate would take their share.
-    /// spec: que-16
+    /// How long the first ask of a schedule must wait for room for its tenant's debt (see `debts`);
+    /// `None` if it need not. A tenant that is between two asks has no place in the schedule, so
+    /// another tenant's low estimates would otherwise take its share. spec: que-16
     fn debt_wait_ns(&self, claim: &Claim, step: &mut Step<'_>) -> Option<u64> {
         let (tenant, debt) = self.schedules.get(&claim.limit)?.first_debt()?;
         if !self.debts.has_rival(tenant, step.times.mono_ns) || !step.books.is_bucket(claim.counter)
@@ -248,6 +293,7 @@ impl Account {
         true
     }
 
+    /// Records a member's reply to the confirmation that was requested with `token`.
     pub(super) fn on_confirmed(&mut self, member: u64, token: u64) {
         if let Some(Confirmation { asked, confirmed }) = self.confirmations.get_mut(&member) {
             *confirmed = token.min(*asked).max(*confirmed);
@@ -259,8 +305,8 @@ impl Account {
         self.confirmations.remove(&member);
     }
 
-    /// The weight of the slots that count against an ask, and of those that are known to have been
-    /// in use since it arrived. spec: slt-6
+    /// The weight of all slots that count against an ask, and the part of it that is known to have
+    /// been in use since the ask arrived.
     fn slots(&self, record: &Record, step: &Step<'_>) -> (u64, u64) {
         if !record.claim.hold.is_for_slot() {
             return (0, 0);
@@ -347,6 +393,7 @@ impl Account {
         let mut in_doubt = None;
         for (_, ask) in Vec::from_iter(self.unscheduled.iter().copied()) {
             let (member, id) = ask;
+            // The member's earlier grants and counts are still on their way.
             if !step.roster.has_synced(member) {
                 continue;
             }
@@ -399,8 +446,10 @@ impl Account {
                     }
                     self.end_turn(ask, &record, step.times.mono_ns);
                 }
+                // Waiting would not help, so the ask is denied below.
                 Fit::Denied if is_for_slot || claim.hits > limit => {}
                 Fit::InDoubt => {
+                    // One confirmation for the newest ask covers all the older ones.
                     let newest = self.untold_of(limit).next_back();
                     let newest = newest.map_or(record, |ask| self.asks[&ask]);
                     self.confirm(
@@ -419,6 +468,7 @@ impl Account {
                     }
                     return Next::of(&claim, Some(verdict));
                 }
+                // The ask waits for quota, and sleeps until that has accrued.
                 Fit::Denied | Fit::Full => {
                     self.follow_setback(&claim, &verdict, step);
                     self.send_estimates(limit, step);
@@ -432,7 +482,8 @@ impl Account {
         Next::Slot
     }
 
-    /// Call it before the first ask of a schedule is granted.
+    /// Moves the schedule on to the next tenant and member. Must be called before the first ask of
+    /// the schedule is granted.
     fn end_turn(&mut self, ask: AskId, record: &Record, now_ns: u64) {
         let Claim { limit, hold, .. } = record.claim;
         let (Some(entry), Some(schedule)) = (record.entry, self.schedules.get_mut(&limit)) else {
@@ -448,12 +499,13 @@ impl Account {
         schedule.serve(entry);
     }
 
+    /// The asks of a schedule that have had no reply, in order of arrival.
     fn untold_of(&self, limit: u32) -> impl DoubleEndedIterator<Item = AskId> + '_ {
         let own = (limit, 0, (0, 0))..=(limit, u64::MAX, (u64::MAX, u64::MAX));
         self.untold.range(own).map(|(_, _, ask)| *ask)
     }
 
-    /// The asks of a schedule that have had no reply, in order of arrival.
+    /// Returns those asks, and counts them as answered.
     fn take_untold(&mut self, limit: u32) -> Vec<AskId> {
         let asks = Vec::from_iter(self.untold_of(limit));
         self.untold.retain(|(own, _, _)| *own != limit);

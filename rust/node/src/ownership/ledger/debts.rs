@@ -1,5 +1,17 @@
-//! What tenants' reservations have cost beyond their estimates while no ask waited. Each debt
-//! counts against its tenant's next turn. spec: que-16
+//! Remembers what tenants' reservations have cost beyond their estimates, while they have no ask.
+//!
+//! A queue with `fair_by` serves tenants in turn by cost, but a reservation's real cost is known
+//! only after the response. The difference is the tenant's *balance*, which moves its next turn. A
+//! schedule forgets its balances when its last ask has been served, so they are handed over to this
+//! module. A credit is dropped then: it lasts only while some ask waits. A *debt* lasts until its
+//! tenant's next turn, and the owner keeps the debts of up to 256 keys without asks and grants.
+//!
+//! Under a token bucket, a debt can also make an ask wait while no other does. That happens if the
+//! tenant has a *rival*: the last ask that had to wait was another tenant's, and was served within
+//! a minute and since the last debt was paid. The ask then waits until there is room for the debt
+//! too, up to half the limit, unless that would take more than a minute. Asks that are due sooner
+//! pass it.
+// defines: que-16
 
 use std::collections::BTreeMap;
 
@@ -10,7 +22,7 @@ use crate::limits::SECOND;
 
 /// The most tenants in debt for one counter. One more, and all are forgotten.
 const TENANTS_MAX: usize = 1_024;
-/// The same for idle counters.
+/// The most idle counters whose debts are kept. One more, and all are forgotten.
 const COUNTERS_MAX: usize = 256;
 /// For how long after its turn a tenant is expected back.
 const RIVAL_NS: u64 = 60 * SECOND;
@@ -21,7 +33,7 @@ struct Turn {
     at_ns: u64,
 }
 
-/// Those of one counter.
+/// The debts under one counter.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Debts {
     by_tenant: BTreeMap<Tenant, i64>,
@@ -44,11 +56,13 @@ impl Debts {
             .is_some_and(|turn| turn.tenant != tenant && now_ns < turn.at_ns + RIVAL_NS)
     }
 
+    /// Removes and returns a tenant's debt.
     pub(super) fn take(&mut self, tenant: Tenant) -> i64 {
         self.by_tenant.remove(&tenant).unwrap_or(0)
     }
 
-    /// A credit is dropped, or a tenant could save up turns while quota is plentiful.
+    /// Adds to a tenant's debt. A credit is dropped, or a tenant could save up turns while quota is
+    /// plentiful.
     pub(super) fn keep(&mut self, tenant: Tenant, balance: i64) {
         if balance <= 0 {
             return;
@@ -60,7 +74,7 @@ impl Debts {
     }
 }
 
-/// Those of the counters without asks and grants.
+/// The debts under the counters that have no asks and grants.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct IdleDebts(BTreeMap<Counter, Debts>);
 

@@ -17,7 +17,7 @@ struct Party {
     start: i64,
     /// Orders parties that are due together: the one that has waited longest goes first.
     number: u64,
-    /// That of its next request.
+    /// The cost of its next request.
     cost: u32,
     /// By how much its earlier turns have cost more than their estimates.
     balance: i64,
@@ -29,6 +29,7 @@ impl Party {
     }
 }
 
+/// The parties that have a request waiting. A party is a tenant, or one of a tenant's members.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Rotation<K> {
     parties: BTreeMap<K, Party>,
@@ -36,7 +37,9 @@ pub(super) struct Rotation<K> {
     order: BTreeSet<(i64, u64, K)>,
     /// The balances of the parties that have nothing waiting.
     absent: BTreeMap<K, i64>,
+    /// Virtual time, in units of cost.
     clock: i64,
+    /// The last [`Party::number`] given out.
     numbers: u64,
 }
 
@@ -84,6 +87,7 @@ impl<K: Copy + Ord> Rotation<K> {
             return;
         };
         self.clock = self.clock.max(party.due());
+        // A credit that made the party due before the clock is not used up, and carries over.
         let unused_credit = party.balance.min(0).max(party.due() - self.clock);
         self.correct(key, unused_credit);
     }

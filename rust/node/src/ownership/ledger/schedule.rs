@@ -1,5 +1,19 @@
-//! The order in which an owner serves the asks from queues: tenants in turn, each tenant's members
-//! in turn, and each member's asks as they came. spec: que-12
+//! The order in which an owner serves the asks from queues, for one key and limit.
+//!
+//! A request's *tenant* is 26 bits of the keyed hash of its value of `fair_by`. Requests without a
+//! value, and all under a rule without `fair_by`, have tenant 0. The owner serves the tenants in
+//! turn, each tenant's members in turn, and each *lane* (the asks of one tenant at one member) in
+//! order. A tenant thus gains nothing by sending more requests, or by sending them to more members.
+//!
+//! Turns go by cost (see [`Rotation`]). A party's next ask is due when the owner's clock has
+//! advanced by its hits, and a grant moves the clock there. Of parties that are due together, the
+//! first to have joined or had its turn goes first. An ask that does not fit holds up the rest, so
+//! small costs cannot starve a large one. A party without asks saves up nothing, but a tenant whose
+//! last ask leaves unserved is credited with its wait.
+//!
+//! A reservation counts its estimate. If it is charged another cost, its tenant's next turns move
+//! by the difference. The owner remembers that for up to 1,024 tenants without asks.
+// defines: que-12
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,7 +23,8 @@ use super::AskId;
 use super::rotation::Rotation;
 use crate::ownership::ask_id::Tag;
 
-/// An estimate looks at this many tenants, and as many members. It takes one hit for each other.
+/// An estimate reads this many tenants, and as many members. It assumes one hit for each of the
+/// rest.
 const ESTIMATED_MAX: usize = 64;
 
 /// The asks of one tenant at one member.
@@ -17,12 +32,14 @@ const ESTIMATED_MAX: usize = 64;
 struct Lane {
     /// The id and the cost of each ask, by position.
     asks: BTreeMap<i64, (u64, u32)>,
+    /// The sum of the costs of its asks.
     cost: u64,
 }
 
 /// The asks of one tenant.
 #[derive(Clone, Debug, Default, Hash)]
 struct Backlog {
+    /// By member.
     lanes: BTreeMap<u64, Lane>,
     members: Rotation<u64>,
     cost: u64,
@@ -68,6 +85,7 @@ impl Schedule {
         self.tenants.balances()
     }
 
+    /// Adds an ask at the end of its lane, or at the front if its tag says so.
     pub(super) fn add(&mut self, (member, id): AskId, tag: Tag, cost: u32) -> Entry {
         let backlog = self.backlogs.entry(tag.tenant).or_default();
         let lane = backlog.lanes.entry(member).or_default();
@@ -137,8 +155,8 @@ impl Schedule {
         self.tenants.set(tenant, of_tenant);
     }
 
-    /// For each of these asks, the least cost that is served up to its end, if no ask leaves. They
-    /// are the last of their lanes, in order, each with its cost.
+    /// For each of the `newest` asks, the least cost that is served up to and including that ask,
+    /// if none leaves. They must be the last asks of their lanes, in order, each with its cost.
     pub(super) fn costs_until(&self, newest: &[(Entry, u32)]) -> VecDeque<u64> {
         let mut behind = BTreeMap::<(Tenant, u64), u64>::new();
         let mut all = VecDeque::new();
@@ -146,6 +164,7 @@ impl Schedule {
             let backlog = &self.backlogs[&entry.tenant];
             let lane = &backlog.lanes[&entry.member];
             let behind = behind.entry((entry.tenant, entry.member)).or_default();
+            // The cost of the lane up to this ask. An ask that went to the front has only its own.
             let of_lane = if lane.asks.keys().next() == Some(&entry.position) {
                 u64::from(*cost)
             } else {
@@ -159,8 +178,8 @@ impl Schedule {
     }
 }
 
-/// The cost that parties with these backlogs are served until one of them has had `own`. Of 2, 5
-/// and 9, that is 2 + 4 + 4 for an `own` of 4.
+/// The total cost that parties with these backlogs are served, in turn, until one of them has had
+/// `served`. With backlogs of 2, 5 and 9 and a `served` of 4, that is 2 + 4 + 4.
 fn share(mut backlogs: impl ExactSizeIterator<Item = u64>, own: u64) -> u64 {
     let seen = backlogs.by_ref().take(ESTIMATED_MAX);
     let of_seen: u64 = seen.map(|cost| cost.min(own)).sum();

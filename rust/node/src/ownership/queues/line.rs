@@ -1,5 +1,14 @@
-//! The waiters of one key and limit, with a lane for each tenant: which of them ask the owner, and
-//! which leave a full queue. spec: que-2, que-4
+//! The requests that wait at this member for one key and limit. spec: que-2, que-4
+//!
+//! A line has a *lane* for each tenant, in order of arrival. It answers two questions:
+//!
+//! - Which waiters should ask the key's owner? Only the first few of each lane, its *front*.
+//!   [`Line::next_move`] returns the changes that get there, one at a time.
+//! - Which waiter must leave a full queue? The newest of the longest lane, so that a tenant with
+//!   many requests does not crowd out a tenant with few.
+//!
+//! A waiter that arrives beyond the queue's size is *tentative* at first, because it may get a slot
+//! at once. It displaces another only if it still waits after a grace period.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,6 +42,7 @@ pub(super) enum Move {
     Withdraw,
 }
 
+/// The waiters of one tenant: those that have an ask at the owner, and those behind them.
 #[derive(Clone, Debug, Default, Hash)]
 struct Lane {
     asking: BTreeSet<Position>,
@@ -140,6 +150,7 @@ impl Line {
         });
     }
 
+    /// Changes a lane, and keeps the line's length and its two indexes of lanes up to date.
     fn change(&mut self, tenant: Tenant, change: impl FnOnce(&mut Lane)) {
         let lane = self.lanes.entry(tenant).or_default();
         if let Some(entry) = lane.entry() {
@@ -176,7 +187,7 @@ impl Line {
         self.asking().chain(behind).collect()
     }
 
-    /// The newest waiter of a tenant that `counts`.
+    /// The newest waiter of a tenant for which `counts` is true.
     fn newest_of(&self, tenant: Tenant, counts: impl Fn(&&Position) -> bool) -> Option<Arrival> {
         let lane = self.lanes.get(&tenant)?;
         let asking = lane.asking.iter().rfind(&counts);
@@ -184,8 +195,9 @@ impl Line {
         Some(asking.max(behind)?.arrival())
     }
 
-    /// The waiter that makes room for this one in a line that cannot grow: the newest of the lanes
-    /// that would be the longest. `None` if that is this one.
+    /// The ticket of the waiter that must leave a line that cannot grow, for a new waiter at
+    /// `position`. That is the newest in the lane that would be the longest. `None` if it is the
+    /// new waiter itself.
     pub(super) fn displaced_by(&self, position: Position) -> Option<u64> {
         let newer = self.newest_of(position.tenant, |other| **other > position);
         let own = (
@@ -197,7 +209,8 @@ impl Line {
         (ticket != position.ticket).then_some(ticket)
     }
 
-    /// Counts a tentative waiter towards the size. Returns the waiter that must leave for that.
+    /// Counts a tentative waiter towards the size, at the end of its grace period. Returns the
+    /// ticket of the waiter that must leave if the line is then too long.
     pub(super) fn settle(&mut self, position: Position) -> Option<u64> {
         self.tentative.remove(&position);
         if self.len - self.tentative.len() <= self.size {

@@ -1,5 +1,13 @@
 //! Tracks the keys whose slots have waiters here, so that new requests do not overtake them.
 //! spec: que-3
+//!
+//! Under a rule that is not exact, a request takes a free slot without asking anyone, so it could
+//! take the slot that a waiter is about to get. A member with waiters therefore sets a *mark* on
+//! the key, which travels to its peers like a slot in use. While a key has a mark, new requests at
+//! every member ask the key's owner, which serves them in turn.
+//!
+//! A mark is held by a contended line, by a waiter that keeps its turn while it waits in another
+//! queue, and by a recall. This module counts those holders.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +68,7 @@ impl Marks {
         }
     }
 
-    /// Holds each mark that is set once more, and returns them.
+    /// Adds a holder to every mark that is set, and returns those marks.
     pub(super) fn hold_all(&mut self) -> Vec<MarkId> {
         for holders in self.holders.values_mut() {
             *holders += 1;

@@ -1,7 +1,12 @@
-//! Returns the waiters to their adapter to be selected again, and keeps their places meanwhile.
-//! spec: que-8
+//! Returns the waiters to their adapter, and keeps their places until they are back. spec: que-8
 //!
-//! They come back in any order. So no line asks until all have, and the marks stay.
+//! After a reload, a flag change, a reset or a ban, other rules may apply to a request that waits.
+//! So it is *recalled*: its adapter selects its rules again, and queues it again with its first
+//! arrival time.
+//!
+//! The waiters come back in any order. So no line asks the owner until all are back or the exact
+//! timeout's maximum has passed. Meanwhile the marks stay, which keep new requests from taking
+//! their slots.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +23,7 @@ const LAG_NS: u64 = 2 * MS;
 pub(super) struct Recall {
     /// The tickets that have yet to be ended.
     absent: BTreeSet<u64>,
+    /// The marks that the recall holds.
     marks: Vec<MarkId>,
     /// Whether something has changed again, perhaps after an absent waiter was selected.
     is_outdated: bool,
@@ -26,6 +32,8 @@ pub(super) struct Recall {
 }
 
 impl Queuer<'_, '_> {
+    /// Ends every waiter's request with no claim asked, oldest first, so that its adapter selects
+    /// it again.
     pub(in crate::ownership) fn recall(&mut self) {
         if let Some(recall) = &mut self.queues.recall {
             recall.is_outdated = true;

@@ -1,4 +1,24 @@
-//! Follows what owners say about the asks of waiters. spec: que-2, que-10, que-11, que-13
+//! Handles the owners' replies to the asks of waiters.
+//!
+//! A waiter for a slot gets a grant, which is its turn, or the report that the key is full, which
+//! makes its line contended. spec: que-2
+//!
+//! # Waiting for quota
+//!
+//! A window or a token bucket with a queue is exact, and excludes `delay`, `overdraft`, `paced`,
+//! `strict` and nginx's `local`. Each request joins its line, and every waiter asks. The owner
+//! keeps an ask that does not fit, replies with an estimate of its wait, and grants it when it
+//! fits. A cost above the limit, a ban and a limit of 0 are denied at once, since waiting would not
+//! help.
+//!
+//! A member uses a grant only once its own counter agrees, so that a clock which is behind charges
+//! no window that is used up. If the decision lacks the quota all the same, the request rejoins,
+//! and its line asks nothing for the exact timeout's minimum.
+//!
+//! An owner of release 0.3 or before denies such asks instead of keeping them. The line then pauses
+//! for the wait that the denial names, and asks again with only the front of each lane.
+//! spec: que-13
+// defines: que-10
 
 use gabion_admit::exact::Ruling;
 use gabion_admit::queue::Exit;
@@ -10,10 +30,12 @@ use super::waiter::{LineId, NEVER, Turn};
 use crate::ownership::asker::Reply;
 
 impl Queuer<'_, '_> {
+    /// Acts on an owner's reply to a waiter's current ask.
     pub(in crate::ownership) fn on_reply(&mut self, ticket: u64, reply: Reply) {
         let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
             return;
         };
+        // The owner is alive, so the ask no longer lapses.
         waiter.turn_ns = NEVER;
         let claim = waiter.need().claim;
         let is_for_quota = !claim.hold.is_for_slot();
@@ -30,7 +52,7 @@ impl Queuer<'_, '_> {
             Reply::Ruled(Ruling::Granted(reading)) => {
                 self.give_turn(ticket, Turn::Granted(reading))
             }
-            // The owner is of an earlier release.
+            // Only an owner of an earlier release denies an ask for quota that could fit later.
             Reply::Ruled(Ruling::Denied(verdict)) if is_for_quota && claim.hits <= claim.limit => {
                 self.ask_later(ticket, verdict.retry_after_ns);
             }
@@ -51,7 +73,8 @@ impl Queuer<'_, '_> {
         }
     }
 
-    /// Has a request wait for this long at least, or denies it if it cannot.
+    /// Follows an estimate: the request goes on waiting, or is denied now if its turn would come
+    /// too late. spec: que-11
     fn expect(&mut self, ticket: u64, wait_ns: u64) {
         let Some(waiter) = self.queues.waiters.get(&ticket) else {
             return;
@@ -115,7 +138,8 @@ impl Queuer<'_, '_> {
         self.queues.unbalance(id);
     }
 
-    /// Call it when asks have moved to other owners, which must answer in time as well.
+    /// Restarts the lapse timers after asks have moved to new owners, which must answer in time
+    /// too.
     pub(in crate::ownership) fn follow_owners(&mut self) {
         let times = self.step.times;
         let lines = self.queues.lines.values();

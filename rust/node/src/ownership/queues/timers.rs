@@ -1,4 +1,13 @@
-//! Ends the waits that no reply has ended. spec: que-2, que-4, que-9
+//! The timers of the requests that wait in queues. spec: que-2, que-4, que-9
+//!
+//! Each waiter has one timer, set to the earliest of three times:
+//!
+//! - `grace_ns`: the waiter arrived beyond its queue's size, and must now fit or displace another.
+//! - `turn_ns`: the waiter goes on without a further reply. Either the owner has not answered, and
+//!   the claim is decided from local counts (a *lapse*), or a grant came early and can now be used.
+//! - Its deadline: the queue's timeout, its caller's deadline, or the member's stop.
+//!
+//! Paused lines and a recall have timers too.
 
 use gabion_admit::exact::{Ending, Lapse};
 use gabion_admit::queue::Exit;
@@ -71,6 +80,7 @@ impl Queuer<'_, '_> {
         } else if let Some(reading) = waiter.early_grant {
             self.give_turn(ticket, Turn::Granted(reading));
         } else if waiter.turn_ns <= now_ns || !is_contended {
+            // The owner has not answered. Only a key that is known to be full may deny a request.
             let ask = self
                 .asker
                 .withdraw((ticket, waiter.at), Ending::Unused, self.step);
@@ -81,8 +91,9 @@ impl Queuer<'_, '_> {
         }
     }
 
-    /// A slot may have been freed just before a request came, so it gets the time that any
-    /// request has to learn of that.
+    /// The end of the grace period for a request that arrives beyond its queue's size. A slot may
+    /// have been freed just before it came, so it gets the time that any request has to learn of
+    /// that.
     pub(super) fn end_of_grace_ns(&self) -> u64 {
         let times = self.step.times;
         times.mono_ns + times.timeout.for_claims(1, times.round_trip_ns).max(1)
@@ -90,6 +101,7 @@ impl Queuer<'_, '_> {
 
     /// Makes a request that came beyond its queue's size fit, or denies it.
     fn end_grace(&mut self, ticket: u64, is_contended: bool) {
+        // Until the owner has reported the key as full, the grace period is renewed.
         let next_ns = if is_contended {
             NEVER
         } else {

@@ -1,4 +1,9 @@
-//! One request in the queues, and the turns that it has had. spec: que-5
+//! A *waiter*: one request on its way through the queues of its rules.
+//!
+//! The request has a [`Need`] for each of its claims on a counter. It waits in the line of one need
+//! at a time, until the key's owner gives it its *turn* there. All members go through the needs in
+//! the same order, and a waiter keeps only some of its turns while it waits for the next, so no two
+//! requests wait for each other. spec: que-5
 
 use gabion_admit::Reading;
 use gabion_admit::exact::{Claim, Counter, Hold, Lapse, Ruling};
@@ -25,8 +30,10 @@ pub(super) enum Turn {
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Need {
     pub(super) claim: Claim,
+    /// Its queue and tenant; `None` if the claim's rule has no queue.
     pub(super) place: Option<Place>,
     pub(super) turn: Option<Turn>,
+    /// Whether it has been in a contended line, rather than served at once.
     pub(super) has_waited: bool,
     /// Whether its turn holds the key's mark.
     pub(super) holds_mark: bool,
@@ -67,7 +74,7 @@ impl Need {
 pub(super) struct Waiter {
     pub(super) ticket: u64,
     pub(super) needs: Box<[Need]>,
-    /// The need whose line it is in.
+    /// The index of the need whose line it is in.
     pub(super) at: usize,
     arrived_ns: u64,
     /// Whether it has been in its queues before.
@@ -113,6 +120,7 @@ impl Waiter {
         }
     }
 
+    /// The need whose line it is in.
     pub(super) fn need(&self) -> &Need {
         &self.needs[self.at]
     }
@@ -147,10 +155,12 @@ impl Waiter {
         }
     }
 
+    /// The size of its current queue.
     pub(super) fn size(&self) -> usize {
         self.need().place.map_or(0, |place| place.queue.size) as usize
     }
 
+    /// When its wait in its current queue times out.
     pub(super) fn timeout_at_ns(&self) -> u64 {
         let timeout_ns = self.need().place.map_or(0, |place| place.queue.timeout_ns);
         self.arrived_ns + timeout_ns
