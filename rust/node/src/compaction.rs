@@ -36,12 +36,19 @@ const SILENT_NS: u64 = 3_600 * SECOND;
 const CRASH_LOOP_ORIGINS: usize = 16;
 const PROTECTED_MAX: usize = 8_192;
 
+/// The digest of an origin's counts, and since when it has been unchanged.
+#[derive(Debug)]
+struct Settled {
+    digest: u64,
+    since_ns: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Compactor {
     /// For each incarnation that may still be running, when its protection ends.
     protected: BTreeMap<u64, u64>,
-    /// The digest of each candidate's counts, and when it last changed.
-    settled: BTreeMap<Origin, (u64, u64)>,
+    /// The origins of the last review.
+    settled: BTreeMap<Origin, Settled>,
     /// Whether this member runs without gossip.
     standalone: bool,
 }
@@ -76,7 +83,7 @@ impl Compactor {
     ) -> Vec<Origin> {
         self.protected.retain(|_, until_ns| now_ns < *until_ns);
         self.settled
-            .retain(|origin, (digest, _)| digests.get(origin) == Some(digest));
+            .retain(|origin, settled| digests.get(origin) == Some(&settled.digest));
         let wait_ns = if self.standalone && digests.len() >= CRASH_LOOP_ORIGINS {
             0
         } else if !self.standalone && !has_peers {
@@ -86,7 +93,11 @@ impl Compactor {
         };
         let mut eligible = Vec::new();
         for (origin, digest) in digests {
-            let (_, since_ns) = *self.settled.entry(origin).or_insert((digest, now_ns));
+            let first_seen = Settled {
+                digest,
+                since_ns: now_ns,
+            };
+            let since_ns = self.settled.entry(origin).or_insert(first_seen).since_ns;
             if now_ns >= since_ns + wait_ns && !self.protected.contains_key(&origin.incarnation) {
                 eligible.push(origin);
             }
@@ -129,8 +140,8 @@ impl Compactor {
         // An unknown member may have started within the last hour, so later incarnations are
         // retired one by one.
         let recent = eligible.iter().map(|origin| origin.incarnation);
-        let recent = recent.filter(|at| *at >= end && !spared.contains(at));
-        ranges.extend(recent.map(|at| at..at + 1));
+        let recent = recent.filter(|id| *id >= end && !spared.contains(id));
+        ranges.extend(recent.map(|id| id..id + 1));
         ranges
     }
 }

@@ -41,30 +41,35 @@ use crate::limits::{AUTO_MEMBERS, Fanout, MS, SECOND};
 use crate::membership::{LinkEvent, Membership, set_for_link};
 use crate::store::origins::OriginIdx;
 
-/// Most updates queued for a round. spec: dis-1
+/// Most updates queued for a round.
 const UPDATES_MAX: usize = 1 << 16;
-/// Most packets in one round. spec: dis-3
+/// Most packets in one round.
 const ROUND_PACKETS: usize = 64;
 /// How many packets are kept for retransmission and for links that cannot send yet, and for how
-/// long. spec: dis-5
+/// long.
 const PACKETS_MAX: usize = 1_024;
 const PACKET_LIFE_NS: u64 = 4 * SECOND;
 /// Most packets queued on one link.
 const QUEUE_MAX: usize = 256;
 /// How many peers a round reaches in addition to ln(members), unless the fanout is set to a number.
-/// spec: dis-2
 const BEYOND_LN: usize = 2;
-/// Consecutive timeouts after which a peer is chosen last. spec: dis-2
+/// Consecutive timeouts after which a peer is chosen last.
 const UNANSWERED: u32 = 3;
-/// Most repaired rows that are forwarded per second. spec: dis-7
+/// Most repaired rows that are forwarded per second.
 const ANSWERS_PER_SECOND: u64 = 1_000;
 /// Most keepalives per second from a forwarding member. spec: dis-9
 const KEEPALIVES_PER_SECOND: usize = 32;
 /// After receiving forwarded rows, a member takes part in anti-entropy for this long. spec: dis-6
 const TAKES_PART_NS: u64 = 10 * SECOND;
 
-/// A count that rose: shelf, cell id and origin (`NO_ORIGIN` for this member).
-pub(crate) type Update = (u32, u32, OriginIdx);
+/// A count that rose. Updates sort by shelf and cell, the order in which they are encoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Update {
+    pub(crate) shelf: u32,
+    pub(crate) cell: u32,
+    /// `NO_ORIGIN` for this member.
+    pub(crate) origin: OriginIdx,
+}
 
 /// Encoded spread sections, and when they were built.
 #[derive(Debug)]
@@ -77,7 +82,7 @@ struct Packet {
 /// The queued updates and the recent packets. The caller supplies all randomness.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
-    /// Whether this member's own rows are sent by forwarding. spec: dis-11
+    /// Whether this member's own rows are sent by forwarding.
     active: bool,
     /// The number of members at the last check, this one included.
     members: usize,
@@ -115,15 +120,15 @@ impl Forwarding {
         self.active
     }
 
-    pub(crate) fn on_link_event(&mut self, at: usize, event: &LinkEvent) {
+    pub(crate) fn on_link_event(&mut self, link_id: usize, event: &LinkEvent) {
         if let LinkEvent::Added | LinkEvent::Down { .. } = event {
-            set_for_link(&mut self.queues, at, VecDeque::new());
+            set_for_link(&mut self.queues, link_id, VecDeque::new());
         }
     }
 
     fn packet(&self, number: u64) -> Option<&Packet> {
-        let at = number.checked_sub(self.first)?;
-        self.packets.get(usize::try_from(at).ok()?)
+        let index = number.checked_sub(self.first)?;
+        self.packets.get(usize::try_from(index).ok()?)
     }
 
     /// The number that the next packet gets.
@@ -145,19 +150,15 @@ impl Forwarding {
 
     /// Whether this member takes part in anti-entropy.
     pub(crate) fn takes_part(&self, now_ns: u64) -> bool {
-        self.active || self.heard_ns.is_some_and(|at| now_ns < at + TAKES_PART_NS)
+        self.active
+            || self
+                .heard_ns
+                .is_some_and(|heard_ns| now_ns < heard_ns + TAKES_PART_NS)
     }
 
     /// The minimum interval between rounds, as set by the last round's size.
     pub(crate) fn floor_ns(&self) -> u64 {
         self.floor_ns
-    }
-
-    /// When a round, or anti-entropy, is due.
-    pub(crate) fn deadline_ns(&self, now_ns: u64) -> Option<u64> {
-        let round = (!self.updates.is_empty()).then_some(self.next_ns);
-        let entropy = self.takes_part(now_ns).then_some(self.entropy_next_ns);
-        round.into_iter().chain(entropy).min()
     }
 
     /// Whether to forward rows that have just arrived.
@@ -182,7 +183,7 @@ impl Forwarding {
         may
     }
 
-    /// Members that are configured or up, this one included. spec: dis-11
+    /// Members that are configured or up, this one included.
     fn members_seen(membership: &Membership) -> usize {
         let peers = membership
             .links()
@@ -191,7 +192,7 @@ impl Forwarding {
         peers.count() + 1
     }
 
-    /// How many peers a round is sent to. spec: dis-2
+    /// How many peers a round is sent to.
     fn fanout(members: usize, cx: &Context) -> usize {
         let ln = ceil_ln(members);
         match cx.t.fanout {
@@ -235,11 +236,11 @@ impl Forwarding {
         if self.active { FLAG_SPARSE } else { 0 }
     }
 
-    /// Queues an update for the next round. spec: dis-1
+    /// Queues an update for the next round.
     pub(crate) fn queue_update(
         &mut self,
         shelf: u32,
-        id: u32,
+        cell: u32,
         origin: OriginIdx,
         cx: &mut Context,
     ) {
@@ -252,12 +253,16 @@ impl Forwarding {
         if updates.len() >= UPDATES_MAX {
             cx.stats.news_overflow += 1;
         } else {
-            updates.push((shelf, id, origin));
+            updates.push(Update {
+                shelf,
+                cell,
+                origin,
+            });
         }
     }
 
     /// Runs a round if one is due: encodes the queued updates, queues the packets on random links,
-    /// and returns those links. spec: dis-2, dis-3, dis-4
+    /// and returns those links.
     pub(crate) fn spread_round(
         &mut self,
         rng: &mut dyn FnMut() -> u64,
@@ -285,8 +290,8 @@ impl Forwarding {
         self.next_ns = now + self.floor_ns;
         cx.stats.spread_rounds += 1;
         cx.stats.packets_built += end - from;
-        for &at in &targets {
-            let queue = &mut self.queues[at];
+        for &link_id in &targets {
+            let queue = &mut self.queues[link_id];
             queue.extend(from..end);
             cx.stats.packets_given_up +=
                 queue.drain(..queue.len().saturating_sub(QUEUE_MAX)).len() as u64;
@@ -295,8 +300,8 @@ impl Forwarding {
     }
 
     /// Whether a link's peer is acknowledging frames; `None` if the link cannot be used.
-    fn is_responsive(at: usize, membership: &Membership) -> Option<bool> {
-        let link = membership.links().get(at)?;
+    fn is_responsive(link_id: usize, membership: &Membership) -> Option<bool> {
+        let link = membership.links().get(link_id)?;
         let up = link.is_up() && !link.is_alias() && !link.has_left();
         up.then(|| link.tx().time_outs() < UNANSWERED)
     }
@@ -312,9 +317,9 @@ impl Forwarding {
         let link_count = membership.links().len() as u64;
         let probes = if link_count > 4 * k as u64 { 3 * k } else { 0 };
         for _ in 0..probes {
-            let at = usize::try_from(rng() % link_count).unwrap_or(0);
-            if Self::is_responsive(at, membership) == Some(true) && !found.contains(&at) {
-                found.push(at);
+            let link_id = usize::try_from(rng() % link_count).unwrap_or(0);
+            if Self::is_responsive(link_id, membership) == Some(true) && !found.contains(&link_id) {
+                found.push(link_id);
             }
             if found.len() == k {
                 return found;
@@ -330,10 +335,10 @@ impl Forwarding {
     ) -> Vec<usize> {
         let mut responsive = Vec::new();
         let mut unresponsive = Vec::new();
-        for at in 0..membership.links().len() {
-            match Self::is_responsive(at, membership) {
-                Some(true) => responsive.push(at),
-                Some(false) => unresponsive.push(at),
+        for link_id in 0..membership.links().len() {
+            match Self::is_responsive(link_id, membership) {
+                Some(true) => responsive.push(link_id),
+                Some(false) => unresponsive.push(link_id),
                 None => {}
             }
         }
@@ -367,15 +372,15 @@ impl Forwarding {
     /// consecutive, because a sent frame records them as one range.
     pub(crate) fn plan_packets(
         &mut self,
-        at: usize,
+        link_id: usize,
         free_bytes: &mut usize,
         cx: &mut Context,
     ) -> SpreadPlan {
         let mut plan = SpreadPlan::default();
-        while let Some(number) = self.queues[at].front().copied() {
+        while let Some(number) = self.queues[link_id].front().copied() {
             let run = plan.packets.last().is_none_or(|last| last + 1 == number);
             let Some(packet) = self.packet(number) else {
-                self.queues[at].pop_front();
+                self.queues[link_id].pop_front();
                 cx.stats.packets_given_up += 1;
                 continue;
             };
@@ -384,7 +389,7 @@ impl Forwarding {
             }
             *free_bytes -= packet.bytes.len();
             plan.packets.push(number);
-            self.queues[at].pop_front();
+            self.queues[link_id].pop_front();
         }
         plan
     }
@@ -403,15 +408,15 @@ impl Forwarding {
         complete && plan.wholes.iter().all(|d| w.whole_digest(d).is_ok())
     }
 
-    /// Queues the packets of a lost frame again, unless the peer is unresponsive. spec: dis-5
+    /// Queues the packets of a lost frame again, unless the peer is unresponsive.
     pub(crate) fn packets_lost(
         &mut self,
-        at: usize,
+        link_id: usize,
         lost: (u64, u64),
         membership: &Membership,
         cx: &mut Context,
     ) {
-        let Some(link) = membership.links().get(at) else {
+        let Some(link) = membership.links().get(link_id) else {
             return;
         };
         let (from, to) = lost;
@@ -420,7 +425,7 @@ impl Forwarding {
             return;
         }
         for number in (from..to).rev() {
-            self.queues[at].push_front(number);
+            self.queues[link_id].push_front(number);
         }
     }
 
@@ -429,7 +434,11 @@ impl Forwarding {
         if cx.stats.peers_up == 0 || cx.leaving {
             return None;
         }
-        self.deadline_ns(cx.now.mono_ns)
+        let round = (!self.updates.is_empty()).then_some(self.next_ns);
+        let entropy = self
+            .takes_part(cx.now.mono_ns)
+            .then_some(self.entropy_next_ns);
+        round.into_iter().chain(entropy).min()
     }
 
     /// Rounds until an update has reached every member, including one spare for those it missed.
@@ -454,12 +463,12 @@ impl Forwarding {
         packets + queues + self.updates.capacity() * std::mem::size_of::<Update>()
     }
 
-    pub(crate) fn queued_packets(&self, at: usize) -> usize {
-        self.queues[at].len()
+    pub(crate) fn queued_packets(&self, link_id: usize) -> usize {
+        self.queues[link_id].len()
     }
 
-    pub(crate) fn queue_packets(&mut self, at: usize, numbers: std::ops::Range<u64>) {
-        self.queues[at].extend(numbers);
+    pub(crate) fn queue_packets(&mut self, link_id: usize, numbers: std::ops::Range<u64>) {
+        self.queues[link_id].extend(numbers);
     }
 
     /// Whether an exchange of whole digests is due; if so, schedules the next one. spec: dis-6
@@ -494,8 +503,8 @@ mod tests {
     #[test]
     fn a_round_queues_one_packet_for_a_few_of_many_peers() {
         let ((mut membership, mut cx), mut forwarding) = (connected(15), Forwarding::default());
-        while let Some((at, event)) = membership.poll_event() {
-            forwarding.on_link_event(at, &event);
+        while let Some((link_id, event)) = membership.poll_event() {
+            forwarding.on_link_event(link_id, &event);
         }
         cx.t.fanout = Fanout::Members(4);
         forwarding.choose_dissemination(&mut membership, &mut cx);
@@ -505,7 +514,8 @@ mod tests {
         let chosen = forwarding.spread_round(&mut || 7, &membership, &mut cx);
         assert_eq!((forwarding.is_active(), chosen.len()), (true, 4));
         assert!(
-            (0..15).all(|at| forwarding.queued_packets(at) == usize::from(chosen.contains(&at)))
+            (0..15).all(|link_id| forwarding.queued_packets(link_id)
+                == usize::from(chosen.contains(&link_id)))
         );
     }
 

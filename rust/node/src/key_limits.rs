@@ -40,8 +40,8 @@ impl KeyLimits {
     }
 
     pub(crate) fn get(&self, key: Key) -> Option<u32> {
-        let (own, limit) = (*self.slots.get(slot_of(key))?)?;
-        (own == key).then_some(limit)
+        let (cached, limit) = (*self.slots.get(slot_of(key))?)?;
+        (cached == key).then_some(limit)
     }
 
     pub(crate) fn largest(&self, limiter: RuleIdx) -> u32 {

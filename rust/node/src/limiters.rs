@@ -91,13 +91,13 @@ impl Limiters {
 
     /// The name under which members compare a limiter. Release 0.1 knows a token bucket only by one
     /// that depends on its rate.
-    pub(crate) fn listed_name(&self, at: usize, has_legacy_peer: bool) -> u64 {
-        let bucket = RuleIdx::try_from(at)
+    pub(crate) fn listed_name(&self, index: usize, has_legacy_peer: bool) -> u64 {
+        let bucket = RuleIdx::try_from(index)
             .ok()
-            .and_then(|at| self.buckets.get(&at));
+            .and_then(|index| self.buckets.get(&index));
         match bucket {
             Some((name, _)) if !has_legacy_peer => *name,
-            _ => self[at].short,
+            _ => self[index].short,
         }
     }
 

@@ -37,11 +37,9 @@
 
 mod ask_id;
 mod asker;
-pub(crate) mod attempts;
 mod gauges;
 mod ledger;
 mod queues;
-pub(crate) mod reload;
 mod roster;
 mod status;
 pub(crate) mod waiting;
@@ -218,8 +216,17 @@ impl Ownership {
         self.ledger = Ledger::default();
         self.out.clear();
         self.asker.forget(|_| true);
-        self.gauges.doubt(|_| true);
+        self.gauges.mark_stale(|_| true);
         self.gauges.is_complete = false;
+    }
+
+    /// Announces `rules`, and has the peers send their slots in use again. Peers of earlier
+    /// releases do not answer that; with those, call [`Ownership::restart`]. spec: exa-18
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_rules(&mut self, rules: BTreeSet<u64>) {
+        self.roster.set_rules(rules, &mut self.out);
     }
 
     /// The member id given to [`Ownership::restart`].
@@ -299,6 +306,61 @@ impl Ownership {
         asker.ask(ticket, claims, Vec::new(), u64::MAX, &mut step);
     }
 
+    /// As [`Ownership::ask`], for a request that must be ruled on within `patience_ns`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn ask_within(
+        &mut self,
+        request: (u64, Vec<Claim>),
+        patience_ns: u64,
+        books: &mut dyn Books,
+        times: Times,
+    ) {
+        let (ticket, claims) = request;
+        let (asker, _, mut step) = self.parts(books, times);
+        asker.ask(ticket, claims, Vec::new(), patience_ns, &mut step);
+    }
+
+    /// Holds the claim of an admitted request until its response is reported, even if the owner has
+    /// not granted it. [`Self::take_reported`] returns the claim once it has ended.
+    ///
+    /// A rule that is charged after the response has no hits yet for the requests in flight. So a
+    /// member counts the requests that it has admitted under such a rule in its slot table, until
+    /// their response. While any of them has lapsed, it denies a request that would make them
+    /// exceed the remaining hits, with a wait of 1 s. In gabiond any member may learn of the
+    /// response, so a lapsed request is registered here as a grant, which a report can end.
+    ///
+    /// Unstable.
+    // defines: exa-16
+    #[doc(hidden)]
+    pub fn run(
+        &mut self,
+        claim_id: (u64, usize),
+        claim: Claim,
+        books: &mut dyn Books,
+        times: Times,
+    ) {
+        let (asker, _, mut step) = self.parts(books, times);
+        asker.run(claim_id, claim, &mut step);
+    }
+
+    /// The claims of [`Self::run`] that have ended.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn take_reported(&mut self) -> Vec<(u64, usize)> {
+        std::mem::take(&mut self.asker.reported)
+    }
+
+    /// The peers whose slots were dropped for their silence, each with the weight of those.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn take_forgotten(&mut self) -> Vec<(u64, u64)> {
+        std::mem::take(&mut self.gauges.forgotten)
+    }
+
     /// Takes over the grants of a request that an earlier driver admitted. They end as usual.
     pub fn hold(&mut self, ticket: u64, claims: &[Claim], books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);
@@ -359,8 +421,8 @@ impl Ownership {
             Event::Message(from, message) => {
                 let reply = asker.handle(from, message, &mut step);
                 ledger.handle(from, message, &mut step);
-                if let Some((ticket, reply)) =
-                    reply.filter(|(ticket, _)| self.queues.contains(*ticket))
+                if let Some((ticket, reply)) = reply
+                    && self.queues.contains(ticket)
                 {
                     self.with_queues(books, times, |queuer| queuer.on_reply(ticket, reply));
                 }

@@ -36,7 +36,7 @@ use crate::Now;
 use crate::denials::ban_of;
 use crate::limits::{MAX_FLAGS, REGISTERS_PER_FRAME};
 use former::FormerKeys;
-use manual::ByHand;
+use manual::ManualEntries;
 use names::NameLog;
 pub use names::NameSource;
 use tombstones::Expiry;
@@ -72,7 +72,7 @@ impl Changes {
         ]
         .into_iter();
         let optional = optional.filter(|section| !section.is_empty());
-        let optional_bytes: usize = optional.map(|own| SECTION_HEAD_BYTES + own.len()).sum();
+        let optional_bytes: usize = optional.map(|bytes| SECTION_HEAD_BYTES + bytes.len()).sum();
         3 * SECTION_HEAD_BYTES
             + ERA_BYTES * self.eras.len()
             + FLAG_BYTES * self.flags.len()
@@ -149,9 +149,6 @@ pub(crate) enum Merged {
     Refused,
 }
 
-/// A flag's (version, node, percent). The highest tuple wins. spec: ord-4, ord-5
-type FlagValue = (u64, u64, Option<u8>);
-
 /// Identifies a register in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Name {
@@ -163,14 +160,14 @@ enum Name {
 }
 
 /// All registers of a member.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Registers {
     max_eras: usize,
     /// Each register's value and log position.
     eras: BTreeMap<u64, (u32, u64)>,
-    flags: BTreeMap<u64, (FlagValue, u64)>,
+    flags: BTreeMap<u64, (FlagEntry, u64)>,
     tombstones: Tombstones,
-    manual: ByHand,
+    manual: ManualEntries,
     former: FormerKeys,
     /// Customers' names take positions in the same sequence, but are listed here and not in `log`.
     pub(crate) names: NameLog,
@@ -186,15 +183,8 @@ impl Registers {
     pub(crate) fn new(max: usize) -> Self {
         Registers {
             max_eras: max,
-            eras: BTreeMap::new(),
-            flags: BTreeMap::new(),
             tombstones: Tombstones::new(max),
-            manual: ByHand::default(),
-            former: FormerKeys::default(),
-            names: NameLog::default(),
-            log: BTreeMap::new(),
-            head: 0,
-            head_before_bans: 0,
+            ..Registers::default()
         }
     }
 
@@ -223,8 +213,7 @@ impl Registers {
     }
 
     pub(crate) fn flag(&self, flag: u64) -> Option<FlagEntry> {
-        let (value, _) = self.flags.get(&flag)?;
-        Some(flag_entry(flag, *value))
+        self.flags.get(&flag).map(|(entry, _)| *entry)
     }
 
     pub(crate) fn eras(&self) -> impl Iterator<Item = EraEntry> + '_ {
@@ -234,9 +223,7 @@ impl Registers {
     }
 
     pub(crate) fn flags(&self) -> impl Iterator<Item = FlagEntry> + '_ {
-        self.flags
-            .iter()
-            .map(|(flag, (v, _))| flag_entry(*flag, *v))
+        self.flags.values().map(|(entry, _)| *entry)
     }
 
     /// The next generation of a limiter: above the known one, and at least the clock, so that a
@@ -250,10 +237,7 @@ impl Registers {
 
     /// The next version of a flag, in the same way. spec: ord-5
     pub(crate) fn next_version(&self, flag: u64, now_ms: u64) -> Result<u64, OrderError> {
-        let known = self
-            .flags
-            .get(&flag)
-            .map_or(0, |((version, ..), _)| *version);
+        let known = self.flag(flag).map_or(0, |entry| entry.version);
         if known >= MAX_FLAG_VERSION {
             return Err(OrderError::Exhausted);
         }
@@ -279,16 +263,15 @@ impl Registers {
     /// Keeps the flag with the higher (version, node, percent). The version follows the clock, so
     /// the last write wins, and the other two resolve ties in the same way everywhere. spec: ord-5
     pub(crate) fn merge_flag(&mut self, entry: FlagEntry) -> Merged {
-        let value = (entry.version, entry.node, entry.percent);
         let pos = match self.flags.get(&entry.flag) {
-            Some((known, _)) if *known == value => return Merged::Same,
-            Some((known, _)) if *known > value => return Merged::Older,
+            Some((known, _)) if *known == entry => return Merged::Same,
+            Some((known, _)) if flag_rank(known) > flag_rank(&entry) => return Merged::Older,
             Some((_, pos)) => Some(*pos),
             None if self.flags.len() >= MAX_FLAGS => return Merged::Refused,
             None => None,
         };
         let pos = self.move_to_head(pos, Name::Flag(entry.flag));
-        self.flags.insert(entry.flag, (value, pos));
+        self.flags.insert(entry.flag, (entry, pos));
         Merged::Newer
     }
 
@@ -343,7 +326,7 @@ impl Registers {
             })
     }
 
-    /// Moves a changed register to the end of the log, and returns its new position. spec: ord-10
+    /// Moves a changed register to the end of the log, and returns its new position.
     fn move_to_head(&mut self, old: Option<u64>, name: Name) -> u64 {
         if let Some(old) = old {
             self.log.remove(&old);
@@ -463,14 +446,9 @@ impl Registers {
     }
 }
 
-fn flag_entry(flag: u64, value: FlagValue) -> FlagEntry {
-    let (version, node, percent) = value;
-    FlagEntry {
-        flag,
-        version,
-        node,
-        percent,
-    }
+/// Orders the values of one flag. The default (no percentage) sorts below every percentage.
+fn flag_rank(entry: &FlagEntry) -> impl Ord + use<> {
+    (entry.version, entry.node, entry.percent)
 }
 
 #[cfg(test)]
@@ -485,7 +463,12 @@ mod tests {
     }
 
     fn flag(flag: u64, version: u64, node: u64, percent: Option<u8>) -> FlagEntry {
-        flag_entry(flag, (version, node, percent))
+        FlagEntry {
+            flag,
+            version,
+            node,
+            percent,
+        }
     }
 
     #[test]

@@ -79,8 +79,8 @@ impl Repairer {
         let due = self.repairs.links_with_requests(now).collect();
         let started = self
             .repairs
-            .start(Self::repair_slots(replication, cx), now, |at| {
-                membership.links().get(at)?.origin()
+            .start(Self::repair_slots(replication, cx), now, |link_id| {
+                membership.links().get(link_id)?.origin()
             });
         cx.stats.repairs_started += started;
         if started > 0 {
@@ -101,11 +101,10 @@ impl Repairer {
     /// After a snapshot, drops the queued repairs that it has made unnecessary. spec: rep-15
     pub(crate) fn drop_matching_repairs(&mut self, cx: &mut Context) {
         self.repairs.retain(|r| {
-            let (rows, hash) = r.announced;
             cx.cells.shelf_at(r.limiter, r.epoch).is_some_and(|shelf| {
                 let matches = match r.origin {
                     ALL => cx.cells.whole_of(shelf, cx.me) == r.announced,
-                    origin => Self::compare(shelf, origin, rows, hash, cx),
+                    origin => Self::held_digest(shelf, origin, cx) == Some(r.announced),
                 };
                 !matches && !cx.cells.is_saturated(shelf)
             })
@@ -114,11 +113,11 @@ impl Repairer {
     }
 
     /// Shortens the backoff after a repair that raised counts or got no reply. Only one that was
-    /// answered and changed nothing keeps backing off. spec: rep-9
+    /// answered and changed nothing keeps backing off.
     fn repair_ended(r: &Repair, cx: &mut Context) {
         // Whole repairs have a backoff of their own, in `waits`. spec: dis-8
         if r.origin == ALL {
-            return; // spec: dis-8
+            return;
         }
         let now = cx.now.mono_ns;
         let Some(wait) = r.retry_ns(cx.t.repair_backoff_ns) else {
@@ -139,17 +138,20 @@ impl Repairer {
         membership: &Membership,
         cx: &Context,
     ) -> Option<u64> {
-        self.repairs
-            .deadline_ns(Self::repair_slots(replication, cx), cx.now.mono_ns, |at| {
-                membership.links().get(at)?.origin()
-            })
+        self.repairs.deadline_ns(
+            Self::repair_slots(replication, cx),
+            cx.now.mono_ns,
+            |link_id| membership.links().get(link_id)?.origin(),
+        )
     }
 
     /// The next request for a link, with this member's own sums.
-    fn next_request(&mut self, at: usize, link: &Link, cx: &mut Context) -> Option<Request> {
+    fn next_request(&mut self, link: &Link, cx: &mut Context) -> Option<Request> {
         let now = cx.now.mono_ns;
         let peer = link.origin();
-        let (r, first, n) = self.repairs.next_request(at, link.tx().srtt_ns, now)?;
+        let (r, first, n) = self
+            .repairs
+            .next_request(link.id(), link.tx().srtt_ns, now)?;
         let Repair {
             limiter,
             epoch,
@@ -161,7 +163,7 @@ impl Repairer {
         let idx = cx.cells.origins().find(origin);
         let whole = origin == ALL;
         let sums = match cx.cells.shelf_at(limiter, epoch) {
-            _ if whole => Self::whole_request_sums(limiter, epoch, bits, first, n as usize, cx),
+            Some(shelf) if whole => cx.cells.whole_sums(shelf, cx.me, bits, first, n as usize),
             Some(shelf) if own || idx.is_some() => {
                 let which = if own { None } else { idx };
                 cx.cells
@@ -188,39 +190,37 @@ impl Repairer {
     }
 
     /// Whether rows of a scope that arrive on a link may be the answer to a repair.
-    pub(crate) fn awaits(&self, at: usize, subject: (u16, u64, Origin)) -> bool {
-        self.repairs.awaits(at, subject)
+    pub(crate) fn awaits(&self, link_id: usize, subject: (u16, u64, Origin)) -> bool {
+        self.repairs.awaits(link_id, subject)
     }
 
     /// Credits rows that arrived to the repair that is waiting for them, if any.
     pub(crate) fn repair_progressed(
         &mut self,
-        at: usize,
+        link_id: usize,
         subject: (u16, u64, Origin),
         raised: u64,
         membership: &Membership,
         cx: &Context,
     ) {
         let now = cx.now.mono_ns;
-        let srtt = membership.links().get(at).map_or(0, |l| l.tx().srtt_ns);
-        self.repairs.on_rows(at, subject, raised, srtt, now);
+        let srtt = membership
+            .links()
+            .get(link_id)
+            .map_or(0, |l| l.tx().srtt_ns);
+        self.repairs.on_rows(link_id, subject, raised, srtt, now);
     }
 
     /// Queues a peer's repair request as a job, or a "not kept" reply if the rows are not held.
     pub(crate) fn on_request(
         &mut self,
-        at: usize,
+        link_id: usize,
         request: &DigestRequest<'_>,
         membership: &Membership,
         cx: &mut Context,
     ) {
         cx.stats.requests_in += 1;
-        let DigestRequest {
-            scope,
-            parts_log2,
-            first,
-            sums,
-        } = *request;
+        let scope = request.scope;
         let limiter = cx.accept_scope(scope.limiter, scope.epoch, 0);
         let own = scope.origin.is_none_or(|o| o == cx.me);
         let origin = if own { None } else { scope.origin };
@@ -230,10 +230,10 @@ impl Repairer {
                 let idx = origin.and_then(|o| cx.cells.origins().find(o));
                 (own || idx.is_some()) && Self::digest_of(shelf, idx, cx).is_some()
             });
-        let Some(link) = membership.links().get(at) else {
+        let Some(link) = membership.links().get(link_id) else {
             return;
         };
-        let session = &mut self.sessions[at];
+        let session = &mut self.sessions[link_id];
         // A peer whose release cannot take an archive is told that there is none.
         if !kept || (origin.is_some_and(is_archive) && !link.takes_archives()) {
             if session.not_kept.len() < MAX_JOBS_PER_LINK {
@@ -249,16 +249,9 @@ impl Repairer {
             cx.stats.requests_refused += 1;
             return;
         }
-        session.jobs.push_back(Job {
-            limiter: limiter.unwrap_or(0),
-            epoch: scope.epoch,
-            origin,
-            parts_log2,
-            first,
-            sums: sums.collect(),
-            differ: None,
-            ids: Vec::new(),
-        });
+        session
+            .jobs
+            .push_back(Job::new(limiter.unwrap_or(0), origin, request));
     }
 
     /// The next (shelf, cell id, origin) to send for a job; `None` when the job is done.
@@ -273,11 +266,7 @@ impl Repairer {
             let mine = cx
                 .cells
                 .partition_sums(shelf, origin, job.parts_log2, job.first, n);
-            let differ = (job.first..).zip(mine.into_iter().zip(&job.sums));
-            let mut parts: Vec<u32> = differ
-                .filter(|(_, (m, t))| low_half(*m) != **t)
-                .map(|(p, _)| p)
-                .collect();
+            let mut parts = job.differing(mine);
             parts.reverse();
             job.differ = Some(parts);
         }
@@ -293,10 +282,10 @@ impl Repairer {
         }
     }
 
-    /// Cancels a repair for which the peer holds no rows. spec: rep-9
+    /// Cancels a repair for which the peer holds no rows.
     pub(crate) fn on_not_kept(
         &mut self,
-        at: usize,
+        link_id: usize,
         not_kept: &NotKept,
         membership: &Membership,
         cx: &mut Context,
@@ -307,19 +296,19 @@ impl Repairer {
             return;
         };
         let me = cx.me;
-        let peer = membership.links().get(at).and_then(|l| l.origin());
+        let peer = membership.links().get(link_id).and_then(|l| l.origin());
         let epoch = not_kept.scope.epoch;
         let named = not_kept.scope.origin;
         self.repairs
-            .cancel(at, (limiter, epoch, named.or(peer).unwrap_or(me)));
+            .cancel(link_id, (limiter, epoch, named.or(peer).unwrap_or(me)));
     }
 
     /// Requests all digests from every peer. After a clock step, rows that were rejected as too old
     /// or too new may count.
     pub(crate) fn request_all_digests(membership: &mut Membership, cx: &mut Context) {
         cx.due.invalidate();
-        for at in 0..membership.links().len() {
-            if let Some(link) = membership.link_mut(at).filter(|l| l.is_up()) {
+        for link_id in 0..membership.links().len() {
+            if let Some(link) = membership.link_mut(link_id).filter(|l| l.is_up()) {
                 link.ask_for_digests();
             }
         }
@@ -338,7 +327,7 @@ impl Repairer {
             .iter()
             .filter(|l| l.is_up() && !self.sessions[l.id()].asked)
             .min_by_key(|l| l.origin().map(|o| o.node));
-        if let Some(link) = next.map(Link::id).and_then(|at| membership.link_mut(at)) {
+        if let Some(link) = next.map(Link::id).and_then(|id| membership.link_mut(id)) {
             self.sessions[link.id()].asked = true;
             cx.due.invalidate();
             link.ask_for_digests();
@@ -362,8 +351,8 @@ mod tests {
             epoch: 0,
             origin: None,
         };
-        while let Some((at, event)) = membership.poll_event() {
-            repair.on_link_event(at, &event, false, &mut cx);
+        while let Some((link_id, event)) = membership.poll_event() {
+            repair.on_link_event(link_id, &event, false, &mut cx);
         }
         for rows in [0, 3] {
             repair.on_digest(
@@ -379,8 +368,8 @@ mod tests {
             assert_eq!(repair.is_idle(), rows == 0);
         }
         membership.link_down(0, &mut cx);
-        let (at, event) = membership.poll_event().unwrap();
-        repair.on_link_event(at, &event, false, &mut cx);
+        let (link_id, event) = membership.poll_event().unwrap();
+        repair.on_link_event(link_id, &event, false, &mut cx);
         assert!(repair.is_done_with(0));
     }
 }

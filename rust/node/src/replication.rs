@@ -11,7 +11,6 @@
 pub(crate) mod catch_up;
 pub(crate) mod deferred;
 pub(crate) mod emit;
-mod emitter;
 mod log;
 mod send;
 mod snapshot;
@@ -24,7 +23,7 @@ use crate::limits::Tunables;
 use crate::membership::{LinkEvent, Membership, set_for_link};
 use crate::replication::catch_up::CatchUp;
 use crate::replication::deferred::Deferred;
-use crate::replication::emitter::Emitter;
+use crate::replication::emit::Emitter;
 use crate::replication::log::DirtyLog;
 use crate::replication::stream::Stream;
 
@@ -56,11 +55,16 @@ impl Replication {
     /// The digest list follows once everything published before the link came up is acknowledged.
     /// However far a link is behind, building one frame scans at most 16,384 entries.
     // defines: rep-12
-    pub(crate) fn on_link_event(&mut self, at: usize, event: &LinkEvent, membership: &Membership) {
+    pub(crate) fn on_link_event(
+        &mut self,
+        link_id: usize,
+        event: &LinkEvent,
+        membership: &Membership,
+    ) {
         if let LinkEvent::Added | LinkEvent::Removed = event {
-            set_for_link(&mut self.streams, at, Stream::default());
+            set_for_link(&mut self.streams, link_id, Stream::default());
         }
-        let stream = &mut self.streams[at];
+        let stream = &mut self.streams[link_id];
         match event {
             // The peer may be a new process, which has none of what was acknowledged so far.
             LinkEvent::Proven { .. } | LinkEvent::Restarted => {
@@ -74,7 +78,7 @@ impl Replication {
                 stream.denial_cursor = 0;
                 let status = membership
                     .links()
-                    .get(at)
+                    .get(link_id)
                     .and_then(|link| link.status().peer());
                 stream
                     .snapshot
@@ -124,16 +128,16 @@ mod tests {
     fn a_lost_row_is_sent_again_on_its_link_only() {
         let (mut membership, mut cx) = connected(2);
         let (mut replication, mut forwarding) = (Replication::new(&cx.t), Forwarding::default());
-        while let Some((at, event)) = membership.poll_event() {
-            replication.on_link_event(at, &event, &membership);
+        while let Some((link_id, event)) = membership.poll_event() {
+            replication.on_link_event(link_id, &event, &membership);
         }
         let (shelf, id) = own_count(5, &mut cx);
         replication.queue(shelf, id, &mut forwarding, &mut cx);
         replication.publish_all(&mut forwarding, &mut cx);
         let mut send = |replication: &mut Replication| {
-            [0, 1].map(|at| {
+            [0, 1].map(|link_id| {
                 let mut plan = Plan::new(MAX_FRAME_BYTES, false);
-                replication.plan_log(at, &mut plan, &mut cx);
+                replication.plan_log(link_id, &mut plan, &mut cx);
                 plan.range
             })
         };

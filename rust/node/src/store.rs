@@ -42,7 +42,6 @@ mod reload;
 mod retained;
 mod shelf;
 mod usage;
-mod whole;
 
 use crate::api::LimiterSpec;
 use crate::limits::Tunables;
@@ -51,7 +50,7 @@ use crate::slot::Slot;
 use crate::store::origins::{NO_ORIGIN, OriginIdx, Origins};
 use archive::{Retired, Role};
 use evict::{Claim, Resource};
-use index::{DroppedPages, Index};
+use index::DroppedPages;
 use pool::Pool;
 use records::{CHAIN_END, CHAIN_MASK, Chunk};
 pub(crate) use records::{COLD, Cell, TOTAL_QUEUED, URGENT};
@@ -85,7 +84,7 @@ struct Gap {
 }
 
 /// The store. Shelves and cells are addressed by ids, which are reused after they are freed.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Cells {
     /// Indexed by shelf id.
     shelves: Vec<Option<Box<Shelf>>>,
@@ -104,7 +103,7 @@ pub(crate) struct Cells {
     cell_usage: Usage,
     chunk_usage: Usage,
     /// Where the next eviction takes its sample.
-    hand: u64,
+    sample_seed: u64,
     /// Cells evicted since [`Cells::take_evicted`] was last called.
     evicted: u64,
     /// Published own counts and remote counts on all shelves that have not been dropped.
@@ -137,32 +136,10 @@ pub(crate) struct Cells {
 impl Cells {
     pub(crate) fn new(t: &Tunables, limiters: &[LimiterSpec]) -> Cells {
         let mut cells = Cells {
-            shelves: Vec::new(),
-            free_shelves: Vec::new(),
-            by_epoch: BTreeMap::new(),
-            dropped: VecDeque::new(),
-            live: BTreeSet::new(),
-            ended: BTreeSet::new(),
             limiters: limiters.to_vec(),
             cell_usage: Usage::new(limiters.len()),
             chunk_usage: Usage::new(limiters.len()),
-            hand: 0,
-            evicted: 0,
-            counts: 0,
-            cells: Pool::new(0),
-            chunks: Pool::new(0),
-            origins: Origins::new(0),
-            retired: Retired::default(),
-            losses: BTreeMap::new(),
-            lost_epochs: BTreeSet::new(),
-            loss_marks: BTreeSet::new(),
-            given_up: BTreeMap::new(),
-            expired_ns: 0,
-            count: 0,
-            sums_left: 0,
-            max_shelves: 0,
-            spare_shelves: 0,
-            share: 0,
+            ..Cells::default()
         };
         cells.set_capacity(t);
         cells
@@ -197,12 +174,12 @@ impl Cells {
         self.by_epoch.get(&(limiter, epoch)).copied()
     }
 
-    pub(crate) fn shelf(&self, at: u32) -> Option<&Shelf> {
-        self.shelves.get(at as usize)?.as_deref()
+    pub(crate) fn shelf(&self, shelf_id: u32) -> Option<&Shelf> {
+        self.shelves.get(shelf_id as usize)?.as_deref()
     }
 
-    fn shelf_mut(&mut self, at: u32) -> Option<&mut Shelf> {
-        self.shelves.get_mut(at as usize)?.as_deref_mut()
+    fn shelf_mut(&mut self, shelf_id: u32) -> Option<&mut Shelf> {
+        self.shelves.get_mut(shelf_id as usize)?.as_deref_mut()
     }
 
     /// The epochs of a limiter with their shelves.
@@ -211,7 +188,7 @@ impl Cells {
         limiter: u16,
     ) -> impl DoubleEndedIterator<Item = (u64, u32)> + '_ {
         let shelves = self.by_epoch.range((limiter, 0)..=(limiter, u64::MAX));
-        shelves.map(|(&(_, epoch), &at)| (epoch, at))
+        shelves.map(|(&(_, epoch), &shelf_id)| (epoch, shelf_id))
     }
 
     /// The ids of a shelf's cells.
@@ -227,8 +204,8 @@ impl Cells {
     pub(crate) fn shelf_after(&self, after: Option<(u16, u64)>) -> Option<(u32, &Shelf)> {
         use std::ops::Bound::{Excluded, Unbounded};
         let low = after.map_or(Unbounded, Excluded);
-        let (_, at) = self.by_epoch.range((low, Unbounded)).next()?;
-        Some((*at, self.shelf(*at)?))
+        let (_, shelf_id) = self.by_epoch.range((low, Unbounded)).next()?;
+        Some((*shelf_id, self.shelf(*shelf_id)?))
     }
 
     /// The shelf of a limiter and epoch, which is created if necessary.
@@ -236,8 +213,8 @@ impl Cells {
     /// When all shelves are in use, an epoch that has ended is dropped first, and then an epoch of
     /// a limiter that is no longer configured.
     pub(crate) fn shelf_or_new(&mut self, limiter: u16, epoch: u64) -> Result<u32, Refused> {
-        if let Some(at) = self.shelf_at(limiter, epoch) {
-            return Ok(at);
+        if let Some(shelf_id) = self.shelf_at(limiter, epoch) {
+            return Ok(shelf_id);
         }
         let is_full = self.by_epoch.len() >= self.max_shelves as usize;
         if is_full && self.is_expendable(limiter, epoch) {
@@ -257,28 +234,20 @@ impl Cells {
             archive,
             own_role,
             epoch,
-            own_rows: 0,
-            own_sum: 0,
-            own_backoff: Backoff::default(),
-            origins: Vec::new(),
-            index: Index::new(),
-            lossy: false,
-            has_late_counts: false,
-            chunk_count: 0,
-            cell_count: 0,
+            ..Shelf::default()
         };
-        let at = match self.free_shelves.pop() {
-            Some(at) => at,
+        let shelf_id = match self.free_shelves.pop() {
+            Some(shelf_id) => shelf_id,
             None => {
                 self.shelves.push(None);
                 u32::try_from(self.shelves.len() - 1).map_err(|_| Refused::Shelves)?
             }
         };
-        self.shelves[at as usize] = Some(Box::new(shelf));
+        self.shelves[shelf_id as usize] = Some(Box::new(shelf));
         let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-        self.live.insert((end_ns, at));
-        self.by_epoch.insert((limiter, epoch), at);
-        Ok(at)
+        self.live.insert((end_ns, shelf_id));
+        self.by_epoch.insert((limiter, epoch), shelf_id);
+        Ok(shelf_id)
     }
 
     pub(crate) fn find(&self, shelf: u32, key: Key) -> Option<u32> {
@@ -334,7 +303,7 @@ impl Cells {
     /// The shelf of a cell; `None` when the cell is gone. Ids are reused, so code that keeps one
     /// across calls must look up its shelf again.
     pub(crate) fn shelf_of(&self, id: u32) -> Option<u32> {
-        Some(self.cell(id).shelf).filter(|at| self.shelf(*at).is_some())
+        Some(self.cell(id).shelf).filter(|shelf_id| self.shelf(*shelf_id).is_some())
     }
 
     pub(crate) fn cell(&self, id: u32) -> Cell {
@@ -397,10 +366,10 @@ impl Cells {
         count: u32,
     ) -> Result<u32, Refused> {
         let cell = self.cells.get(id);
-        let mut at = cell.chain & CHAIN_MASK;
+        let mut next = cell.chain & CHAIN_MASK;
         let mut gap = None;
-        while at != CHAIN_END {
-            let Some(chunk) = self.chunks.get_mut(at) else {
+        while next != CHAIN_END {
+            let Some(chunk) = self.chunks.get_mut(next) else {
                 break;
             };
             for slot in 0..2 {
@@ -414,10 +383,10 @@ impl Cells {
                     return Ok(count - old);
                 }
                 if chunk.origin[slot] == NO_ORIGIN && gap.is_none() {
-                    gap = Some(Gap { chunk: at, slot });
+                    gap = Some(Gap { chunk: next, slot });
                 }
             }
-            at = chunk.next;
+            next = chunk.next;
         }
         self.add_origin(shelf, id, gap, origin, count)?;
         self.account(shelf, origin, cell.key(), 0, count);
@@ -554,15 +523,15 @@ impl Cells {
 
     /// Calls `f` with each remote origin of a cell and its count.
     pub(crate) fn each_origin(&self, id: u32, f: &mut dyn FnMut(OriginIdx, u32)) {
-        let mut at = self.cells.get(id).chain & CHAIN_MASK;
-        while at != CHAIN_END {
-            let chunk = self.chunks.get(at);
+        let mut next = self.cells.get(id).chain & CHAIN_MASK;
+        while next != CHAIN_END {
+            let chunk = self.chunks.get(next);
             for slot in 0..2 {
                 if chunk.origin[slot] != NO_ORIGIN {
                     f(chunk.origin[slot], chunk.count[slot]);
                 }
             }
-            at = chunk.next;
+            next = chunk.next;
         }
     }
 

@@ -41,12 +41,13 @@ impl Forwarding {
 
     /// Encodes `rows`, stopping after about `most` packets, and returns how many rows it consumed.
     pub(super) fn encode(&mut self, rows: &[Update], most: usize, cx: &mut Context) -> usize {
-        let mut builder = Builder::new(cx.now.mono_ns);
+        let mut builder = Builder {
+            now_ns: cx.now.mono_ns,
+            ..Builder::default()
+        };
         let mut counts = Vec::new();
         let mut done = 0;
-        for run in rows
-            .chunk_by(|(shelf_a, id_a, _), (shelf_b, id_b, _)| shelf_a == shelf_b && id_a == id_b)
-        {
+        for run in rows.chunk_by(|a, b| a.shelf == b.shelf && a.cell == b.cell) {
             if builder.packets.len() >= most {
                 break;
             }
@@ -67,22 +68,24 @@ impl Forwarding {
         counts: &mut Vec<(OriginIdx, u32)>,
         cx: &Context,
     ) {
-        let (at, id, _) = run[0];
+        let Update {
+            shelf, cell: id, ..
+        } = run[0];
         // The id may have been reused on another shelf since the update was queued.
-        let Some(at) = cx.cells.shelf_of(id).filter(|held| *held == at) else {
+        if cx.cells.shelf_of(id) != Some(shelf) {
             return;
-        };
-        let Some(shelf) = cx.cells.shelf(at) else {
+        }
+        let Some(shelf) = cx.cells.shelf(shelf) else {
             return;
         };
         let Some(limiter) = cx.limiters.wire_name(shelf.limiter, shelf.epoch) else {
             return;
         };
         let cell = cx.cells.cell(id);
-        if run.iter().any(|(_, _, origin)| *origin != NO_ORIGIN) {
+        if run.iter().any(|update| update.origin != NO_ORIGIN) {
             cx.cells.counts_of(id, counts);
         }
-        for (_, _, origin) in run {
+        for Update { origin, .. } in run {
             let (name, count) = if *origin == NO_ORIGIN {
                 (None, cell.emitted)
             } else {
@@ -103,6 +106,7 @@ impl Forwarding {
 }
 
 /// Fills packets with rows, section by section. spec: dis-3
+#[derive(Default)]
 struct Builder {
     /// The packets that are complete.
     packets: Vec<Packet>,
@@ -114,28 +118,13 @@ struct Builder {
     scope: (u64, u64),
     origins: Vec<Origin>,
     rows: Vec<SpreadRow>,
-    most: usize,
+    section_bytes: usize,
     /// For the statistics: all rows added, and those of other origins.
     rows_all: u64,
     foreign: u64,
 }
 
 impl Builder {
-    fn new(now_ns: u64) -> Builder {
-        Builder {
-            packets: Vec::new(),
-            now_ns,
-            bytes: Vec::new(),
-            sections: 0,
-            scope: (0, 0),
-            origins: Vec::new(),
-            rows: Vec::new(),
-            most: 0,
-            rows_all: 0,
-            foreign: 0,
-        }
-    }
-
     /// Adds a row. `name` is its origin, or `None` for this member.
     fn push(&mut self, scope: (u64, u64), key: gabion_rule::Key, name: Option<Origin>, count: u32) {
         if self.rows.is_empty() || self.scope != scope || self.origins.len() >= ORIGINS_MAX {
@@ -143,12 +132,14 @@ impl Builder {
             self.scope = scope;
         }
         let cost = self.cost(key, name, count);
-        if self.bytes.len() + self.most + cost > PACKET_BYTES || self.sections >= SECTIONS_MAX {
+        if self.bytes.len() + self.section_bytes + cost > PACKET_BYTES
+            || self.sections >= SECTIONS_MAX
+        {
             self.close_packet();
             self.scope = scope;
         }
         // The cost is computed again, since a new packet repeats the section head, key and origin.
-        self.most += self.cost(key, name, count);
+        self.section_bytes += self.cost(key, name, count);
         let origin = match name {
             Some(name) => self.intern(name),
             None => 0,
@@ -200,7 +191,7 @@ impl Builder {
         }
         self.rows.clear();
         self.origins.clear();
-        self.most = 0;
+        self.section_bytes = 0;
     }
 
     fn close_packet(&mut self) {
@@ -232,7 +223,7 @@ mod tests {
             (x >> 33) % n
         };
         for round in 0..200 {
-            let mut builder = Builder::new(0);
+            let mut builder = Builder::default();
             let mut rows = Vec::new();
             for i in 0..draw(2_000) {
                 let node = draw(1 + round) + 1;

@@ -36,8 +36,6 @@
 // defines: exa-13
 
 mod deadlines;
-mod replies;
-mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,11 +43,10 @@ use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
 use gabion_admit::{Reading, Verdict};
 use gabion_wire::Message;
 
-use super::ask_id::Tag;
+use super::ask_id::{self, Tag};
 use super::{Outgoing, Step, Times, gauges, send};
 use crate::limits::{MS, SECOND};
-pub(super) use replies::Reply;
-pub(super) use witnesses::OF_ASKER;
+pub(super) use deadlines::OF_ASKER;
 
 /// The most requests that one member parks, and the most grants that it holds.
 pub const PARKED_MAX: usize = 1 << 16;
@@ -64,6 +61,16 @@ const NEXT_CLAIM_NS: u64 = 2 * MS;
 
 /// A request's ticket (the number that its adapter gave it), and the index of one of its claims.
 type ClaimId = (u64, usize);
+
+/// What an owner has said about an ask.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Reply {
+    /// Grants and slots exhaust the limit.
+    Full,
+    /// The ask waits for quota, for at least this many nanoseconds.
+    Expected(u64),
+    Ruled(Ruling),
+}
 
 /// A parked request.
 #[derive(Clone, Debug, Hash)]
@@ -153,6 +160,13 @@ impl Request {
     /// The ruling that a claim has brought from its queue.
     fn turn(&self, index: usize) -> Option<Ruling> {
         *self.turns.get(index)?
+    }
+
+    /// Moves its deadline, and its entry in [`Asker::deadlines`].
+    fn set_deadline(&mut self, ticket: u64, due_ns: u64, deadlines: &mut BTreeSet<(u64, u64)>) {
+        deadlines.remove(&(self.deadline_ns, ticket));
+        self.deadline_ns = due_ns;
+        deadlines.insert((due_ns, ticket));
     }
 
     /// The time beyond which no deadline is put off.
@@ -305,21 +319,21 @@ impl Asker {
         let index = request.rulings.len();
         let times = step.times;
         let last_ns = request.last_ns(times);
-        let rest = match request.rulings.last() {
-            Some(Ruling::Denied(_)) => Some(Ruling::Unasked),
-            _ if times.mono_ns >= last_ns => Some(Ruling::Local(Lapse::Timeout)),
-            _ => (index == request.claims.len()).then_some(Ruling::Unasked),
-        };
-        if let Some(rest) = rest {
+        let is_denied = matches!(request.rulings.last(), Some(Ruling::Denied(_)));
+        if is_denied || index == request.claims.len() {
             self.give_back(ticket, index, step);
-            return self.finish(ticket, rest);
+            return self.finish(ticket, Ruling::Unasked);
         }
-        self.deadlines.remove(&(request.deadline_ns, ticket));
+        if times.mono_ns >= last_ns {
+            // The claims that are still open are decided from local counts.
+            self.give_back(ticket, index, step);
+            return self.finish(ticket, Ruling::Local(Lapse::Timeout));
+        }
         let wait_ns = times.timeout.for_claims(index + 1, times.round_trip_ns);
         // Even if earlier claims have used up the wait, this one gets time for its answer.
         let least_ns = times.mono_ns + 4 * times.round_trip_ns + NEXT_CLAIM_NS;
-        request.deadline_ns = (request.started_ns + wait_ns).max(least_ns).min(last_ns);
-        self.deadlines.insert((request.deadline_ns, ticket));
+        let deadline_ns = (request.started_ns + wait_ns).max(least_ns).min(last_ns);
+        request.set_deadline(ticket, deadline_ns, &mut self.deadlines);
         if request.asked <= index {
             request.asked = index + 1;
             let claim = request.claims[index];
@@ -342,8 +356,8 @@ impl Asker {
     }
 
     /// Handles an owner's ruling on any claim of a request.
-    fn on_ruling(&mut self, at: ClaimId, ruling: Ruling, step: &mut Step<'_>) {
-        let (ticket, index) = at;
+    fn on_ruling(&mut self, claim_id: ClaimId, ruling: Ruling, step: &mut Step<'_>) {
+        let (ticket, index) = claim_id;
         match self.parked.get_mut(&ticket) {
             Some(request) if index > request.rulings.len() => {
                 request.early.insert(index, ruling);
@@ -353,8 +367,8 @@ impl Asker {
     }
 
     /// Handles an owner's report that grants exhaust the limit of a claim.
-    fn on_full(&mut self, at: ClaimId, step: &mut Step<'_>) {
-        let (ticket, index) = at;
+    fn on_full(&mut self, claim_id: ClaimId, step: &mut Step<'_>) {
+        let (ticket, index) = claim_id;
         let Some(request) = self.parked.get_mut(&ticket) else {
             return;
         };
@@ -363,31 +377,109 @@ impl Asker {
             self.full.insert(ticket);
             // The deadline was put off only until the slots' holders answered, as they now have.
             if request.is_for_slot() && request.is_extended {
-                self.deadlines.remove(&(request.deadline_ns, ticket));
-                request.deadline_ns = step.times.mono_ns;
-                self.deadlines.insert((request.deadline_ns, ticket));
+                request.set_deadline(ticket, step.times.mono_ns, &mut self.deadlines);
             }
         }
         // A request that waits must hold no later grant, or it could be part of a cycle.
         self.give_back(ticket, current + 1, step);
     }
 
+    /// Handles a message for the asking side. If it is a reply to an ask, returns it with the
+    /// request's ticket, for the queues.
+    pub(super) fn handle(
+        &mut self,
+        from: u64,
+        message: Message,
+        step: &mut Step<'_>,
+    ) -> Option<(u64, Reply)> {
+        match message {
+            Message::Ended(id) => {
+                self.on_ended(id, step);
+                None
+            }
+            Message::Confirm {
+                token: token @ OF_ASKER..,
+                is_reply: true,
+                ..
+            } => {
+                self.on_witness(from, token);
+                None
+            }
+            Message::Full(id) => {
+                let (claim_id @ (ticket, _), ask) = self.awaiting(id, from)?;
+                ask.is_full = true;
+                self.on_full(claim_id, step);
+                Some((ticket, Reply::Full))
+            }
+            Message::Answer {
+                id,
+                used,
+                reset_ns,
+                wait_ns,
+            } => {
+                if let Some(id) = ask_id::estimated(id) {
+                    let ((ticket, _), ask) = self.awaiting(id, from)?;
+                    ask.is_full = true;
+                    return Some((ticket, Reply::Expected(wait_ns)));
+                }
+                let (claim_id @ (ticket, _), ask) = self.awaiting(id, from)?;
+                let reading = reading(&ask.claim, used, reset_ns);
+                // On the wire, a denial is an answer with a time to wait.
+                let ruling = if wait_ns == 0 {
+                    ask.is_granted = true;
+                    Ruling::Granted(reading)
+                } else {
+                    self.take(claim_id);
+                    Ruling::Denied(Verdict::denied(reading, wait_ns))
+                };
+                self.on_ruling(claim_id, ruling, step);
+                Some((ticket, Reply::Ruled(ruling)))
+            }
+            _ => None,
+        }
+    }
+
+    /// The ask with this id, if it still waits for that owner.
+    fn awaiting(&mut self, id: u64, owner: u64) -> Option<(ClaimId, &mut Ask)> {
+        let claim_id = *self.by_id.get(&id)?;
+        let ask = self.asks.get_mut(&claim_id)?;
+        (!ask.is_granted && ask.owner == Some(owner)).then_some((claim_id, ask))
+    }
+
+    /// Handles the owner's notice that another member's report has ended a grant of this member.
+    /// spec: exa-10
+    fn on_ended(&mut self, id: u64, step: &mut Step<'_>) {
+        let Some(&claim_id) = self.by_id.get(&id) else {
+            if let Some(&counter) = self.withdrawn.get(&id) {
+                // The grant had ended anyway, so the report must end another.
+                self.report(counter, Ending::Unused, step);
+            }
+            return;
+        };
+        match self.asks.get_mut(&claim_id) {
+            Some(ask) if !ask.is_running => ask.reports = ask.reports.saturating_add(1),
+            _ => {
+                self.withdraw(claim_id, Ending::Unused, step);
+            }
+        }
+    }
+
     /// Asks for a claim. One that waits in a queue has a tag.
     pub(super) fn send_ask(
         &mut self,
-        at: ClaimId,
+        claim_id: ClaimId,
         claim: Claim,
         tag: Option<Tag>,
         step: &mut Step<'_>,
     ) {
         let id = self.new_id(tag);
-        self.open(at, id, claim, false, step);
+        self.open(claim_id, id, claim, false, step);
     }
 
     /// Registers a claim that is granted already, so that its owner counts it.
-    pub(super) fn register(&mut self, at: ClaimId, claim: Claim, step: &mut Step<'_>) {
+    pub(super) fn register(&mut self, claim_id: ClaimId, claim: Claim, step: &mut Step<'_>) {
         let id = self.new_id(None);
-        self.open(at, id, claim, true, step);
+        self.open(claim_id, id, claim, true, step);
     }
 
     /// Each attempt has its own id, so that an earlier owner's answer is not taken for this one's.
@@ -397,7 +489,14 @@ impl Asker {
     }
 
     /// Records an ask or a held grant, and sends it to the owner if there is one.
-    fn open(&mut self, at: ClaimId, id: u64, claim: Claim, is_granted: bool, step: &mut Step<'_>) {
+    fn open(
+        &mut self,
+        claim_id: ClaimId,
+        id: u64,
+        claim: Claim,
+        is_granted: bool,
+        step: &mut Step<'_>,
+    ) {
         let to = step.judge(&claim);
         let ask = Ask {
             id,
@@ -417,10 +516,10 @@ impl Asker {
         if let Some(to) = to {
             send(step.out, to, ask.message());
         }
-        let (ticket, _) = at;
+        let (ticket, _) = claim_id;
         self.full.remove(&ticket);
-        self.by_id.insert(ask.id, at);
-        self.asks.insert(at, ask);
+        self.by_id.insert(ask.id, claim_id);
+        self.asks.insert(claim_id, ask);
     }
 
     /// Hands out a request's rulings, with `rest` for the claims that have none.
@@ -450,22 +549,25 @@ impl Asker {
 
     /// Ends a claim, and abandons its request if that is still parked. The grant of a running
     /// request is kept until its report, unless a report has ended it already.
-    pub(super) fn end(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) {
-        let (ticket, _) = at;
+    pub(super) fn end(&mut self, claim_id: ClaimId, how: Ending, step: &mut Step<'_>) {
+        let (ticket, _) = claim_id;
         self.unpark(ticket);
-        let is_running = how == Ending::Running;
-        let granted = self.asks.get_mut(&at).filter(|ask| ask.is_granted);
-        if let Some(ask) = granted.filter(|ask| is_running && ask.reports == 0) {
+        if how == Ending::Running
+            && let Some(ask) = self.asks.get_mut(&claim_id)
+            && ask.is_granted
+            && ask.reports == 0
+        {
             ask.is_running = true;
-            self.expiries.insert((step.times.mono_ns + REPORT_NS, at));
+            self.expiries
+                .insert((step.times.mono_ns + REPORT_NS, claim_id));
         } else {
-            self.close(at, how, step);
+            self.close(claim_id, how, step);
         }
     }
 
     /// Withdraws an ask, and passes on the reports that ended its grant early.
-    fn close(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) {
-        if let Some(ask) = self.withdraw(at, how, step) {
+    fn close(&mut self, claim_id: ClaimId, how: Ending, step: &mut Step<'_>) {
+        if let Some(ask) = self.withdraw(claim_id, how, step) {
             // Each report was meant for some running request. If this request runs, its own report
             // will end another grant, so one early report is settled. The rest are passed on.
             let kept = if how == Ending::Running { 1 } else { 0 };
@@ -484,33 +586,33 @@ impl Asker {
             return send(step.out, owner, message);
         }
         let mut running = self.asks.iter().filter(|(_, ask)| ask.is_running);
-        if let Some((&at, _)) = running.find(|(_, ask)| ask.claim.counter == counter) {
-            self.withdraw(at, how, step);
+        if let Some((&claim_id, _)) = running.find(|(_, ask)| ask.claim.counter == counter) {
+            self.withdraw(claim_id, how, step);
         }
     }
 
     /// See [`super::Ownership::run`].
-    pub(super) fn run(&mut self, at: ClaimId, claim: Claim, step: &mut Step<'_>) {
-        let (ticket, _) = at;
+    pub(super) fn run(&mut self, claim_id: ClaimId, claim: Claim, step: &mut Step<'_>) {
+        let (ticket, _) = claim_id;
         self.unpark(ticket);
-        if !self.asks.get(&at).is_some_and(|ask| ask.is_granted) {
-            self.withdraw(at, Ending::Unused, step);
+        if !self.asks.get(&claim_id).is_some_and(|ask| ask.is_granted) {
+            self.withdraw(claim_id, Ending::Unused, step);
             if self.is_overloaded() {
-                return self.reported.push(at);
+                return self.reported.push(claim_id);
             }
-            self.register(at, claim, step);
+            self.register(claim_id, claim, step);
         }
-        if let Some(ask) = self.asks.get_mut(&at) {
+        if let Some(ask) = self.asks.get_mut(&claim_id) {
             ask.is_watched = true;
         }
-        self.end(at, Ending::Running, step);
+        self.end(claim_id, Ending::Running, step);
     }
 
     /// Forgets an ask, without telling its owner.
-    fn take(&mut self, at: ClaimId) -> Option<Ask> {
-        let ask = self.asks.remove(&at)?;
+    fn take(&mut self, claim_id: ClaimId) -> Option<Ask> {
+        let ask = self.asks.remove(&claim_id)?;
         if ask.is_watched {
-            self.reported.push(at);
+            self.reported.push(claim_id);
         }
         self.by_id.remove(&ask.id);
         Some(ask)
@@ -519,11 +621,11 @@ impl Asker {
     /// Ends an ask at every member that knows of it.
     pub(super) fn withdraw(
         &mut self,
-        at: ClaimId,
+        claim_id: ClaimId,
         how: Ending,
         step: &mut Step<'_>,
     ) -> Option<Ask> {
-        let ask = self.take(at)?;
+        let ask = self.take(claim_id)?;
         if ask.claim.hold == Hold::Report {
             self.withdrawn.insert(ask.id, ask.claim.counter);
             if self.withdrawn.len() > WITHDRAWN_MAX {
@@ -565,10 +667,10 @@ impl Asker {
     pub(super) fn follow_owners(&mut self, step: &mut Step<'_>) {
         self.changed_ns = step.times.mono_ns;
         let mut moved = Vec::new();
-        for (at, ask) in &mut self.asks {
+        for (claim_id, ask) in &mut self.asks {
             match step.judge(&ask.claim) {
                 owner if owner == ask.owner => {}
-                _ if !ask.is_granted => moved.push((*at, ask.claim, Tag::of(ask.id))),
+                _ if !ask.is_granted => moved.push((*claim_id, ask.claim, Tag::of(ask.id))),
                 Some(heir) if !ask.heirs.contains(&heir) => {
                     ask.heirs.push(heir);
                     send(step.out, heir, ask.message());
@@ -576,9 +678,9 @@ impl Asker {
                 _ => {}
             }
         }
-        for (at, claim, tag) in moved {
-            self.withdraw(at, Ending::Unused, step);
-            self.send_ask(at, claim, tag, step);
+        for (claim_id, claim, tag) in moved {
+            self.withdraw(claim_id, Ending::Unused, step);
+            self.send_ask(claim_id, claim, tag, step);
         }
     }
 
@@ -587,8 +689,8 @@ impl Asker {
     }
 
     /// Whether an owner has reported the limit of this ask as full.
-    pub(super) fn is_full(&self, at: ClaimId) -> bool {
-        self.asks.get(&at).is_some_and(|ask| ask.is_full)
+    pub(super) fn is_full(&self, claim_id: ClaimId) -> bool {
+        self.asks.get(&claim_id).is_some_and(|ask| ask.is_full)
     }
 
     /// Whether every ask is that of a request in a queue, and has been told to wait.

@@ -118,14 +118,12 @@ impl Gauges {
     }
 
     /// Marks the gauges of these members as stale.
-    pub(super) fn doubt(&mut self, is_gone: impl Fn(u64) -> bool) {
-        for (&(_, member), gauge) in self
-            .all
-            .iter_mut()
-            .filter(|((_, member), _)| is_gone(*member))
-        {
-            gauge.is_stale = true;
-            self.stale.entry(member).or_default();
+    pub(super) fn mark_stale(&mut self, is_gone: impl Fn(u64) -> bool) {
+        for (&(_, member), gauge) in &mut self.all {
+            if is_gone(member) {
+                gauge.is_stale = true;
+                self.stale.entry(member).or_default();
+            }
         }
     }
 
@@ -151,7 +149,7 @@ impl Gauges {
     ) {
         match event {
             Event::Opened(to) => self.send_all(to, books, out),
-            Event::Closed(member) => self.doubt(|other| other == member),
+            Event::Closed(member) => self.mark_stale(|other| other == member),
             // The peer has reloaded, and may have its first rule with slots.
             Event::Message(from, Message::Greeted) if roster.has_greeted(from) => {
                 self.send_all(from, books, out)
@@ -205,8 +203,8 @@ impl Gauges {
             }
         }
         for member in due {
-            let own = self.all.iter().filter(|((_, holder), _)| *holder == member);
-            let stale = own.filter(|(_, gauge)| gauge.is_stale);
+            let held = self.all.iter().filter(|((_, holder), _)| *holder == member);
+            let stale = held.filter(|(_, gauge)| gauge.is_stale);
             let weight = stale.map(|(_, gauge)| u64::from(gauge.weight)).sum();
             if weight > 0 {
                 self.forgotten.push((member, weight));

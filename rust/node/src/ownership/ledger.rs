@@ -136,16 +136,19 @@ impl Ledger {
                 let account = self.accounts.get(&counter);
                 let grant = account.zip(id).and_then(|(a, id)| a.grants.get(&id));
                 // The hits of an inherited grant are not added here; they arrive as counts.
-                let own = grant.filter(|grant| charged && !grant.is_inherited);
+                let charged_grant = grant.filter(|grant| charged && !grant.is_inherited);
                 let settled = Settled {
                     member: from,
-                    hits: own.map_or(0, |grant| if cost > 0 { cost } else { grant.claim.hits }),
+                    hits: charged_grant
+                        .map_or(0, |grant| if cost > 0 { cost } else { grant.claim.hits }),
                     at_ns,
                     counts,
                 };
                 step.books.settle(counter, settled);
                 let Some(id) = id else { return };
-                if let (Some(account), 1..) = (self.accounts.get_mut(&counter), cost) {
+                if cost > 0
+                    && let Some(account) = self.accounts.get_mut(&counter)
+                {
                     account.correct_turn(id, cost);
                 }
                 self.remove(counter, id, step.books);
@@ -169,11 +172,11 @@ impl Ledger {
     /// Has the asks for the slots with this id evaluated again.
     pub(super) fn wake(&mut self, id: u64) {
         let counters = (id, (0, Key::new(0, 0)))..;
-        let own = self
+        let sleeping = self
             .asleep
             .range(counters)
             .take_while(|(slot, _)| *slot == id);
-        for (slot, counter) in Vec::from_iter(own.copied()) {
+        for (slot, counter) in Vec::from_iter(sleeping.copied()) {
             self.asleep.remove(&(slot, counter));
             self.asked.insert(counter);
         }
@@ -259,11 +262,11 @@ impl Ledger {
     pub(super) fn forget(&mut self, member: u64, step: &mut Step<'_>) {
         let mut found = Vec::new();
         for account in self.accounts.values() {
-            let own = (member, 0)..(member, ORPHAN);
-            for (id, grant) in account.grants.range(own.clone()) {
+            let ids = (member, 0)..(member, ORPHAN);
+            for (id, grant) in account.grants.range(ids.clone()) {
                 found.push((*id, grant.claim, grant.claim.hold.outlasts_decision()));
             }
-            for (id, ask) in account.asks.range(own) {
+            for (id, ask) in account.asks.range(ids) {
                 found.push((*id, ask.claim, false));
             }
         }
@@ -284,17 +287,15 @@ impl Ledger {
     pub(super) fn answer(&mut self, step: &mut Step<'_>) {
         let now_ns = step.times.mono_ns;
         let mut pinged = BTreeSet::new();
-        while let Some(&(until_ns, counter, id)) = self.orphans.first() {
-            if until_ns > now_ns {
-                break;
-            }
+        while let Some(&(until_ns, counter, id)) = self.orphans.first()
+            && until_ns <= now_ns
+        {
             self.orphans.pop_first();
             self.remove(counter, id, step.books);
         }
-        while let Some(&(due_ns, counter)) = self.alarms.first() {
-            if due_ns > now_ns {
-                break;
-            }
+        while let Some(&(due_ns, counter)) = self.alarms.first()
+            && due_ns <= now_ns
+        {
             self.alarms.pop_first();
             self.wake(slot_id(counter));
         }
@@ -349,7 +350,7 @@ impl Ledger {
             return false;
         };
         let id = slot_id(counter);
-        let own = step.books.own_slots(id);
+        let own_slots = step.books.own_slots(id);
         let records = account.len();
         let next = account.answer(step);
         self.records -= records - account.len();
@@ -362,7 +363,7 @@ impl Ledger {
         let may_sleep = match next {
             Next::Soon => false,
             // A slot that was freed before the watch began would go unnoticed.
-            Next::Slot => step.books.watch(id) && step.books.own_slots(id) == own,
+            Next::Slot => step.books.watch(id) && step.books.own_slots(id) == own_slots,
             Next::After(wait_ns) => {
                 self.alarms.remove(&(account.alarm_ns, counter));
                 account.alarm_ns = step.times.mono_ns + wait_ns.clamp(1, SLEEP_MAX_NS);

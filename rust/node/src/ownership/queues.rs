@@ -118,7 +118,7 @@ impl Queues {
     }
 
     /// How many waiters of each lane ask. An owner that shares quota must see them all, since a new
-    /// window serves many at once. Slots come free one by one. spec: que-2
+    /// window serves many at once. Slots come free one by one.
     fn front(&self, id: LineId, now_ns: u64) -> Option<usize> {
         let line = self.lines.get(&id)?;
         let (_, limit) = id;
@@ -151,8 +151,8 @@ impl Queuer<'_, '_> {
 
     /// Puts a request into the next line in which it has no turn, or else hands it to the asker.
     fn proceed(&mut self, mut waiter: Waiter) {
-        if let Some(at) = waiter.next_need() {
-            waiter.at = at;
+        if let Some(index) = waiter.next_need() {
+            waiter.current = index;
             return self.enter(waiter);
         }
         for need in &mut waiter.needs {
@@ -202,7 +202,8 @@ impl Queuer<'_, '_> {
         if is_contended {
             self.begin_wait(ticket);
         } else if is_returning {
-            // Others that come back with it must not ask in the order of their return.
+            // The request has waited before, so the key is taken to be full. Others that come back
+            // with it must not ask in the order of their return.
             self.contend(ticket);
         } else {
             self.queues.rearm(ticket);
@@ -210,7 +211,6 @@ impl Queuer<'_, '_> {
     }
 
     /// Returns whether a request can join its line, if necessary in the place of another waiter.
-    /// spec: que-4
     fn make_room(&mut self, waiter: &Waiter, is_crowded: bool) -> bool {
         let id @ (counter, limit) = waiter.line();
         let is_key_full = self.queues.len_of_key(counter) >= OF_KEY_MAX;
@@ -292,8 +292,8 @@ impl Queuer<'_, '_> {
             let Some(front) = self.queues.front(id, self.step.times.mono_ns) else {
                 continue;
             };
-            while let Some((ticket, step)) = self.next_move(id, front) {
-                self.make_move(ticket, step);
+            while let Some((ticket, next)) = self.next_move(id, front) {
+                self.make_move(ticket, next);
             }
         }
     }
@@ -302,24 +302,24 @@ impl Queuer<'_, '_> {
         self.queues.lines.get_mut(&id)?.next_move(front)
     }
 
-    fn make_move(&mut self, ticket: u64, step: Move) {
+    fn make_move(&mut self, ticket: u64, next: Move) {
         let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
             return;
         };
-        let at = (ticket, waiter.at);
-        if step == Move::Withdraw {
+        let claim_id = (ticket, waiter.current);
+        if next == Move::Withdraw {
             waiter.turn_ns = NEVER;
             waiter.early_grant = None;
-            self.asker.withdraw(at, Ending::Unused, self.step);
+            self.asker.withdraw(claim_id, Ending::Unused, self.step);
         } else {
             let times = self.step.times;
             waiter.turn_ns = times.mono_ns + times.timeout.max_ns;
             let tag = Tag {
                 tenant: waiter.position().tenant,
-                is_first: step == Move::AskFirst,
+                is_first: next == Move::AskFirst,
             };
             self.asker
-                .send_ask(at, waiter.need().claim, Some(tag), self.step);
+                .send_ask(claim_id, waiter.need().claim, Some(tag), self.step);
         }
         self.queues.rearm(ticket);
     }
@@ -361,7 +361,7 @@ impl Queuer<'_, '_> {
     fn dismiss(&mut self, mut waiter: Waiter, ruling: Ruling) {
         self.withdraw_all(&mut waiter);
         let mut rulings = vec![Ruling::Unasked; waiter.needs.len()];
-        rulings[waiter.at] = ruling;
+        rulings[waiter.current] = ruling;
         self.asker.rule(waiter.ticket, rulings);
     }
 

@@ -61,6 +61,7 @@ pub(crate) struct Roster {
     /// The rules that a reload has added, until every peer has answered. spec: exa-18
     joining: BTreeSet<u64>,
     peers: BTreeMap<u64, Peer>,
+    /// Whether this member has its peers' counts, and is not leaving.
     is_ready: bool,
     /// Whether some peer's channel is not open yet.
     is_opening: bool,

@@ -13,7 +13,7 @@ use super::{Merged, Name, Registers};
 use crate::limits::MAX_MANUAL;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct ByHand {
+pub(super) struct ManualEntries {
     /// Each with its log position.
     entries: BTreeMap<manual::Name, (ManualEntry, u64)>,
     /// The same entries, ordered by [`end_of`], to find the first to evict.
@@ -79,7 +79,7 @@ impl Registers {
     }
 
     pub(crate) fn expire_manual(&mut self, now_ms: u64) {
-        let ByHand { entries, by_end } = &mut self.manual;
+        let ManualEntries { entries, by_end } = &mut self.manual;
         let expired = entries.extract_if(.., |_, (entry, _)| entry.until_ms <= now_ms);
         for (_, (entry, pos)) in expired {
             by_end.remove(&end_of(&entry.manual));
@@ -125,7 +125,7 @@ mod tests {
             assert_eq!(merge(number, 3_600), Merged::Newer);
         }
         assert_eq!(merge(2 * MAX_MANUAL, 3_600), Merged::Refused);
-        let kept = registers.manual_after(0).map(|own| own.manual.key.a);
+        let kept = registers.manual_after(0).map(|entry| entry.manual.key.a);
         assert!(kept.eq(MAX_MANUAL as u64..2 * MAX_MANUAL as u64));
     }
 }

@@ -1,10 +1,9 @@
 //! The bounded set of tombstones: key resets, bans, retired origins and retained limiters.
 //!
 //! Counts only rise, so whatever cancels or moves them is replicated as a separate record, a
-//! tombstone. A higher reset of the same key and epoch replaces the lower one (spec: ord-12).
-//!
-//! A later expiry replaces an earlier one of the same limiter, and retired ranges that touch are
-//! joined.
+//! tombstone. A higher reset of the same key and epoch replaces the lower one, a later expiry
+//! replaces an earlier one of the same limiter, and retired ranges that touch are joined.
+//! spec: ord-12
 //!
 //! Tombstones replicate as registers, with or without authentication, until their epochs end. A
 //! member drops them a minute later, in case its clock is wrong. It neither sends nor saves them in
@@ -69,7 +68,7 @@ impl Entry {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Tombstones {
     entries: BTreeMap<Tombstone, Entry>,
     /// The most key resets, and the most retirements of origins.
@@ -97,12 +96,8 @@ fn first_reset(key: Key, limiter: u64, epoch: u64) -> Tombstone {
 impl Tombstones {
     pub(super) fn new(max: usize) -> Self {
         Tombstones {
-            entries: BTreeMap::new(),
             max,
-            resets: 0,
-            bans: 0,
-            ranges: Ranges::default(),
-            limiters: BTreeMap::new(),
+            ..Tombstones::default()
         }
     }
 

@@ -82,14 +82,14 @@ impl Repairer {
     ) {
         let Some(mut list) = session.list else { return };
         while out.len() < most {
-            let Some((at, shelf)) = cx.cells.shelf_after(list.after) else {
+            let Some((shelf_id, shelf)) = cx.cells.shelf_after(list.after) else {
                 session.list = None;
                 return;
             };
             let name = (shelf.limiter, shelf.epoch);
             if cx.is_lasting(shelf.limiter, shelf.epoch) {
                 if list.origins == 0 {
-                    out.extend(Self::digest_of(at, None, cx));
+                    out.extend(Self::digest_of(shelf_id, None, cx));
                     list.origins = 1;
                 }
                 while out.len() < most {
@@ -104,7 +104,7 @@ impl Repairer {
                             || link.relays(o)
                             || (list.foreign && Self::has_departed(o, membership, cx))
                     }) {
-                        out.extend(Self::digest_of(at, Some(sum.origin), cx));
+                        out.extend(Self::digest_of(shelf_id, Some(sum.origin), cx));
                     }
                 }
                 // The frame is full, and the next one continues on this shelf.
@@ -121,13 +121,13 @@ impl Repairer {
     /// The next own digest in a link's keepalive rotation.
     pub(super) fn rotate_digest(session: &mut Session, cx: &Context) -> Option<Digest> {
         for _ in 0..FOREIGN_STEPS {
-            let Some((at, shelf)) = cx.cells.shelf_after(session.rotate) else {
+            let Some((shelf_id, shelf)) = cx.cells.shelf_after(session.rotate) else {
                 session.rotate = None;
                 return None;
             };
             session.rotate = Some((shelf.limiter, shelf.epoch));
             if cx.is_lasting(shelf.limiter, shelf.epoch)
-                && let Some(digest) = Self::digest_of(at, None, cx)
+                && let Some(digest) = Self::digest_of(shelf_id, None, cx)
             {
                 return Some(digest);
             }
@@ -140,17 +140,17 @@ impl Repairer {
     fn next_departed_digest(&mut self, membership: &Membership, cx: &Context) -> Option<Digest> {
         let now = cx.now.mono_ns;
         for _ in 0..FOREIGN_STEPS {
-            let (after, i) = self.announcer.cursor;
-            let Some((at, shelf)) = cx.cells.shelf_after(after) else {
-                self.announcer.cursor = (None, 0);
+            let index = std::mem::take(&mut self.announcer.next_origin);
+            let Some((shelf_id, shelf)) = cx.cells.shelf_after(self.announcer.after) else {
+                self.announcer.after = None;
                 return None;
             };
-            let Some(sum) = shelf.origins.get(i).copied() else {
-                self.announcer.cursor = (Some((shelf.limiter, shelf.epoch)), 0);
+            let Some(sum) = shelf.origins.get(index).copied() else {
+                self.announcer.after = Some((shelf.limiter, shelf.epoch));
                 continue;
             };
             let lasting = cx.is_lasting(shelf.limiter, shelf.epoch);
-            self.announcer.cursor = (after, i + 1);
+            self.announcer.next_origin = index + 1;
             let served =
                 now < sum.served_at_ns + SERVED_FOR_NS && Self::still_serves(&sum, membership);
             let gone = cx
@@ -161,7 +161,7 @@ impl Repairer {
             if lasting
                 && gone
                 && !served
-                && let Some(digest) = Self::digest_of(at, Some(sum.origin), cx)
+                && let Some(digest) = Self::digest_of(shelf_id, Some(sum.origin), cx)
             {
                 return Some(digest);
             }
@@ -179,13 +179,11 @@ impl Repairer {
         let now = cx.now.mono_ns;
         if now >= self.announcer.until_ns {
             // With forwarding, whole digests cover the departed origins.
-            let active = forwarding.is_active(); // spec: dis-10
-            let digest = if active {
+            self.announcer.digest = if forwarding.is_active() {
                 None
             } else {
                 self.next_departed_digest(membership, cx)
             };
-            self.announcer.digest = digest;
             self.announcer.until_ns = now + cx.t.idle_heartbeat_ns;
         }
     }
@@ -201,7 +199,7 @@ impl Repairer {
     /// Compares a peer's digest with the local counts, and queues a repair if they differ.
     pub(crate) fn on_digest(
         &mut self,
-        at: usize,
+        link_id: usize,
         digest: &Digest,
         membership: &Membership,
         cx: &mut Context,
@@ -211,7 +209,7 @@ impl Repairer {
         let Some(limiter) = cx.accept_scope(scope.limiter, scope.epoch, 0) else {
             return;
         };
-        let Some(sender) = membership.links().get(at).and_then(Link::origin) else {
+        let Some(sender) = membership.links().get(link_id).and_then(Link::origin) else {
             return;
         };
         let direct = scope.origin.is_none();
@@ -227,13 +225,13 @@ impl Repairer {
             return;
         }
         let now = cx.now.mono_ns;
-        if Self::compare(shelf, origin, rows, hash, cx) {
+        if Self::held_digest(shelf, origin, cx) == Some((rows, hash)) {
             cx.stats.digests_matched += 1;
             if let Some(backoff) = Self::backoff(shelf, origin, cx) {
                 *backoff = Backoff::default();
             }
             // The digests match, so a pending repair is unnecessary.
-            self.repairs.cancel(at, (limiter, scope.epoch, origin));
+            self.repairs.cancel(link_id, (limiter, scope.epoch, origin));
             if !direct && sender.node < cx.me.node {
                 Self::mark_served(shelf, origin, sender.node, now, cx);
             }
@@ -245,20 +243,18 @@ impl Repairer {
             Self::mark_served(shelf, origin, 0, now, cx);
         }
         if rows > 0 {
-            self.want_repair(at, shelf, origin, rows, hash, cx);
+            self.want_repair(link_id, shelf, origin, rows, hash, cx);
         }
     }
 
-    /// Whether the local counts of `origin` match the digest.
-    pub(super) fn compare(shelf: u32, origin: Origin, rows: u32, hash: u64, cx: &Context) -> bool {
-        let Some(s) = cx.cells.shelf(shelf) else {
-            return false;
-        };
+    /// The row count and hash of the counts of `origin` on a shelf; `None` if the shelf is gone.
+    pub(super) fn held_digest(shelf: u32, origin: Origin, cx: &Context) -> Option<(u32, u64)> {
+        let s = cx.cells.shelf(shelf)?;
         if origin == cx.me {
-            return (s.own_rows, s.own_sum) == (rows, hash);
+            return Some((s.own_rows, s.own_sum));
         }
-        let mine = cx.cells.origins().find(origin).and_then(|o| s.origin(o));
-        mine.map_or((0, 0), |m| (m.rows, m.sum)) == (rows, hash)
+        let held = cx.cells.origins().find(origin).and_then(|o| s.origin(o));
+        Some(held.map_or((0, 0), |held| (held.rows, held.sum)))
     }
 
     /// Resets the backoff for a member that has reconnected, since earlier replies may have been
@@ -271,18 +267,7 @@ impl Repairer {
             .each_sum(idx, &mut |sum| sum.backoff = Backoff::default());
     }
 
-    /// How many rows of an origin a shelf holds.
-    fn rows_of(shelf: u32, origin: Origin, cx: &Context) -> u32 {
-        let Some(s) = cx.cells.shelf(shelf) else {
-            return 0;
-        };
-        if origin == cx.me {
-            return s.own_rows;
-        }
-        let idx = cx.cells.origins().find(origin);
-        idx.and_then(|o| s.origin(o)).map_or(0, |sum| sum.rows)
-    }
-
+    /// Records the node id of the peer that announces a departed origin's digest; 0 for none.
     fn mark_served(shelf: u32, origin: Origin, by: u64, now: u64, cx: &mut Context) {
         let Some(idx) = cx.cells.origins().find(origin) else {
             return;
@@ -293,6 +278,7 @@ impl Repairer {
         }
     }
 
+    /// The repair backoff of an origin on a shelf, which is created if necessary.
     pub(super) fn backoff(shelf: u32, origin: Origin, cx: &mut Context) -> Option<&mut Backoff> {
         if origin == cx.me {
             return cx.cells.own_backoff(shelf);
@@ -304,7 +290,7 @@ impl Repairer {
     /// Queues a repair unless the same digest is backed off or its rows would not fit. spec: rep-9
     fn want_repair(
         &mut self,
-        at: usize,
+        link_id: usize,
         shelf: u32,
         origin: Origin,
         rows: u32,
@@ -313,7 +299,7 @@ impl Repairer {
     ) {
         let now = cx.now.mono_ns;
         let base = cx.t.repair_backoff_ns;
-        let held = Self::rows_of(shelf, origin, cx);
+        let (held, _) = Self::held_digest(shelf, origin, cx).unwrap_or_default();
         let full = self.repairs.is_full() || cx.cells.is_saturated(shelf);
         let Some(s) = cx.cells.shelf(shelf) else {
             return;
@@ -333,6 +319,6 @@ impl Repairer {
         backoff.hash = low_half(hash);
         backoff.next_ns = now + (base << backoff.doublings);
         backoff.doublings = (backoff.doublings + 1).min(MAX_DOUBLINGS);
-        self.repairs.push(at, subject, (rows, hash), held);
+        self.repairs.push(link_id, subject, (rows, hash), held);
     }
 }

@@ -17,13 +17,12 @@ use gabion_rule::RuleIdx;
 use gabion_wire::{Digest, DigestRequest, Scope, WholeDigest};
 
 use crate::context::Context;
-use crate::forwarding::Forwarding;
+use crate::forwarding::{Forwarding, Update};
 use crate::limits::MAX_JOBS_PER_LINK;
 use crate::membership::Membership;
 use crate::membership::link::Link;
 use crate::repair::Repairer;
 use crate::repair::state::{ALL, Job, REPAIR_BATCH_ROWS, WholeList};
-use crate::store::low_half;
 use crate::store::origins::NO_ORIGIN;
 
 /// Most whole digests in one exchange, and in one frame. spec: dis-6
@@ -34,7 +33,7 @@ const WHOLE_BYTES: usize = 3 + 1 + 1 + 8 + 7 + 5 + 8;
 const ANSWER_QUEUE: usize = 32;
 /// Most reply digests queued on one link.
 const ANSWERS_MAX: usize = 32;
-/// The most times that the half-second repair interval doubles. spec: dis-8
+/// The most times that the half-second repair interval doubles.
 const DOUBLINGS: u8 = 1;
 /// Consecutive fruitless repairs after which peers that hold fewer rows are skipped.
 const FRUITLESS_MAX: u8 = 16;
@@ -52,22 +51,22 @@ impl Repairer {
         if !forwarding.take_entropy_turn(cx) || cx.cells.shelf_count() == 0 {
             return None;
         }
-        let at = Forwarding::choose_one(rng, membership)?;
-        self.sessions[at].whole.get_or_insert(WholeList {
+        let link_id = Forwarding::choose_one(rng, membership)?;
+        self.sessions[link_id].whole.get_or_insert(WholeList {
             after: self.walk,
             left: PER_EXCHANGE,
         });
-        Some(at)
+        Some(link_id)
     }
 
     /// Takes the whole digests that fit in a frame, replies first.
     pub(crate) fn plan_wholes(
         &mut self,
-        at: usize,
+        link_id: usize,
         free_bytes: &mut usize,
         cx: &mut Context,
     ) -> Vec<WholeDigest> {
-        let session = &mut self.sessions[at];
+        let session = &mut self.sessions[link_id];
         let mut out = Vec::new();
         while *free_bytes >= WHOLE_BYTES && out.len() < PER_EXCHANGE {
             let Some((limiter, epoch)) = session.answers.pop_front() else {
@@ -124,7 +123,12 @@ impl Repairer {
     }
 
     /// Compares a peer's whole digest. A mismatch queues a reply and a repair.
-    pub(crate) fn on_whole_digest(&mut self, at: usize, whole: &WholeDigest, cx: &mut Context) {
+    pub(crate) fn on_whole_digest(
+        &mut self,
+        link_id: usize,
+        whole: &WholeDigest,
+        cx: &mut Context,
+    ) {
         cx.stats.digests_in += 1;
         let Digest { scope, rows, hash } = whole.digest;
         let Some(limiter) = cx.accept_scope(scope.limiter, scope.epoch, 0) else {
@@ -145,14 +149,14 @@ impl Repairer {
         }
         cx.stats.digests_mismatched += 1;
         let (held_rows, _) = held;
-        let answers = &mut self.sessions[at].answers;
+        let answers = &mut self.sessions[link_id].answers;
         // A reply is never answered, or two members that differ would exchange digests for ever.
         if !whole.answer && held_rows > 0 && answers.len() < ANSWERS_MAX && !answers.contains(&name)
         {
             answers.push_back(name);
         }
         if rows > 0 {
-            self.want_whole(at, shelf, name, held, (rows, hash), cx);
+            self.want_whole(link_id, shelf, name, held, (rows, hash), cx);
         }
     }
 
@@ -160,7 +164,7 @@ impl Repairer {
     /// `announced` are this member's and the peer's digest, each a row count and a hash.
     fn want_whole(
         &mut self,
-        at: usize,
+        link_id: usize,
         shelf: u32,
         name: (u16, u64),
         held: (u32, u64),
@@ -189,57 +193,30 @@ impl Repairer {
         let base = cx.t.repair_backoff_ns / 4;
         wait.next_ns = now + (base << fruitless.min(DOUBLINGS));
         self.repairs
-            .push(at, (limiter, epoch, ALL), announced, held_rows);
-    }
-
-    /// This member's whole sums for a request.
-    pub(super) fn whole_request_sums(
-        limiter: u16,
-        epoch: u64,
-        bits: u8,
-        first: u32,
-        n: usize,
-        cx: &Context,
-    ) -> Vec<u64> {
-        match cx.cells.shelf_at(limiter, epoch) {
-            Some(shelf) => cx.cells.whole_sums(shelf, cx.me, bits, first, n),
-            None => vec![0; n],
-        }
+            .push(link_id, (limiter, epoch, ALL), announced, held_rows);
     }
 
     /// Queues a peer's request for the rows of all origins.
     pub(crate) fn on_whole_request(
         &mut self,
-        at: usize,
+        link_id: usize,
         request: &DigestRequest<'_>,
         cx: &mut Context,
     ) {
         cx.stats.requests_in += 1;
-        let DigestRequest {
-            scope,
-            parts_log2,
-            first,
-            sums,
-        } = *request;
+        let scope = request.scope;
         let Some(limiter) = cx.accept_scope(scope.limiter, scope.epoch, 0) else {
             return;
         };
         let kept = cx.cells.shelf_at(limiter, scope.epoch).is_some();
-        let session = &mut self.sessions[at];
+        let session = &mut self.sessions[link_id];
         if !kept || session.jobs.len() >= MAX_JOBS_PER_LINK {
             cx.stats.requests_refused += 1;
             return;
         }
-        session.jobs.push_back(Job {
-            limiter,
-            epoch: scope.epoch,
-            origin: Some(ALL),
-            parts_log2,
-            first,
-            sums: sums.collect(),
-            differ: None,
-            ids: Vec::new(),
-        });
+        session
+            .jobs
+            .push_back(Job::new(limiter, Some(ALL), request));
     }
 
     /// Turns the request at the head of a link's jobs into packets, a few frames' worth at a time.
@@ -286,15 +263,25 @@ impl Repairer {
         let mut updates = Vec::new();
         let mut counts = Vec::new();
         while (updates.len() as u64) < REPAIR_BATCH_ROWS {
-            let Some((shelf, id)) = Self::whole_next(job, cx) else {
+            let Some((shelf, cell)) = Self::whole_next(job, cx) else {
                 break;
             };
-            if cx.cells.cell(id).emitted > 0 {
-                updates.push((shelf, id, NO_ORIGIN));
+            if cx.cells.cell(cell).emitted > 0 {
+                updates.push(Update {
+                    shelf,
+                    cell,
+                    origin: NO_ORIGIN,
+                });
             }
-            cx.cells.counts_of(id, &mut counts);
+            cx.cells.counts_of(cell, &mut counts);
             counts.retain(|(origin, _)| archives || !cx.cells.origins().is_archive(*origin));
-            updates.extend(counts.iter().map(|(origin, _)| (shelf, id, *origin)));
+            for &(origin, _) in &counts {
+                updates.push(Update {
+                    shelf,
+                    cell,
+                    origin,
+                });
+            }
         }
         let done = (updates.len() as u64) < REPAIR_BATCH_ROWS;
         let rows = updates.len() as u64;
@@ -308,9 +295,7 @@ impl Repairer {
             let mine = cx
                 .cells
                 .whole_sums(shelf, cx.me, job.parts_log2, job.first, job.sums.len());
-            let parts = (job.first..).zip(mine.into_iter().zip(&job.sums));
-            let differ = parts.filter(|(_, (mine, theirs))| low_half(*mine) != **theirs);
-            job.differ = Some(differ.map(|(part, _)| part).collect());
+            job.differ = Some(job.differing(mine));
         }
         loop {
             if let Some(id) = job.ids.pop() {
@@ -322,21 +307,21 @@ impl Repairer {
     }
 
     /// Whether rows of this limiter and epoch on the link may be the reply to a whole request.
-    pub(crate) fn is_answer(&self, at: usize, limiter: u16, epoch: u64) -> bool {
-        self.repairs.awaits(at, (limiter, epoch, ALL))
+    pub(crate) fn is_answer(&self, link_id: usize, limiter: u16, epoch: u64) -> bool {
+        self.repairs.awaits(link_id, (limiter, epoch, ALL))
     }
 
     /// Credits forwarded rows to the whole repair that is waiting for them, if any.
     pub(crate) fn whole_progressed(
         &mut self,
-        at: usize,
+        link_id: usize,
         limiter: u16,
         epoch: u64,
         raised: u64,
         membership: &Membership,
         cx: &Context,
     ) {
-        self.repair_progressed(at, (limiter, epoch, ALL), raised, membership, cx);
+        self.repair_progressed(link_id, (limiter, epoch, ALL), raised, membership, cx);
     }
 
     /// Drops the backoff state of expired epochs.

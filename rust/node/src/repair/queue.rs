@@ -224,13 +224,13 @@ impl Repairs {
     /// Removes a repair that is over. One that went unanswered is retried a few times first.
     pub(super) fn pop_ended(&mut self, now_ns: u64, stats: &mut NodeStats) -> Option<Repair> {
         loop {
-            let at = self.queue.iter().position(|r| r.is_over(now_ns))?;
-            stats.repairs_timed_out += u64::from(!self.queue[at].answered);
-            if !self.queue[at].schedule_retry(now_ns) {
+            let index = self.queue.iter().position(|r| r.is_over(now_ns))?;
+            stats.repairs_timed_out += u64::from(!self.queue[index].answered);
+            if !self.queue[index].schedule_retry(now_ns) {
                 // Whole repairs run from one peer at a time, so none may overtake. spec: dis-8
-                return Some(match self.queue[at].origin {
-                    ALL => self.queue.remove(at),
-                    _ => self.queue.swap_remove(at),
+                return Some(match self.queue[index].origin {
+                    ALL => self.queue.remove(index),
+                    _ => self.queue.swap_remove(index),
                 });
             }
         }
@@ -257,8 +257,8 @@ impl Repairs {
         } else {
             0
         };
-        (0..candidates).filter(move |at| {
-            let r = &self.queue[*at];
+        (0..candidates).filter(move |index| {
+            let r = &self.queue[*index];
             !r.active
                 && (peer_on(r.link) == Some(r.origin) || source.is_none_or(|link| link == r.link))
         })
@@ -273,13 +273,13 @@ impl Repairs {
     ) -> u64 {
         let mut started = 0;
         loop {
-            let Some(at) = self
+            let Some(index) = self
                 .startable(slots, &peer_on)
-                .find(|at| now_ns >= self.queue[*at].retry_at_ns)
+                .find(|index| now_ns >= self.queue[*index].retry_at_ns)
             else {
                 return started;
             };
-            self.queue[at].active = true;
+            self.queue[index].active = true;
             started += 1;
         }
     }
@@ -297,7 +297,7 @@ impl Repairs {
             .map(Repair::due_ns);
         let waiting = self
             .startable(slots, &peer_on)
-            .map(|at| self.queue[at].retry_at_ns);
+            .map(|index| self.queue[index].retry_at_ns);
         running.chain(waiting).min()
     }
 
@@ -309,7 +309,7 @@ impl Repairs {
     }
 
     pub(crate) fn has_request(&self, link: usize, now_ns: u64) -> bool {
-        self.links_with_requests(now_ns).any(|at| at == link)
+        self.links_with_requests(now_ns).any(|other| other == link)
     }
 
     /// The next request on a link: its repair, first partition and number of partitions.

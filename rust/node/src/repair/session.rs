@@ -27,7 +27,7 @@ use crate::repair::state::{List, REPAIR_BATCH_ROWS, Session, WholeList};
 impl Repairer {
     pub(crate) fn on_link_event(
         &mut self,
-        at: usize,
+        link_id: usize,
         event: &LinkEvent,
         forwards: bool,
         cx: &mut Context,
@@ -36,22 +36,22 @@ impl Repairer {
         if let LinkEvent::Added | LinkEvent::Removed = event {
             set_for_link(
                 &mut self.sessions,
-                at,
+                link_id,
                 Session {
                     tokens_ns: now,
                     ..Session::default()
                 },
             );
         }
-        let session = &mut self.sessions[at];
+        let session = &mut self.sessions[link_id];
         match *event {
             LinkEvent::Removed | LinkEvent::Proven { .. } => {
                 session.jobs.clear();
                 session.not_kept.clear();
-                self.repairs.cancel_link(at);
+                self.repairs.cancel_link(link_id);
             }
             // It may be the same process with another nonce, which does not list its digests again.
-            LinkEvent::Restarted => self.repairs.restart_link(at),
+            LinkEvent::Restarted => self.repairs.restart_link(link_id),
             // The peer needs the digests of the origins that are now relayed to it.
             LinkEvent::RelaysMore => session.list = Some(List::default()),
             LinkEvent::Up(origin) => {
@@ -66,7 +66,7 @@ impl Repairer {
                 session.jobs.clear();
                 session.answers.clear();
                 if !restarts {
-                    self.repairs.cancel_link(at);
+                    self.repairs.cancel_link(link_id);
                 }
                 if was_last {
                     self.restart_full_lists();
@@ -78,7 +78,7 @@ impl Repairer {
                     || now >= session.last_list_ns + cx.t.idle_heartbeat_ns =>
             {
                 session.last_list_ns = now.max(1);
-                self.list_all(at, forwards);
+                self.list_all(link_id, forwards);
             }
             _ => {}
         }
@@ -94,8 +94,8 @@ impl Repairer {
     }
 
     /// Starts a link's list from the beginning.
-    pub(crate) fn list_again(&mut self, at: usize) {
-        let list = &mut self.sessions[at].list;
+    pub(crate) fn list_again(&mut self, link_id: usize) {
+        let list = &mut self.sessions[link_id].list;
         *list = Some(List {
             foreign: list.is_some_and(|list| list.foreign),
             ..List::default()
@@ -103,8 +103,8 @@ impl Repairer {
     }
 
     /// Starts a list with the digests of all origins.
-    pub(crate) fn list_all(&mut self, at: usize, forwards: bool) {
-        let session = &mut self.sessions[at];
+    pub(crate) fn list_all(&mut self, link_id: usize, forwards: bool) {
+        let session = &mut self.sessions[link_id];
         session.list = Some(List {
             foreign: true,
             ..List::default()
@@ -118,8 +118,8 @@ impl Repairer {
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering) {
         self.repairs.renumber(renumbering);
         renumbering.map(&mut self.waits, |(limiter, _)| limiter);
-        for at in 0..self.sessions.len() {
-            let session = &mut self.sessions[at];
+        for link_id in 0..self.sessions.len() {
+            let session = &mut self.sessions[link_id];
             session
                 .jobs
                 .retain_mut(|job| renumbering.apply(&mut job.limiter));
@@ -130,22 +130,24 @@ impl Repairer {
                 list.after = None;
             }
             if session.list.is_some() {
-                self.list_again(at);
+                self.list_again(link_id);
             }
         }
     }
 
     /// Schedules a digest list for a peer that may lack rows.
-    pub(crate) fn relist(&mut self, at: usize) {
-        self.sessions[at].list.get_or_insert_with(List::default);
+    pub(crate) fn relist(&mut self, link_id: usize) {
+        self.sessions[link_id]
+            .list
+            .get_or_insert_with(List::default);
     }
 
-    pub(crate) fn has_list(&self, at: usize) -> bool {
-        self.sessions[at].list.is_some()
+    pub(crate) fn has_list(&self, link_id: usize) -> bool {
+        self.sessions[link_id].list.is_some()
     }
 
-    pub(crate) fn has_wholes(&self, at: usize) -> bool {
-        self.sessions[at].whole.is_some() || !self.sessions[at].answers.is_empty()
+    pub(crate) fn has_wholes(&self, link_id: usize) -> bool {
+        self.sessions[link_id].whole.is_some() || !self.sessions[link_id].answers.is_empty()
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -153,14 +155,16 @@ impl Repairer {
     }
 
     /// Whether a link has no repair, list or job left.
-    pub(crate) fn is_done_with(&self, at: usize) -> bool {
-        !self.repairs.uses(at) && !self.has_list(at) && self.sessions[at].jobs.is_empty()
+    pub(crate) fn is_done_with(&self, link_id: usize) -> bool {
+        !self.repairs.uses(link_id)
+            && !self.has_list(link_id)
+            && self.sessions[link_id].jobs.is_empty()
     }
 
     /// When a request or reply is next ready on a link.
-    pub(crate) fn next_frame_ns(&self, at: usize, cx: &Context) -> u64 {
-        let session = &self.sessions[at];
-        if self.repairs.has_request(at, cx.now.mono_ns) || !session.not_kept.is_empty() {
+    pub(crate) fn next_frame_ns(&self, link_id: usize, cx: &Context) -> u64 {
+        let session = &self.sessions[link_id];
+        if self.repairs.has_request(link_id, cx.now.mono_ns) || !session.not_kept.is_empty() {
             cx.now.mono_ns
         } else if session.jobs.is_empty() {
             u64::MAX
@@ -171,12 +175,18 @@ impl Repairer {
 
     /// Adds one own digest and one of a departed origin to a keepalive. The own digest could not
     /// match unless the link is `drained`, with all published rows sent. spec: link-11
-    pub(crate) fn plan_digests(&mut self, at: usize, drained: bool, plan: &mut Plan, cx: &Context) {
+    pub(crate) fn plan_digests(
+        &mut self,
+        link_id: usize,
+        drained: bool,
+        plan: &mut Plan,
+        cx: &Context,
+    ) {
         if drained && plan.take(DIGEST_BYTES) {
             plan.digests
-                .extend(Self::rotate_digest(&mut self.sessions[at], cx));
+                .extend(Self::rotate_digest(&mut self.sessions[link_id], cx));
         }
-        if let Some(foreign) = self.announcer.digest()
+        if let Some(foreign) = self.announcer.digest
             && plan.take(DIGEST_BYTES)
         {
             plan.digests.push(foreign);
@@ -185,21 +195,21 @@ impl Repairer {
 
     /// Adds the "not kept" replies, and this member's next repair request.
     pub(crate) fn plan_answers(&mut self, link: &Link, plan: &mut Plan, cx: &mut Context) {
-        let at = link.id();
-        let session = &mut self.sessions[at];
+        let link_id = link.id();
+        let session = &mut self.sessions[link_id];
         while !session.not_kept.is_empty() && plan.take(NOT_KEPT_BYTES) {
             plan.not_kept.extend(session.not_kept.pop_front());
             cx.stats.not_kept_out += 1;
         }
-        if self.repairs.has_request(at, cx.now.mono_ns) && plan.take(REQUEST_BYTES) {
-            plan.request = self.next_request(at, link, cx);
+        if self.repairs.has_request(link_id, cx.now.mono_ns) && plan.take(REQUEST_BYTES) {
+            plan.request = self.next_request(link, cx);
         }
     }
 
     /// Adds the rows that the peer has requested, until the frame is full or the rate limit is
     /// reached.
-    pub(crate) fn plan_jobs(&mut self, at: usize, plan: &mut Plan, cx: &Context) {
-        let session = &mut self.sessions[at];
+    pub(crate) fn plan_jobs(&mut self, link_id: usize, plan: &mut Plan, cx: &Context) {
+        let session = &mut self.sessions[link_id];
         let tokens = session.repair_tokens(cx.now.mono_ns, cx.t.repair_rows_per_second);
         if tokens < REPAIR_BATCH_ROWS {
             return;
@@ -241,14 +251,14 @@ impl Repairer {
         };
         let from = list.limits.min(MAX_LIMITERS);
         let has_legacy_peer = membership.has_legacy_peer(cx);
-        for (at, spec) in cx.limiters.iter().enumerate().skip(from) {
+        for (index, spec) in cx.limiters.iter().enumerate().skip(from) {
             // A limiter that is only retained has no settings to compare.
             if spec.digest != LimiterSpec::UNLISTED {
                 if plan.limits.len() == LIST_LIMITS || !plan.take(LIMIT_BYTES + 3) {
                     return;
                 }
                 plan.limits.push(LimitEntry {
-                    limiter: cx.limiters.listed_name(at, has_legacy_peer),
+                    limiter: cx.limiters.listed_name(index, has_legacy_peer),
                     digest: spec.digest,
                 });
             }
@@ -256,7 +266,7 @@ impl Repairer {
         }
         // With forwarding, whole digests replace the rest of the list. spec: dis-10
         if forwarding.is_active() {
-            session.list = None; // spec: dis-10
+            session.list = None;
             return;
         }
         let most = LIST_DIGESTS.min(plan.free_bytes / DIGEST_BYTES);

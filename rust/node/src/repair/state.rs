@@ -7,7 +7,9 @@
 
 use std::collections::VecDeque;
 
-use gabion_wire::{Digest, NotKept, Origin};
+use gabion_wire::{Digest, DigestRequest, NotKept, Origin};
+
+use crate::store::low_half;
 
 /// Stands for all origins in a repair or job. No real node has the id 0.
 pub(crate) const ALL: Origin = Origin {
@@ -36,6 +38,27 @@ pub(super) struct Job {
 }
 
 impl Job {
+    pub(super) fn new(limiter: u16, origin: Option<Origin>, request: &DigestRequest<'_>) -> Job {
+        Job {
+            limiter,
+            epoch: request.scope.epoch,
+            origin,
+            parts_log2: request.parts_log2,
+            first: request.first,
+            sums: request.sums.collect(),
+            differ: None,
+            ids: Vec::new(),
+        }
+    }
+
+    /// The partitions in which the peer's sums differ from this member's. A request carries only
+    /// the low half of each sum.
+    pub(super) fn differing(&self, mine: Vec<u64>) -> Vec<u32> {
+        let parts = (self.first..).zip(mine.into_iter().zip(&self.sums));
+        let differ = parts.filter(|(_, (mine, theirs))| low_half(*mine) != **theirs);
+        differ.map(|(part, _)| part).collect()
+    }
+
     /// Whether the request covers all origins.
     pub(crate) fn is_whole(&self) -> bool {
         self.origin == Some(ALL)
@@ -134,16 +157,12 @@ impl Session {
 /// Rotates through the digests of departed origins, one per keepalive. spec: rep-10
 #[derive(Debug, Default)]
 pub(crate) struct Announcer {
-    /// The shelf before the current one, and the next origin on the current one.
-    pub(super) cursor: (Option<(u16, u64)>, usize),
+    /// The shelf before the current one.
+    pub(super) after: Option<(u16, u64)>,
+    /// The index of the next origin on the current shelf.
+    pub(super) next_origin: usize,
+    /// The digest that all links carry in this round of keepalives.
     pub(super) digest: Option<Digest>,
     /// When the next digest is chosen.
     pub(super) until_ns: u64,
-}
-
-impl Announcer {
-    /// The digest that all links carry in this round of keepalives.
-    pub(crate) fn digest(&self) -> Option<Digest> {
-        self.digest
-    }
 }

@@ -20,7 +20,7 @@
 //! | warm | Applies resets, and may own exact keys | 60 s after the start |
 //! | ready | May take traffic | Never |
 //!
-//! The warm phase ends after 5 s instead if the member waits only for discovery or for silent
+//! The warm phase ends 5 s after the start if the member waits only for discovery or for silent
 //! peers. A member that becomes ready by a timeout logs a warning.
 //!
 //! A member is ready at once when discovery has returned, every configured peer has acknowledged a

@@ -50,9 +50,9 @@ impl CellSet {
 
     fn set(&mut self, id: u32, is_member: bool) {
         if self.contains(id) != is_member {
-            let at = id as usize / 64;
-            self.0.resize(self.0.len().max(at + 1), 0);
-            self.0[at] ^= 1 << (id % 64);
+            let word = id as usize / 64;
+            self.0.resize(self.0.len().max(word + 1), 0);
+            self.0[word] ^= 1 << (id % 64);
         }
     }
 }
@@ -116,7 +116,11 @@ impl Deferred {
     /// Whether a row may be deferred. It never waits beyond its epoch, because the key's row in the
     /// next epoch would hold back a second share of the error budget.
     fn may_wait(&self, id: u32, cx: &Context) -> bool {
-        let Some(shelf) = cx.cells.shelf_of(id).and_then(|at| cx.cells.shelf(at)) else {
+        let Some(shelf) = cx
+            .cells
+            .shelf_of(id)
+            .and_then(|shelf| cx.cells.shelf(shelf))
+        else {
             return false;
         };
         let spec = &cx.limiters[usize::from(shelf.limiter)];

@@ -43,6 +43,7 @@ use crate::forwarding::Forwarding;
 use crate::limits::{COLD_EARLY_NS, MS, SECOND};
 use crate::replication::Replication;
 use crate::slot::{Slot, hits_between};
+use crate::store::origins::NO_ORIGIN;
 use crate::store::{COLD, URGENT};
 
 /// About one frame of rows. Smaller rounds are not worth sorting.
@@ -58,6 +59,51 @@ const EPOCHS_READ: u32 = 8;
 /// More cold rows than this are flushed early. It is half of what a link may have in flight, which
 /// leaves space for urgent rows.
 const FLUSH_ROWS: usize = 2_560;
+/// Single hits that could wait are sent immediately, at up to one frame per this interval.
+const EAGER_FRAME_NS: u64 = 100 * MS;
+/// The burst allowance for those frames.
+const EAGER_BURST_FRAMES: u64 = 32;
+
+/// The rows that wait to be published, and the pacing of send rounds.
+#[derive(Debug, Default)]
+pub(super) struct Emitter {
+    /// Ids of the cells that wait for the next send round.
+    pub(super) urgent: Vec<u32>,
+    /// Ids of the cells that wait for the next flush.
+    cold: Vec<u32>,
+    /// When the first of them changed.
+    cold_since_ns: u64,
+    /// When the cold rows are flushed, if there are any.
+    flush_ns: u64,
+    /// When the allowance for eager frames is full again.
+    eager_ns: u64,
+    /// When a single hit was last held back because that allowance was spent.
+    held_ns: Option<u64>,
+    /// When the last round ran.
+    last_ns: Option<u64>,
+    /// When the next round would be due if all rounds were evenly paced. It is in the future while
+    /// saved rounds are being spent.
+    paced_ns: u64,
+}
+
+impl Emitter {
+    /// Spends the allowance for one eager round. Cold rows join its frames.
+    fn take_eager_round(&mut self, peers: u64, now_ns: u64) -> bool {
+        let allowed = self.eager_ns < now_ns + EAGER_BURST_FRAMES * EAGER_FRAME_NS;
+        if allowed {
+            self.eager_ns = self.eager_ns.max(now_ns) + peers * EAGER_FRAME_NS;
+            self.flush_ns = now_ns;
+        } else {
+            self.held_ns = Some(now_ns);
+        }
+        allowed
+    }
+
+    /// Whether a single hit was held back at `since_ns` or later.
+    pub(super) fn held_since(&self, since_ns: u64) -> bool {
+        self.held_ns.is_some_and(|held_ns| held_ns >= since_ns)
+    }
+}
 
 /// When a row's unpublished hits are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +133,7 @@ fn urgency(spec: &LimiterSpec, pending: u64, used: u64, members: u64) -> Urgency
 }
 
 /// How many hits each of `members` may hold back when `left` of the limit remains; at least 1.
-/// spec: rep-3, bnd-3
+/// spec: bnd-3
 pub fn share_hits(left: u64, error_budget_ppm: u32, members: u64) -> u64 {
     let budget = u128::from(left) * u128::from(error_budget_ppm);
     let share = budget / (1_000_000 * u128::from(members.max(1)));
@@ -100,7 +146,7 @@ fn share(spec: &LimiterSpec, used: u64, members: u64) -> u64 {
     share_hits(left, spec.error_budget_ppm, members)
 }
 
-/// Whether a shelf's counts can still affect a decision or an export. spec: rep-3
+/// Whether a shelf's counts can still affect a decision or an export.
 fn is_needed(shelf: u32, cx: &Context) -> bool {
     let Some(shelf) = cx.cells.shelf(shelf) else {
         return false;
@@ -109,7 +155,7 @@ fn is_needed(shelf: u32, cx: &Context) -> bool {
 }
 
 impl Replication {
-    /// The floor: the minimum average interval between send rounds. spec: rep-3
+    /// The floor: the minimum average interval between send rounds.
     pub(crate) fn floor_ns(forwarding: &Forwarding, cx: &Context) -> u64 {
         if forwarding.is_active() {
             return forwarding.floor_ns().max(cx.t.min_emit_interval_ns);
@@ -120,7 +166,7 @@ impl Replication {
     }
 
     /// When the next round may run. An idle member saves up rounds and spends them faster, which
-    /// reports a burst while it lasts without raising the average packet rate. spec: rep-3
+    /// reports a burst while it lasts without raising the average packet rate.
     fn next_round_ns(&self, forwarding: &Forwarding, cx: &Context) -> u64 {
         let Some(last) = self.emit.last_ns else {
             return 0;
@@ -149,12 +195,10 @@ impl Replication {
     /// then collects new hits sooner than usual.
     pub(crate) fn burst_round_in_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
         let now = cx.now.mono_ns;
-        let lately = self.emit.last_ns.is_some_and(|l| now < l + 2 * MS);
+        let last_ns = self.emit.last_ns?;
+        let lately = now < last_ns + 2 * MS;
         let next = self.next_round_ns(forwarding, cx);
-        let saved = self
-            .emit
-            .last_ns
-            .is_some_and(|l| next < l + Self::floor_ns(forwarding, cx));
+        let saved = next < last_ns + Self::floor_ns(forwarding, cx);
         (lately && saved).then(|| next.saturating_sub(now))
     }
 
@@ -194,7 +238,7 @@ impl Replication {
             self.queue_urgent(shelf, id, forwarding, cx);
         } else if !cell.has(COLD) {
             cx.cells.set_flag(id, COLD);
-            // The margin covers an idle turn of both drivers and the network delay. spec: rep-3
+            // The margin covers an idle turn of both drivers and the network delay.
             let early_ns = COLD_EARLY_NS.min(cx.t.heartbeat_ns / 4);
             if self.emit.cold.is_empty() {
                 self.emit.cold_since_ns = now;
@@ -243,7 +287,7 @@ impl Replication {
             let cell = cx.cells.cell(id);
             return match hits_between(s.epoch, cell.emitted, cell.own) {
                 // The row is a checkpoint of a token bucket's debt, which has no hits to gather.
-                0 => Urgency::Urgent, // a checkpoint
+                0 => Urgency::Urgent,
                 hits => urgency(spec, hits.into(), owed, cx.members),
             };
         }
@@ -275,10 +319,9 @@ impl Replication {
             let Some(epoch) = s.epoch.checked_sub(back) else {
                 break;
             };
-            let Some(at) = cx.cells.shelf_at(s.limiter, epoch) else {
-                continue;
-            };
-            if let Some(other) = cx.cells.find(at, key) {
+            if let Some(earlier) = cx.cells.shelf_at(s.limiter, epoch)
+                && let Some(other) = cx.cells.find(earlier, key)
+            {
                 used += cx.cells.total(other);
             }
         }
@@ -358,7 +401,7 @@ impl Replication {
             // The id may have been reused, so publish only cells that are still flagged.
             if cx.cells.cell(id).has(COLD) {
                 cx.cells.clear_flag(id, COLD);
-                if let Some(shelf) = cx.cells.shelf_of(id).filter(|at| is_needed(*at, cx)) {
+                if let Some(shelf) = cx.cells.shelf_of(id).filter(|shelf| is_needed(*shelf, cx)) {
                     self.publish(shelf, id, forwarding, cx);
                 }
             }
@@ -373,7 +416,7 @@ impl Replication {
             self.deferred.note_update(shelf, id, cx);
             cx.cells.publish(shelf, id, self.log.head());
             if forwarding.is_active() {
-                forwarding.queue_update(shelf, id, crate::store::origins::NO_ORIGIN, cx);
+                forwarding.queue_update(shelf, id, NO_ORIGIN, cx);
             } else {
                 self.log.push(id, cx.now.mono_ns);
                 cx.due.invalidate();

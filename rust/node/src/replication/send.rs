@@ -50,30 +50,31 @@ impl Replication {
 
     /// Whether a link has rows or registers that it may send now.
     pub(crate) fn has_rows(&self, link: &Link, registers: &Registers) -> bool {
-        let at = link.id();
-        !self.is_drained(at)
-            || !self.streams[at].relay.is_empty()
+        let link_id = link.id();
+        !self.is_drained(link_id)
+            || !self.streams[link_id].relay.is_empty()
             || self.has_registers(link, registers)
-            || (self.streams[at].snapshot.has_rows() && !self.lacks_tombstones(link, registers))
+            || (self.streams[link_id].snapshot.has_rows()
+                && !self.lacks_tombstones(link, registers))
     }
 
     /// Fills what is left of a frame with snapshot rows. spec: rep-15
     pub(crate) fn plan_snapshot(
         &mut self,
-        at: usize,
+        link_id: usize,
         plan: &mut Plan,
         registers: &Registers,
         membership: &mut Membership,
         cx: &Context,
     ) {
-        let Some(link) = membership.links().get(at) else {
+        let Some(link) = membership.links().get(link_id) else {
             return;
         };
-        let wanted = self.streams[at].snapshot.has_rows() && plan.register_cursor.is_none();
+        let wanted = self.streams[link_id].snapshot.has_rows() && plan.register_cursor.is_none();
         if !wanted || self.lacks_tombstones(link, registers) {
             return;
         }
-        let snapshot = &mut self.streams[at].snapshot;
+        let snapshot = &mut self.streams[link_id].snapshot;
         plan.snapshot_rows = snapshot.fill(
             &cx.cells,
             link.tx().next_seq,
@@ -82,7 +83,7 @@ impl Replication {
         );
         if plan.snapshot_rows == 0 {
             // Nothing was left to send, so no ack may come to complete it.
-            self.settle_frames(at, &[], membership);
+            self.settle_frames(link_id, &[], membership);
         }
     }
 
@@ -117,18 +118,18 @@ impl Replication {
     /// Adds the registers that changed after the link's cursor. spec: ord-10
     pub(crate) fn plan_registers(
         &mut self,
-        at: usize,
+        link_id: usize,
         plan: &mut Plan,
         registers: &Registers,
         membership: &Membership,
     ) {
-        let Some(link) = membership.links().get(at) else {
+        let Some(link) = membership.links().get(link_id) else {
             return;
         };
         if plan.free_bytes < Changes::MAX_BYTES || !self.has_registers(link, registers) {
             return;
         }
-        let stream = &mut self.streams[at];
+        let stream = &mut self.streams[link_id];
         let (changes, end) =
             registers.changes_after(stream.register_cursor, membership.is_signed(), &|pos| {
                 link.tx().has_registers_in_flight(pos)
@@ -138,18 +139,18 @@ impl Replication {
         plan.registers = changes;
     }
 
-    pub(crate) fn has_denials(&self, at: usize, log: &DenialLog) -> bool {
-        log.has_changes_after(self.streams[at].denial_cursor)
+    pub(crate) fn has_denials(&self, link_id: usize, log: &DenialLog) -> bool {
+        log.has_changes_after(self.streams[link_id].denial_cursor)
     }
 
-    pub(crate) fn plan_denials(&mut self, at: usize, plan: &mut Plan, log: &DenialLog) {
-        log.plan(&mut self.streams[at].denial_cursor, plan);
+    pub(crate) fn plan_denials(&mut self, link_id: usize, plan: &mut Plan, log: &DenialLog) {
+        log.plan(&mut self.streams[link_id].denial_cursor, plan);
     }
 
     /// Adds published rows: those of lost frames first, then new ones. True if the link has fallen
     /// behind the log. spec: rep-5, link-9
-    pub(crate) fn plan_log(&mut self, at: usize, plan: &mut Plan, cx: &mut Context) -> bool {
-        let stream = &mut self.streams[at];
+    pub(crate) fn plan_log(&mut self, link_id: usize, plan: &mut Plan, cx: &mut Context) -> bool {
+        let stream = &mut self.streams[link_id];
         while let Some((from, to)) = stream.resend.pop_front() {
             let from = plan.clamp_to_tail(from, self.log.tail());
             let end = Self::plan_range(&self.log, &self.deferred, from, to, plan, cx);
@@ -211,11 +212,13 @@ impl Replication {
         to.min(from.saturating_add(LOG_ENTRIES_PER_FRAME))
     }
 
-    pub(crate) fn plan_relays(&mut self, at: usize, plan: &mut Plan, cx: &Context) {
-        let stream = &mut self.streams[at];
+    pub(crate) fn plan_relays(&mut self, link_id: usize, plan: &mut Plan, cx: &Context) {
+        let stream = &mut self.streams[link_id];
         while let Some((id, origin)) = stream.relay.front().copied() {
             let count = cx.cells.count_of(id, origin);
-            if let (Some(shelf), 1..) = (cx.cells.shelf_of(id), count) {
+            if count > 0
+                && let Some(shelf) = cx.cells.shelf_of(id)
+            {
                 if !plan.row(shelf, Some(origin), id, count) {
                     return;
                 }
@@ -226,20 +229,20 @@ impl Replication {
     }
 
     /// Whether every register was sent on a link.
-    pub(crate) fn has_sent_registers(&self, at: usize, registers: &Registers) -> bool {
-        !registers.has_changes_after(self.streams[at].register_cursor)
+    pub(crate) fn has_sent_registers(&self, link_id: usize, registers: &Registers) -> bool {
+        !registers.has_changes_after(self.streams[link_id].register_cursor)
     }
 
     /// Advances the cursor past registers just received on this link, so that they are not echoed.
     /// That is safe only if the link was `up_to_date`, with no other change to send. spec: ord-11
     pub(crate) fn skip_received_registers(
         &mut self,
-        at: usize,
+        link_id: usize,
         up_to_date: bool,
         registers: &Registers,
     ) {
         if up_to_date {
-            self.streams[at].register_cursor = registers.head();
+            self.streams[link_id].register_cursor = registers.head();
         }
     }
 
@@ -257,12 +260,12 @@ impl Replication {
     }
 
     /// Whether every published row has been sent on a link.
-    pub(crate) fn is_drained(&self, at: usize) -> bool {
-        self.streams[at].drained(self.log.head())
+    pub(crate) fn is_drained(&self, link_id: usize) -> bool {
+        self.streams[link_id].drained(self.log.head())
     }
 
-    pub(crate) fn backlog(&self, at: usize) -> u64 {
-        self.log.head().saturating_sub(self.streams[at].cursor)
+    pub(crate) fn backlog(&self, link_id: usize) -> u64 {
+        self.log.head().saturating_sub(self.streams[link_id].cursor)
     }
 
     /// Whether everything published before the link came up is acknowledged, so that a digest list
@@ -276,14 +279,14 @@ impl Replication {
     /// True when the peer needs a list of digests to find the rest. spec: link-9
     pub(crate) fn settle_frames(
         &mut self,
-        at: usize,
+        link_id: usize,
         lost: &[Sent],
         membership: &mut Membership,
     ) -> bool {
-        let Some(link) = membership.link_mut(at) else {
+        let Some(link) = membership.link_mut(link_id) else {
             return false;
         };
-        let stream = &mut self.streams[at];
+        let stream = &mut self.streams[link_id];
         let mut relist = false;
         for sent in lost {
             stream.snapshot.lost(sent.seq);
@@ -321,9 +324,9 @@ impl Replication {
         cx: &Context,
     ) {
         let mut superseded = std::mem::take(&mut self.streams[link.id()].superseded);
-        for (at, id) in positions {
-            let later = id.and_then(|id| self.later_position(*at, id, cx));
-            superseded.skip(*at, later, self.log.head(), |pos| {
+        for (skipped, id) in positions {
+            let later = id.and_then(|id| self.later_position(*skipped, id, cx));
+            superseded.skip(*skipped, later, self.log.head(), |pos| {
                 let in_frame = range.is_some_and(|(from, to)| (from..to).contains(&pos));
                 in_frame || self.streams[link.id()].lacks(link.tx(), pos)
             });
@@ -332,13 +335,13 @@ impl Replication {
     }
 
     /// The current log position of cell `id`, if it is after `skipped`.
-    fn later_position(&self, at: u64, id: u32, cx: &Context) -> Option<u64> {
+    fn later_position(&self, skipped: u64, id: u32, cx: &Context) -> Option<u64> {
         let newest = self.log.head().checked_sub(1)?;
         let low = u64::from(cx.cells.cell(id).pos);
         // With `newest` 0x305 and the low byte 0x10, the candidates are 0x210, 0x110 and 0x010.
         let first = newest.checked_sub(newest.wrapping_sub(low) % STEP)?;
         let positions = (0..PROBES_MAX).map_while(|n| first.checked_sub(n * STEP));
-        let mut later = positions.take_while(|pos| *pos > at);
+        let mut later = positions.take_while(|pos| *pos > skipped);
         later.find(|pos| self.log.get(*pos) == Some(id))
     }
 }

@@ -134,8 +134,11 @@ impl SnapshotSender {
             };
             let remote = (origin != NO_ORIGIN).then_some(origin);
             let is_wanted = archives || !cells.origins().is_archive(origin);
-            let shelf = if is_wanted { cells.shelf_of(id) } else { None };
-            if let (Some(shelf), count @ 1..) = (shelf, cells.announced(id, remote)) {
+            let count = cells.announced(id, remote);
+            if is_wanted
+                && count > 0
+                && let Some(shelf) = cells.shelf_of(id)
+            {
                 if !add(shelf, remote, id, count) {
                     break;
                 }
@@ -163,8 +166,8 @@ impl SnapshotSender {
         let Some(transfer) = &mut self.transfer else {
             return;
         };
-        if let Some(at) = transfer.in_flight.iter().position(|(sent, _)| *sent == seq) {
-            let (_, rows) = transfer.in_flight.swap_remove(at);
+        if let Some(frame) = transfer.in_flight.iter().position(|(sent, _)| *sent == seq) {
+            let (_, rows) = transfer.in_flight.swap_remove(frame);
             transfer.queue.extend(rows);
         }
     }

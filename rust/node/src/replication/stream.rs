@@ -55,7 +55,7 @@ impl Stream {
     pub(super) fn oldest_unacked(&self, in_flight: Option<u64>) -> u64 {
         let waiting = self.resend.iter().map(|(from, _)| *from);
         let oldest = in_flight.into_iter().chain(waiting).min();
-        oldest.map_or(self.cursor, |at| at.min(self.cursor))
+        oldest.map_or(self.cursor, |pos| pos.min(self.cursor))
     }
 
     /// Whether a dirty log position is unacknowledged.

@@ -12,11 +12,17 @@
 use crate::frame::Range;
 use crate::limits::MAX_SUPERSEDED_ROWS;
 
+/// A row that has been published again since a position that the peer lacks.
+#[derive(Debug)]
+struct Row {
+    latest: u64,
+    oldest: u64,
+}
+
 /// The superseded log entries that one link has skipped.
 #[derive(Debug, Default)]
 pub(crate) struct Superseded {
-    /// For each row, its current position and its oldest unacknowledged one.
-    rows: Vec<(u64, u64)>,
+    rows: Vec<Row>,
     /// For all further rows: their oldest position, and the position up to which the log must be
     /// acknowledged to clear them.
     others: Option<Range>,
@@ -32,31 +38,30 @@ impl Superseded {
     /// `head` is the end of the log, and `lacks` tests whether a position is unacknowledged.
     pub(super) fn skip(
         &mut self,
-        at: u64,
+        skipped: u64,
         later: Option<u64>,
         head: u64,
         lacks: impl Fn(u64) -> bool,
     ) {
         // The skipped entry may be one of the untracked rows, which has now moved further on.
         if let Some((_, until)) = &mut self.others
-            && at < *until
+            && skipped < *until
         {
             *until = head;
         }
         // A row that is superseded again keeps its first position.
-        let mut oldest = at;
-        if let Some(known) = self.rows.iter().position(|(pos, _)| *pos == at) {
-            let (_, from) = self.rows.swap_remove(known);
-            oldest = from;
+        let mut oldest = skipped;
+        if let Some(known) = self.rows.iter().position(|row| row.latest == skipped) {
+            oldest = self.rows.swap_remove(known).oldest;
         }
         if self.rows.len() >= MAX_SUPERSEDED_ROWS {
-            self.rows.retain(|(pos, _)| lacks(*pos));
+            self.rows.retain(|row| lacks(row.latest));
         }
         let has_space = self.rows.len() < MAX_SUPERSEDED_ROWS;
-        let known = self.rows.iter_mut().find(|(pos, _)| Some(*pos) == later);
+        let known = self.rows.iter_mut().find(|row| Some(row.latest) == later);
         match (later, known) {
-            (_, Some((_, from))) => *from = oldest.min(*from),
-            (Some(pos), None) if has_space => self.rows.push((pos, oldest)),
+            (_, Some(row)) => row.oldest = oldest.min(row.oldest),
+            (Some(latest), None) if has_space => self.rows.push(Row { latest, oldest }),
             _ => {
                 let from = self.others.map_or(oldest, |(from, _)| from.min(oldest));
                 self.others = Some((from, head));
@@ -67,10 +72,10 @@ impl Superseded {
     /// The oldest skipped position whose update the peer still lacks. `lacks` tests whether a
     /// position is unacknowledged, and `unacked` is the oldest such position.
     pub(crate) fn oldest(&self, unacked: u64, lacks: impl Fn(u64) -> bool) -> Option<u64> {
-        let rows = self.rows.iter().filter(|(pos, _)| lacks(*pos));
+        let rows = self.rows.iter().filter(|row| lacks(row.latest));
         let others = self.others.iter().filter(|(_, until)| *until > unacked);
         let from = others.map(|(from, _)| *from);
-        rows.map(|(_, from)| *from).chain(from).min()
+        rows.map(|row| row.oldest).chain(from).min()
     }
 }
 
@@ -96,8 +101,8 @@ mod tests {
     fn untracked_updates_are_never_underestimated() {
         let mut superseded = Superseded::default();
         let rows = MAX_SUPERSEDED_ROWS as u64;
-        for at in 0..2 * rows {
-            superseded.skip(at, Some(10_000 + at), 20_000, |_| true);
+        for skipped in 0..2 * rows {
+            superseded.skip(skipped, Some(10_000 + skipped), 20_000, |_| true);
             assert!(superseded.rows.len() <= MAX_SUPERSEDED_ROWS);
         }
         // Untracked rows wait for everything then in the log, including what supersedes it.

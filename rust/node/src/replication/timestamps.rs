@@ -1,7 +1,9 @@
-//! Approximate ages of dirty log entries, from a bounded number of timestamps. spec: bnd-4
+//! Approximate ages of the entries of the dirty log, from a bounded number of timestamps.
 //!
-//! Older entries have sparser timestamps. An age is never underestimated, and is overestimated by
-//! at most about a factor of two.
+//! The reported over-admission bound depends on how long the oldest unacknowledged update has
+//! waited, but a timestamp for each entry would triple the size of the log. So only 64 are kept,
+//! and an entry takes the nearest timestamp before it. Older entries have sparser timestamps. An
+//! age is never underestimated, and is overestimated by at most about a factor of two. spec: bnd-4
 
 /// Most timestamps kept. Once there are this many, adding one scans them all.
 const STAMPS_MAX: usize = 64;
@@ -15,7 +17,11 @@ pub(crate) struct Timestamps {
 impl Timestamps {
     /// Records that position `pos` is written at `now_ns`.
     pub(crate) fn push(&mut self, pos: u64, now_ns: u64) {
-        if self.stamps.last().is_some_and(|(_, at)| *at >= now_ns) {
+        if self
+            .stamps
+            .last()
+            .is_some_and(|(_, written_ns)| *written_ns >= now_ns)
+        {
             return;
         }
         if self.stamps.len() >= STAMPS_MAX {
@@ -24,9 +30,9 @@ impl Timestamps {
         self.stamps.push((pos, now_ns));
     }
 
-    /// The age of the timestamp at index `at`; at least 1.
-    fn stamp_age(&self, at: usize, now_ns: u64) -> u128 {
-        let (_, written_ns) = self.stamps[at];
+    /// The age of the timestamp at `index`; at least 1.
+    fn stamp_age(&self, index: usize, now_ns: u64) -> u128 {
+        let (_, written_ns) = self.stamps[index];
         u128::from(now_ns.saturating_sub(written_ns).max(1))
     }
 
@@ -35,12 +41,12 @@ impl Timestamps {
         let mut best = 0;
         let mut best_older = u128::MAX;
         let mut best_newer = 1;
-        for at in 1..self.stamps.len().saturating_sub(1) {
-            let older = self.stamp_age(at - 1, now_ns);
-            let newer = self.stamp_age(at + 1, now_ns);
+        for index in 1..self.stamps.len().saturating_sub(1) {
+            let older = self.stamp_age(index - 1, now_ns);
+            let newer = self.stamp_age(index + 1, now_ns);
             // Compares the factors `older / newer` without dividing.
             if best == 0 || older * best_newer < best_older * newer {
-                best = at;
+                best = index;
                 best_older = older;
                 best_newer = newer;
             }
@@ -54,7 +60,7 @@ impl Timestamps {
             .stamps
             .partition_point(|(position, _)| *position <= pos);
         let stamp = self.stamps.get(after.saturating_sub(1));
-        stamp.map_or(0, |(_, at)| now_ns.saturating_sub(*at))
+        stamp.map_or(0, |(_, written_ns)| now_ns.saturating_sub(*written_ns))
     }
 }
 

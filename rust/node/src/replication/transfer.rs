@@ -62,8 +62,8 @@ impl Replication {
     pub(crate) fn choose_snapshot_source(&mut self, membership: &mut Membership, cx: &mut Context) {
         let mut catch_up = std::mem::take(&mut self.catch_up);
         let before = catch_up.source;
-        catch_up.choose(cx.cells.counts(), |at| {
-            let link = membership.links().get(at);
+        catch_up.choose(cx.cells.counts(), |link_id| {
+            let link = membership.links().get(link_id);
             link.is_some_and(|link| {
                 link.status().peer().is_some() && membership.can_share(link, cx)
             })
@@ -71,8 +71,8 @@ impl Replication {
         // A new status cancels the request at the old source, and makes it at the new one.
         if catch_up.source != before {
             cx.due.invalidate();
-            for at in before.into_iter().chain(catch_up.source) {
-                if let Some(link) = membership.link_mut(at) {
+            for link_id in before.into_iter().chain(catch_up.source) {
+                if let Some(link) = membership.link_mut(link_id) {
                     link.resend_status();
                 }
             }
@@ -84,21 +84,18 @@ impl Replication {
     pub(crate) fn restart_catch_up(&mut self, membership: &mut Membership, cx: &mut Context) {
         self.catch_up.source = None;
         self.catch_up.taken = None;
-        for at in 0..membership.links().len() {
-            if let Some(status) = membership
-                .links()
-                .get(at)
-                .and_then(|link| link.status().peer())
-            {
-                self.catch_up.offer(at, status.counts);
+        for link_id in 0..membership.links().len() {
+            let link = membership.links().get(link_id);
+            if let Some(status) = link.and_then(|link| link.status().peer()) {
+                self.catch_up.offer(link_id, status.counts);
             }
         }
         membership.announce_status(cx);
         self.choose_snapshot_source(membership, cx);
     }
 
-    pub(crate) fn is_sending_snapshot(&self, at: usize) -> bool {
-        self.streams[at].snapshot.is_running()
+    pub(crate) fn is_sending_snapshot(&self, link_id: usize) -> bool {
+        self.streams[link_id].snapshot.is_running()
     }
 
     pub(crate) fn rescan_snapshots(&mut self) {
@@ -108,29 +105,33 @@ impl Replication {
     }
 
     /// Writes the snapshot fields of the status for a link.
-    pub(crate) fn fill_status(&self, at: usize, status: &mut Status, cx: &Context) {
+    pub(crate) fn fill_status(&self, link_id: usize, status: &mut Status, cx: &Context) {
         status.counts = self.catch_up.own_offer(cx.cells.counts());
-        status.snapshot_wanted = self.catch_up.wanted_from(at);
-        status.snapshot_served = self.streams[at].snapshot.served();
+        status.snapshot_wanted = self.catch_up.wanted_from(link_id);
+        status.snapshot_served = self.streams[link_id].snapshot.served();
     }
 
     /// Applies the snapshot fields of a peer's status; true if it completes the running snapshot.
     /// Only the `first` status of a session counts as an offer.
     pub(crate) fn follow_status(
         &mut self,
-        at: usize,
+        link_id: usize,
         status: &Status,
         first: bool,
         membership: &mut Membership,
         cx: &Context,
     ) -> bool {
-        self.streams[at].snapshot.request(status.snapshot_wanted);
+        self.streams[link_id]
+            .snapshot
+            .request(status.snapshot_wanted);
         if first {
-            self.catch_up.offer(at, status.counts);
+            self.catch_up.offer(link_id, status.counts);
         }
         let held = cx.cells.counts();
-        let done = self.catch_up.complete(at, status.snapshot_served, held);
-        if done && let Some(link) = membership.link_mut(at) {
+        let done = self
+            .catch_up
+            .complete(link_id, status.snapshot_served, held);
+        if done && let Some(link) = membership.link_mut(link_id) {
             link.resend_status();
         }
         done
@@ -149,16 +150,16 @@ impl Replication {
         self.publish_all(forwarding, cx);
         self.catch_up.hand_over_head = self.log.head();
         let mut skipped = live_origins(membership, cx);
-        let candidates = (0..membership.links().len()).filter_map(|at| {
+        let candidates = (0..membership.links().len()).filter_map(|link_id| {
             let link = membership
                 .links()
-                .get(at)
+                .get(link_id)
                 .filter(|l| membership.can_share(l, cx))?;
-            Some(((!link.is_leaving(), link.up_since_ns()?), at))
+            Some(((!link.is_leaving(), link.up_since_ns()?), link_id))
         });
         let Some(heir) = candidates
             .max()
-            .and_then(|(_, at)| membership.links().get(at))
+            .and_then(|(_, link_id)| membership.links().get(link_id))
         else {
             return;
         };

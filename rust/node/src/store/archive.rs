@@ -79,6 +79,7 @@ impl Role {
 }
 
 /// The counts of one key, combined by [`Role`].
+#[derive(Default)]
 struct Sums {
     epoch: u64,
     active: u64,
@@ -91,10 +92,7 @@ impl Sums {
     fn new(epoch: u64) -> Self {
         Sums {
             epoch,
-            active: 0,
-            retiring: 0,
-            retired: 0,
-            archive: 0,
+            ..Sums::default()
         }
     }
 
@@ -308,12 +306,12 @@ impl Cells {
         self.retired.set_me(me);
         // A summary scans all retirements, and the epochs of many limiters have the same span.
         let mut summaries = BTreeMap::new();
-        for ((limiter, epoch), at) in self.by_epoch.clone() {
+        for ((limiter, epoch), shelf_id) in self.by_epoch.clone() {
             let span = self.span_ms(limiter, epoch);
             let (hash, own_role) = *summaries
                 .entry(span)
                 .or_insert_with(|| self.retired.summary(span));
-            self.compact_shelf(at, span, hash, own_role);
+            self.compact_shelf(shelf_id, span, hash, own_role);
         }
     }
 
@@ -327,8 +325,8 @@ impl Cells {
     ///
     /// The first pass removes the digests of the retired origins and of the previous archive. The
     /// second replaces their counts in each cell by one count of the new archive.
-    fn compact_shelf(&mut self, at: u32, span: Span, hash: u64, new_role: Role) {
-        let Some(shelf) = self.shelves[at as usize]
+    fn compact_shelf(&mut self, shelf_id: u32, span: Span, hash: u64, new_role: Role) {
+        let Some(shelf) = self.shelves[shelf_id as usize]
             .as_deref_mut()
             .filter(|s| s.archive != hash)
         else {
@@ -377,17 +375,19 @@ impl Cells {
                 None => kept.push((origin, count)),
             });
             if let count @ 1.. = u32::try_from(sums.archived()).unwrap_or(u32::MAX) {
-                self.replace_chain(at, id, &kept);
+                self.replace_chain(shelf_id, id, &kept);
                 // An odd number of counts leaves a place in the last chunk. Otherwise a new chunk
                 // is needed, and a full pool would evict a cell that has not been rewritten yet.
                 let has_room = kept.len() % 2 == 1 || !self.chunks.is_full();
                 let is_stored = match archive {
-                    Some(archive) if has_room => self.raise_remote(at, id, archive, count).is_ok(),
+                    Some(archive) if has_room => {
+                        self.raise_remote(shelf_id, id, archive, count).is_ok()
+                    }
                     _ => false,
                 };
                 if !is_stored {
                     self.evicted += 1;
-                    self.note_loss_on(at);
+                    self.note_loss_on(shelf_id);
                 }
             }
         }
@@ -398,8 +398,8 @@ impl Cells {
     pub(crate) fn disown(&mut self, old: Origin, new: Origin) -> u64 {
         self.retired.set_me(new);
         let mut lost = 0;
-        for at in Vec::from_iter(self.by_epoch.values().copied()) {
-            let Some(shelf) = self.shelves[at as usize].as_deref_mut() else {
+        for shelf_id in Vec::from_iter(self.by_epoch.values().copied()) {
+            let Some(shelf) = self.shelves[shelf_id as usize].as_deref_mut() else {
                 continue;
             };
             self.counts -= u64::from(std::mem::take(&mut shelf.own_rows));
@@ -414,10 +414,10 @@ impl Cells {
                 }
             }
             for (id, count) in counts {
-                let is_stored = match self.intern_on(at, old) {
+                let is_stored = match self.intern_on(shelf_id, old) {
                     // An earlier count may have evicted this cell.
-                    Some(origin) if self.shelf_of(id) == Some(at) => {
-                        self.raise_remote(at, id, origin, count).is_ok()
+                    Some(origin) if self.shelf_of(id) == Some(shelf_id) => {
+                        self.raise_remote(shelf_id, id, origin, count).is_ok()
                     }
                     _ => false,
                 };
@@ -430,8 +430,9 @@ impl Cells {
     }
 
     /// Replaces a cell's remote counts with `kept`. Digests are not updated.
-    fn replace_chain(&mut self, at: u32, id: u32, kept: &[(OriginIdx, u32)]) {
-        let (Some(cell), Some(shelf)) = (self.cells.get_mut(id), &mut self.shelves[at as usize])
+    fn replace_chain(&mut self, shelf_id: u32, id: u32, kept: &[(OriginIdx, u32)]) {
+        let (Some(cell), Some(shelf)) =
+            (self.cells.get_mut(id), &mut self.shelves[shelf_id as usize])
         else {
             return;
         };

@@ -98,7 +98,9 @@ impl Cells {
                 return Err(Refused::Full);
             } else if !self.drop_ended_shelf(limiter, epoch, is_donor) {
                 let victim = self.choose_victim(resource, claim);
-                if let (Err(_), Some(shelf)) = (victim, self.shelf_mut(claim.shelf)) {
+                if victim.is_err()
+                    && let Some(shelf) = self.shelf_mut(claim.shelf)
+                {
                     shelf.lossy = true;
                 }
                 let loser = victim.map_or(claim.shelf, |id| self.cell(id).shelf);
@@ -126,7 +128,7 @@ impl Cells {
     /// The cell to evict for a claim, or the reason to reject the claim instead.
     fn choose_victim(&mut self, resource: Resource, claim: Claim) -> Result<u32, Refused> {
         // Steps of 2^64 over the golden ratio spread the samples evenly without randomness.
-        self.hand = self.hand.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        self.sample_seed = self.sample_seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let shelf = self.shelf(claim.shelf).ok_or(Refused::Shelves)?;
         let donor = self.usage(resource).donor_for(shelf.limiter);
         let victim = self.lowest_of(donor, resource, claim.cell);
@@ -156,9 +158,12 @@ impl Cells {
 
     /// One of a rule's shelves, chosen in proportion to how much of `resource` each holds.
     fn sample_shelf(&self, rule: u16, resource: Resource) -> Option<&Shelf> {
-        // The hand's upper half is a fraction: 0x4000_0000 skips 25 of 100 records.
-        let mut skip = ((self.hand >> 32) * u64::from(self.usage(resource).of(rule))) >> 32;
-        for shelf in self.shelves_of(rule).filter_map(|(_, at)| self.shelf(at)) {
+        // The seed's upper half is a fraction: 0x4000_0000 skips 25 of 100 records.
+        let mut skip = ((self.sample_seed >> 32) * u64::from(self.usage(resource).of(rule))) >> 32;
+        for shelf in self
+            .shelves_of(rule)
+            .filter_map(|(_, shelf_id)| self.shelf(shelf_id))
+        {
             let records = u64::from(shelf.records(resource));
             if skip < records {
                 return Some(shelf);
@@ -176,7 +181,7 @@ impl Cells {
     /// The least valuable of a sample of a rule's cells that hold `resource`.
     fn lowest_of(&self, rule: u16, resource: Resource, spare: Option<u32>) -> Option<u32> {
         let shelf = self.sample_shelf(rule, resource)?;
-        let ids = shelf.index.ids_from(self.hand).take(SEARCH_CELLS);
+        let ids = shelf.index.ids_from(self.sample_seed).take(SEARCH_CELLS);
         let sample = ids.filter(|id| Some(*id) != spare && self.holds(*id, resource));
         // Among equal totals, prefer to keep queued cells, then own counts, which the table would
         // only offer again.

@@ -56,21 +56,19 @@ impl Cells {
     /// Drops the shelves whose grace period is over at `cluster_ns`.
     pub(crate) fn expire(&mut self, cluster_ns: u64) {
         self.expired_ns = cluster_ns;
-        while let Some(&(end_ns, at)) = self.live.first() {
-            if end_ns > cluster_ns {
-                break;
-            }
+        while let Some(&(end_ns, shelf_id)) = self.live.first()
+            && end_ns <= cluster_ns
+        {
             self.live.pop_first();
-            if let Some(shelf) = self.shelf(at) {
+            if let Some(shelf) = self.shelf(shelf_id) {
                 let (_, drop_ns) = self.deadlines_ns(shelf.limiter, shelf.epoch);
-                self.ended.insert((drop_ns, at));
+                self.ended.insert((drop_ns, shelf_id));
             }
         }
-        while let Some(&(drop_ns, at)) = self.ended.first() {
-            if drop_ns > cluster_ns {
-                break;
-            }
-            self.drop_shelf(at);
+        while let Some(&(drop_ns, shelf_id)) = self.ended.first()
+            && drop_ns <= cluster_ns
+        {
+            self.drop_shelf(shelf_id);
         }
     }
 
@@ -79,11 +77,11 @@ impl Cells {
     pub(crate) fn drop_future(&mut self, is_future: impl Fn(u16, u64) -> bool) -> u64 {
         let before = self.count;
         self.ended.clear();
-        for ((limiter, epoch), at) in self.by_epoch.clone() {
+        for ((limiter, epoch), shelf_id) in self.by_epoch.clone() {
             let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-            self.live.insert((end_ns, at));
+            self.live.insert((end_ns, shelf_id));
             if is_future(limiter, epoch) {
-                self.drop_shelf(at);
+                self.drop_shelf(shelf_id);
             }
         }
         u64::from(before - self.count)
@@ -93,20 +91,20 @@ impl Cells {
     /// there is none. `is_donor` tells whether the space has to come from that rule itself.
     pub(super) fn drop_ended_shelf(&mut self, limiter: u16, epoch: u64, is_donor: bool) -> bool {
         let mut ended = self.ended.iter();
-        let found = ended.find_map(|&(_, at)| {
-            let shelf = self.shelf(at)?;
+        let found = ended.find_map(|&(_, shelf_id)| {
+            let shelf = self.shelf(shelf_id)?;
             let is_claimant = (shelf.limiter, shelf.epoch) == (limiter, epoch);
             let is_own_cost = is_donor && shelf.limiter == limiter;
             let may_go = !is_claimant && !self.keeps_previous(shelf.limiter, is_own_cost);
-            may_go.then_some((at, shelf.limiter, shelf.epoch, shelf.cell_count))
+            may_go.then_some((shelf_id, shelf))
         });
-        let Some((at, loser, period, cells)) = found else {
+        let Some((shelf_id, shelf)) = found else {
             return false;
         };
-        if cells > 0 && self.periods_of(loser).is_some() {
-            self.give_up(loser, period);
+        if shelf.cell_count > 0 && self.periods_of(shelf.limiter).is_some() {
+            self.give_up(shelf.limiter, shelf.epoch);
         }
-        self.drop_shelf(at);
+        self.drop_shelf(shelf_id);
         true
     }
 
@@ -136,13 +134,13 @@ impl Cells {
     }
 
     /// Removes a shelf at once, and leaves its cells for [`Cells::reclaim`] to free.
-    pub(super) fn drop_shelf(&mut self, at: u32) {
-        let Some(shelf) = self.shelves[at as usize].take() else {
+    pub(super) fn drop_shelf(&mut self, shelf_id: u32) {
+        let Some(shelf) = self.shelves[shelf_id as usize].take() else {
             return;
         };
         let (end_ns, drop_ns) = self.deadlines_ns(shelf.limiter, shelf.epoch);
-        self.live.remove(&(end_ns, at));
-        self.ended.remove(&(drop_ns, at));
+        self.live.remove(&(end_ns, shelf_id));
+        self.ended.remove(&(drop_ns, shelf_id));
         self.by_epoch.remove(&(shelf.limiter, shelf.epoch));
         for sum in &shelf.origins {
             self.origins.release(sum.origin);
@@ -154,18 +152,18 @@ impl Cells {
         self.cell_usage.subtract(shelf.limiter, shelf.cell_count);
         self.chunk_usage.subtract(shelf.limiter, shelf.chunk_count);
         self.dropped
-            .push_back((at, shelf.index.into_dropped_pages()));
+            .push_back((shelf_id, shelf.index.into_dropped_pages()));
     }
 
     /// Frees about `cells` cells of dropped shelves; true when more are left.
     pub(crate) fn reclaim(&mut self, mut cells: usize) -> bool {
         while cells > 0 {
-            let Some((at, pages)) = self.dropped.front_mut() else {
+            let Some((shelf_id, pages)) = self.dropped.front_mut() else {
                 break;
             };
             cells -= 1;
             let Some(ids) = pages.pop_page() else {
-                self.free_shelves.push(*at);
+                self.free_shelves.push(*shelf_id);
                 self.dropped.pop_front();
                 continue;
             };

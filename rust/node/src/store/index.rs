@@ -42,6 +42,11 @@ impl Page {
         }
     }
 
+    /// A page is at most 80% full, which keeps probes short and lets every search end.
+    fn has_space(&self) -> bool {
+        (self.used as usize + 1) * 5 <= self.slots.len() * 4
+    }
+
     fn id_mask(&self) -> u32 {
         u32::MAX >> self.tag_bits
     }
@@ -69,11 +74,11 @@ impl Page {
             self.tag_bits -= 1;
         }
         let slots = self.slots.len();
-        let mut at = home(key, slots);
-        while self.slots[at] != EMPTY {
-            at = if at + 1 == slots { 0 } else { at + 1 };
+        let mut pos = home(key, slots);
+        while self.slots[pos] != EMPTY {
+            pos = if pos + 1 == slots { 0 } else { pos + 1 };
         }
-        self.slots[at] = self.tag(key) | id;
+        self.slots[pos] = self.tag(key) | id;
         self.used += 1;
     }
 
@@ -100,7 +105,7 @@ impl DroppedPages {
     /// Takes the ids of one page.
     pub(crate) fn pop_page(&mut self) -> Option<impl Iterator<Item = u32> + use<>> {
         let page = self.0.pop()?;
-        Some((0..page.slots.len()).filter_map(move |at| page.id_in(page.slots[at])))
+        Some((0..page.slots.len()).filter_map(move |pos| page.id_in(page.slots[pos])))
     }
 }
 
@@ -142,15 +147,17 @@ fn goes_high(key: Key, depth: u8) -> bool {
     prefix(key, depth + 1) & 1 == 1
 }
 
-impl Index {
-    pub(crate) fn new() -> Index {
+impl Default for Index {
+    fn default() -> Index {
         Index {
             depth: 0,
             directory: vec![0],
             pages: vec![Page::new(0, PAGE_SLOTS_MIN)],
         }
     }
+}
 
+impl Index {
     fn page(&self, key: Key) -> &Page {
         &self.pages[self.directory[prefix(key, self.depth)] as usize]
     }
@@ -165,30 +172,29 @@ impl Index {
     pub(crate) fn find(&self, key: Key, key_of: &impl Fn(u32) -> Key) -> Option<u32> {
         let page = self.page(key);
         let slots = page.slots.len();
-        let mut at = home(key, slots);
+        let mut pos = home(key, slots);
         let tag = page.tag(key);
         loop {
-            let id = page.id_in(page.slots[at])?;
-            if page.slots[at] == (tag | id) && key_of(id) == key {
+            let id = page.id_in(page.slots[pos])?;
+            if page.slots[pos] == (tag | id) && key_of(id) == key {
                 return Some(id);
             }
-            at = if at + 1 == slots { 0 } else { at + 1 };
+            pos = if pos + 1 == slots { 0 } else { pos + 1 };
         }
     }
 
     /// Adds an id that [`Index::find`] did not find.
     pub(crate) fn insert(&mut self, key: Key, id: u32, key_of: &impl Fn(u32) -> Key) {
         loop {
-            let at = self.directory[prefix(key, self.depth)] as usize;
-            let page = &mut self.pages[at];
+            let page_id = self.directory[prefix(key, self.depth)] as usize;
+            let page = &mut self.pages[page_id];
             let slots = page.slots.len();
-            // A page is at most 80% full, which keeps probes short and lets every search end.
-            if (page.used as usize + 1) * 5 <= slots * 4 {
+            if page.has_space() {
                 page.put(key, id);
                 return;
             }
-            if slots < PAGE_SLOTS_SPLIT || !self.split(at, key_of) {
-                self.pages[at].resize(bigger(slots), key_of);
+            if slots < PAGE_SLOTS_SPLIT || !self.split(page_id, key_of) {
+                self.pages[page_id].resize(bigger(slots), key_of);
             }
         }
     }
@@ -197,16 +203,16 @@ impl Index {
     pub(crate) fn remove(&mut self, key: Key, key_of: &impl Fn(u32) -> Key) {
         let page = &mut self.pages[self.directory[prefix(key, self.depth)] as usize];
         let slots = page.slots.len();
-        let mut at = home(key, slots);
+        let mut pos = home(key, slots);
         // Linear probing: the rest of the run is inserted again, which closes the gap.
-        while let Some(id) = page.id_in(page.slots[at]) {
-            page.slots[at] = EMPTY;
+        while let Some(id) = page.id_in(page.slots[pos]) {
+            page.slots[pos] = EMPTY;
             page.used -= 1;
             let other = key_of(id);
             if other != key {
                 page.put(other, id);
             }
-            at = (at + 1) % slots;
+            pos = (pos + 1) % slots;
         }
         if slots >= 2 * PAGE_SLOTS_MIN && page.used as usize * 3 < slots {
             page.resize(slots / 2, key_of);
@@ -233,12 +239,12 @@ impl Index {
     }
 
     /// Splits a page by its next bit; false (nothing changed) when that would not help.
-    fn split(&mut self, at: usize, key_of: &impl Fn(u32) -> Key) -> bool {
-        let depth = self.pages[at].depth;
+    fn split(&mut self, page_id: usize, key_of: &impl Fn(u32) -> Key) -> bool {
+        let depth = self.pages[page_id].depth;
         if depth >= INDEX_DEPTH_MAX {
             return false;
         }
-        let entries = self.pages[at].entries(key_of);
+        let entries = self.pages[page_id].entries(key_of);
         let ones = entries
             .iter()
             .filter(|(key, _)| goes_high(*key, depth))
@@ -251,15 +257,15 @@ impl Index {
         let Ok(new_page) = u32::try_from(self.pages.len()) else {
             return false;
         };
-        let mut low = self.pages[at].empty_half();
-        let mut high = self.pages[at].empty_half();
+        let mut low = self.pages[page_id].empty_half();
+        let mut high = self.pages[page_id].empty_half();
         for &(key, id) in &entries {
             let side = if goes_high(key, depth) {
                 &mut high
             } else {
                 &mut low
             };
-            while (side.used as usize + 1) * 5 > side.slots.len() * 4 {
+            while !side.has_space() {
                 side.resize(bigger(side.slots.len()), key_of);
             }
             side.put(key, id);
@@ -268,7 +274,7 @@ impl Index {
             self.directory = self.directory.iter().flat_map(|p| [*p, *p]).collect();
             self.depth += 1;
         }
-        self.pages[at] = low;
+        self.pages[page_id] = low;
         self.pages.push(high);
         // The page's directory entries are consecutive, and the upper half moves.
         // In a directory of depth 3, the page with prefix `0b1` has entries 4 to 7; 6 and 7 move.
@@ -334,7 +340,7 @@ mod tests {
         for spread in [true, false] {
             let all = keys(40_000, spread);
             let (mine, others) = all.split_at(30_000);
-            let mut index = Index::new();
+            let mut index = Index::default();
             let key_of = |id: u32| all[id as usize];
             for (id, key) in mine.iter().enumerate() {
                 assert_eq!(index.find(*key, &key_of), None);
@@ -362,7 +368,7 @@ mod tests {
             reads.set(reads.get() + 1);
             all[ids.binary_search(&id).unwrap()]
         };
-        let mut index = Index::new();
+        let mut index = Index::default();
         for (key, id) in all.iter().zip(&ids) {
             index.insert(*key, *id, &key_of);
             if *id == 699 {
@@ -381,7 +387,7 @@ mod tests {
     #[test]
     fn a_visit_of_partitions_sees_each_of_their_keys_once() {
         let all = keys(20_000, true);
-        let mut index = Index::new();
+        let mut index = Index::default();
         let key_of = |id: u32| all[id as usize];
         all.iter()
             .enumerate()

@@ -28,8 +28,8 @@ impl Cells {
 
     /// Keeps the loss mark of an epoch outside the pools, and forgets those that have expired.
     pub(crate) fn keep_loss_mark(&mut self, limiter: u16, epoch: u64) {
-        let own = self.loss_marks.range((limiter, 0)..=(limiter, u64::MAX));
-        let expired = Vec::from_iter(own.copied().filter(|mark| !self.is_kept(*mark)));
+        let marks = self.loss_marks.range((limiter, 0)..=(limiter, u64::MAX));
+        let expired = Vec::from_iter(marks.copied().filter(|mark| !self.is_kept(*mark)));
         for mark in expired {
             self.loss_marks.remove(&mark);
         }

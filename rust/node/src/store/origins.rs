@@ -1,8 +1,9 @@
 //! Interns origins: maps each (node id, incarnation) to a 16-bit index and back. spec: link-13
 //!
-//! Indexes are reference-counted by the shelves (limiter and epoch) that hold the origin's counts,
-//! and are reused only when none does. The table is bounded. Incarnations of one node are separate
-//! origins, and none supersedes another.
+//! An origin is one run of a member. Its name has 16 bytes, so the store keeps this index beside
+//! each count instead. Indexes are reference-counted by the shelves (limiter and epoch) that hold
+//! the origin's counts, and are reused only when none does. The table is bounded. Incarnations of
+//! one node are separate origins, and none supersedes another.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ pub(crate) fn is_archive(origin: Origin) -> bool {
     origin.node == ARCHIVE_NODE
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Origins {
     by_name: BTreeMap<Origin, OriginIdx>,
     names: Vec<Option<Origin>>,
@@ -31,16 +32,6 @@ pub(crate) struct Origins {
 }
 
 impl Origins {
-    pub(crate) fn new(max: u16) -> Self {
-        Origins {
-            by_name: BTreeMap::new(),
-            names: Vec::new(),
-            shelves: Vec::new(),
-            free: Vec::new(),
-            max: max.min(NO_ORIGIN - 1),
-        }
-    }
-
     pub(super) fn set_capacity(&mut self, max: u16) {
         self.max = max.min(NO_ORIGIN - 1);
     }
@@ -126,7 +117,8 @@ mod tests {
 
     #[test]
     fn an_origin_keeps_its_index_while_held_and_the_bound_holds() {
-        let mut o = Origins::new(2);
+        let mut o = Origins::default();
+        o.set_capacity(2);
         let a = o.intern(name(1)).unwrap();
         let b = o.intern(name(2)).unwrap();
         assert_eq!(o.intern(name(1)), Some(a));

@@ -20,7 +20,7 @@ struct Page<T> {
     records: [T; PAGE_RECORDS as usize],
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Pool<T> {
     pages: Vec<Option<Box<Page<T>>>>,
     /// Pages with a free slot, allocated or not.
@@ -30,15 +30,6 @@ pub(super) struct Pool<T> {
 }
 
 impl<T: Record> Pool<T> {
-    pub(super) fn new(capacity: u32) -> Self {
-        Pool {
-            pages: Vec::new(),
-            open: BTreeSet::new(),
-            len: 0,
-            capacity,
-        }
-    }
-
     pub(super) fn set_capacity(&mut self, capacity: u32) {
         self.capacity = capacity;
     }
@@ -140,7 +131,8 @@ mod tests {
 
     #[test]
     fn ids_are_reused_lowest_first_and_empty_pages_are_freed() {
-        let mut pool = Pool::<u32>::new(300);
+        let mut pool = Pool::<u32>::default();
+        pool.set_capacity(300);
         (0..300).for_each(|id| assert_eq!(pool.insert(id + 1), Some(id)));
         assert_eq!(pool.insert(0), None);
         assert_eq!((pool.remove(200), pool.remove(7)), (Some(201), Some(8)));

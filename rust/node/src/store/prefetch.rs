@@ -75,9 +75,9 @@ impl Cells {
         }
         while !ids.is_empty() {
             let mut left = 0;
-            for at in 0..ids.len() {
-                ids[left] = ids[at];
-                left += usize::from(ids[at] != CHAIN_END);
+            for index in 0..ids.len() {
+                ids[left] = ids[index];
+                left += usize::from(ids[index] != CHAIN_END);
             }
             ids = &mut ids[..left];
             for id in ids.iter_mut() {

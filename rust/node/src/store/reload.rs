@@ -17,9 +17,9 @@ impl Cells {
         renumbering: &Renumbering,
         stay: impl Fn(u16, u64) -> bool,
     ) {
-        for ((limiter, epoch), at) in self.by_epoch.clone() {
+        for ((limiter, epoch), shelf_id) in self.by_epoch.clone() {
             if !stay(limiter, epoch) {
-                self.drop_shelf(at);
+                self.drop_shelf(shelf_id);
             }
         }
         self.loss_marks
@@ -41,9 +41,9 @@ impl Cells {
         self.live = self
             .by_epoch
             .iter()
-            .map(|(&(limiter, epoch), &at)| {
+            .map(|(&(limiter, epoch), &shelf_id)| {
                 let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-                (end_ns, at)
+                (end_ns, shelf_id)
             })
             .collect();
     }

@@ -41,9 +41,11 @@ impl Cells {
     pub(super) fn drop_retained_shelf_for(&mut self, limiter: u16) -> bool {
         // Retained limiters have the highest indices.
         match self.by_epoch.last_key_value() {
-            Some((&(last, epoch), &at)) if self.is_retained(last) && !self.is_retained(limiter) => {
+            Some((&(last, epoch), &shelf_id))
+                if self.is_retained(last) && !self.is_retained(limiter) =>
+            {
                 self.note_loss(last, epoch);
-                self.drop_shelf(at);
+                self.drop_shelf(shelf_id);
                 true
             }
             _ => false,
@@ -51,17 +53,23 @@ impl Cells {
     }
 
     pub(crate) fn drop_limiter(&mut self, limiter: u16) {
-        for (_, at) in Vec::from_iter(self.shelves_of(limiter)) {
-            self.drop_shelf(at);
+        for (_, shelf_id) in Vec::from_iter(self.shelves_of(limiter)) {
+            self.drop_shelf(shelf_id);
         }
     }
 
     /// The limiters with counts that are still needed at `cluster_ns`, each once.
     pub(crate) fn limiters_counting_at(&self, cluster_ns: u64) -> Vec<u16> {
-        let counting = self.by_epoch.iter().filter(|&(&(limiter, epoch), &at)| {
-            let is_needed = self.needed_until_ns(limiter, epoch) > cluster_ns;
-            is_needed && self.shelf(at).is_some_and(|shelf| shelf.cell_count > 0)
-        });
+        let counting = self
+            .by_epoch
+            .iter()
+            .filter(|&(&(limiter, epoch), &shelf_id)| {
+                let is_needed = self.needed_until_ns(limiter, epoch) > cluster_ns;
+                is_needed
+                    && self
+                        .shelf(shelf_id)
+                        .is_some_and(|shelf| shelf.cell_count > 0)
+            });
         let mut limiters: Vec<u16> = counting.map(|((limiter, _), _)| *limiter).collect();
         limiters.dedup();
         limiters

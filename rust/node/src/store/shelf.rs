@@ -33,7 +33,7 @@ pub(crate) struct OriginSum {
 }
 
 /// All cells of one (limiter, epoch).
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Shelf {
     pub(crate) limiter: u16,
     pub(crate) epoch: u64,

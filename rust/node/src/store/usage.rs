@@ -26,7 +26,7 @@ struct Class {
     ranking: BTreeSet<(u32, RuleIdx)>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Usage {
     held: Vec<u32>,
     priorities: Vec<Priority>,
@@ -106,23 +106,23 @@ impl Usage {
     /// The rule that gives up a record when `rule` needs one, which may be `rule` itself.
     /// spec: rep-13, use-4
     pub(super) fn donor_for(&self, rule: RuleIdx) -> RuleIdx {
-        let own = self.priority(rule);
+        let claimant = self.priority(rule);
         for priority in Priority::ALL {
             let Some((size, largest)) = self.largest(priority) else {
                 continue;
             };
             let is_larger = size > self.of(rule) + 1;
-            let gives_way = match priority.cmp(&own) {
+            let donates = match priority.cmp(&claimant) {
                 // A lower priority donates even if it is smaller, unless it holds very little or
                 // the higher priorities are beyond the rated load.
                 Ordering::Less => {
                     let is_spared = u64::from(size) <= self.total() / SPARED_DIVISOR;
-                    is_larger || !is_spared && !self.is_hoarded_from(own)
+                    is_larger || !is_spared && !self.is_hoarded_from(claimant)
                 }
                 Ordering::Equal => is_larger,
                 Ordering::Greater => is_larger && self.is_hoarded_from(priority),
             };
-            if gives_way {
+            if donates {
                 return largest;
             }
         }

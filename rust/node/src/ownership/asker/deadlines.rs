@@ -19,27 +19,44 @@
 use std::collections::BTreeMap;
 
 use gabion_admit::Outcome;
-use gabion_admit::exact::{Ending, Lapse, Ruling};
+use gabion_admit::exact::{Claim, Ending, Hold, Lapse, Ruling};
+use gabion_wire::Message;
 
 use super::{Asker, crowded_out};
-use crate::ownership::{Step, Times};
+use crate::ownership::{Step, send};
+
+/// Marks the tokens of the asker's confirmations, whose other bits are an ask's id. The ledger's
+/// tokens count up from 0.
+pub(in crate::ownership) const OF_ASKER: u64 = 1 << 63;
+
+/// Whether this member's slots, and those of the `holders`, leave no room for a claim.
+fn is_filled(claim: &Claim, holders: &[u64], step: &mut Step<'_>) -> bool {
+    let (_, key) = claim.counter;
+    let all = step.gauges.holders(key.slot_id());
+    let theirs = all.filter(|(member, _)| holders.contains(member));
+    let theirs: u64 = theirs.map(|(_, weight)| weight).sum();
+    let wanted = theirs + step.books.own_slots(key.slot_id()) + u64::from(claim.hits);
+    theirs > 0
+        && step
+            .books
+            .peek(claim)
+            .is_some_and(|verdict| wanted > verdict.reading.remaining.into())
+}
 
 impl Asker {
     /// Ends the waits and grants whose time is up.
     pub(in crate::ownership) fn expire(&mut self, step: &mut Step<'_>) {
         self.deny_hopeless(step);
         let now_ns = step.times.mono_ns;
-        while let Some(&(due_ns, ticket)) = self.deadlines.first() {
-            if due_ns > now_ns {
-                break;
-            }
+        while let Some(&(due_ns, ticket)) = self.deadlines.first()
+            && due_ns <= now_ns
+        {
             if self.extend(ticket, step) {
                 continue;
             }
-            let at = (ticket, self.parked[&ticket].rulings.len());
-            let ruling = match self.withdraw(at, Ending::Unused, step) {
-                // A full limit denies. Otherwise a burst would pass by making its requests time
-                // out.
+            let claim_id = (ticket, self.parked[&ticket].rulings.len());
+            let ruling = match self.withdraw(claim_id, Ending::Unused, step) {
+                // A full limit denies, or a burst would pass by making its own requests time out.
                 Some(ask) if self.full.contains(&ticket) => crowded_out(&ask.claim),
                 Some(ask) if self.is_witnessed_full(ticket, &ask.claim, step) => {
                     crowded_out(&ask.claim)
@@ -49,12 +66,11 @@ impl Asker {
             self.proceed(ticket, Some(ruling), step);
         }
         // These grants have waited in vain for the report of their response.
-        while let Some(&(due_ns, at)) = self.expiries.first() {
-            if due_ns > now_ns {
-                break;
-            }
+        while let Some(&(due_ns, claim_id)) = self.expiries.first()
+            && due_ns <= now_ns
+        {
             self.expiries.pop_first();
-            self.withdraw(at, Ending::Unused, step);
+            self.withdraw(claim_id, Ending::Unused, step);
         }
     }
 
@@ -64,7 +80,10 @@ impl Asker {
     /// have answered. Any other is put off once, while views are changing or witnesses are asked.
     /// Its wait stays below the adapter's, which is twice the usual one. spec: slt-6
     fn extend(&mut self, ticket: u64, step: &mut Step<'_>) -> bool {
-        let is_first = self.parked.get(&ticket).is_some_and(|own| !own.is_extended);
+        let is_first = self
+            .parked
+            .get(&ticket)
+            .is_some_and(|request| !request.is_extended);
         let is_in_doubt =
             is_first && !self.full.contains(&ticket) && self.call_witnesses(ticket, step);
         let Some(request) = self.parked.get_mut(&ticket) else {
@@ -72,10 +91,9 @@ impl Asker {
         };
         let last_ns = request.last_ns(step.times);
         if request.is_for_slot() && !self.full.contains(&ticket) && request.deadline_ns < last_ns {
-            self.deadlines.remove(&(request.deadline_ns, ticket));
-            request.deadline_ns = last_ns;
+            request.set_deadline(ticket, last_ns, &mut self.deadlines);
             request.is_extended = true;
-            return self.deadlines.insert((last_ns, ticket));
+            return true;
         }
         let waited_ns = request.deadline_ns - request.started_ns;
         // A view has changed during the wait, or no more than one such wait before it.
@@ -84,16 +102,14 @@ impl Asker {
         if is_final || !(is_moving || is_in_doubt) {
             return false;
         }
-        let Times {
-            timeout,
-            round_trip_ns,
-            ..
-        } = step.times;
-        let wait_ns = timeout.for_claims(request.rulings.len() + 1, round_trip_ns) / 4 * 7;
-        self.deadlines.remove(&(request.deadline_ns, ticket));
-        request.deadline_ns = (request.started_ns + wait_ns).min(last_ns);
+        let times = step.times;
+        let usual_ns = times
+            .timeout
+            .for_claims(request.rulings.len() + 1, times.round_trip_ns);
+        let deadline_ns = (request.started_ns + usual_ns / 4 * 7).min(last_ns);
+        request.set_deadline(ticket, deadline_ns, &mut self.deadlines);
         request.is_extended = true;
-        self.deadlines.insert((request.deadline_ns, ticket))
+        true
     }
 
     /// Denies requests that queue for one counter while a later one is exhausted. Each would take
@@ -121,5 +137,55 @@ impl Asker {
             }
             self.proceed(ticket, Some(Ruling::Denied(verdict)), step);
         }
+    }
+
+    /// Asks the holders of a request's key to confirm their slots, if those would deny it.
+    /// Returns whether it has asked.
+    fn call_witnesses(&self, ticket: u64, step: &mut Step<'_>) -> bool {
+        let current = self
+            .parked
+            .get(&ticket)
+            .map(|request| request.rulings.len());
+        let Some(ask) = current.and_then(|index| self.asks.get(&(ticket, index))) else {
+            return false;
+        };
+        let counter @ (_, key) = ask.claim.counter;
+        let holders = Vec::from_iter(step.gauges.holders(key.slot_id()).map(|(member, _)| member));
+        if ask.claim.hold == Hold::Confirm || !is_filled(&ask.claim, &holders, step) {
+            return false;
+        }
+        for member in holders {
+            let message = Message::Confirm {
+                counter,
+                token: OF_ASKER | ask.id,
+                is_reply: false,
+            };
+            send(step.out, member, message);
+        }
+        true
+    }
+
+    /// Records a holder's reply to [`Asker::call_witnesses`].
+    pub(super) fn on_witness(&mut self, member: u64, token: u64) {
+        let Some(&(ticket, index)) = self.by_id.get(&(token & !OF_ASKER)) else {
+            return;
+        };
+        if let Some(request) = self.parked.get_mut(&ticket) {
+            request.witnesses.push((index, member));
+        }
+    }
+
+    /// Whether confirmed slots leave no room for a request's current claim.
+    fn is_witnessed_full(&self, ticket: u64, claim: &Claim, step: &mut Step<'_>) -> bool {
+        let Some(request) = self.parked.get(&ticket) else {
+            return false;
+        };
+        let current = request.rulings.len();
+        let witnesses = request
+            .witnesses
+            .iter()
+            .filter(|(index, _)| *index == current);
+        let holders = Vec::from_iter(witnesses.map(|(_, member)| *member));
+        is_filled(claim, &holders, step)
     }
 }

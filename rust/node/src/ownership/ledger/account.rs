@@ -36,7 +36,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_admit::exact::{Claim, Hold};
+use gabion_admit::exact::{Claim, Counter, Hold};
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_wire::Message;
 
@@ -95,7 +95,7 @@ pub(super) struct Account {
     /// What tenants without asks have cost beyond their estimates.
     pub(super) debts: Debts,
     /// The asks in schedules that have had no reply, by limit and number.
-    untold: BTreeSet<(u32, u64, AskId)>,
+    unanswered: BTreeSet<(u32, u64, AskId)>,
     /// For each member that holds slots, how far its gauge has been confirmed.
     confirmations: BTreeMap<u64, Confirmation>,
     /// When its asks are woken, if they wait for quota.
@@ -206,7 +206,7 @@ impl Account {
                 let schedule = self.schedules.entry(limit).or_default();
                 schedule.correct(tag.tenant, self.debts.take(tag.tenant));
                 record.entry = Some(schedule.add(ask, tag, hits));
-                self.untold.insert((limit, record.number, ask));
+                self.unanswered.insert((limit, record.number, ask));
             }
             None => {
                 self.unscheduled.insert((record.number, ask));
@@ -280,8 +280,10 @@ impl Account {
         };
         let limit = record.claim.limit;
         self.unscheduled.remove(&(record.number, id));
-        self.untold.remove(&(limit, record.number, id));
-        if let (Some(entry), Some(schedule)) = (record.entry, self.schedules.get_mut(&limit)) {
+        self.unanswered.remove(&(limit, record.number, id));
+        if let Some(entry) = record.entry
+            && let Some(schedule) = self.schedules.get_mut(&limit)
+        {
             schedule.remove(entry);
             if schedule.is_empty() {
                 for (tenant, balance) in schedule.balances() {
@@ -314,21 +316,20 @@ impl Account {
         let id = slot_id(record.claim.counter);
         let own = step.books.own_slots(id);
         let mut all = own;
-        let mut sure = own;
+        let mut confirmed = own;
         for (member, weight) in step.gauges.holders(id) {
             all += weight;
             let confirmation = self.confirmations.get(&member);
             if confirmation.is_some_and(|c| c.confirmed >= record.number) {
-                sure += weight;
+                confirmed += weight;
             }
         }
-        (all, sure)
+        (all, confirmed)
     }
 
-    /// Asks the holders of slots to confirm them for all asks up to `record`, one round at a time.
-    fn confirm(&mut self, record: &Record, step: &mut Step<'_>) {
-        let counter = record.claim.counter;
-        let token = record.number;
+    /// Asks the holders of slots to confirm them for all asks up to the number `token`. A holder
+    /// is asked again only after it has replied.
+    fn confirm(&mut self, counter: Counter, token: u64, step: &mut Step<'_>) {
         for (member, _) in step.gauges.holders(slot_id(counter)) {
             let Confirmation { asked, confirmed } = self.confirmations.entry(member).or_default();
             if *asked == *confirmed && *asked < token {
@@ -416,7 +417,7 @@ impl Account {
             }
         }
         if let Some(record) = in_doubt {
-            self.confirm(&record, step);
+            self.confirm(record.claim.counter, record.number, step);
         }
         next
     }
@@ -433,10 +434,12 @@ impl Account {
             let (member, _) = ask;
             let record = self.asks[&ask];
             let claim = record.claim;
-            let verdict = verdicts.of(claim, step.books);
-            let (Some(verdict), true) = (verdict, step.roster.has_synced(member)) else {
+            let Some(verdict) = verdicts.of(claim, step.books) else {
                 return Next::Soon;
             };
+            if !step.roster.has_synced(member) {
+                return Next::Soon;
+            }
             let is_for_slot = claim.hold.is_for_slot();
             match self.fit(&record, &verdict, step) {
                 Fit::Granted => {
@@ -450,20 +453,13 @@ impl Account {
                 Fit::Denied if is_for_slot || claim.hits > limit => {}
                 Fit::InDoubt => {
                     // One confirmation for the newest ask covers all the older ones.
-                    let newest = self.untold_of(limit).next_back();
+                    let newest = self.unanswered_of(limit).next_back();
                     let newest = newest.map_or(record, |ask| self.asks[&ask]);
-                    self.confirm(
-                        if newest.number > record.number {
-                            &newest
-                        } else {
-                            &record
-                        },
-                        step,
-                    );
+                    self.confirm(claim.counter, newest.number.max(record.number), step);
                     return Next::of(&claim, Some(verdict));
                 }
                 Fit::Full if is_for_slot => {
-                    for (member, id) in self.take_untold(limit) {
+                    for (member, id) in self.take_unanswered(limit) {
                         send(step.out, member, Message::Full(id));
                     }
                     return Next::of(&claim, Some(verdict));
@@ -492,7 +488,7 @@ impl Account {
         if schedule.first_debt().is_some() {
             self.debts.note_payment();
         }
-        let has_waited = !self.untold.contains(&(limit, record.number, ask));
+        let has_waited = !self.unanswered.contains(&(limit, record.number, ask));
         if has_waited && hold.outlasts_decision() && !hold.is_for_slot() {
             self.debts.note_awaited_turn(entry.tenant, now_ns);
         }
@@ -500,26 +496,26 @@ impl Account {
     }
 
     /// The asks of a schedule that have had no reply, in order of arrival.
-    fn untold_of(&self, limit: u32) -> impl DoubleEndedIterator<Item = AskId> + '_ {
-        let own = (limit, 0, (0, 0))..=(limit, u64::MAX, (u64::MAX, u64::MAX));
-        self.untold.range(own).map(|(_, _, ask)| *ask)
+    fn unanswered_of(&self, limit: u32) -> impl DoubleEndedIterator<Item = AskId> + '_ {
+        let range = (limit, 0, (0, 0))..=(limit, u64::MAX, (u64::MAX, u64::MAX));
+        self.unanswered.range(range).map(|(_, _, ask)| *ask)
     }
 
     /// Returns those asks, and counts them as answered.
-    fn take_untold(&mut self, limit: u32) -> Vec<AskId> {
-        let asks = Vec::from_iter(self.untold_of(limit));
-        self.untold.retain(|(own, _, _)| *own != limit);
+    fn take_unanswered(&mut self, limit: u32) -> Vec<AskId> {
+        let asks = Vec::from_iter(self.unanswered_of(limit));
+        self.unanswered.retain(|(other, _, _)| *other != limit);
         asks
     }
 
-    /// Tells the new asks for quota how long they wait at least. spec: que-11
+    /// Tells the new asks for quota how long they wait at least.
     fn send_estimates(&mut self, limit: u32, step: &mut Step<'_>) {
-        let asks = self.take_untold(limit);
+        let asks = self.take_unanswered(limit);
         self.estimate(asks, limit, self.granted_hits, step);
     }
 
     /// Estimates all asks of a schedule again if hits that no estimate has counted hold up the
-    /// `first`, as when a reservation costs more than it held. spec: que-11
+    /// `first`, as when a reservation costs more than it held.
     fn follow_setback(&mut self, first: &Claim, verdict: &Verdict, step: &mut Step<'_>) {
         let limit = first.limit;
         let now_ns = step.times.mono_ns;
@@ -540,7 +536,9 @@ impl Account {
         schedule.due_ns = Some(due_ns);
         let mut asks = Vec::new();
         for (ask, record) in &self.asks {
-            if let (Some(entry), true) = (record.entry, record.claim.limit == limit) {
+            if record.claim.limit == limit
+                && let Some(entry) = record.entry
+            {
                 asks.push((entry.position, *ask));
             }
         }

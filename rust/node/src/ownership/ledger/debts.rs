@@ -86,12 +86,8 @@ impl IdleDebts {
     pub(super) fn keep(&mut self, counter: Counter, debts: Debts) {
         // A rule without `fair_by` has no tenants.
         let rival = debts.awaited.map(|turn| turn.tenant);
-        if debts
-            .by_tenant
-            .keys()
-            .chain(&rival)
-            .all(|own| *own == Tenant::NONE)
-        {
+        let mut tenants = debts.by_tenant.keys().chain(&rival);
+        if tenants.all(|tenant| *tenant == Tenant::NONE) {
             return;
         }
         if self.0.len() >= COUNTERS_MAX {

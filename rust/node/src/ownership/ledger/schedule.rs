@@ -172,7 +172,8 @@ impl Schedule {
                 lane.cost + u64::from(*cost) - *behind
             };
             let of_tenant = share(backlog.lanes.values().map(|lane| lane.cost), of_lane);
-            all.push_front(share(self.backlogs.values().map(|own| own.cost), of_tenant));
+            let backlogs = self.backlogs.values().map(|backlog| backlog.cost);
+            all.push_front(share(backlogs, of_tenant));
         }
         all
     }
@@ -180,8 +181,8 @@ impl Schedule {
 
 /// The total cost that parties with these backlogs are served, in turn, until one of them has had
 /// `served`. With backlogs of 2, 5 and 9 and a `served` of 4, that is 2 + 4 + 4.
-fn share(mut backlogs: impl ExactSizeIterator<Item = u64>, own: u64) -> u64 {
+fn share(mut backlogs: impl ExactSizeIterator<Item = u64>, served: u64) -> u64 {
     let seen = backlogs.by_ref().take(ESTIMATED_MAX);
-    let of_seen: u64 = seen.map(|cost| cost.min(own)).sum();
-    (of_seen + backlogs.len() as u64).max(own)
+    let of_seen: u64 = seen.map(|cost| cost.min(served)).sum();
+    (of_seen + backlogs.len() as u64).max(served)
 }

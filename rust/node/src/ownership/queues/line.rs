@@ -25,7 +25,7 @@ pub(super) struct Position {
 }
 
 impl Position {
-    fn arrival(&self) -> Arrival {
+    pub(super) fn arrival(&self) -> Arrival {
         (self.arrived_ns, self.ticket)
     }
 }
@@ -200,12 +200,12 @@ impl Line {
     /// new waiter itself.
     pub(super) fn displaced_by(&self, position: Position) -> Option<u64> {
         let newer = self.newest_of(position.tenant, |other| **other > position);
-        let own = (
+        let joined = (
             self.len_of(position.tenant) + 1,
             newer.unwrap_or(position.arrival()),
         );
         let &(len, newest, _) = self.lengths.last()?;
-        let (_, (_, ticket)) = own.max((len, newest));
+        let (_, (_, ticket)) = joined.max((len, newest));
         (ticket != position.ticket).then_some(ticket)
     }
 

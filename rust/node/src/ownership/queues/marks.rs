@@ -55,14 +55,18 @@ impl Marks {
 
     /// Holds the mark of a turn that is kept, or a new request would take its slot.
     pub(super) fn hold_turn(&mut self, need: &mut Need) {
-        if let (Some(mark), false) = (need.mark(), need.holds_mark) {
+        if !need.holds_mark
+            && let Some(mark) = need.mark()
+        {
             need.holds_mark = true;
             self.hold(mark);
         }
     }
 
     pub(super) fn release_turn(&mut self, need: &mut Need) {
-        if let (Some(mark), true) = (need.mark(), need.holds_mark) {
+        if need.holds_mark
+            && let Some(mark) = need.mark()
+        {
             need.holds_mark = false;
             self.release(mark);
         }

@@ -43,7 +43,7 @@ impl Queuer<'_, '_> {
         }
         let times = self.step.times;
         let waiters = self.queues.waiters.values();
-        let mut all = Vec::from_iter(waiters.map(|own| (own.position().arrived_ns, own.ticket)));
+        let mut all = Vec::from_iter(waiters.map(|waiter| waiter.position().arrival()));
         all.sort_unstable();
         let recall = self.queues.recall.get_or_insert_default();
         recall.absent.extend(self.queues.waiters.keys());
@@ -57,7 +57,11 @@ impl Queuer<'_, '_> {
     }
 
     pub(super) fn end_recall_if_due(&mut self, now_ns: u64) {
-        let Some(recall) = self.queues.recall.take_if(|own| own.until_ns <= now_ns) else {
+        let Some(recall) = self
+            .queues
+            .recall
+            .take_if(|recall| recall.until_ns <= now_ns)
+        else {
             return;
         };
         if recall.is_outdated {

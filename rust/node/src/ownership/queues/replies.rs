@@ -66,8 +66,9 @@ impl Queuer<'_, '_> {
 
     /// Undoes a [`Queuer::pause`], once the owner keeps a line's asks again.
     fn ask_with_all(&mut self, id: LineId) {
-        let line = self.queues.lines.get_mut(&id);
-        if let Some(line) = line.filter(|line| line.asks_with_front) {
+        if let Some(line) = self.queues.lines.get_mut(&id)
+            && line.asks_with_front
+        {
             line.asks_with_front = false;
             self.queues.unbalance(id);
         }
@@ -102,16 +103,16 @@ impl Queuer<'_, '_> {
         let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
             return;
         };
-        let own = self.step.books.peek(&waiter.need().claim);
-        let Some(own) = own.filter(|own| own.outcome == Outcome::Denied) else {
+        let local = self.step.books.peek(&waiter.need().claim);
+        let Some(denial) = local.filter(|verdict| verdict.outcome == Outcome::Denied) else {
             return self.give_turn(ticket, Turn::Granted(reading));
         };
         let times = self.step.times;
-        if own.retry_after_ns > times.timeout.min_ns {
-            return self.ask_later(ticket, own.retry_after_ns);
+        if denial.retry_after_ns > times.timeout.min_ns {
+            return self.ask_later(ticket, denial.retry_after_ns);
         }
         waiter.early_grant = Some(reading);
-        waiter.turn_ns = times.mono_ns + own.retry_after_ns;
+        waiter.turn_ns = times.mono_ns + denial.retry_after_ns;
         self.queues.rearm(ticket);
     }
 
@@ -144,8 +145,9 @@ impl Queuer<'_, '_> {
         let times = self.step.times;
         let lines = self.queues.lines.values();
         for ticket in Vec::from_iter(lines.flat_map(Line::asking)) {
-            let waiter = self.queues.waiters.get_mut(&ticket);
-            if let Some(waiter) = waiter.filter(|own| !self.asker.is_full((ticket, own.at))) {
+            if let Some(waiter) = self.queues.waiters.get_mut(&ticket)
+                && !self.asker.is_full((ticket, waiter.current))
+            {
                 waiter.turn_ns = waiter.turn_ns.min(times.mono_ns + times.timeout.max_ns);
                 self.queues.rearm(ticket);
             }

@@ -57,17 +57,15 @@ impl Queuer<'_, '_> {
     pub(in crate::ownership) fn expire(&mut self) {
         let now_ns = self.step.times.mono_ns;
         self.end_recall_if_due(now_ns);
-        while let Some(&(due_ns, id)) = self.queues.pauses.first() {
-            if due_ns > now_ns {
-                break;
-            }
+        while let Some(&(due_ns, id)) = self.queues.pauses.first()
+            && due_ns <= now_ns
+        {
             self.queues.pauses.pop_first();
             self.queues.unbalance(id);
         }
-        while let Some(&(due_ns, ticket)) = self.queues.timers.first() {
-            if due_ns > now_ns {
-                break;
-            }
+        while let Some(&(due_ns, ticket)) = self.queues.timers.first()
+            && due_ns <= now_ns
+        {
             self.on_timer(ticket, now_ns);
         }
     }
@@ -83,7 +81,7 @@ impl Queuer<'_, '_> {
             // The owner has not answered. Only a key that is known to be full may deny a request.
             let ask = self
                 .asker
-                .withdraw((ticket, waiter.at), Ending::Unused, self.step);
+                .withdraw((ticket, waiter.current), Ending::Unused, self.step);
             let lapse = ask.map_or(Lapse::NoOwner, |ask| ask.lapse());
             self.give_turn(ticket, Turn::Lapsed(lapse));
         } else if let Some(waiter) = self.take(ticket) {
@@ -112,7 +110,7 @@ impl Queuer<'_, '_> {
         };
         waiter.grace_ns = next_ns;
         let mut displaced = None;
-        if let (Some(line), true) = (self.queues.lines.get_mut(&waiter.line()), is_contended) {
+        if is_contended && let Some(line) = self.queues.lines.get_mut(&waiter.line()) {
             displaced = line.settle(waiter.position());
         }
         self.queues.rearm(ticket);

@@ -8,6 +8,7 @@
 use gabion_admit::Reading;
 use gabion_admit::exact::{Claim, Counter, Hold, Lapse, Ruling};
 use gabion_admit::queue::{Exit, Place, Queueing, mark_id};
+use gabion_rule::queue::Tenant;
 
 use super::line::Position;
 use super::marks::MarkId;
@@ -75,7 +76,7 @@ pub(super) struct Waiter {
     pub(super) ticket: u64,
     pub(super) needs: Box<[Need]>,
     /// The index of the need whose line it is in.
-    pub(super) at: usize,
+    pub(super) current: usize,
     arrived_ns: u64,
     /// Whether it has been in its queues before.
     pub(super) is_returning: bool,
@@ -108,7 +109,7 @@ impl Waiter {
         Waiter {
             ticket,
             needs: needs.collect(),
-            at: 0,
+            current: 0,
             arrived_ns: queueing.arrived_ns,
             is_returning: queueing.is_returning,
             has_lacked_quota: queueing.has_lacked_quota,
@@ -122,21 +123,21 @@ impl Waiter {
 
     /// The need whose line it is in.
     pub(super) fn need(&self) -> &Need {
-        &self.needs[self.at]
+        &self.needs[self.current]
     }
 
     pub(super) fn need_mut(&mut self) -> &mut Need {
-        &mut self.needs[self.at]
+        &mut self.needs[self.current]
     }
 
     /// The first of its queues in which it has no turn.
     pub(super) fn next_need(&self) -> Option<usize> {
         let open = self.needs.iter().enumerate();
         let open = open.filter(|(_, need)| need.turn.is_none());
-        let (_, at) = open
-            .filter_map(|(at, need)| Some((need.order()?, at)))
+        let (_, index) = open
+            .filter_map(|(index, need)| Some((need.order()?, index)))
             .min()?;
-        Some(at)
+        Some(index)
     }
 
     pub(super) fn line(&self) -> LineId {
@@ -145,11 +146,7 @@ impl Waiter {
 
     pub(super) fn position(&self) -> Position {
         Position {
-            tenant: self
-                .need()
-                .place
-                .map(|place| place.tenant)
-                .unwrap_or_default(),
+            tenant: self.need().place.map_or(Tenant::NONE, |place| place.tenant),
             arrived_ns: self.arrived_ns,
             ticket: self.ticket,
         }
