@@ -34,17 +34,6 @@ pub enum BanState {
     Dropped,
 }
 
-impl Check {
-    /// Whether an operator has banned its key or its client.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    #[inline]
-    pub fn is_banned_by_hand(&self) -> bool {
-        matches!(self.standing, crate::own_limit::Standing::Banned { .. })
-    }
-}
-
 /// The ban options of a check's rule.
 #[derive(Clone, Copy, Debug)]
 pub struct Ban {
@@ -70,6 +59,15 @@ impl Ban {
 }
 
 impl Check {
+    /// Whether an operator has banned its key or its client.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_banned_by_hand(&self) -> bool {
+        matches!(self.standing, Standing::Banned { .. })
+    }
+
     /// Whether its denials are only reported.
     #[doc(hidden)]
     #[inline]
@@ -113,7 +111,7 @@ pub(super) struct Banned(SmallVec<[BannedCheck; 8]>);
 
 struct BannedCheck {
     /// Its position in the batch.
-    at: usize,
+    position: usize,
     /// The end of the ban; `None` under a limit of 0.
     until_ms: Option<u64>,
 }
@@ -124,7 +122,7 @@ impl Batch {
         let now_ms = now_ns / MS_NS;
         let mut banned = Banned::default();
         let mut denies = false;
-        for (at, check) in self.checks.iter_mut().enumerate() {
+        for (position, check) in self.checks.iter_mut().enumerate() {
             if check.is_refused() && !check.is_passive() {
                 let until_ms = check.banned_until_ms(store, now_ms);
                 check.ban = match until_ms {
@@ -132,7 +130,7 @@ impl Batch {
                     None => BanState::Off,
                 };
                 denies |= check.mode == Mode::Enforce;
-                banned.push(at, until_ms);
+                banned.push(position, until_ms);
                 continue;
             }
             let Some((keys, ban)) = check.ban_in(store) else {
@@ -143,7 +141,7 @@ impl Batch {
             if until_ms > now_ms {
                 check.ban = BanState::Banned;
                 denies |= check.mode == Mode::Enforce;
-                banned.push(at, Some(until_ms));
+                banned.push(position, Some(until_ms));
             }
         }
         (banned, denies)
@@ -158,13 +156,13 @@ impl Batch {
         banned: &mut Banned,
         now_ns: u64,
     ) {
-        for at in 0..self.checks.len() {
-            let check = self.checks[at];
-            let verdict = self.charges[at].verdict;
+        for position in 0..self.checks.len() {
+            let check = self.checks[position];
+            let verdict = self.charges[position].verdict;
             let is_denied = verdict.outcome == Outcome::Denied;
             // Grants and reservations may come back, so only charged hits overflow a rate.
             let is_over = match check.meter.holds {
-                Holds::Slot => is_denied || is_denied_by_owner(rulings, at),
+                Holds::Slot => is_denied || is_denied_by_owner(rulings, position),
                 Holds::Reservation => is_denied && verdict.retry_after_ns != HELD_WAIT_NS,
                 Holds::Nothing => is_denied && !verdict.reading.is_share_used_up(),
             };
@@ -176,7 +174,7 @@ impl Batch {
                 continue;
             };
             // Several descriptors can share a counter, and a request is one denial.
-            let mut earlier = self.checks[..at].iter();
+            let mut earlier = self.checks[..position].iter();
             if earlier.any(|other| other.rule == check.rule && other.key == check.key) {
                 continue;
             }
@@ -188,29 +186,29 @@ impl Batch {
                     Struck::Banned(until_ms) => (BanState::Banned, Some(until_ms)),
                     Struck::Full => (BanState::Dropped, None),
                 };
-            self.checks[at].ban = state;
+            self.checks[position].ban = state;
             if until_ms.is_some() {
-                banned.push(at, until_ms);
+                banned.push(position, until_ms);
             }
         }
     }
 }
 
-fn is_denied_by_owner(rulings: &[(usize, Ruling)], at: usize) -> bool {
+fn is_denied_by_owner(rulings: &[(usize, Ruling)], position: usize) -> bool {
     rulings
         .iter()
-        .any(|(ruled, ruling)| *ruled == at && matches!(ruling, Ruling::Denied(_)))
+        .any(|(ruled, ruling)| *ruled == position && matches!(ruling, Ruling::Denied(_)))
 }
 
 impl Banned {
-    fn push(&mut self, at: usize, until_ms: Option<u64>) {
-        self.0.push(BannedCheck { at, until_ms });
+    fn push(&mut self, position: usize, until_ms: Option<u64>) {
+        self.0.push(BannedCheck { position, until_ms });
     }
 
     /// Makes the verdicts denials that last as long as the ban, or as the limit if that is longer.
     pub(super) fn apply(&self, charges: &mut [Charge], now_ns: u64) {
-        for &BannedCheck { at, until_ms } in &self.0 {
-            let found = charges[at].verdict;
+        for &BannedCheck { position, until_ms } in &self.0 {
+            let found = charges[position].verdict;
             let mut limit = 0;
             let mut reset_ns = CLOSED_WAIT_NS;
             if let Some(until_ms) = until_ms {
@@ -226,8 +224,8 @@ impl Banned {
                 used: found.reading.used.max(limit.into()),
                 reset_ns,
             };
-            charges[at].verdict = Verdict::denied(reading, reset_ns);
-            charges[at].fail_open = None;
+            charges[position].verdict = Verdict::denied(reading, reset_ns);
+            charges[position].fail_open = None;
         }
     }
 }

@@ -144,7 +144,7 @@ impl Caller {
         descriptors: impl Iterator<Item = impl AsRef<[Entry<'e>]>> + Clone,
     ) {
         if self.is_unknown() {
-            each_address(table, descriptors.clone(), &mut |own| self.follow(own));
+            each_address(table, descriptors.clone(), &mut |hop| self.follow(hop));
         }
         let bound = table.attributes().forwarded_name().map(str::as_bytes);
         for entries in descriptors {
@@ -166,7 +166,7 @@ fn as_mask_of(client: Network, hop: Network) -> Option<Network> {
         IpAddr::V4(_) => &MASKS_IPV4,
         IpAddr::V6(_) => &MASKS_IPV6,
     };
-    let mut networks = lengths.iter().map(|own| Network::of(hop.first(), *own));
+    let mut networks = lengths.iter().map(|bits| Network::of(hop.first(), *bits));
     networks.find(|network| network.first() == client.first())
 }
 

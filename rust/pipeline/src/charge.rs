@@ -223,7 +223,9 @@ impl Batch {
         self.charges.clear();
         for check in checks {
             let table = store.counters(check.zone);
-            if let (Some(table), true) = (table, has_several) {
+            if let Some(table) = table
+                && has_several
+            {
                 table.prefetch_key(check.index, check.key); // so that their cache misses overlap
             }
             if let (Some(table), Some(keys)) = (table, table.and_then(Table::denied_keys)) {
@@ -308,8 +310,8 @@ fn merged(checks: &[Check], charges: &mut [Charge], pass: &mut Pass<'_>) -> bool
     let mut positions = BTreeMap::new();
     let mut sums = Vec::<Check>::new();
     for check in checks {
-        let at = *positions.entry(counter_of(check)).or_insert(sums.len());
-        match sums.get_mut(at) {
+        let position = *positions.entry(counter_of(check)).or_insert(sums.len());
+        match sums.get_mut(position) {
             Some(sum) => sum.hits = sum.hits.saturating_add(check.hits),
             None => sums.push(*check),
         }
@@ -370,8 +372,13 @@ pub(super) fn in_two_passes(
         denied = in_zone(store, call[0].zone, call_charges, now_ns);
         done += call.len();
     }
-    for at in (done..checks.len()).filter(|at| checks[*at].overdraft.is_some()) {
-        in_zone(store, checks[at].zone, &mut charges[at..=at], now_ns);
+    for position in (done..checks.len()).filter(|position| checks[*position].overdraft.is_some()) {
+        in_zone(
+            store,
+            checks[position].zone,
+            &mut charges[position..=position],
+            now_ns,
+        );
     }
     denied
 }

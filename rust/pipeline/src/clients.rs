@@ -66,16 +66,16 @@ impl Client {
         Network::of(self.address, self.hold.length)
     }
 
-    /// As [`Client::among`]. `each` visits the addresses, and returns whether they are presumed.
+    /// As [`Client::among`]. `visit_all` visits the addresses, and returns whether they are presumed.
     fn of_any(
         keys: &DeniedKeys,
         now_ms: u64,
-        each: impl FnOnce(&mut dyn FnMut(Network)) -> bool,
+        visit_all: impl FnOnce(&mut dyn FnMut(Network)) -> bool,
     ) -> Option<Client> {
         let mut banned = None;
         let mut exempt = None;
         let mut is_any_ordinary = false;
-        let is_presumed = each(&mut |network| match keys.client_in(network, now_ms) {
+        let is_presumed = visit_all(&mut |network| match keys.client_in(network, now_ms) {
             Some(hold) if hold.kind == Kind::Ban => banned = Some((network.first(), hold)),
             Some(hold) => exempt = Some((network.first(), hold)),
             None => is_any_ordinary = true,
@@ -197,7 +197,7 @@ pub fn counts_by_forwarded(table: &RuleTable, rule: RuleIdx) -> bool {
     let mut parts = table
         .rule(rule)
         .into_iter()
-        .flat_map(|own| &own.descriptors);
+        .flat_map(|rule| &rule.descriptors);
     table.attributes().client_name().is_none() && parts.any(|part| is_forwarded(&part.key))
 }
 

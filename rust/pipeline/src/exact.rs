@@ -64,7 +64,7 @@ impl Check {
     /// Whether a counter is its own, or another row of its key.
     fn has_counter(&self, (name, row): Counter, names: Names<'_>) -> bool {
         let own = self.counter(names);
-        own.is_some_and(|(own, key)| own == name && is_kin(key, row))
+        own.is_some_and(|(own_name, key)| own_name == name && is_kin(key, row))
     }
 }
 
@@ -163,7 +163,10 @@ impl Batch {
             self.preview(store, now_ns);
         }
         let mut claims = BTreeMap::<_, u32>::new();
-        for finding in self.findings().filter(|f| f.charge.fail_open.is_none()) {
+        for finding in self
+            .findings()
+            .filter(|found| found.charge.fail_open.is_none())
+        {
             let check = finding.check;
             let hold = if check.asks() {
                 match (check.meter.holds, check.counted) {
@@ -208,11 +211,11 @@ impl Batch {
     /// Makes the next decision follow the owners' rulings, and ignore the shares of `paced`.
     pub fn apply(&mut self, names: Names<'_>, rulings: &[(Claim, Ruling)]) {
         self.rulings.clear();
-        for (at, check) in self.checks.iter_mut().enumerate() {
+        for (position, check) in self.checks.iter_mut().enumerate() {
             check.is_exact = names(check).is_some();
             for (claim, ruling) in rulings {
                 if check.is_enforced() && check.has_counter(claim.counter, names) {
-                    self.rulings.push((at, *ruling));
+                    self.rulings.push((position, *ruling));
                 }
             }
         }
@@ -226,14 +229,15 @@ pub(super) fn overrule(
     charges: &mut [Charge],
     denied: bool,
 ) {
-    for (at, ruling) in rulings {
-        let charge = &mut charges[*at];
+    for (position, ruling) in rulings {
+        let charge = &mut charges[*position];
+        let check = &checks[*position];
         let local = charge.verdict.reading;
         // An owner's reading is in units or parts, and leaves out slots.
-        let is_plain = checks[*at].meter.is_plain() && checks[*at].full_limit == 0;
+        let is_plain = check.meter.is_plain() && check.full_limit == 0;
         match *ruling {
             // The queue knows who else waits, and the counter what has been charged since.
-            Ruling::Denied(verdict) if checks[*at].is_queued => {
+            Ruling::Denied(verdict) if check.is_queued => {
                 let reset_ns = match charge.verdict.retry_after_ns {
                     HELD_WAIT_NS => verdict.retry_after_ns,
                     local_ns => verdict.retry_after_ns.max(local_ns),
@@ -246,14 +250,14 @@ pub(super) fn overrule(
                 charge.verdict = Verdict::denied(reading, reset_ns);
             }
             // It would have waited.
-            Ruling::Granted(_) if checks[*at].is_queued && checks[*at].is_dry_run() => {
+            Ruling::Granted(_) if check.is_queued && check.is_dry_run() => {
                 charge.verdict = Verdict::allowed(local)
             }
             // The turn of a waiter comes without the owner's reading.
-            Ruling::Granted(before) if checks[*at].is_queued && before.remaining == 0 => {}
+            Ruling::Granted(before) if check.is_queued && before.remaining == 0 => {}
             Ruling::Denied(verdict) if charge.verdict.outcome == Outcome::Allowed => {
                 let reset_ns = verdict.retry_after_ns;
-                charge.verdict = if is_plain || checks[*at].is_seated {
+                charge.verdict = if is_plain || check.is_seated {
                     verdict
                 } else {
                     Verdict::denied(Reading { reset_ns, ..local }, reset_ns)
@@ -281,10 +285,10 @@ pub(super) fn overrule(
 /// Whether a decision at `now_ns` charged a counter.
 pub fn ending(counter: Counter, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) -> Ending {
     let withheld = summary.denied && !summary.denied_by_quotas;
-    let mut own = summary
+    let mut on_counter = summary
         .findings()
         .filter(|found| found.check.has_counter(counter, names));
-    match own.find(|found| found.recorded_hits(withheld) > 0) {
+    match on_counter.find(|found| found.recorded_hits(withheld) > 0) {
         Some(found) if found.check.meter.holds == Holds::Reservation => {
             Ending::Settled(now_ns, found.check.weight())
         }
@@ -302,10 +306,10 @@ pub fn endings<'e>(
     now_ns: u64,
 ) -> impl Iterator<Item = (usize, Ending)> + 'e {
     let claims = rulings.iter().map(|(claim, _)| claim).enumerate();
-    claims.filter_map(move |(at, claim)| match claim.hold {
+    claims.filter_map(move |(position, claim)| match claim.hold {
         Hold::Response if !summary.denied => None,
-        Hold::Report if !summary.denied => Some((at, Ending::Running)),
-        _ => Some((at, ending(claim.counter, names, summary, now_ns))),
+        Hold::Report if !summary.denied => Some((position, Ending::Running)),
+        _ => Some((position, ending(claim.counter, names, summary, now_ns))),
     })
 }
 

@@ -190,8 +190,8 @@ pub(super) fn count_outcome(counter: Counter, is_near: bool, add: &impl Fn(Count
 /// The hits of all `checks` on the counter of `check`, which must fit together.
 pub(super) fn hits_with(checks: &[Check], check: &Check) -> u64 {
     let all = checks.iter();
-    let same = all.filter(|own| counter_of(own) == counter_of(check));
-    same.map(|own| own.hits).fold(0, u64::saturating_add)
+    let same = all.filter(|other| counter_of(other) == counter_of(check));
+    same.map(|other| other.hits).fold(0, u64::saturating_add)
 }
 
 /// The result of a request.

@@ -53,10 +53,10 @@ pub fn charge_unmoved(
     let cost_if_moved = |check: &Check| {
         let name = host.catalog().counter_name(check.rule)?;
         let mut moved = moved.borrow_mut();
-        let at = moved
+        let position = moved
             .iter()
             .position(|part| part.name == name && part.key == check.key)?;
-        moved.swap_remove(at);
+        moved.swap_remove(position);
         Some(0)
     };
     request.finish(host, cost_if_moved, false, charging);

@@ -294,7 +294,7 @@ impl Lifecycle {
                 table.release(slot);
             }
         }
-        self.pending.retain(|each| each.holds != Holds::Slot);
+        self.pending.retain(|pending| pending.holds != Holds::Slot);
     }
 
     /// Removes the endings that the owners have yet to be told.
@@ -316,19 +316,23 @@ impl Lifecycle {
 
     /// Whether [`Lifecycle::respond`] would make a difference.
     pub fn awaits_status(&self) -> bool {
-        !self.has_responded && self.pending.iter().any(|each| each.holds != Holds::Slot)
+        !self.has_responded
+            && self
+                .pending
+                .iter()
+                .any(|pending| pending.holds != Holds::Slot)
     }
 
     /// The rules that have yet to see its end, by their index when it began.
     pub fn pending_rules(&self) -> impl Iterator<Item = RuleIdx> + '_ {
-        self.pending.iter().map(|each| each.rule)
+        self.pending.iter().map(|pending| pending.rule)
     }
 
     /// Whether [`Lifecycle::finish`] needs a cost.
     pub fn awaits_cost(&self) -> bool {
         self.pending
             .iter()
-            .any(|each| each.holds == Holds::Reservation && !each.is_waived)
+            .any(|pending| pending.holds == Holds::Reservation && !pending.is_waived)
     }
 }
 

@@ -75,7 +75,7 @@ impl Check {
     }
 
     /// What an operator has decided about its key or its client. A ban of either comes first.
-    fn decreed(
+    fn manual_kind(
         &self,
         store: &impl Store,
         keys: &DeniedKeys,
@@ -110,7 +110,7 @@ impl Check {
         let Some(keys) = table.denied_keys() else {
             return;
         };
-        let Some(kind) = self.decreed(store, keys, client, now_ns / MS_NS) else {
+        let Some(kind) = self.manual_kind(store, keys, client, now_ns / MS_NS) else {
             return;
         };
         if self.refund || self.mode == Mode::Disabled {

@@ -178,7 +178,7 @@ impl Batch {
 /// What stands between one check and its counter.
 struct Offsets<'s, M: Mem> {
     /// The check's position.
-    at: usize,
+    position: usize,
     check: &'s Check,
     table: &'s Table<M>,
     /// In hits.
@@ -201,7 +201,7 @@ struct Offsets<'s, M: Mem> {
 impl<'s, M: Mem> Offsets<'s, M> {
     fn of(
         store: &'s impl Store<Mem = M>,
-        at: usize,
+        position: usize,
         check: &'s Check,
         now_ns: u64,
     ) -> Option<Self> {
@@ -222,7 +222,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         }
         let plain_limit = check.limit.unwrap_or(plan.limit());
         Some(Offsets {
-            at,
+            position,
             check,
             table,
             limit: check.full_limit().unwrap_or(plain_limit.into()),
@@ -437,7 +437,7 @@ pub(super) fn run<S: Store>(
     let offsets_of = |is_refund: bool| {
         let all = checks.iter().enumerate();
         all.filter(move |(_, check)| check.refund == is_refund)
-            .filter_map(|(at, check)| Offsets::of(store, at, check, now_ns))
+            .filter_map(|(position, check)| Offsets::of(store, position, check, now_ns))
     };
     let mut all: SmallVec<[Offsets<'_, S::Mem>; 8]> = offsets_of(true).collect();
     let (sight, is_real) = match action {
@@ -458,7 +458,7 @@ pub(super) fn run<S: Store>(
             offsets.open_row(now_ns);
         }
         offsets.read(now_ns);
-        charges[offsets.at] = offsets.charge(sight);
+        charges[offsets.position] = offsets.charge(sight);
     }
     let denied = match action {
         Action::Preview(_) => peek(store, checks, charges, now_ns),
@@ -470,8 +470,9 @@ pub(super) fn run<S: Store>(
                 refused = peek(store, checks, charges, now_ns);
                 if !refused {
                     for offsets in &mut all {
-                        taken.extend(offsets.take(store, charges[offsets.at].verdict.reading));
-                        charges[offsets.at] = offsets.charge(sight);
+                        taken
+                            .extend(offsets.take(store, charges[offsets.position].verdict.reading));
+                        charges[offsets.position] = offsets.charge(sight);
                     }
                 }
             }
@@ -489,7 +490,7 @@ pub(super) fn run<S: Store>(
         }
     };
     for offsets in &mut all {
-        let charge = &mut charges[offsets.at];
+        let charge = &mut charges[offsets.position];
         if is_real && offsets.unit > 1 {
             offsets.charge_rest(denied, now_ns);
         }

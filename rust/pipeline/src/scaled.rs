@@ -83,7 +83,7 @@ pub(super) fn run<S: Store>(
     let is_real = matches!(action, Action::Decide { .. });
     let mut in_parts = SmallVec::<[Check; 8]>::from_slice(checks);
     let mut scaled = SmallVec::<[(usize, Plans<'_, S::Mem>, Beside); 8]>::new();
-    for (at, check) in checks.iter().enumerate() {
+    for (position, check) in checks.iter().enumerate() {
         let Some(mut plans) = Plans::of(store, check, now_ns) else {
             continue;
         };
@@ -94,14 +94,14 @@ pub(super) fn run<S: Store>(
             owed: plans.lacking(check),
             reserved: plans.reserved(store, check),
         };
-        in_parts[at] = check.in_parts(beside);
-        in_parts[at].key = plans.row();
-        scaled.push((at, plans, beside));
+        in_parts[position] = check.in_parts(beside);
+        in_parts[position].key = plans.row();
+        scaled.push((position, plans, beside));
     }
     let denied = metered::run(store, &in_parts, charges, action, now_ns);
-    for (at, plans, beside) in &scaled {
-        let check = &checks[*at];
-        let charge = &mut charges[*at];
+    for (position, plans, beside) in &scaled {
+        let check = &checks[*position];
+        let charge = &mut charges[*position];
         if is_real && charge.fail_open.is_none() {
             let is_charged = charge.hits > 0 && (!denied || check.overdraft.is_some());
             let hits = if is_charged { check.hits } else { 0 };

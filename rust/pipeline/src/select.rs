@@ -458,7 +458,9 @@ fn push_with_options(
     if price::any(table) {
         check.price(rules, values);
     }
-    if let (true, Some(rule)) = (is_deferred(table, index), table.rule(index)) {
+    if is_deferred(table, index)
+        && let Some(rule) = table.rule(index)
+    {
         let limit = own_limits::of_request(table, index, values, |error| {
             rules.report_invalid_limit(index, error);
         });

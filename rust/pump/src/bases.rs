@@ -208,9 +208,9 @@ impl RowHistory {
     pub(crate) fn has_visited(&self, row: &DirtyRow) -> bool {
         let rule = self.rules.get(usize::from(row.rule));
         let pool = rule.and_then(|rule| self.rules.get(usize::from(rule.pool)));
-        let at = row.row as usize;
-        let page = pool.and_then(|pool| pool.pages.get(at / PAGE_TAGS)?.as_ref());
-        page.is_some_and(|page| page[at % PAGE_TAGS] == tag_of(row.generation, row.key))
+        let slot = row.row as usize;
+        let page = pool.and_then(|pool| pool.pages.get(slot / PAGE_TAGS)?.as_ref());
+        page.is_some_and(|page| page[slot % PAGE_TAGS] == tag_of(row.generation, row.key))
     }
 
     /// Records what `row` holds now, and returns how that changed.
@@ -226,12 +226,12 @@ impl RowHistory {
         let Some(pool) = pool.and_then(|pool| self.rules.get_mut(usize::from(pool))) else {
             return RowChange::Same;
         };
-        let (page, at) = (row as usize / PAGE_TAGS, row as usize % PAGE_TAGS);
+        let page = row as usize / PAGE_TAGS;
         if page >= pool.pages.len() {
             pool.pages.resize(page + 1, None);
         }
         let page = pool.pages[page].get_or_insert_with(|| Box::new([0; PAGE_TAGS]));
-        match std::mem::replace(&mut page[at], tag) {
+        match std::mem::replace(&mut page[row as usize % PAGE_TAGS], tag) {
             0 => RowChange::First,
             held if held == tag => RowChange::Same,
             _ => RowChange::Changed,

@@ -5,29 +5,24 @@
 //! the debt at the end of a slot, so that the debt survives the expiry of the hits that caused it.
 
 mod carried;
-mod catch_up;
-mod debt;
 mod history;
 mod lone;
-mod refunded;
-mod seeds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gabion_admit::GcraPlan;
 use gabion_node::internal::Renumbering;
 use gabion_node::{Node, Now, Record, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, SubSpec};
 
 use crate::bases::Bases;
-use crate::counters::Counters;
+use crate::counters::{Counters, LOCAL};
 use crate::limits::Tunables;
 use crate::phase::Phase;
 use crate::rates::{Rates, is_marker};
-use crate::replay::Entry;
+use crate::replay::{Entry, Refill, Replay, rate_code};
 use carried::Carried;
-use catch_up::CatchUp;
-use debt::Bucket;
 use lone::Raised;
 
 /// The table, node and time that one step works on.
@@ -35,6 +30,97 @@ pub(crate) struct Member<'m, T: ?Sized> {
     pub(crate) table: &'m T,
     pub(crate) node: &'m mut Node,
     pub(crate) now: Now,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Bucket {
+    plan: GcraPlan,
+    /// The width and rate of the slots that this member writes.
+    series: Slot,
+    /// Wider slots for checkpoints, if a debt can outlast the slots of `series`. spec: bkt-11
+    long: Option<Slot>,
+}
+
+impl Bucket {
+    /// `None` unless the rule is a replayed token bucket that members share.
+    fn of(spec: &SubSpec) -> Option<Bucket> {
+        let plan = *spec.plan.as_bucket()?;
+        if plan.lineage().is_none() || spec.identity == LOCAL {
+            return None;
+        }
+        let series = Slot {
+            start_ns: 0,
+            width_ns: plan.in_slots().epoch_ns(),
+            rate: rate_code(&plan),
+        };
+        let long = plan
+            .long_slot_ns()
+            .map(|width_ns| Slot { width_ns, ..series });
+        Some(Bucket { plan, series, long })
+    }
+
+    /// This member's rate, in the widest slots that it writes.
+    fn widest(&self) -> Slot {
+        self.long.unwrap_or(self.series)
+    }
+
+    /// By how much a row may differ from its history. The owner of an exact key learns of a legacy
+    /// peer's hits only from checkpoints, so then each hit needs one. spec: bkt-6, bkt-9
+    fn tolerance_ticks(&self, has_legacy_peer: bool) -> u64 {
+        let plan = &self.plan;
+        let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
+        let share = if has_legacy_peer {
+            0
+        } else {
+            least_depth / 100
+        };
+        share.max((1 << plan.tick_shift()) / 8)
+    }
+
+    fn replay<'p>(&'p self, refill: &'p Refill, now_ns: u64) -> Replay<'p> {
+        Replay {
+            plan: &self.plan,
+            series: self.series,
+            refill,
+            now_ns,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct CatchUp {
+    phase: Phase,
+    /// The table has rows from an earlier pump, which can be newer than the saved state.
+    has_inherited: bool,
+    /// An earlier pump may have freed rows for a reset that the saved state lacks.
+    had_resets: bool,
+}
+
+impl CatchUp {
+    fn new<T: Counters + ?Sized>(table: &T) -> Self {
+        CatchUp {
+            phase: Phase::default(),
+            has_inherited: table.has_rows(),
+            had_resets: table.rebuilds() > 0,
+        }
+    }
+
+    /// Whether saved state is awaited.
+    fn is_loading(&self, node: &Node) -> bool {
+        self.phase < Phase::Warm && node.is_restoring()
+    }
+
+    /// Whether rows must be left alone. They do not wait for a long snapshot, since they lack
+    /// peers' new hits meanwhile, and resets are sent ahead of it.
+    fn holds_rows(&self, node: &Node) -> bool {
+        self.is_loading(node) || self.has_inherited && self.phase == Phase::Meeting
+    }
+
+    /// Whether keys without a row should wait.
+    fn holds_keys(&self, node: &Node) -> bool {
+        let may_lack_some = node.is_restoring() || self.had_resets || node.stats().peers_up > 0;
+        self.phase < Phase::Warm && may_lack_some
+    }
 }
 
 #[derive(Debug)]
@@ -369,11 +455,8 @@ impl Buckets {
         key: Key,
     ) {
         let is_early = self.catch_up.holds_keys(m.node) && !is_marker(key);
-        if is_early && !has_row(m, rule, key) {
-            let is_held = self.hold(rule, key);
-            if is_held {
-                return;
-            }
+        if is_early && !has_row(m, rule, key) && self.hold(rule, key) {
+            return;
         }
         self.replay(m, rule, key, false);
     }

@@ -5,22 +5,21 @@
 //! answer, and remembers its own answers, so that a repeated parcel changes nothing.
 
 mod handover;
-mod heirs;
-mod memory;
 mod releases;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use gabion_node::Node;
 use gabion_node::internal::{Arrival, Peer};
 use gabion_rule::in_flight::{Report, Transfer};
 use gabion_wire::internal::{Answer, LeaseRole, Parcel, Release};
 
+use crate::limits::MS;
 use handover::Handover;
-use memory::Memory;
 use releases::Releases;
 
-const MS: u64 = 1_000_000;
+/// The most entries in a [`Memory`].
+const ENTRIES_MAX: usize = 1 << 16;
 /// How long a member that went silent is expected back.
 const EXPECTED_NS: u64 = 10_000 * MS;
 /// How often the peers are listed while no parcel needs them.
@@ -182,7 +181,9 @@ impl Courier {
     }
 
     fn receive(&mut self, from: u64, parcel: Parcel, round: &mut Round<'_>) {
-        if let (Parcel::Answer(..), Some(handover)) = (&parcel, &mut self.handover) {
+        if let Parcel::Answer(..) = parcel
+            && let Some(handover) = &mut self.handover
+        {
             handover.heirs.on_answer(from, round.now_ns);
         }
         let (lease, answer) = match parcel {
@@ -190,9 +191,7 @@ impl Courier {
             Parcel::Release(release) => (release.lease, self.end_here(&release, round)),
             Parcel::Entrust(release) => {
                 let lease = release.lease;
-                let answer = if self.handover.is_some() {
-                    Answer::Leaving
-                } else if self.releases.add(release, None) {
+                let answer = if self.handover.is_none() && self.releases.add(release, None) {
                     Answer::Entrusted
                 } else {
                     Answer::Leaving
@@ -232,9 +231,7 @@ impl Courier {
         let offer = from ^ transfer.lease;
         let answer = if let Some(earlier) = self.offered.get(offer) {
             earlier
-        } else if self.handover.is_some() {
-            Answer::Refused
-        } else if round.lessor.adopt(transfer) {
+        } else if self.handover.is_none() && round.lessor.adopt(transfer) {
             Answer::Accepted
         } else {
             Answer::Refused
@@ -268,6 +265,39 @@ impl Courier {
             .into_iter()
             .chain(handover_ns)
             .min()
+    }
+}
+
+#[derive(Debug)]
+struct Memory<T> {
+    values: BTreeMap<u64, T>,
+    /// Oldest first.
+    order: VecDeque<u64>,
+}
+
+impl<T> Default for Memory<T> {
+    fn default() -> Self {
+        Memory {
+            values: BTreeMap::new(),
+            order: VecDeque::new(),
+        }
+    }
+}
+
+impl<T: Copy> Memory<T> {
+    fn get(&self, id: u64) -> Option<T> {
+        self.values.get(&id).copied()
+    }
+
+    fn insert(&mut self, id: u64, value: T) {
+        if self.values.insert(id, value).is_none() {
+            self.order.push_back(id);
+        }
+        if self.order.len() > ENTRIES_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.values.remove(&oldest);
+        }
     }
 }
 

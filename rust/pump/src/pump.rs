@@ -2,30 +2,30 @@
 
 pub(crate) mod books;
 mod inward;
-mod losses;
 mod outward;
 pub(crate) mod reload;
 mod renewal;
 mod resets;
-pub(crate) mod rest;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use gabion_admit::Plan;
 use gabion_admit::period::{Periods, Priority};
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
-use gabion_node::{Effect, Node, Now};
+use gabion_node::{Effect, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
+use gabion_table::internal::Loss;
 use gabion_table::{DirtyRow, SubSpec};
 
 use crate::bases::{Bases, FutureTotals, RowHistory};
 use crate::buckets::{Buckets, Member};
 use crate::counters::{Counters, LOCAL};
 use crate::denials::Exchange;
+use crate::grants::Grants;
 use crate::limits::{self, Tunables};
-use crate::pace::Scrub;
-use crate::phase::{Backlog, Phase, Startup};
+use crate::phase::{Backlog, Connection, Phase, Startup};
 use crate::rewind::Rewind;
+use crate::scrub::Scrub;
 use crate::shares::Shares;
 
 /// What one turn did, and when the next one is due.
@@ -191,7 +191,7 @@ pub struct Pump {
     /// [`Counters::rebuilds`] at the first turn.
     inherited_rebuilds: u64,
     seen: RowHistory,
-    early: FutureTotals,
+    future_totals: FutureTotals,
     forwarded: VecDeque<Effect>,
     /// The buffer for drained and scrubbed rows, reused between turns.
     rows: Vec<DirtyRow>,
@@ -224,7 +224,7 @@ impl Pump {
             inherited_rebuilds: 0,
             bases: Bases::new(tunables.bases_max),
             seen: RowHistory::default(),
-            early: FutureTotals::new(tunables.early_max),
+            future_totals: FutureTotals::new(tunables.early_max),
             forwarded: VecDeque::with_capacity(limits::HANDED_ON_MAX),
             rows: Vec::with_capacity(tunables.dirty_rows_per_turn),
             pause_ns: tunables.pause_busy_ns,
@@ -249,47 +249,45 @@ impl Pump {
     /// once, and a change of incarnation scans the whole table. The caller sleeps `next_turn_ns` or
     /// until its socket is readable, whichever comes first, and then turns again.
     pub fn turn<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) -> Turn {
+        let m = &mut Member { table, node, now };
         if !self.seen.ready() {
-            self.measure_table(table);
-            self.buckets.start(table, now);
-            self.prepare(node);
-            table.mark_started(now.cluster_ns);
-            self.resume_renewal(table, node, now);
-            self.inherited_rebuilds = table.rebuilds();
+            self.start(m);
         }
-        self.restore_bases(table, node, now);
+        self.restore_bases(m);
         // Before a renewal reads the rows: the debt of a reset key must not become a checkpoint.
-        self.queue_resets(node, now);
+        self.queue_resets(m.node, now);
         let may_rebuild = self.may_rebuild();
-        if may_rebuild && node.is_retired() && !table.is_superseded() {
-            self.renew(table, node, now);
+        if may_rebuild && m.node.is_retired() && !table.is_superseded() {
+            self.renew(m);
         }
         self.members = None;
-        self.shares.turn(table, node, now);
+        self.shares.turn(table, m.node, now);
         self.rewind.observe(now, self.scrub.rows_total);
-        if self.buckets.take_rescan(node, self.rewind.has_rows_left()) {
+        if self
+            .buckets
+            .take_rescan(m.node, self.rewind.has_rows_left())
+        {
             self.rewind.restart(self.scrub.rows_total);
         }
-        let begun = self.begin_epochs(table, node, now);
-        let dirty_rows = self.drain(table, node, now);
-        self.revisit_returned(&mut Member { table, node, now });
+        let begun = self.begin_epochs(m);
+        let dirty_rows = self.drain(m);
+        self.revisit_returned(m);
         if may_rebuild {
-            self.rebuild_reset_rows(table, node, now);
+            self.rebuild_reset_rows(m);
         }
-        self.follow_clock(table, node, now);
-        let (remote_totals, more_effects) = self.effects(table, node, now);
+        self.follow_clock(m);
+        let (remote_totals, more_effects) = self.effects(m);
         self.has_totals_waiting = more_effects;
         let remote_totals = remote_totals + begun;
-        let found_rows = self.scrub(table, node, now);
+        let found_rows = self.scrub(m);
         self.has_read |= self.scrub.has_passed();
-        let has_marked = self.exchange_losses(table, node, now);
+        let has_marked = self.exchange_losses(m);
         self.expire(now);
-        self.buckets.turn(
-            &mut Member { table, node, now },
-            self.tunables.effects_per_turn,
-        );
+        self.buckets.turn(m, self.tunables.effects_per_turn);
         let has_bans = match table.denied_keys() {
-            Some(keys) => self.denials.turn(keys, node, !self.resets.is_empty(), now),
+            Some(keys) => self
+                .denials
+                .turn(keys, m.node, !self.resets.is_empty(), now),
             None => false,
         };
         let idle = dirty_rows + remote_totals + found_rows == 0 && !has_bans && !has_marked;
@@ -297,12 +295,12 @@ impl Pump {
             || more_effects
             || (may_rebuild && !self.resets.is_empty())
             || (!self.scrub.has_passed() && !self.is_copying)
-            || self.buckets.has_backlog(node)
+            || self.buckets.has_backlog(m.node)
             || self.rewind.is_running()
             || self.rewind.has_rows_left();
-        let has_advanced = self.advance_phase(node, full, now);
-        self.choose_pause(node, idle);
-        let next_turn_ns = match node.hurries_ns() {
+        let has_advanced = self.advance_phase(m.node, full, now);
+        self.choose_pause(m.node, idle);
+        let next_turn_ns = match m.node.hurries_ns() {
             _ if full || has_advanced || self.scrub.is_behind => 0,
             Some(soon) => self.pause_ns.min(soon.max(limits::PAUSE_BURST_NS)),
             None => self.pause_ns,
@@ -316,6 +314,15 @@ impl Pump {
             idle,
             next_turn_ns,
         }
+    }
+
+    fn start<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
+        self.measure_table(m.table);
+        self.buckets.start(m.table, m.now);
+        self.prepare(m.node);
+        m.table.mark_started(m.now.cluster_ns);
+        self.resume_renewal(m);
+        self.inherited_rebuilds = m.table.rebuilds();
     }
 
     /// Returns whether that lets work begin which has waited.
@@ -384,6 +391,56 @@ impl Pump {
         self.has_totals_waiting
     }
 
+    /// Says what the driver knows of its way to the peers.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_connection(&mut self, connection: Connection) {
+        self.startup.connection = Some(connection);
+    }
+
+    /// How far the member has caught up, as of the last turn.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn phase(&self) -> Phase {
+        self.startup.phase
+    }
+
+    /// Whether it is warm, and has since written all that the node had to the table.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_warm(&self) -> bool {
+        self.startup.has_written
+    }
+
+    /// Whether a key that is reset now gets its new row in the next turn.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn takes_resets(&self) -> bool {
+        self.may_rebuild()
+    }
+
+    /// The longest rest. It is 0 while the pump or the node has work left.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn longest_rest_ns(&self, node: &Node, grants: &Grants, now: Now) -> u64 {
+        // The timer of a rest is too coarse for a send round.
+        let is_sending = node.has_urgent_rows() || !node.is_drained();
+        let is_settled = self.has_finished
+            && matches!(self.startup.phase, Phase::Ready(_))
+            && !self.is_copying
+            && self.future_totals.next_rule(0).is_none();
+        if is_sending || !is_settled {
+            return 0;
+        }
+        let replay_ns = self.buckets.next_timer_ns().saturating_sub(now.cluster_ns);
+        replay_ns.min(grants.longest_rest_ns())
+    }
+
     /// Counters since the start.
     pub fn stats(&self) -> PumpStats {
         self.stats
@@ -418,53 +475,56 @@ impl Pump {
 
     /// Rebuilds a slice of the rows from the node, after a backward clock step or when token
     /// buckets need a rescan. spec: pmp-14
-    fn follow_clock<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
+    fn follow_clock<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
         let Some((slots, by_ns)) = self.rewind.take(self.tunables.scrub_rows_per_turn) else {
             return;
         };
-        table.rewind(slots, by_ns, now.cluster_ns, &mut |rule, key| {
-            let plan = self.rules.get(usize::from(rule)).map(|rule| rule.plan);
-            let Some(plan) = plan.filter(|plan| plan.as_bucket().is_none()) else {
-                if by_ns > 0 {
-                    self.buckets.forget_carried(rule, key);
+        m.table
+            .rewind(slots, by_ns, m.now.cluster_ns, &mut |rule, key| {
+                let plan = self.rules.get(usize::from(rule)).map(|rule| rule.plan);
+                let Some(plan) = plan.filter(|plan| plan.as_bucket().is_none()) else {
+                    if by_ns > 0 {
+                        self.buckets.forget_carried(rule, key);
+                    }
+                    self.buckets.replay(m, rule, key, false);
+                    if self.buckets.owes_checkpoints {
+                        let (_, rows) = resets::export(m, rule, key);
+                        self.absorb_all(m, &rows);
+                    }
+                    return;
+                };
+                let current = plan.epoch_of(m.now.cluster_ns);
+                let oldest = *self.rules[usize::from(rule)].kept(m.now.cluster_ns).start();
+                for epoch in oldest..=current + FUTURE_EPOCHS_MAX {
+                    let own = m.node.own_count(rule, key, epoch);
+                    if own > 0 {
+                        self.bases.set(rule, epoch, key, own);
+                    }
+                    if epoch > current && (own > 0 || m.node.remote_total(rule, key, epoch) > 0) {
+                        self.future_totals.keep(rule, epoch, key);
+                    }
                 }
-                let member = &mut Member { table, node, now };
-                self.buckets.replay(member, rule, key, false);
-                if self.buckets.owes_checkpoints {
-                    let (_, rows) = resets::export(member, rule, key);
-                    self.absorb_all(member, &rows);
-                }
-                return;
-            };
-            let current = plan.epoch_of(now.cluster_ns);
-            let oldest = *self.rules[usize::from(rule)].kept(now.cluster_ns).start();
-            for epoch in oldest..=current + FUTURE_EPOCHS_MAX {
-                let own = node.own_count(rule, key, epoch);
-                if own > 0 {
-                    self.bases.set(rule, epoch, key, own);
-                }
-                if epoch > current && (own > 0 || node.remote_total(rule, key, epoch) > 0) {
-                    self.early.keep(rule, epoch, key);
-                }
-            }
-            self.claim(table, node, now, rule, key);
-        });
+                self.claim(m, rule, key);
+            });
     }
 
     /// Visits the rows that are due. Returns how many held unannounced counts. spec: pmp-7
-    fn scrub<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) -> usize {
+    fn scrub<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> usize {
         let due = self
             .scrub
-            .due(now.mono_ns, self.tunables.scrub_rows_per_turn);
+            .due(m.now.mono_ns, self.tunables.scrub_rows_per_turn);
         if due == 0 || self.is_copying {
             return 0;
         }
         let mut rows = std::mem::take(&mut self.rows);
         rows.clear();
         let mut cursor = self.scrub.cursor;
-        table.scrub(&mut cursor, due, now.cluster_ns, &mut |row| rows.push(row));
+        m.table
+            .scrub(&mut cursor, due, m.now.cluster_ns, &mut |row| {
+                rows.push(row)
+            });
         self.scrub.cursor = cursor;
-        let found = self.absorb_all(&mut Member { table, node, now }, &rows);
+        let found = self.absorb_all(m, &rows);
         self.rows = rows;
         self.stats.scrub_found += u64::try_from(found).unwrap_or(u64::MAX);
         let is_first = !self.scrub.first_pass_done;
@@ -475,6 +535,43 @@ impl Pump {
             }
         }
         found
+    }
+
+    pub(super) fn set_priorities(&self, node: &mut Node) {
+        for (rule, plan) in (0..=RuleIdx::MAX).zip(&self.rules) {
+            node.set_priority(rule, plan.priority);
+        }
+    }
+
+    /// Returns whether it has counted a mark, which is a change to be saved.
+    pub(super) fn exchange_losses<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> bool {
+        while let Some((rule, epoch)) = m.node.take_lost_epoch() {
+            let Some(rule_plan) = self.rules.get(usize::from(rule)) else {
+                continue;
+            };
+            let epoch =
+                Slot::of(epoch).map_or(epoch, |_| rule_plan.plan.epoch_of(m.now.cluster_ns));
+            m.table
+                .note_loss(rule, Loss::Everywhere, epoch, m.now.cluster_ns);
+        }
+        let mut has_marked = false;
+        m.table.each_loss(&mut |rule, loss, epoch| {
+            let Some(plan) = self.rules.get(usize::from(rule)) else {
+                return;
+            };
+            let is_billed = plan.priority.is_quota() && plan.has_periods && !plan.is_local();
+            let kept = plan.kept(m.now.cluster_ns);
+            if loss != Loss::Everywhere || !is_billed || !kept.contains(&epoch) {
+                return;
+            }
+            if self.marked_losses.insert((rule, epoch)) {
+                self.marked_losses
+                    .retain(|(other, epoch)| *other != rule || kept.contains(epoch));
+                m.node.mark_loss(rule, epoch, m.now);
+                has_marked = true;
+            }
+        });
+        has_marked
     }
 
     fn expire(&mut self, now: Now) {

@@ -30,21 +30,21 @@ impl Timeline {
         if self.markers.is_empty() && history.iter().all(|entry| is_of(series, entry)) {
             return Refill::default();
         }
-        let own = series.rate;
+        let own_rate = series.rate;
         let first_marked_ns = self.markers.first().map_or(now_ns, |first| first.at_ns);
         let mut periods = Vec::new();
         if let Some((oldest, _)) = history.first() {
             periods.extend(unmarked(history, oldest.rate, first_marked_ns.min(now_ns)));
         }
         let mut marked = Vec::new();
-        for (at, marker) in self.markers.iter().enumerate() {
-            let next = self.markers.get(at + 1);
+        for (index, marker) in self.markers.iter().enumerate() {
+            let next = self.markers.get(index + 1);
             let period = Period {
                 from_ns: marker.at_ns,
                 until_ns: next.map_or(now_ns, |next| next.at_ns.min(now_ns)),
                 rate: marker.slot.rate,
             };
-            if next.is_some() || period.rate == own {
+            if next.is_some() || period.rate == own_rate {
                 marked.push(period);
             }
             // A slower rate may have been another member's alone.
@@ -54,11 +54,11 @@ impl Timeline {
             let rate = if was_met {
                 period.rate
             } else {
-                period.rate.max(own)
+                period.rate.max(own_rate)
             };
             periods.extend(after_faster_hits(history, Period { rate, ..period }));
         }
-        periods.retain(|period| period.rate != own && period.from_ns < period.until_ns);
+        periods.retain(|period| period.rate != own_rate && period.from_ns < period.until_ns);
         let hits = history
             .iter()
             .filter(|entry| is_of(series, entry))

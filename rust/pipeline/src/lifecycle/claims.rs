@@ -74,7 +74,10 @@ impl Claims {
     /// The longest timeout of their queues.
     pub(super) fn longest_wait_ns(&self) -> u64 {
         let places = self.0.iter().filter_map(|asked| asked.place);
-        places.map(|own| own.queue.timeout_ns).max().unwrap_or(0)
+        places
+            .map(|place| place.queue.timeout_ns)
+            .max()
+            .unwrap_or(0)
     }
 
     pub(super) fn rulings(&self) -> impl Iterator<Item = Ruling> + '_ {

@@ -103,8 +103,8 @@ impl<R: Rules> Catalog for R {
     }
 
     fn queue_rank(&self, rule: RuleIdx) -> u64 {
-        queue::rank(self.table(), rule, |at, position| {
-            self.key_template(at, position)
+        queue::rank(self.table(), rule, |other, position| {
+            self.key_template(other, position)
         })
     }
 

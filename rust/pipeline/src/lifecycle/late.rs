@@ -47,10 +47,10 @@ impl Lifecycle {
             return;
         }
         self.has_responded = true;
-        for each in &mut self.pending {
+        for pending in &mut self.pending {
             // A client could otherwise take its response without paying, by leaving early.
-            let is_due = each.holds == Holds::Reservation && HANG_UPS.contains(&status);
-            each.is_waived = !is_due && !each.charges_status(status, host);
+            let is_due = pending.holds == Holds::Reservation && HANG_UPS.contains(&status);
+            pending.is_waived = !is_due && !pending.charges_status(status, host);
         }
         let hits = |check: &Check| cost(check).unwrap_or(check.hits);
         self.charge(host, Holds::Nothing, hits, charging);
@@ -91,9 +91,9 @@ impl Lifecycle {
         };
         let cost = |check: &Check| {
             let name = host.catalog().counter_name(check.rule)?;
-            let shared = shared.iter().find(|own| is_kin(own.key, check.key));
-            let total =
-                shared.and_then(|own| report.total_of(name, check.key, own.items, own.estimate));
+            let shared = shared.iter().find(|shared| is_kin(shared.key, check.key));
+            let total = shared
+                .and_then(|shared| report.total_of(name, check.key, shared.items, shared.estimate));
             let (Some(shared), Some(total)) = (shared, total) else {
                 return report.cost_of(name, check.key, check.hits);
             };
@@ -108,17 +108,19 @@ impl Lifecycle {
 
     fn shared_keys(&self) -> Vec<SharedKey> {
         let mut all = Vec::<SharedKey>::new();
-        for key in self.pending.iter().map(|each| each.part.key) {
+        for key in self.pending.iter().map(|pending| pending.part.key) {
             let same = self
                 .pending
                 .iter()
-                .filter(|each| is_kin(each.part.key, key));
+                .filter(|pending| is_kin(pending.part.key, key));
             let items = same.clone().count();
-            if items > 1 && !all.iter().any(|own| is_kin(own.key, key)) {
+            if items > 1 && !all.iter().any(|shared| is_kin(shared.key, key)) {
                 all.push(SharedKey {
                     key,
                     items,
-                    estimate: same.map(|each| each.part.hits).fold(0, u64::saturating_add),
+                    estimate: same
+                        .map(|pending| pending.part.hits)
+                        .fold(0, u64::saturating_add),
                     is_paid: Cell::new(false),
                 });
             }
@@ -148,17 +150,17 @@ impl Lifecycle {
         hits: impl Fn(&Check) -> u64,
         charging: &mut Charging<'_>,
     ) {
-        if !self.pending.iter().any(|each| each.holds == holds) {
+        if !self.pending.iter().any(|pending| pending.holds == holds) {
             return;
         }
         let mut batch = Batch::default();
-        for (at, each) in self.pending.iter().enumerate() {
-            if each.holds != holds || each.is_waived {
+        for (position, pending) in self.pending.iter().enumerate() {
+            if pending.holds != holds || pending.is_waived {
                 continue;
             }
-            if let Some(check) = host.catalog().late_check(&each.part, each.rule) {
+            if let Some(check) = host.catalog().late_check(&pending.part, pending.rule) {
                 batch.checks.push(Check {
-                    descriptor: at,
+                    descriptor: position,
                     ..check.settled(Some(hits(&check)))
                 });
             }
@@ -181,15 +183,15 @@ impl Lifecycle {
             let (_, ending) = endings.iter().find(|(ended, _)| ended == claim)?;
             Some(*ending)
         });
-        self.pending.retain(|each| each.holds != holds);
+        self.pending.retain(|pending| pending.holds != holds);
     }
 
     /// How a claim ends when `batch` charges the pending checks of one kind. `None` if it is for
     /// none of them.
     fn ending_of(&self, claim: &Claim, holds: Holds, batch: &Batch, now_ns: u64) -> Option<Ending> {
         let (_, key) = claim.counter;
-        let mut due = self.pending.iter().filter(|each| each.holds == holds);
-        if !due.any(|each| is_kin(each.part.key, key)) {
+        let mut due = self.pending.iter().filter(|pending| pending.holds == holds);
+        if !due.any(|pending| is_kin(pending.part.key, key)) {
             return None;
         }
         let checks = batch.checks.iter().filter(|check| is_kin(check.key, key));
@@ -204,7 +206,8 @@ impl Lifecycle {
     /// How many slots and reservations it has, which can be more than its [parts](Self::parts).
     pub fn held(&self) -> usize {
         let all = self.pending.iter();
-        all.filter(|each| each.holds != Holds::Nothing).count()
+        all.filter(|pending| pending.holds != Holds::Nothing)
+            .count()
     }
 
     /// What another member needs to take the request over. Slots come first, since a reservation
@@ -212,8 +215,12 @@ impl Lifecycle {
     pub fn parts(&self) -> Vec<Part> {
         [Holds::Slot, Holds::Reservation]
             .into_iter()
-            .flat_map(|holds| self.pending.iter().filter(move |each| each.holds == holds))
-            .map(|each| each.part)
+            .flat_map(|holds| {
+                self.pending
+                    .iter()
+                    .filter(move |pending| pending.holds == holds)
+            })
+            .map(|pending| pending.part)
             .take(Transfer::PARTS_MAX)
             .collect()
     }

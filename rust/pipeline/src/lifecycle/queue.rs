@@ -110,11 +110,11 @@ pub(super) fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
     if check.is_passive() || (check.hits == 0 && !check.reserves()) {
         return None;
     }
-    let own = host.queue(check)?;
+    let configured = host.queue(check)?;
     match host.present(check) {
         Some(Present::Enforced { queue, .. }) => queue,
         Some(Present::Gone) => None,
-        None => Some(own),
+        None => Some(configured),
     }
 }
 
@@ -279,11 +279,11 @@ pub(super) fn count_exits(
             Some(Exit::AtOnce) | None => continue,
         };
         let mut checks = batch.checks.iter();
-        let own = checks.find(|check| match check.meter.holds {
+        let waiter = checks.find(|check| match check.meter.holds {
             Holds::Slot => check.holds() && is_for(&claim, check, host),
             _ => quota::is_for(&claim, check, host),
         });
-        let Some(check) = own else {
+        let Some(check) = waiter else {
             continue;
         };
         let queued = Queued::count(check, outcome, waited.for_ns, host);

@@ -14,8 +14,8 @@ use crate::stats::Said;
 /// Prepares the decision of the dry runs that have a queue. Returns the last that would wait.
 pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queued> {
     let mut queued = None;
-    for at in 0..batch.checks.len() {
-        let check = &batch.checks[at];
+    for position in 0..batch.checks.len() {
+        let check = &batch.checks[position];
         if !check.is_dry_run() {
             continue;
         }
@@ -23,12 +23,12 @@ pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queu
             continue;
         };
         let would_wait = match check.meter.holds {
-            Holds::Slot => take_slot(batch, at, queue, host),
-            _ => take_quota(batch, at, queue, host, now_ns),
+            Holds::Slot => take_slot(batch, position, queue, host),
+            _ => take_quota(batch, position, queue, host, now_ns),
         };
         if would_wait {
             queued = Some(Queued::count(
-                &batch.checks[at],
+                &batch.checks[position],
                 Outcome::WouldWait,
                 0,
                 host,
@@ -39,11 +39,11 @@ pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queu
 }
 
 /// Seats a check that would wait for a slot, and returns whether it would.
-fn take_slot(batch: &mut Batch, at: usize, queue: Queue, host: &impl Host) -> bool {
+fn take_slot(batch: &mut Batch, position: usize, queue: Queue, host: &impl Host) -> bool {
     let Some(table) = host.slots() else {
         return false;
     };
-    let check = &mut batch.checks[at];
+    let check = &mut batch.checks[position];
     let in_use = table.read(check.slot_id(host));
     let excess = (in_use.own + in_use.remote + 1).saturating_sub(check.full_limit);
     let ahead = excess.min(in_use.own + 1);
@@ -63,10 +63,16 @@ fn take_slot(batch: &mut Batch, at: usize, queue: Queue, host: &impl Host) -> bo
 }
 
 /// Grants a check that would wait for quota, and returns whether it would.
-fn take_quota(batch: &mut Batch, at: usize, queue: Queue, host: &impl Host, now_ns: u64) -> bool {
-    batch.checks[at].is_queued = true;
+fn take_quota(
+    batch: &mut Batch,
+    position: usize,
+    queue: Queue,
+    host: &impl Host,
+    now_ns: u64,
+) -> bool {
+    batch.checks[position].is_queued = true;
     batch.preview(host, now_ns);
-    let Some(found) = batch.findings().nth(at) else {
+    let Some(found) = batch.findings().nth(position) else {
         return false;
     };
     let reading = found.charge.verdict.reading;
@@ -81,11 +87,11 @@ fn take_quota(batch: &mut Batch, at: usize, queue: Queue, host: &impl Host, now_
         && excess.div_ceil(hits) <= queue.size.into();
     let is_empty = found.said() == Said::WouldDeny && reading.remaining == 0;
     let is_empty_bucket = is_empty && host.catalog().is_bucket(found.check.rule);
-    let check = &mut batch.checks[at];
+    let check = &mut batch.checks[position];
     check.is_queued = would_wait;
     check.is_turned_away = !would_wait && is_empty_bucket && !check.holds();
     if would_wait {
-        batch.rulings.push((at, Ruling::Granted(reading)));
+        batch.rulings.push((position, Ruling::Granted(reading)));
     }
     would_wait
 }

@@ -114,13 +114,15 @@ impl Lifecycle {
             self.queued = Some(quota::refuse(check, waited_ns, host));
         }
         // The denial may end before the decision, which must not then admit it out of turn.
-        for (at, (check, charge)) in batch.checks.iter().zip(&batch.charges).enumerate() {
+        for (position, (check, charge)) in batch.checks.iter().zip(&batch.charges).enumerate() {
             let never_fits = hits_with(&batch.checks, check)
                 > check
                     .full_limit()
                     .unwrap_or(charge.verdict.reading.limit.into());
             if charge.verdict.outcome == Outcome::Denied && check.is_enforced() && !never_fits {
-                batch.rulings.push((at, Ruling::Denied(charge.verdict)));
+                batch
+                    .rulings
+                    .push((position, Ruling::Denied(charge.verdict)));
             }
         }
         true
@@ -137,7 +139,11 @@ impl Lifecycle {
             has_restarted: wait.asked_ns != wait.arrived_ns,
         };
         let has_lapsed = now_ns.saturating_sub(wait.asked_ns) >= LAPSE_MIN_NS;
-        if self.claims.rulings().all(|own| own == Ruling::Unasked) {
+        if self
+            .claims
+            .rulings()
+            .all(|ruling| ruling == Ruling::Unasked)
+        {
             return false;
         }
         queue::select(batch, host);
@@ -284,7 +290,7 @@ fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host, now_ns: u64)
             let counter = (name, ask.row);
             match all
                 .iter_mut()
-                .find(|own| own.counter == counter && own.limit == ask.limit)
+                .find(|claim| claim.counter == counter && claim.limit == ask.limit)
             {
                 Some(claim) => claim.hits = claim.hits.saturating_add(ask.hits),
                 None => all.push(Claim {

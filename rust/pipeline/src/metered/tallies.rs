@@ -49,7 +49,7 @@ impl Check {
     pub(crate) fn hits_beside(&self, tally: Tally, table: &Table<impl Mem>, now_ns: u64) -> u64 {
         let is_window = table
             .plan(self.index)
-            .is_some_and(|own| own.as_window().is_some());
+            .is_some_and(|plan| plan.as_window().is_some());
         let has_further_rows = table.has_refunds(self.index) && is_window;
         if tally == Tally::Ordinary && !has_further_rows {
             return 0;

@@ -70,13 +70,13 @@ impl Carried {
     /// The ticks that a key owes by its carried debt; 0 if it has none.
     pub(super) fn debt_ticks(
         &self,
-        at: (RuleIdx, Key),
+        counter: (RuleIdx, Key),
         replay: &Replay<'_>,
         history: &[Entry],
     ) -> u64 {
-        match self.all.get(&at) {
+        match self.all.get(&counter) {
             Some(carry) if replay.now_ns >= carry.whole_until_ns => {
-                let tat = carry.tat(replay, history, |ns| ns >= carry.slot.start_ns);
+                let tat = carry.tat(replay, history, |start_ns| start_ns >= carry.slot.start_ns);
                 tat.max(0).unsigned_abs()
             }
             _ => 0,
@@ -87,17 +87,17 @@ impl Carried {
     /// the oldest slot that the history's part depends on.
     pub(super) fn update(
         &mut self,
-        at: (RuleIdx, Key),
+        counter: (RuleIdx, Key),
         replay: &Replay<'_>,
         history: &[Entry],
         tat: i64,
         anchor: Option<Slot>,
     ) -> Missing {
         let mut missing = Missing::default();
-        let known = self.all.get(&at).copied();
+        let known = self.all.get(&counter).copied();
         if let Some(carry) = known.filter(|carry| replay.now_ns >= settled_ns(carry.slot)) {
-            self.all.remove(&at);
-            let tat = carry.tat(replay, history, |ns| ns == carry.slot.start_ns);
+            self.all.remove(&counter);
+            let tat = carry.tat(replay, history, |start_ns| start_ns == carry.slot.start_ns);
             missing.checkpoint = Some((carry.slot, tat));
             // Members that still write narrow slots call for another.
             missing.wake_ns = Some(replay.now_ns + 1);
@@ -123,7 +123,8 @@ impl Carried {
         let now = replay.plan.ticks(replay.now_ns).cast_signed();
         let carry = Carry {
             slot,
-            full_at: now.wrapping_add(tat - charged(replay, history, |ns| ns >= slot.start_ns)),
+            full_at: now
+                .wrapping_add(tat - charged(replay, history, |start_ns| start_ns >= slot.start_ns)),
             whole_until_ns: expiry_ns.min(known.map_or(u64::MAX, |carry| carry.whole_until_ns)),
         };
         if known.is_none() {
@@ -132,13 +133,13 @@ impl Carried {
             missing.wake_ns = Some(settled_ns(slot));
         }
         if known.is_some() || self.all.len() < self.max {
-            self.all.insert(at, carry);
+            self.all.insert(counter, carry);
         }
         missing
     }
 
-    pub(super) fn remove(&mut self, at: (RuleIdx, Key)) {
-        self.all.remove(&at);
+    pub(super) fn remove(&mut self, counter: (RuleIdx, Key)) {
+        self.all.remove(&counter);
     }
 
     /// Follows a reload, and keeps the debts of the rules that `stay`, by their new index.

@@ -2,13 +2,14 @@
 //! spec: bkt-4 to bkt-6
 
 use gabion_node::{Node, Record, Slot};
+use gabion_rule::own_limits::buckets::{SEED_HITS, seeded_by};
 use gabion_rule::{Key, RuleIdx};
+use gabion_table::DirtyRow;
 
-use super::debt::{Bucket, Debt};
-use super::{Buckets, Member};
+use super::{Bucket, Buckets, Member};
 use crate::counters::Counters;
 use crate::rates::is_marker;
-use crate::replay::{Replay, Replayed, cancel, order};
+use crate::replay::{Refill, Replay, Replayed, cancel, date_ns, order, sum_hits};
 
 /// After this many slots, which is at least a second, a slot's hits are assumed to have replicated.
 const SETTLED_SLOTS: u32 = 5;
@@ -16,6 +17,17 @@ const SETTLED_SLOTS: u32 = 5;
 const RENEW_SLOTS: u32 = 11;
 /// ... if it would last until the slot is this old, shortly before it expires.
 const OUTLIVE_SLOTS: u32 = Slot::LIVE - 2;
+
+/// What a key owes by its history.
+pub(super) struct Debt {
+    /// The greater of `replayed` and what is carried over a change of rate.
+    pub(super) ticks: u64,
+    replayed: Replayed,
+    /// What applies to `replayed`.
+    refill: Refill,
+    /// What `replayed` would be under an outdated timeline.
+    outdated_ticks: Option<u64>,
+}
 
 impl Buckets {
     pub(super) fn replay_key<T: Counters + ?Sized>(
@@ -78,7 +90,7 @@ impl Buckets {
         }
         let debt = level.map_or(debt, |level| level.debt_ticks);
         let lasts_long = own_row && debt > plan.ticks(series.after_ns(RENEW_SLOTS));
-        if let (Some(long), true) = (long, lasts_long) {
+        if lasts_long && let Some(long) = long {
             let slot = long.at(now_ns);
             m.node
                 .record(rule, key, slot, replay.coarse_checkpoint(slot, debt), m.now);
@@ -214,6 +226,88 @@ impl Buckets {
         if outlives(replay, replayed, anchor) {
             self.wake(anchor.after_ns(RENEW_SLOTS), rule, key);
         }
+    }
+
+    /// The ticks that a key owes by its history, if that is complete and has refunds.
+    pub(super) fn refunded_debt<T: ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+    ) -> Option<u64> {
+        if !self.has_refunds(rule) || self.catch_up.holds_rows(m.node) || m.node.is_restoring() {
+            return None;
+        }
+        if Self::recorded_hits(m.node, rule, key.refunds()) == 0 {
+            return None;
+        }
+        let bucket = *self.rules.get(&rule)?;
+        Some(self.debt(m, &bucket, rule, key).ticks)
+    }
+
+    /// Writes a checkpoint if `hits`, which were just recorded, have not added to the debt that the
+    /// history gave `before`. It never exceeds the row's debt.
+    pub(super) fn add_to_refunded_debt<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+        before: u64,
+        hits: u64,
+    ) {
+        let now_ns = m.now.cluster_ns;
+        let Some(&bucket) = self.rules.get(&rule) else {
+            return;
+        };
+        let Some(level) = m.table.merge_level(rule, key, 0, now_ns) else {
+            return;
+        };
+        let charged = before.saturating_add(hits << bucket.plan.tick_shift());
+        let owed = charged.min(level.debt_ticks);
+        let shown = self.debt(m, &bucket, rule, key);
+        // Whatever this leaves out is lost, since the next hit starts from the history again.
+        let least_ticks = (1 << bucket.plan.tick_shift()) / 8;
+        if owed > shown.ticks + least_ticks {
+            let slot = bucket.series.at(level.through_ns);
+            let replay = bucket.replay(&shown.refill, now_ns);
+            let checkpoint = replay.gross_checkpoint(slot, owed.cast_signed(), &self.refunds);
+            m.node.record(rule, key, slot, checkpoint, m.now);
+        }
+    }
+
+    /// Records and frees a row if it is a seed, and returns whether it was one.
+    pub(super) fn absorb_seed<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        seed: &DirtyRow,
+    ) -> bool {
+        let Some(key) = seeded_by(seed.key) else {
+            return false;
+        };
+        let rule = seed.rule;
+        let seeded = seed.slots().filter(|(_, hits)| *hits == SEED_HITS).max();
+        let (Some((seeded_ns, _)), Some(&bucket)) = (seeded, self.rules.get(&rule)) else {
+            return false;
+        };
+        let now_ns = m.now.cluster_ns;
+        let level = m.table.merge_level(rule, seed.key, 0, now_ns);
+        m.table.clear_key(rule, seed.key);
+        let ticks = level.map_or(0, |level| level.debt_ticks);
+        if ticks == 0 {
+            return true;
+        }
+        let slot = bucket.series.at(seeded_ns);
+        let refill = self.debt(m, &bucket, rule, key).refill;
+        // The key may have had this plan earlier in the slot. The seed includes those hits.
+        let history = self.history.iter();
+        let earlier = history.filter(|entry| (slot.start_ns..seeded_ns).contains(&date_ns(entry)));
+        let tat = ticks.cast_signed() - (sum_hits(earlier) << bucket.plan.tick_shift());
+        let before = slot.at(slot.start_ns.saturating_sub(1));
+        let replay = bucket.replay(&refill, now_ns);
+        let checkpoint = replay.gross_checkpoint(before, tat, &self.refunds);
+        m.node.record(rule, key, before, checkpoint, m.now);
+        self.replay(m, rule, key, false);
+        true
     }
 }
 

@@ -163,7 +163,10 @@ impl Releases {
         let Some(pending) = self.pending.get_mut(&release.lease) else {
             return;
         };
-        let issuer = round.peers().iter().find(|p| p.member == release.issuer);
+        let issuer = round
+            .peers()
+            .iter()
+            .find(|peer| peer.member == release.issuer);
         let receivers = match issuer.and_then(|peer| peer.role) {
             Some(LeaseRole::Earlier) => {
                 self.for_channels.push(release.clone());
@@ -186,10 +189,10 @@ impl Releases {
             let staying = round.lessors().filter(|peer| !peer.is_leaving);
             let heirs = Vec::from_iter(staying.map(|peer| peer.member));
             // Each repetition tries the next, since a peer may have crashed.
-            if let Some(at) = pending.entrusted.checked_rem(heirs.len()) {
+            if let Some(next) = pending.entrusted.checked_rem(heirs.len()) {
                 round
                     .node
-                    .send_parcel(heirs[at], &Parcel::Entrust(release.clone()));
+                    .send_parcel(heirs[next], &Parcel::Entrust(release.clone()));
                 pending.entrusted += 1;
             }
         }

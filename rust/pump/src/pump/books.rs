@@ -63,8 +63,8 @@ struct Debt {
 impl Debt {
     /// Returns the new theoretical arrival time.
     fn add(&mut self, plan: &GcraPlan, charge: (u64, u32)) -> u64 {
-        let at = self.charges.partition_point(|earlier| *earlier < charge);
-        self.charges.insert(at, charge);
+        let position = self.charges.partition_point(|earlier| *earlier < charge);
+        self.charges.insert(position, charge);
         let excess = self.charges.len().saturating_sub(CHARGES_MAX);
         for old in self.charges.drain(..excess) {
             self.tat = tat_after(plan, self.tat, old);
@@ -94,10 +94,10 @@ impl Recent {
         }
     }
 
-    fn touch(&mut self, at: (RuleIdx, Key), now_ns: u64) -> &mut Reports {
+    fn touch(&mut self, counter: (RuleIdx, Key), now_ns: u64) -> &mut Reports {
         let until_ns = now_ns + KEPT_NS;
-        let reports = self.keys.entry(at).or_insert_with(|| {
-            self.queue.push_back((until_ns, at));
+        let reports = self.keys.entry(counter).or_insert_with(|| {
+            self.queue.push_back((until_ns, counter));
             Reports::default()
         });
         reports.until_ns = until_ns;
@@ -142,11 +142,11 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
             }
             return;
         }
-        let Member { table, now, .. } = self.m;
-        let node = &mut *self.m.node;
         if !has_row {
-            self.pump.claim_as(table, node, now, (rule, key), true);
+            self.pump.claim_as(&mut self.m, rule, key, true);
         }
+        let Member { table, now, .. } = self.m;
+        let node = &*self.m.node;
         let Some(reports) = self.recent.keys.get_mut(&(rule, key)) else {
             return;
         };
@@ -190,17 +190,17 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
     /// Drops the reports that gossip has had time to replace.
     pub(crate) fn expire(&mut self) {
         let now_ns = self.m.now.mono_ns;
-        while let Some(&(due_ns, at @ (rule, key))) = self.recent.queue.front() {
+        while let Some(&(due_ns, counter @ (rule, key))) = self.recent.queue.front() {
             let is_full = self.recent.keys.len() > KEYS_MAX;
             if due_ns > now_ns && !is_full {
                 break;
             }
             self.recent.queue.pop_front();
-            let reports = &self.recent.keys[&at];
+            let reports = &self.recent.keys[&counter];
             if !is_full && (reports.until_ns > now_ns || reports.debt.is_some()) {
-                self.recent.queue.push_back((now_ns + KEPT_NS, at));
+                self.recent.queue.push_back((now_ns + KEPT_NS, counter));
             } else {
-                self.recent.keys.remove(&at);
+                self.recent.keys.remove(&counter);
                 self.checkpoint(rule, key);
             }
         }
@@ -297,13 +297,8 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
     }
 
     fn is_bucket(&self, counter: Counter) -> bool {
-        let Some((rule, _)) = self.locate(counter) else {
-            return false;
-        };
-        self.pump.rules[usize::from(rule)]
-            .plan
-            .as_bucket()
-            .is_some()
+        self.locate(counter)
+            .is_some_and(|(rule, _)| self.bucket(rule).is_some())
     }
 
     fn accrual_ns(&mut self, claim: &Claim, hits: u64) -> u64 {

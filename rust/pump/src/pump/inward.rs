@@ -1,7 +1,7 @@
 //! Moves remote totals from the node into the table. spec: pmp-5, pmp-6, pmp-11
 
 use gabion_node::internal::LOSS_MARK;
-use gabion_node::{Effect, Node, Now, Slot};
+use gabion_node::{Effect, Node, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::Publish;
 use gabion_table::internal::Loss;
@@ -24,8 +24,9 @@ impl Pump {
     /// ahead for the table, it is published again when that begins. spec: pmp-11
     pub(super) fn raise<T: Counters + ?Sized>(
         &mut self,
-        Member { table, node, now }: Member<'_, T>,
-        (rule, key): (RuleIdx, Key),
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
         epoch: u64,
         total: u64,
         rise: Rise,
@@ -36,41 +37,40 @@ impl Pump {
         if epoch < shared_from {
             return Publish::Unchanged;
         }
-        let total = total.saturating_sub(node.forgiven(rule, key, epoch));
-        let answer = if node.take_undated(rule, key, epoch) || rise == Rise::Base {
-            table.publish_undated(rule, key, epoch, total, now.cluster_ns)
+        let total = total.saturating_sub(m.node.forgiven(rule, key, epoch));
+        let answer = if m.node.take_undated(rule, key, epoch) || rise == Rise::Base {
+            m.table
+                .publish_undated(rule, key, epoch, total, m.now.cluster_ns)
         } else {
-            table.publish_remote(rule, key, epoch, total, now.cluster_ns)
+            m.table
+                .publish_remote(rule, key, epoch, total, m.now.cluster_ns)
         };
-        if answer == Publish::Stale && epoch > plan.epoch_of(now.cluster_ns) {
-            if self.early.keep(rule, epoch, key) {
+        if answer == Publish::Stale && epoch > plan.epoch_of(m.now.cluster_ns) {
+            if self.future_totals.keep(rule, epoch, key) {
                 self.stats.early_kept += 1;
             } else {
                 self.stats.early_refused += 1;
-                node.note_loss(rule, epoch);
+                m.node.note_loss(rule, epoch);
             }
         }
         answer
     }
 
     /// Publishes the totals that waited for an epoch that has begun. spec: pmp-11
-    pub(super) fn begin_epochs<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
-    ) -> usize {
+    pub(super) fn begin_epochs<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> usize {
         let mut published = 0;
         let mut from = Some(0);
-        while let Some(rule) = from.and_then(|from| self.early.next_rule(from)) {
+        while let Some(rule) = from.and_then(|from| self.future_totals.next_rule(from)) {
             from = rule.checked_add(1);
-            let epoch_now = self.rules[usize::from(rule)].plan.epoch_of(now.cluster_ns);
+            let epoch_now = self.rules[usize::from(rule)]
+                .plan
+                .epoch_of(m.now.cluster_ns);
             while published < self.tunables.effects_per_turn {
-                let Some((epoch, key)) = self.early.take(rule, epoch_now) else {
+                let Some((epoch, key)) = self.future_totals.take(rule, epoch_now) else {
                     break;
                 };
-                let total = node.remote_total(rule, key, epoch);
-                self.publish(table, node, now, rule, key, epoch, total);
+                let total = m.node.remote_total(rule, key, epoch);
+                self.publish(m, rule, key, epoch, total);
                 published += 1;
             }
         }
@@ -78,28 +78,25 @@ impl Pump {
     }
 
     /// Takes effects from the node. Returns (remote totals, whether the budget was used up).
-    pub(super) fn effects<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
-    ) -> (usize, bool) {
+    pub(super) fn effects<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> (usize, bool) {
         let mut totals = 0;
         for taken in 0..self.tunables.effects_per_turn {
             if self.forwarded.len() >= limits::HANDED_ON_MAX {
                 return (totals, false);
             }
             if taken % limits::PREFETCH_ROWS == 0 {
-                self.prefetch_totals(table, node);
+                self.prefetch_totals(m.table, m.node);
             }
-            match node.poll_effect() {
+            match m.node.poll_effect() {
                 None => return (totals, false),
                 Some(Effect::RemoteTotal {
                     limiter,
                     key: LOSS_MARK,
                     epoch,
                     ..
-                }) => table.note_loss(limiter, Loss::Everywhere, epoch, now.cluster_ns),
+                }) => m
+                    .table
+                    .note_loss(limiter, Loss::Everywhere, epoch, m.now.cluster_ns),
                 Some(Effect::RemoteTotal {
                     limiter,
                     key,
@@ -108,14 +105,11 @@ impl Pump {
                 }) => {
                     totals += 1;
                     if key == Key::REFUND_MARK {
-                        self.expect_refunds(table, limiter);
+                        self.expect_refunds(m.table, limiter);
                     }
                     match Slot::of(epoch) {
-                        Some(_) => {
-                            self.buckets
-                                .receive(&mut Member { table, node, now }, limiter, key)
-                        }
-                        None => self.publish(table, node, now, limiter, key, epoch, total),
+                        Some(_) => self.buckets.receive(m, limiter, key),
+                        None => self.publish(m, limiter, key, epoch, total),
                     }
                 }
                 Some(other) => self.forwarded.push_back(other),
@@ -137,12 +131,9 @@ impl Pump {
 
     /// Writes the node's remote `total` plus the key's base into its row. Tries to claim a row if
     /// there is none.
-    #[allow(clippy::too_many_arguments)] // the fields of one effect
     pub(super) fn publish<T: Counters + ?Sized>(
         &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
+        m: &mut Member<'_, T>,
         rule: RuleIdx,
         key: Key,
         epoch: u64,
@@ -155,9 +146,8 @@ impl Pump {
         self.buckets.saw_half_used |= total.saturating_mul(plan.live_epochs) >= plan.limit / 2;
         let base = u64::from(self.bases.get(rule, epoch, key));
         let total = total.saturating_add(base);
-        let member = Member { table, node, now };
-        if self.raise(member, (rule, key), epoch, total, Rise::Remote) == Publish::Absent {
-            self.claim(table, node, now, rule, key);
+        if self.raise(m, rule, key, epoch, total, Rise::Remote) == Publish::Absent {
+            self.claim(m, rule, key);
         }
     }
 
@@ -166,27 +156,24 @@ impl Pump {
     /// takes a free row; others may evict one. spec: pmp-6
     pub(super) fn claim<T: Counters + ?Sized>(
         &mut self,
-        table: &T,
-        node: &Node,
-        now: Now,
+        m: &mut Member<'_, T>,
         rule: RuleIdx,
         key: Key,
     ) {
-        self.claim_as(table, node, now, (rule, key), false);
+        self.claim_as(m, rule, key, false);
     }
 
     /// As [`Pump::claim`]. A key that `is_needed` may evict a row however few hits it has.
     pub(super) fn claim_as<T: Counters + ?Sized>(
         &mut self,
-        table: &T,
-        node: &Node,
-        now: Now,
-        (rule, key): (RuleIdx, Key),
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
         is_needed: bool,
     ) {
         let plan = self.rules[usize::from(rule)];
-        let live = plan.live(now.cluster_ns);
-        let totals = live.map(|epoch| net_total(node, rule, key, epoch));
+        let live = plan.live(m.now.cluster_ns);
+        let totals = live.map(|epoch| net_total(m.node, rule, key, epoch));
         let sum = totals.fold(0u64, u64::saturating_add);
         if is_needed && sum == 0 && !plan.has_periods {
             return;
@@ -194,21 +181,23 @@ impl Pump {
         // A key without the row of its refunds would be denied too early, and one without that of
         // its quota would be missing from an export.
         let is_needed = is_needed || self.buckets.has_refunds(rule) || plan.priority.is_quota();
-        let small = !is_needed && sum <= plan.limit / self.members(node).saturating_mul(2);
+        let small = !is_needed && sum <= plan.limit / self.members(m.node).saturating_mul(2);
         let mut claimed = false;
-        for epoch in plan.kept(now.cluster_ns) {
-            let total = net_total(node, rule, key, epoch);
+        for epoch in plan.kept(m.now.cluster_ns) {
+            let total = net_total(m.node, rule, key, epoch);
             if total == 0 {
                 continue;
             }
             let answer = if small {
-                table.publish_remote_if_room(rule, key, epoch, total, now.cluster_ns)
+                m.table
+                    .publish_remote_if_room(rule, key, epoch, total, m.now.cluster_ns)
             } else {
-                table.publish_remote_or_claim(rule, key, epoch, total, now.cluster_ns)
+                m.table
+                    .publish_remote_or_claim(rule, key, epoch, total, m.now.cluster_ns)
             };
             if answer == Publish::Published {
                 claimed = true;
-                let own = node.own_count(rule, key, epoch);
+                let own = m.node.own_count(rule, key, epoch);
                 if own > 0 {
                     self.bases.set(rule, epoch, key, own);
                 }

@@ -1,6 +1,6 @@
 //! Moves local counts from the table's rows into the node. spec: pmp-1 to pmp-3, pmp-12
 
-use gabion_node::{Input, Node, Now};
+use gabion_node::{Input, Node};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::DirtyRow;
 
@@ -20,17 +20,13 @@ impl Pump {
     }
 
     /// Absorbs dirty rows, and returns their number.
-    pub(super) fn drain<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
-    ) -> usize {
-        let m = &mut Member { table, node, now };
+    pub(super) fn drain<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> usize {
         let mut rows = std::mem::take(&mut self.rows);
         rows.clear();
         let budget = self.tunables.dirty_rows_per_turn;
-        let marks = table.drain_dirty(budget, now.cluster_ns, &mut |row| rows.push(row));
+        let marks = m
+            .table
+            .drain_dirty(budget, m.now.cluster_ns, &mut |row| rows.push(row));
         let count = rows.len();
         if self.may_rebuild() && self.resets.is_empty() && !self.rewind.is_running() {
             self.absorb_lone(m, &mut rows);
@@ -79,7 +75,7 @@ impl Pump {
             let counters = batch.iter().map(|row| (row.rule, row.key));
             in_runs(counters, |rule, keys| m.node.prefetch(rule, keys));
             for row in batch {
-                if self.absorb(m.table, m.node, m.now, row) {
+                if self.absorb(m, row) {
                     new += 1;
                 }
             }
@@ -91,9 +87,7 @@ impl Pump {
     /// returns whether any was new to the node. spec: pmp-1
     pub(super) fn absorb<T: Counters + ?Sized>(
         &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
+        m: &mut Member<'_, T>,
         row: &DirtyRow,
     ) -> bool {
         let Some(&rule) = self.rules.get(usize::from(row.rule)) else {
@@ -104,36 +98,37 @@ impl Pump {
             return false;
         }
         if row.key == Key::REFUND_MARK {
-            self.expect_refunds(table, row.rule);
+            self.expect_refunds(m.table, row.rule);
         }
         let is_new = change == RowChange::Changed || change == RowChange::First && self.has_read;
         let claimed = is_new && !rule.has_copies;
         if row.is_replayed() {
-            let member = &mut Member { table, node, now };
-            let raised = self.buckets.absorb(member, row, claimed);
+            let raised = self.buckets.absorb(m, row, claimed);
             // A debt from before a clock step or a reset must not become a checkpoint.
             let stale = self.rewind.is_running() || self.resets.contains(&(row.rule, row.key));
-            self.buckets.replay(member, row.rule, row.key, !stale);
+            self.buckets.replay(m, row.rule, row.key, !stale);
             return raised;
         }
         if change != RowChange::Same {
-            self.adopt(table, node, now, row, claimed);
+            self.adopt(m, row, claimed);
         }
-        let limit = table.denied_keys().and_then(|keys| keys.limit_of(row.key));
-        node.set_key_limit(row.rule, row.key, limit);
+        let limit = m
+            .table
+            .denied_keys()
+            .and_then(|keys| keys.limit_of(row.key));
+        m.node.set_key_limit(row.rule, row.key, limit);
         let mut is_new = false;
         let counts = row.counts.iter().take(usize::from(row.n));
         for &(epoch, count) in counts.filter(|(epoch, _)| *epoch >= rule.shared_from) {
-            let known = node.own_count(row.rule, row.key, epoch);
+            let known = m.node.own_count(row.rule, row.key, epoch);
             let mut base = self.bases.get(row.rule, epoch, row.key);
             if count > 0 && base.saturating_add(count) < known {
                 // spec: pmp-12
                 self.stats.shrunk_counts += 1;
-                base = self.rebase(node, row, epoch, known - count);
-                let remote = node.remote_total(row.rule, row.key, epoch);
+                base = self.rebase(m.node, row, epoch, known - count);
+                let remote = m.node.remote_total(row.rule, row.key, epoch);
                 let total = remote.saturating_add(u64::from(base));
-                let member = Member { table, node, now };
-                self.raise(member, (row.rule, row.key), epoch, total, Rise::Base);
+                self.raise(m, row.rule, row.key, epoch, total, Rise::Base);
             }
             let own = base.saturating_add(count);
             if own > known {
@@ -144,9 +139,9 @@ impl Pump {
                     epoch,
                     count: own,
                 };
-                node.handle(input, now);
-                if table.has_refunds(row.rule) {
-                    node.hurry_refund(row.rule, row.key, epoch);
+                m.node.handle(input, m.now);
+                if m.table.has_refunds(row.rule) {
+                    m.node.hurry_refund(row.rule, row.key, epoch);
                 }
             }
         }
@@ -158,25 +153,22 @@ impl Pump {
     /// spec: pmp-2, pmp-3, pmp-5
     fn adopt<T: Counters + ?Sized>(
         &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
+        m: &mut Member<'_, T>,
         row: &DirtyRow,
         claimed: bool,
     ) {
         self.stats.rows_adopted += 1;
-        for epoch in self.rules[usize::from(row.rule)].kept(now.cluster_ns) {
-            let known = node.own_count(row.rule, row.key, epoch);
+        for epoch in self.rules[usize::from(row.rule)].kept(m.now.cluster_ns) {
+            let known = m.node.own_count(row.rule, row.key, epoch);
             let (base, rise) = if claimed && known > 0 {
-                (self.rebase(node, row, epoch, known), Rise::Base)
+                (self.rebase(m.node, row, epoch, known), Rise::Base)
             } else {
                 (self.bases.get(row.rule, epoch, row.key), Rise::Remote)
             };
-            let remote = node.remote_total(row.rule, row.key, epoch);
+            let remote = m.node.remote_total(row.rule, row.key, epoch);
             let total = remote.saturating_add(u64::from(base));
             if total > 0 {
-                let member = Member { table, node, now };
-                self.raise(member, (row.rule, row.key), epoch, total, rise);
+                self.raise(m, row.rule, row.key, epoch, total, rise);
             }
         }
     }

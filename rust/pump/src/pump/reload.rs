@@ -9,12 +9,11 @@ use gabion_wire::KeyRing;
 
 use super::{Pump, RulePlan, scrub_period_ns};
 use crate::bases::RowHistory;
-use crate::buckets::Buckets;
+use crate::buckets::{Buckets, Member};
 use crate::counters::Counters;
 use crate::grants::Grants;
 use crate::limits::Tunables;
-use crate::pace::Scrub;
-use crate::phase::{Connection, Phase};
+use crate::scrub::Scrub;
 use crate::shares::Shares;
 
 /// The configuration that a member goes on with.
@@ -40,38 +39,6 @@ pub struct Reload<'r, T: ?Sized> {
 }
 
 impl Pump {
-    /// Says what the driver knows of its way to the peers.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn set_connection(&mut self, connection: Connection) {
-        self.startup.connection = Some(connection);
-    }
-
-    /// How far the member has caught up, as of the last turn.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn phase(&self) -> Phase {
-        self.startup.phase
-    }
-
-    /// Whether it is warm, and has since written all that the node had to the table.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn is_warm(&self) -> bool {
-        self.startup.has_written
-    }
-
-    /// Whether a key that is reset now gets its new row in the next turn.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn takes_resets(&self) -> bool {
-        self.may_rebuild()
-    }
-
     /// Adopts a reload, and returns where the limiters went.
     ///
     /// Unstable.
@@ -139,9 +106,7 @@ impl Pump {
     pub fn is_rereading(&self) -> bool {
         self.has_read && !self.scrub.has_passed()
     }
-}
 
-impl Pump {
     fn announce_last_hits<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
         if !self.seen.ready() {
             self.turn(table, node, now);
@@ -149,7 +114,7 @@ impl Pump {
         // Memory that the new table shares is still being charged, so the loop needs a bound.
         let budget = self.tunables.dirty_rows_per_turn.max(1);
         for _ in 0..=self.scrub.rows_total / budget as u64 {
-            if self.drain(table, node, now) < budget {
+            if self.drain(&mut Member { table, node, now }) < budget {
                 break;
             }
         }
@@ -173,7 +138,7 @@ impl Pump {
         let is_configured = |rule| usize::from(rule) < specs.len();
         self.bases
             .renumber(renumbering, is_configured, self.tunables.bases_max);
-        self.early
+        self.future_totals
             .renumber(renumbering, specs.len(), self.tunables.early_max);
         renumbering.set(&mut self.resets, |(rule, _)| rule);
         renumbering.set(&mut self.repeated_resets, |(rule, _)| rule);

@@ -7,11 +7,11 @@
 //! the process dies in between, its successor is still retired and starts over.
 
 use gabion_admit::Pacing;
-use gabion_node::{Node, Now};
 use gabion_table::Renewal;
 
 use super::{Pump, RulePlan};
 use crate::bases::Bases;
+use crate::buckets::Member;
 use crate::counters::Counters;
 
 impl RulePlan {
@@ -23,59 +23,52 @@ impl RulePlan {
 
 impl Pump {
     /// Gives a new node the incarnation that the table's local counts belong to.
-    pub(super) fn resume_renewal<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
-    ) {
-        let Some(renewal) = table.renewal().filter(|renewal| renewal.incarnation != 0) else {
+    pub(super) fn resume_renewal<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
+        let Some(renewal) = m.table.renewal().filter(|renewal| renewal.incarnation != 0) else {
             return;
         };
-        node.renew(renewal.incarnation, now);
+        m.node.renew(renewal.incarnation, m.now);
         let strict = self.rules.iter_mut().filter(|rule| rule.is_strict());
         for rule in strict.filter(|rule| !rule.is_local()) {
             rule.shared_from = rule.plan.epoch_of(renewal.at_ns) + 1;
         }
     }
 
-    pub(super) fn renew<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
-        if table.renewal().is_none() || !self.rebuild_all_rows(table, node, now) {
+    pub(super) fn renew<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
+        if m.table.renewal().is_none() || !self.rebuild_all_rows(m) {
             return;
         }
-        table.set_renewal(Renewal {
-            at_ns: now.cluster_ns,
-            incarnation: node.next_incarnation(now),
+        m.table.set_renewal(Renewal {
+            at_ns: m.now.cluster_ns,
+            incarnation: m.node.next_incarnation(m.now),
         });
         self.bases = Bases::new(self.tunables.bases_max);
         self.buckets.forget_bases(&self.tunables);
-        self.resume_renewal(table, node, now);
+        self.resume_renewal(m);
     }
 
     /// Announces every row with recent local counts, and rebuilds those of rules that are neither
     /// `strict` nor local. False when one was too busy to be freed.
-    fn rebuild_all_rows<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
-    ) -> bool {
-        self.rebuild_reset_rows(table, node, now);
+    fn rebuild_all_rows<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> bool {
+        self.rebuild_reset_rows(m);
         let mut cursor = 0;
         let mut rows = Vec::new();
         let mut left = usize::try_from(self.scrub.rows_total).unwrap_or(usize::MAX);
         while left > 0 {
             let step = left.min(self.tunables.scrub_rows_per_turn.max(1));
             left -= step;
-            table.scrub(&mut cursor, step, now.cluster_ns, &mut |row| rows.push(row));
+            m.table
+                .scrub(&mut cursor, step, m.now.cluster_ns, &mut |row| {
+                    rows.push(row)
+                });
             for row in rows.drain(..) {
-                self.absorb(table, node, now, &row);
+                self.absorb(m, &row);
                 let rule = self.rules.get(usize::from(row.rule));
                 if rule.is_some_and(|rule| !rule.is_strict() && !rule.is_local()) {
                     self.resets.insert((row.rule, row.key));
                 }
             }
-            self.rebuild_reset_rows(table, node, now);
+            self.rebuild_reset_rows(m);
         }
         self.resets.is_empty()
     }

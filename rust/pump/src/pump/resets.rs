@@ -40,35 +40,26 @@ impl Pump {
     }
 
     /// Replaces the rows of reset keys by what counts after the reset.
-    pub(super) fn rebuild_reset_rows<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
-    ) {
+    pub(super) fn rebuild_reset_rows<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
         if self.resets.is_empty() {
             return;
         }
         // With peers of release 0.1, keys are cleared both here and below, because a request may
         // copy debt back from a legacy row until that is gone.
-        if node.has_legacy_peer() {
+        if m.node.has_legacy_peer() {
             for &(rule, key) in &self.resets {
-                table.clear_key(rule, key);
+                m.table.clear_key(rule, key);
             }
         }
-        let rebuild = (table.rebuilds() + 1).max(now.cluster_ns / MS);
+        let rebuild = (m.table.rebuilds() + 1).max(m.now.cluster_ns / MS);
         for (rule, key) in self.resets.clone() {
-            let member = &mut Member { table, node, now };
-            if usize::from(rule) < self.rules.len() {
-                let is_rebuilt = self.rebuild_row(member, rule, key, rebuild);
-                if !is_rebuilt {
-                    continue;
-                }
+            if usize::from(rule) < self.rules.len() && !self.rebuild_row(m, rule, key, rebuild) {
+                continue;
             }
             self.resets.remove(&(rule, key));
             self.repeated_resets.remove(&(rule, key));
         }
-        table.set_rebuilds(rebuild);
+        m.table.set_rebuilds(rebuild);
     }
 
     /// Returns false when the row was too contended to be freed. It is kept if possible, because
@@ -80,8 +71,6 @@ impl Pump {
         key: Key,
         rebuild: u64,
     ) -> bool {
-        let table = m.table;
-        let now = m.now;
         let may_stay = !m.node.is_retired() && !m.node.has_legacy_peer();
         let kept = if may_stay {
             self.correct_row(m, rule, key)
@@ -93,13 +82,13 @@ impl Pump {
         if !stays {
             // Hits since the last export would be lost with the row.
             let (_, last) = export(m, rule, key);
-            if !table.clear_key(rule, key) {
+            if !m.table.clear_key(rule, key) {
                 return false;
             }
             self.absorb_all(m, &last);
         }
         let mut bases = Vec::from_iter(self.buckets.rebase(m, rule, key, &rows));
-        for epoch in self.rules[usize::from(rule)].kept(now.cluster_ns) {
+        for epoch in self.rules[usize::from(rule)].kept(m.now.cluster_ns) {
             let holds_own = rows.iter().any(|row| {
                 let counts = &row.counts[..usize::from(row.n)];
                 !row.is_replayed() && counts.iter().any(|(counted, _)| *counted == epoch)
@@ -120,7 +109,7 @@ impl Pump {
             });
         }
         if !stays {
-            self.claim(table, m.node, now, rule, key);
+            self.claim(m, rule, key);
         }
         // A row that stays had no checkpoints while it waited.
         let own_row = stays && !self.rewind.is_running();
@@ -143,7 +132,7 @@ impl Pump {
             for epoch in plan.live(m.now.cluster_ns) {
                 let total = m.node.remote_total(rule, key, epoch);
                 if total > 0 {
-                    self.publish(m.table, m.node, m.now, rule, key, epoch, total);
+                    self.publish(m, rule, key, epoch, total);
                 }
             }
         }
@@ -184,13 +173,8 @@ impl Pump {
     }
 
     /// Restores the bases of an earlier pump, unless the table was copied before their rebuild.
-    pub(super) fn restore_bases<T: Counters + ?Sized>(
-        &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
-    ) {
-        for base in node.take_restored_bases() {
+    pub(super) fn restore_bases<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
+        for base in m.node.take_restored_bases() {
             let Base {
                 limiter,
                 key,
@@ -201,21 +185,19 @@ impl Pump {
             if base.rebuild > self.inherited_rebuilds || usize::from(limiter) >= self.rules.len() {
                 continue;
             }
-            node.keep_base(base);
+            m.node.keep_base(base);
             if let Some(slot) = Slot::of(epoch) {
                 self.buckets.restore_base(limiter, key, slot, count);
             } else if count > self.bases.get(limiter, epoch, key) {
                 self.bases.set(limiter, epoch, key, count);
-                let remote = node.remote_total(limiter, key, epoch);
+                let remote = m.node.remote_total(limiter, key, epoch);
                 let total = remote.saturating_add(count.into());
-                let member = Member { table, node, now };
-                if self.raise(member, (limiter, key), epoch, total, Rise::Base) == Publish::Absent {
-                    self.claim(table, node, now, limiter, key);
+                if self.raise(m, limiter, key, epoch, total, Rise::Base) == Publish::Absent {
+                    self.claim(m, limiter, key);
                 }
             }
-            let member = &mut Member { table, node, now };
-            let (_, rows) = export(member, limiter, key);
-            self.absorb_all(member, &rows);
+            let (_, rows) = export(m, limiter, key);
+            self.absorb_all(m, &rows);
         }
     }
 }
