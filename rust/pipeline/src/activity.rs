@@ -1,10 +1,15 @@
-//! When a rule last matched a request, and whether it never does for lack of its key.
+//! Statistics that show whether a rule is in use.
+//!
+//! A rule that never matches limits nothing, for example because requests lack an attribute of its
+//! key. Each rule therefore records the time of its last match, and counts the requests that lacked
+//! its key. Adapters and the console warn from these.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::stats::{Counter, RuleStats};
 
 /// The word among a rule's statistics that holds the time of its last match, in seconds since 1970.
+/// No [`Counter`] has this index.
 pub const LAST_MATCH: usize = 11;
 /// The requests that pass before it is reported that they match nothing.
 pub const UNMATCHED_MIN: u64 = 100;
@@ -19,7 +24,7 @@ impl RuleStats {
         self.0[LAST_MATCH].store(now_ns / 1_000_000_000, Relaxed); // a statistic needs no ordering
     }
 
-    /// In seconds since 1970.
+    /// The time of the rule's last match, in seconds since 1970; `None` if it has had none.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -1,7 +1,17 @@
-//! The steps that `ban` adds to a decision. spec: ban-2 to ban-4
+//! The steps that bans add to a decision.
 //!
-//! A banned key is denied before anything is charged. Afterwards, each overflow is a strike, which
-//! can start a ban.
+//! A rule with `ban` shuts a key out for a while once its limit has denied it often enough:
+//!
+//! 1. Before anything is charged, `find_bans` looks up each key. A banned key denies the
+//!    request, which then charges only overdrafts.
+//! 2. After the charge, `strike` counts each denial by a rule's own limit as a *strike*.
+//!    Members share their strikes, and `ban_after` of them start a ban. spec: ban-3, ban-4
+//! 3. `Banned::apply` rewrites the verdicts of banned keys. The wait is the rest of the ban, or
+//!    the limit's own wait if that is longer, and the reading shows the limit as used up.
+//!
+//! The denials of a banned key neither extend its ban nor count towards the next. An operator's
+//! manual ban, and a limit of 0, deny through the same steps.
+// defines: ban-2
 
 use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Reading, Verdict};
@@ -17,6 +27,7 @@ use super::own_limit::Standing;
 use super::waits::CLOSED_WAIT_NS;
 use super::{Batch, Check, Rules, Store};
 
+/// A millisecond, in nanoseconds. Bans are timed in milliseconds.
 pub(super) const MS_NS: u64 = 1_000_000;
 
 /// What `ban` has meant for one check.
@@ -28,7 +39,7 @@ pub enum BanState {
     Clear,
     /// This request has started a ban.
     Began,
-    /// An earlier one has.
+    /// An earlier request or an operator has banned the key.
     Banned,
     /// There was no memory for a ban.
     Dropped,
@@ -81,7 +92,8 @@ impl Check {
         matches!(self.standing, Standing::Closed | Standing::Banned { .. })
     }
 
-    /// The end of the ban by hand of its key or its client; `None` under a limit of 0.
+    /// The end of the manual ban of its key or of its client, whichever is later. `None` under a
+    /// limit of 0, which has no end.
     fn banned_until_ms(&self, store: &impl Store, now_ms: u64) -> Option<u64> {
         let keys = store.counters(self.zone)?.denied_keys()?;
         if self.standing == Standing::Closed {
@@ -94,6 +106,8 @@ impl Check {
         Some(bans.map(|(_, until_ms)| until_ms).max().unwrap_or(now_ms))
     }
 
+    /// Where its bans are kept, and its rule's options. `None` if it cannot be banned. Dry runs and
+    /// local rules have scopes of their own, so their bans block nothing elsewhere.
     fn ban_in<'s>(&self, store: &'s impl Store) -> Option<(&'s DeniedKeys, Ban)> {
         let can_overflow = matches!(self.mode, Mode::Enforce | Mode::DryRun) && !self.is_passive();
         if self.ban == BanState::Off || !can_overflow {
@@ -147,8 +161,9 @@ impl Batch {
         (banned, denies)
     }
 
-    /// Counts the overflows of a decision as strikes, and adds the bans that result. The verdicts
-    /// are this member's own, without the `rulings` of owners.
+    /// Counts the overflows of a decision as strikes, and adds the bans that result to `banned`. A
+    /// denial on this member's share of a paced limit, or by another rule, is no strike. The
+    /// verdicts are still this member's own, without the `rulings` of the keys' owners.
     pub(super) fn strike(
         &mut self,
         store: &impl Store,

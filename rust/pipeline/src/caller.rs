@@ -1,5 +1,13 @@
-//! What a sampled request says about its client, and about the proxies before it. A command about
-//! a network can miss the one, or hit the others. spec: ban-21
+//! Works out from a sampled request whether a ban of a network would hit the right callers.
+//!
+//! A ban goes by one address of each request, its *client*. If the adapter takes that from the
+//! wrong place, a ban misses its target. If the client is really a proxy or a CDN, a ban shuts out
+//! everyone behind it. So a member samples requests, and compares the client with the addresses
+//! (*hops*) in headers such as `X-Forwarded-For`. The admin API uses the result to warn, or to ask
+//! for a confirmation. spec: ban-21
+//!
+//! For example, a request from 198.51.100.7 with `X-Forwarded-For: 203.0.113.5` has the client
+//! 198.51.100.7, and that is a proxy: it forwards only another address, which bans ignore.
 
 use std::net::IpAddr;
 
@@ -10,6 +18,7 @@ use smallvec::SmallVec;
 use super::clients::{counts_by_forwarded, each_address, is_forwarded, is_from_edge};
 use crate::{Descriptor, Entry};
 
+/// The most addresses that are kept of one list.
 const HOPS_MAX: usize = 8;
 /// The lengths to which a `map` cuts an address by replacing its end with zeros.
 const MASKS_IPV4: [u8; 2] = [24, 16];
@@ -28,8 +37,11 @@ impl Hops {
     }
 }
 
-/// First it *follows* the addresses that bans go by, and then *compares* them with the forwarded
-/// headers. A masked address is a network.
+/// The addresses of one request.
+///
+/// First call the `follow` methods with the addresses that bans go by, and then the `compare`
+/// methods with the forwarded headers; [`Caller::read`] does both. Addresses are [`Network`]s,
+/// because a configuration may have masked their last bits.
 #[derive(Debug, Default)]
 pub struct Caller {
     client: Option<Network>,
@@ -47,7 +59,7 @@ impl Caller {
         self.client
     }
 
-    /// The others, which in a list of hops are proxies'.
+    /// The further addresses that bans go by. In a forwarded list, they are those of proxies.
     pub fn hops(&self) -> &[Network] {
         &self.hops.0
     }
@@ -100,7 +112,8 @@ impl Caller {
         });
     }
 
-    /// Takes a forwarded header with its name.
+    /// As [`Caller::compare`], for a header with its name. A public address other than the client's
+    /// in a header that a CDN sets shows that the client is a proxy.
     pub fn compare_header(&mut self, name: &[u8], list: &[u8]) {
         self.compare(list);
         if is_from_edge(name) {
@@ -109,7 +122,8 @@ impl Caller {
         }
     }
 
-    /// Takes a forwarded list.
+    /// Compares a forwarded list with the client. It notes whether the list has the client, and
+    /// whether someone else comes before it.
     pub fn compare(&mut self, list: &[u8]) {
         let Some(mut client) = self.client else {
             return;
@@ -121,6 +135,7 @@ impl Caller {
         }
         let mut is_after_ignored = !starts_with_address(list);
         for hop in hops_in(list) {
+            // The client is this hop with its end zeroed, so it stands for a network.
             if let Some(masked) = as_mask_of(client, hop) {
                 client = masked;
                 self.client = Some(masked);

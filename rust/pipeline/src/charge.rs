@@ -29,15 +29,18 @@ impl Check {
         is_too_many && self.mode == Mode::Enforce && !self.is_passive()
     }
 
-    // spec: pol-16
+    /// What the check asks of the table. A check that only reads, such as a slot or one that is
+    /// charged after the response, peeks at its counter. spec: pol-16
     #[inline(always)]
     pub(super) fn charge(&self) -> Charge {
+        // The table's charge only reads for a refund, which `metered` gives back.
         let hits = if self.refund {
             0
         } else {
             u32::try_from(self.hits).unwrap_or(u32::MAX)
         };
         let mode = match self.mode {
+            // A dry run counts past the limit and never denies, as a late charge must.
             Mode::Enforce | Mode::DenyAll if self.is_passive() => Mode::DryRun,
             mode => mode,
         };
@@ -237,6 +240,7 @@ impl Batch {
                 }
             }
             self.charges.push(check.charge());
+            // The table alone can decide only plain checks of one zone.
             one_call &= check.zone == zone && !check.is_impossible();
             one_call &= matches!(check.standing, Standing::Counted | Standing::Unlimited(_));
             one_call &= !check.is_metered(store) && check.ban == BanState::Off;
@@ -252,6 +256,7 @@ impl Batch {
     }
 }
 
+/// The table and the legacy key of a token bucket that is shared with release 0.1.
 #[inline(always)]
 fn legacy<'s, S: Store>(store: &'s S, check: &Check) -> Option<(&'s Table<S::Mem>, Key)> {
     let table = store.counters(check.zone)?;
@@ -261,6 +266,7 @@ fn legacy<'s, S: Store>(store: &'s S, check: &Check) -> Option<(&'s Table<S::Mem
     Some((table, store.legacy_key(check)?))
 }
 
+/// Also counts a finding's hits under its legacy key, which members of release 0.1 read.
 #[cold]
 fn export_legacy(store: &impl Store, finding: Finding<'_>, denied: bool, now_ns: u64) {
     if let Some((table, key)) = legacy(store, finding.check) {
@@ -286,6 +292,7 @@ fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -
     table.denies(charges, now_ns)
 }
 
+/// Decides or previews checks of distinct counters, and returns whether they are denied.
 type Pass<'p> = dyn FnMut(&[Check], &mut [Charge]) -> bool + 'p;
 
 /// Equal for the checks whose hits are summed.
@@ -352,8 +359,9 @@ pub(super) fn peek(
     denied
 }
 
-/// Reads every counter before charging any. If one fills up in between, the table calls made
-/// before it keep this request's hits. A request that an owner has `refused` is denied regardless.
+/// Reads every counter before charging any, and returns whether the request is denied. If a counter
+/// fills up in between, the table calls made before it keep this request's hits. A request that is
+/// `refused`, by a ban or an owner, is denied regardless.
 pub(super) fn in_two_passes(
     store: &impl Store,
     checks: &[Check],
@@ -372,6 +380,7 @@ pub(super) fn in_two_passes(
         denied = in_zone(store, call[0].zone, call_charges, now_ns);
         done += call.len();
     }
+    // A denial has stopped the calls, but overdrafts record their hits anyway.
     for position in (done..checks.len()).filter(|position| checks[*position].overdraft.is_some()) {
         in_zone(
             store,

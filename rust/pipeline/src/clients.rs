@@ -1,5 +1,16 @@
-//! Finds a request's client among its entries, and what an operator has decided about it.
-//! spec: ban-18
+//! Finds a request's client address among its entries, and whether an operator has banned or
+//! exempted its network.
+//!
+//! The client comes from the first of these sources that gives an address:
+//!
+//! 1. the policy's first `client_address` attribute,
+//! 2. the entry `remote_address`,
+//! 3. the entry `peer`,
+//! 4. any entry but `host` that holds an address. Such a client is only *presumed*, since the
+//!    caller may have chosen the value.
+//!
+//! Without a `client_address`, a rule that counts by a forwarded header also follows the addresses
+//! in its own key. spec: ban-18
 
 use std::net::IpAddr;
 
@@ -66,7 +77,8 @@ impl Client {
         Network::of(self.address, self.hold.length)
     }
 
-    /// As [`Client::among`]. `visit_all` visits the addresses, and returns whether they are presumed.
+    /// The client among the addresses that `visit_all` visits, as in [`Client::among`]. `visit_all`
+    /// returns whether they are presumed.
     fn of_any(
         keys: &DeniedKeys,
         now_ms: u64,
@@ -160,7 +172,7 @@ pub fn is_forwarded(name: &[u8]) -> bool {
     }
 }
 
-/// Whether that is a header which a CDN sets, and which later proxies leave alone.
+/// Whether the name is that of a header which a CDN sets, and which later proxies leave alone.
 #[inline]
 pub(super) fn is_from_edge(name: &[u8]) -> bool {
     ends_in(
@@ -174,7 +186,7 @@ pub(super) fn is_from_edge(name: &[u8]) -> bool {
     )
 }
 
-/// Ignores case, and takes `-` for `_`.
+/// Whether a name has one of these endings. Ignores case, and takes `-` for `_`.
 #[inline]
 fn ends_in(name: &[u8], ends: &[&[u8]]) -> bool {
     let plain = |byte: &u8| {

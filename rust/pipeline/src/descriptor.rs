@@ -1,4 +1,14 @@
-//! A request given as a list of keys and values.
+//! A request given as a list of keys and values, as Envoy's rate limit protocol sends it.
+//!
+//! A request is one or more sets of attributes. In gabiond each [`Descriptor`] is one set, and the
+//! first of any duplicate keys wins. In nginx a request is one set, which is bound to variables
+//! instead. An empty attribute counts as absent.
+//!
+//! Rules read a descriptor in one of two ways. A rule that matches whole descriptors sees the
+//! [entries](Descriptor::entries) as they are. A `match: request` rule looks up
+//! [attributes](Descriptor::with_attributes) by name, including those that the policy derives. The
+//! other methods choose the way by the rule.
+// defines: pol-1
 
 use gabion_rule::attributes::{Found, Resolver, Source};
 use gabion_rule::queue::Tenant;
@@ -18,6 +28,7 @@ pub struct Descriptor<'e>(pub &'e [Entry<'e>]);
 pub struct Lookup<'e> {
     table: &'e RuleTable,
     descriptor: Descriptor<'e>,
+    /// See [`Descriptor::with_attributes_of`].
     is_counted: bool,
 }
 
@@ -33,7 +44,7 @@ impl<'e> Source<'e> for Lookup<'e> {
     }
 }
 
-/// What rules see of an entry. spec: pol-1, pol-10
+/// What rules see of an entry: `path` loses its query. spec: pol-10
 #[inline(always)]
 fn found<'e>(name: &[u8], value: Option<&'e [u8]>) -> Found<'e> {
     match value {
@@ -110,7 +121,8 @@ impl<'e> Descriptor<'e> {
         }
     }
 
-    /// Who the request takes turns as in the queue of `rule`.
+    /// The request's *tenant* in the queue of `rule`: a hash of its value of `fair_by`. A queue
+    /// serves its tenants in turn.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -1,6 +1,17 @@
-//! The steps that `pace: exact` and peers' slots add to a decision. spec: exa-7, slt-6
+//! The steps that `pace: exact` and the slots of peers add to a decision.
 //!
-//! [`crate::lifecycle`] puts them in order.
+//! Local counts can deny a request, but cannot always admit it. Under an exact rule, one member
+//! (the key's *owner*) grants the quota to all others. Under a concurrency rule, the slots that
+//! peers last reported may have been freed since, so they deny only once they are confirmed.
+//! spec: exa-7, slt-6
+//!
+//! 1. [`Batch::claims`] lists what must be asked, as one [`Claim`] per counter. The adapter parks
+//!    the request until each has a [`Ruling`].
+//! 2. [`Batch::apply`] attaches the rulings to their checks. The decision then charges the local
+//!    table, and `overrule` puts the owners' verdicts in place of the local ones.
+//! 3. [`ending`] tells whether each grant was used, so that its owner can be told.
+//!
+//! [`crate::lifecycle`] takes these steps in order.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +32,7 @@ use super::{Batch, Check, Finding, Store, Summary};
 pub type Names<'n> = &'n dyn Fn(&Check) -> Option<u64>;
 
 impl Check {
+    /// Whether it can deny its request.
     pub(super) fn is_enforced(&self) -> bool {
         self.mode == Mode::Enforce && !self.is_passive()
     }
@@ -31,7 +43,8 @@ impl Check {
         self.is_exact && !self.is_seated && self.is_enforced() && (self.hits > 0 || reserves)
     }
 
-    /// Whether slots that are not `sure` to be in use could deny it, among these `checks`.
+    /// Whether slots that may have been freed already could deny it, among these `checks`. `sure`
+    /// says which slots are known to be in use.
     fn is_in_doubt(&self, checks: &[Check], store: &impl Store, sure: Sight, now_ns: u64) -> bool {
         if !self.holds() || !self.is_enforced() || self.is_seated {
             return false;
@@ -48,6 +61,7 @@ impl Check {
         if unsure == 0 {
             return false;
         }
+        // Whether a reservation fits also depends on its counter, which only a preview reads.
         self.meter.holds == Holds::Reservation
             || in_use.own + in_use.remote + hits_with(checks, self) > self.full_limit
     }
@@ -76,8 +90,9 @@ pub(super) struct Ask {
 }
 
 impl Finding<'_> {
-    /// The claim on the row that it charges, under the limit that its key's other rows leave. One
-    /// that `is_for_slots` is on the row under which those are held.
+    /// What the check asks for. A key can have several rows (see [`Tally`]), and an owner judges
+    /// only one. So the claim is on the row that the check charges, under the limit that the key's
+    /// other rows leave. A claim that `is_for_slots` is on the row under which the slots are held.
     pub(super) fn ask(self, store: &impl Store, is_for_slots: bool, now_ns: u64) -> Ask {
         let check = self.check;
         let mut ask = Ask {
@@ -159,9 +174,12 @@ impl Batch {
         if self.is_refused(store, sure, now_ns) {
             return Vec::new();
         }
+        // The preview above left the doubtful slots out. This one counts them, to find the checks
+        // that they would deny.
         if has_doubt {
             self.preview(store, now_ns);
         }
+        // Descriptors that share a counter make one claim for the sum of their hits.
         let mut claims = BTreeMap::<_, u32>::new();
         for finding in self
             .findings()
@@ -282,7 +300,8 @@ pub(super) fn overrule(
     }
 }
 
-/// Whether a decision at `now_ns` charged a counter.
+/// How a decision at `now_ns` ends the claim on a counter: whether it charged that counter, and for
+/// a reservation how much.
 pub fn ending(counter: Counter, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) -> Ending {
     let withheld = summary.denied && !summary.denied_by_quotas;
     let mut on_counter = summary

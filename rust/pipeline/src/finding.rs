@@ -1,4 +1,8 @@
-//! Interprets verdicts: what each one counts as, and which one the response describes.
+//! Interprets the verdicts of a decision.
+//!
+//! A [`Finding`] pairs one check with the table's verdict on it, and says what that counts as in
+//! headers and statistics. A request can meet several rules, but its response describes only one. A
+//! [`Summary`] picks that finding: the *tightest*, which constrains the client most.
 
 use std::cmp::Reverse;
 
@@ -109,6 +113,7 @@ impl<'b> Finding<'b> {
         if self.check.full_limit <= u32::MAX.into() {
             return is_near(reading.used, reading.limit);
         }
+        // The reading's limit has only 32 bits, so both figures are scaled down to fit.
         let divisor = (self.check.full_limit >> 31) + 1;
         let is_limited = self.check.standing != Standing::Exempt;
         is_limited
@@ -134,6 +139,7 @@ impl<'b> Finding<'b> {
         count_outcome(self.counter(), self.is_near_limit(), &add);
         match self.recorded_hits(denied) {
             0 => {}
+            // The charge has saturated, but the check has the full number.
             u32::MAX => add(Counter::Hits, self.check.hits),
             hits => add(Counter::Hits, hits.into()),
         }
@@ -207,6 +213,7 @@ pub struct Summary<'b> {
     /// Whether it is denied because all its quotas (see [`crate::ReferenceMode`]) are used up.
     /// Unlike other denials, this one does not keep the hits from being charged.
     pub denied_by_quotas: bool,
+    /// The tightest dry run that has allowed the request.
     dry_run: Option<Finding<'b>>,
     checks: &'b [Check],
     charges: &'b [Charge],
@@ -231,8 +238,10 @@ impl<'b> Summary<'b> {
         hits_with(self.checks, check)
     }
 
+    /// Includes a finding in the choice of those that are reported.
     #[inline(always)]
     pub(super) fn add(&mut self, finding: Finding<'b>) {
+        // Without a table there is no reading to report.
         if finding.charge.fail_open == Some(FailOpen::UnknownRule) {
             return;
         }

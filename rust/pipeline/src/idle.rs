@@ -1,9 +1,20 @@
-//! Lets a driver rest while its member has no requests. spec: pmp-18
+//! Lets the gossip thread (the *driver*) sleep while its member has no requests.
 //!
-//! The adapter notes each request in an [`Idle`], after its decision. A driver that rests does not
-//! poll the table, and the next request wakes it. That is cheaper than polling while requests are
-//! rarer than polls, and their hits are sent sooner. But a wake-up costs the request a system call,
-//! so the driver polls instead while requests are frequent.
+//! A driver normally polls the table for new hits every few milliseconds. One that *rests* does
+//! not, and the next request wakes it, after its decision. In nginx that goes through a pipe which
+//! all workers inherit. Resting is cheaper than polling while requests are rarer than polls, and
+//! their hits are sent sooner. But a wake-up costs the request a system call.
+//!
+//! So the driver rests only while requests come less often than every 15 ms on average, and it can
+//! save up three wake-ups. It does not rest while an urgent row waits. A driver that rests polls
+//! 250 ms after the last request and then every second, or every 50 ms with exact rules or slots.
+//! It also polls for a datagram or a timer.
+//!
+//! A rest does not count as a stall in the reported bound, since no hits wait during it. Any time
+//! from the request that ends it to the next turn does.
+//!
+//! The adapter notes each request in an [`Idle`], and the driver plans its rests with a [`Rest`].
+// defines: pmp-18
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst, fence};
 
@@ -23,7 +34,9 @@ pub const REST_MAX_NS: u64 = 1_000_000_000;
 
 /// There has been a request since the start of the last poll.
 const ACTIVE: u64 = 0;
+/// There has been none, and the driver polls as usual.
 const QUIET: u64 = 1;
+/// There has been none, and the driver must be woken for the next.
 const RESTING: u64 = 2;
 
 impl Allowance {
@@ -40,6 +53,8 @@ impl Allowance {
 #[derive(Debug, Default)]
 #[repr(C)]
 pub struct Idle {
+    /// [`ACTIVE`], [`QUIET`] or [`RESTING`]. Under load it is nearly always `ACTIVE`, so most
+    /// requests only read it.
     state: AtomicU64,
     /// When a request last ended a rest.
     woken_ns: AtomicU64,
@@ -66,7 +81,7 @@ impl Idle {
     }
 }
 
-/// The driver's side.
+/// The driver's side: decides whether a sleep becomes a rest.
 #[derive(Debug, Default)]
 pub struct Rest {
     /// The last poll that followed a request.
@@ -108,10 +123,12 @@ impl Rest {
         if now_ns < last_poll_ns {
             poll_ns = poll_ns.min(last_poll_ns);
         }
+        // `paid_ns` is a token bucket of wake-ups, and this says that it is empty.
         let is_busy = self.paid_ns > now_ns + WAKE_CREDIT_NS;
         if is_busy || poll_ns <= sleep.poll_ns {
             return sleep;
         }
+        // A request has come since the poll began, and the poll may have missed its hits.
         if idle.state.compare_exchange(QUIET, RESTING, SeqCst, SeqCst) == Err(ACTIVE) {
             return sleep;
         }

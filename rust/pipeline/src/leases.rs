@@ -1,6 +1,22 @@
-//! The requests in flight that callers in other processes will end, by number. spec: slt-9
+//! Keeps the requests in flight that callers in other processes will end.
 //!
-//! A lease that expires has freed its slots. It stays as a *record* if it still takes a cost.
+//! gabiond does not see a request's response. It keeps what the request holds under a *lease*,
+//! whose id is that of the member (its *issuer*) and 64 random bits. A lease ends in one of three
+//! ways:
+//!
+//! - The caller sends a *release*. That ends the lease once, however often it is repeated.
+//! - The caller cancels the call that the lease came from, so it never learns the id. The lease
+//!   then ends uncharged, if it is among the last 1,024 of its connection. A `/json` caller cancels
+//!   by closing its connection or resetting its stream before the answer is written. A call that is
+//!   decided within 100 ms of that is still answered, since the caller may only have stopped
+//!   sending.
+//! - It expires, after the longest `expiry` of its rules, and frees its slots. A lease that holds
+//!   nothing but has a reservation stays as a *record*, which takes a cost for 24 hours.
+//!
+//! A member has at most 1,048,576 leases, and further requests hold nothing. Beyond 131,072 records
+//! it drops the oldest. [`LeaseBook`] is the bounded collection. The other items serve a lease that
+//! moves to a peer because its member stops.
+// defines: slt-9
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,15 +44,16 @@ pub struct Lease<T> {
     pub custody: Custody,
 }
 
-/// Whether a lease's release can be expected. spec: slt-15
+/// Whether a lease's release can be expected here. Members of release 0.2 send a release only to
+/// the lease's issuer, so it never reaches a member that has taken the lease over. spec: slt-15
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Custody {
     /// This member gave it out, so every peer sends its release here.
     Issued,
-    /// It was taken over, so only peers that look for it do.
+    /// It was taken over, so its release arrives only from peers that ask all members.
     Adopted,
-    /// It was taken over, and some peer does not look. It has freed its slots, and is charged its
-    /// estimate if it expires.
+    /// It was taken over, and some peer asks only the issuer. It has freed its slots, and is
+    /// charged its estimate if it expires.
     Unreachable,
 }
 
@@ -76,6 +93,7 @@ impl Lease<Lifecycle> {
     /// with their owners.
     pub fn adopt(transfer: &Transfer, host: &impl Host, now_ns: u64) -> (Self, Vec<Claim>) {
         let (mut request, mut claims) = Lifecycle::adopt(&transfer.parts, host);
+        // It has expired on the way. Its grants were never registered, so no owner is told.
         if transfer.expiry_ns <= now_ns {
             request.expire(host.slots());
             request.endings().for_each(drop);
@@ -94,9 +112,11 @@ impl Lease<Lifecycle> {
 /// Leases and records. Times are those of one clock.
 #[derive(Debug)]
 pub struct LeaseBook<T> {
+    /// By the lease's number.
     all: BTreeMap<u64, Lease<T>>,
-    /// By expiry.
+    /// The leases that have not expired, as (expiry, number).
     open: BTreeSet<(u64, u64)>,
+    /// The records, in the same form.
     records: BTreeSet<(u64, u64)>,
     /// The open leases under [`Custody::Adopted`].
     adopted: BTreeSet<u64>,

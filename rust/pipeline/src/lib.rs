@@ -1,11 +1,16 @@
-//! The decision pipeline that every adapter runs.
+//! The decision pipeline that every adapter (nginx, Envoy, gabiond and the library) runs.
 //!
 //! 1. [`Batch::select`] finds the rules that apply to a request and makes a [`Check`] for each.
 //! 2. [`Batch::decide`] charges the checks if all have quota, and reports a [`Finding`] for each.
 //! 3. Its [`Summary`] names the findings that the response describes.
 //!
-//! Adapters call [`Batch::run`], which takes all three steps for an ordinary request.
-//! [`internal::lifecycle`] adds the steps of a request that waits, or outlasts its decision.
+//! Adapters call [`Batch::run`], which takes all three steps for an ordinary request. [`lifecycle`]
+//! adds the steps of a request that waits, or that outlasts its decision.
+//!
+//! A decision that needs more than one table call passes through layers, each of which hides one
+//! feature from the next. `bans` denies banned keys, `scaled` converts token buckets with tiers,
+//! `metered` allows for slots, reservations, refunds and large limits, and `charge` calls the
+//! table.
 //!
 //! An adapter supplies its configuration as [`Rules`] and its memory as a [`Store`]. Nothing here
 //! locks. A typical request that fits its [`Batch`] does not allocate. Tracking `replaces` and
@@ -201,7 +206,8 @@ pub struct Check {
     pub notifies: bool,
     /// Set by [`Batch::apply`] if an owner decides, so that the shares of `paced` do not apply.
     is_exact: bool,
-    /// Set if its life cycle provides its slot, so that it neither takes one nor denies.
+    /// Set if it waits in a queue for its slot. The life cycle takes that slot before the decision,
+    /// so the decision neither takes one nor denies.
     is_seated: bool,
     /// Set if its life cycle waits for its quota, so that its denial does not end the request.
     is_queued: bool,
@@ -213,7 +219,9 @@ pub struct Check {
     full_limit: u64,
     /// The parts that a hit takes of a token bucket with tiers; 0 in any other rule.
     scale: u32,
+    /// Whether something overrides its counter, such as a limit of 0 or a manual ban.
     standing: Standing,
+    /// Whether its hits come from the adapter or from its rule's price.
     priced: PricedBy,
 }
 
@@ -255,7 +263,9 @@ impl Check {
         self.meter = meter;
         self.full_limit = full_limit;
         match meter.holds {
+            // A request takes one slot, whatever it costs.
             Holds::Slot => self.hits = self.hits.min(1),
+            // The estimate is only held. The real cost is charged after the response.
             Holds::Reservation if !self.refund => self.counted = Counted::Read,
             _ => {}
         }
@@ -305,6 +315,7 @@ impl Check {
     }
 }
 
+/// The checks that a [`Batch`] holds without allocating.
 const INLINE_CHECKS: usize = 64;
 
 /// The checks of one request, and their verdicts. Holds 64 without allocating.
@@ -312,6 +323,7 @@ const INLINE_CHECKS: usize = 64;
 pub struct Batch {
     /// In the order that breaks ties between equally tight rules.
     pub checks: SmallVec<[Check; INLINE_CHECKS]>,
+    /// For each check, what is asked of the table, and the table's verdict.
     charges: SmallVec<[Charge; INLINE_CHECKS]>,
     /// The owners' rulings for the next decision, with the position of their check.
     rulings: Vec<(usize, Ruling)>,
@@ -338,8 +350,8 @@ impl Batch {
         }
     }
 
-    /// Has it cache the first part of each key's hash, and forget what it has cached so far. Until
-    /// the next call, it must be used with one table of rules and one secret.
+    /// Makes the batch cache the first part of each key's hash, and forget what it has cached so
+    /// far. Until the next call, it must be used with one table of rules and one secret.
     ///
     /// Unstable.
     #[doc(hidden)]

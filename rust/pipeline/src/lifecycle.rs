@@ -1,18 +1,24 @@
 //! The life cycle of one request, from its selected rules to its last charge. It does no I/O.
 //!
+//! An ordinary request is decided at once and leaves nothing behind. A [`Lifecycle`] is for a
+//! request that must wait, or that still matters after its decision: it holds a concurrency *slot*,
+//! *reserves* an estimate of its cost, or is charged by the status of its response. A *claim* is
+//! what a waiting request asks of the member that owns a key, and a *ruling* is the answer.
+//!
 //! Every adapter keeps one order: refuse, delay, queue, take. spec: que-14
 //!
 //! 0. If [`delay_first`] leaves only the rules with `delay`, the request takes steps 1 and 2 for
 //!    those, is delayed, and takes them again for the rest.
 //! 1. [`Lifecycle::begin`] follows each selection. If it returns claims, the adapter waits for
-//!    their owners, calls [`Lifecycle::resume`], and selects and begins again. Only a request
-//!    in a queue can get claims more than once.
+//!    their owners, calls [`Lifecycle::resume`], and selects and begins again. Only a request in a
+//!    queue can get claims more than once.
 //! 2. The adapter decides the batch, and calls [`Lifecycle::conclude`].
 //! 3. [`Lifecycle::respond`] takes the status, as soon as that is known.
 //! 4. [`Lifecycle::finish`] takes the cost, and frees the slots.
 //!
-//! After every step the adapter passes [`Lifecycle::endings`] to its driver. A request that leaves
-//! at any other point is [abandoned](Lifecycle::abandon). spec: exa-7, slt-8, pol-16
+//! After every step the adapter passes [`Lifecycle::endings`] to its driver, which returns the
+//! grants to their owners. A request that leaves at any other point is
+//! [abandoned](Lifecycle::abandon). spec: exa-7, slt-8, pol-16
 
 mod claims;
 mod delay;
@@ -77,6 +83,8 @@ impl Terms {
         }
     }
 
+    /// The claims of a batch. A check with 0 hits and no estimate only reads, so it takes no grant
+    /// that would outlast the decision.
     fn claims(self, batch: &mut Batch, host: &impl Host, now_ns: u64) -> Vec<Claim> {
         let names = &|check: &Check| host.exact_name(check);
         let mut claims = batch.claims(names, self.hold(), host, now_ns);
@@ -109,7 +117,7 @@ pub enum Estimate {
 }
 
 impl Estimate {
-    /// Gives it to the checks that reserve.
+    /// Gives the estimate to the checks that reserve.
     #[inline]
     pub fn apply(self, batch: &mut Batch) {
         if let Estimate::All(hits) = self {
@@ -129,7 +137,7 @@ pub struct Decided {
 }
 
 impl Decided {
-    /// That of a decision at `now_ns`.
+    /// The outcome of a decision at `now_ns`.
     #[inline]
     pub fn of(summary: &Summary<'_>, now_ns: u64) -> Self {
         Decided {
@@ -149,17 +157,20 @@ impl Decided {
 /// A check that the end of the request completes.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
+    /// Its counter, hits and limit, in a form that survives a reload or a move to another member.
     part: Part,
     /// The rule's index when the request began. A reload may have changed it.
     rule: RuleIdx,
     /// [`Holds::Nothing`] for a rule that counts the status.
     holds: Holds,
+    /// Its key under release 0.1, during an upgrade. It must be computed while the request's values
+    /// are at hand.
     legacy_key: Option<Key>,
     /// Whether the status is one that the rule does not charge.
     is_waived: bool,
 }
 
-/// One request. It holds nothing by default.
+/// What one request waits for, holds and still owes. It holds nothing by default.
 #[derive(Debug, Default)]
 pub struct Lifecycle {
     end: End,
@@ -239,6 +250,7 @@ impl Lifecycle {
         let has_waited = self.wait.is_some();
         let names = &|check: &Check| waiting::name_of(check, host, has_waited);
         self.claims.end(host.slots(), |claim| match claim.hold {
+            // The grant stays open until the late charge.
             Hold::Response if !summary.denied => None,
             Hold::Report if !summary.denied => Some(Ending::Running),
             _ => Some(ending(claim.counter, names, &summary, decided.now_ns)),
@@ -360,6 +372,7 @@ impl Pending {
         }
     }
 
+    /// As [`Pending::of`], with all that a late charge needs. `None` if the rule has no counters.
     fn under(check: &Check, host: &impl Host) -> Option<Self> {
         let name = if check.meter.is_plain() {
             host.catalog().counter_name(check.rule)?

@@ -1,4 +1,12 @@
-//! Applies the bans and exemptions that were given by hand. spec: ban-12, ban-17
+//! Applies the bans and exemptions that an operator has given manually.
+//!
+//! Either can be for one key of a rule, or for a network. A network's holds under every rule that
+//! applies to a request from it, which is why checks look up the request's *client*. A ban of the
+//! key or of the client comes before an exemption of the other.
+//!
+//! This module only changes a [`Check`] before its decision. A banned check gets
+//! [`Standing::Banned`], and [`crate::bans`] denies it. An exempt check is never denied: a window
+//! still counts its hits, and any other rule is skipped. spec: ban-12, ban-17
 
 use gabion_rule::manual::Kind;
 use gabion_rule::{Holds, Mode};
@@ -10,8 +18,9 @@ use super::own_limit::Standing;
 use super::{Batch, Check, Store};
 use crate::clients::Client;
 
-/// Whether any of the keys needs [`Check::follow_manual`], which only a whole batch calls. The
-/// adapter looks at the client.
+/// Whether any of the keys may have a manual ban or exemption. A short path that skips
+/// [`Check::follow_manual`] must then give way to a full decision. The adapter checks the client
+/// itself.
 #[inline(always)]
 pub(super) fn has_manual(table: &Table<impl Mem>, checks: &[Check]) -> bool {
     // Built for size, `is_some_and` is a call.
@@ -27,7 +36,8 @@ fn any_may_be_manual(keys: &DeniedKeys, checks: &[Check]) -> bool {
 }
 
 impl Batch {
-    /// For what must be settled before the decision, which otherwise does this itself.
+    /// Applies manual bans and exemptions early, for steps that come before the decision. The
+    /// decision otherwise does this itself.
     pub(crate) fn follow_manual(&mut self, store: &impl Store, now_ns: u64) {
         let mut client = LazyClient::default();
         for check in &mut self.checks {
@@ -38,7 +48,8 @@ impl Batch {
     }
 }
 
-/// A request's client, which is looked up for its first check.
+/// A request's client, which is looked up for its first check. The outer `None` means that it has
+/// not been looked up, and the inner one that it is neither banned nor exempt.
 #[derive(Default)]
 pub(super) struct LazyClient(Option<Option<Client>>);
 
@@ -91,6 +102,8 @@ impl Check {
         }
         match self.client(store, keys, client, now_ms) {
             Some(client) if client.hold.kind == Kind::Ban => Some(Kind::Ban),
+            // A presumed address may be the client's own invention, so its exemption lifts only the
+            // rules that count by an address.
             Some(client) if !client.is_presumed || store.counts_by_address(self) => {
                 of_key.or(Some(Kind::Exemption))
             }
@@ -98,7 +111,8 @@ impl Check {
         }
     }
 
-    /// A refund, or the cost of a request that was admitted before, is counted as ever.
+    /// Changes the check according to any manual ban or exemption. A refund, or the cost of a
+    /// request that was admitted before, is counted as usual.
     #[cold]
     pub(super) fn follow_manual(
         &mut self,
@@ -125,6 +139,8 @@ impl Check {
             _ if self.is_passive() => {}
             Kind::Exemption => self.waive(Standing::Exempt),
             Kind::Ban => {
+                // A ban also denies an unlimited key, so it undoes the mode that made that key
+                // pass. `has_limit` says whether the response has a limit to show.
                 let (mode, has_limit) = match (self.standing, self.mode) {
                     (Standing::Unlimited(mode), _) => (mode, false),
                     (Standing::Exempt, _) | (_, Mode::Unlimited) => (Mode::Enforce, false),

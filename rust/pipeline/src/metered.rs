@@ -1,8 +1,15 @@
-//! Decides checks whose usage is more than their counter shows: slots and reservations add to it,
-//! refunds take from it, and a limit beyond 32 bits counts it in units.
+//! Decides checks whose usage is more than their counter shows.
 //!
-//! The table knows none of these. Each such charge gets the limit under which the table's verdict
-//! is the right one, and its reading is converted back afterwards.
+//! The table only compares a 32-bit count with a limit. Three features go beyond that:
+//!
+//! - Concurrency slots and reservations add the weight that requests in flight *hold*.
+//! - Refunds are counted under a second key, and subtract from the usage.
+//! - A limit beyond 32 bits is counted in *units* of many hits, with a remainder beside the count.
+//!
+//! Each such check gets [`Offsets`], which turn it into a plain charge under the limit that makes
+//! the table's verdict the right one. The reading is converted back afterwards. For example, under
+//! a limit of 100 with 30 hits held and 10 refunded, the table is asked to charge under a limit of
+//! 100 - 30 + 10 = 80.
 
 mod tallies;
 
@@ -27,9 +34,12 @@ pub(super) const HELD_WAIT_NS: u64 = SECOND_NS;
 /// Which slots in use count against an enforced check.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sight {
+    /// No slots count.
     None,
-    /// Those of peers may be stale, so only an owner or a confirmation lets them deny. spec: slt-6
+    /// Only this member's slots count. Those of peers may be stale, so only an owner or a
+    /// confirmation lets them deny. spec: slt-6
     Own,
+    /// Peers' slots count too, as they were last reported.
     All,
 }
 
@@ -44,21 +54,24 @@ impl Sight {
     }
 }
 
+/// Whether [`run`] only reads, or charges.
 pub(super) enum Action<'a> {
     Preview(Sight),
     Decide {
-        /// Whether an owner has denied the request.
+        /// Whether a ban or an owner has denied the request.
         refused: bool,
         /// Receives the slots of an admitted request; `None` to take none.
         slots: Option<&'a mut SmallVec<[Slot; 8]>>,
     },
 }
 
+/// Converts to the table's 32 bits, saturating.
 pub(super) fn narrow(value: impl TryInto<u32>) -> u32 {
     value.try_into().unwrap_or(u32::MAX)
 }
 
 impl Check {
+    /// Whether the check needs this module, because the table cannot decide it alone.
     #[inline(always)]
     pub(super) fn is_metered(&self, store: &impl Store) -> bool {
         self.full_limit > 0
@@ -74,7 +87,7 @@ impl Check {
         if self.is_fine() { 1 } else { self.meter.unit }
     }
 
-    /// The key of those, unless it is counted in parts.
+    /// The key under which its slots and reservations are held, unless it is counted in parts.
     #[inline]
     pub(super) fn slot_key(&self) -> Key {
         if self.is_fine() {
@@ -93,11 +106,13 @@ impl Check {
         }
     }
 
+    /// Its limit in the units of [`Check::weight`].
     pub(super) fn limit_in_units(&self) -> u32 {
         narrow(self.full_limit.div_ceil(self.slot_unit().into()) * u64::from(self.scale.max(1)))
     }
 
-    /// A rule that counts alone must not see the slots of peers that share it.
+    /// Its id in the slot table. A rule that is not replicated uses the complement, so that it does
+    /// not see the slots of peers that share the same rule.
     #[inline]
     pub(super) fn slot_id(&self, store: &impl Store) -> u64 {
         if store.is_shared(self) {
@@ -107,7 +122,8 @@ impl Check {
         }
     }
 
-    /// The slots of other requests, as far as they leave room for this seated one.
+    /// The slots of other requests, for a check whose queue has already given it its slot. They are
+    /// cut to what leaves room for that slot, so that the decision cannot deny it.
     #[cold]
     fn beside_seat(&self, in_use: InUse) -> InUse {
         let room = self.full_limit.saturating_sub(self.hits);
@@ -116,6 +132,7 @@ impl Check {
         InUse { own, remote }
     }
 
+    /// What it asks of the slot table, if this member may hold `room` of its key.
     #[inline(always)]
     pub(super) fn want(&self, store: &impl Store, room: u64) -> Want {
         Want {
@@ -175,30 +192,34 @@ impl Batch {
     }
 }
 
-/// What stands between one check and its counter.
+/// The differences between one check's usage and the count in its row.
 struct Offsets<'s, M: Mem> {
     /// The check's position.
     position: usize,
     check: &'s Check,
     table: &'s Table<M>,
-    /// In hits.
+    /// The check's limit, in hits.
     limit: u64,
     /// The row that is charged, and the hits in one of its units.
     tally: Tally,
     unit: u64,
-    /// In units.
+    /// The refunds of the row, in units.
     refunded: u64,
-    /// The hits that the counter's units leave out.
+    /// The hits that the row's count leaves out: remainders, and the key's other rows. Refunded
+    /// remainders can make it negative.
     rest: i128,
     /// Whether those include hits in the key's other rows.
     has_other_rows: bool,
+    /// The weight that other requests hold.
     in_use: InUse,
     has_slot: bool,
+    /// Whether it is a refund of more than could be given back.
     is_short: bool,
     fail_open: Option<FailOpen>,
 }
 
 impl<'s, M: Mem> Offsets<'s, M> {
+    /// `None` if the check needs no offsets, or has no counter.
     fn of(
         store: &'s impl Store<Mem = M>,
         position: usize,
@@ -242,6 +263,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         self.tally.key(self.check.key)
     }
 
+    /// Reads the refunds and remainders of the key.
     fn read(&mut self, now_ns: u64) {
         let index = self.check.index;
         let row = self.row();
@@ -272,7 +294,8 @@ impl<'s, M: Mem> Offsets<'s, M> {
         }
     }
 
-    /// The hits that must fit.
+    /// The hits that must fit. A reservation or an overdraft needs at least one, so that it is
+    /// denied once nothing remains.
     fn needed(&self) -> u64 {
         let check = self.check;
         if check.refund {
@@ -307,6 +330,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         check.key = self.row();
         check.hits /= self.unit;
         check.limit = Some(narrow(limit.max(0)));
+        // `needed` already has the one hit that an overdraft must fit.
         check.overdraft = check.overdraft.map(|_| Overdraft::PastLimit);
         let mut charge = check.charge();
         charge.peek = narrow(needed / self.unit);
@@ -387,6 +411,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         let verdict = if !is_over {
             Verdict::allowed(reading)
         } else if check.holds() && needed.saturating_add(charged) <= self.limit {
+            // It would fit but for the requests in flight.
             reading.reset_ns = HELD_WAIT_NS;
             Verdict::denied(reading, HELD_WAIT_NS)
         } else {
@@ -427,6 +452,12 @@ impl<'s, M: Mem> Offsets<'s, M> {
 }
 
 /// Previews or decides checks of distinct counters, and returns whether they are denied.
+///
+/// It gives back the refunds, converts the other checks to plain charges, takes their slots,
+/// charges the table, and converts the results back. A denied request returns its slots.
+///
+/// Slots come before the charge, which reads the counters again. A reservation that is settled in
+/// between is then seen in one or the other. spec: slt-8
 pub(super) fn run<S: Store>(
     store: &S,
     checks: &[Check],
@@ -464,14 +495,13 @@ pub(super) fn run<S: Store>(
         Action::Preview(_) => peek(store, checks, charges, now_ns),
         Action::Decide { mut refused, slots } => {
             let mut taken = SmallVec::<[Slot; 8]>::new();
-            // Slots come before the charge, which reads the counters again. A reservation that is
-            // settled in between is then seen in one or the other. spec: slt-8
+            // Slots are taken before the charge, for the reason given above.
             if !refused && slots.is_some() && checks.iter().any(Check::holds) {
                 refused = peek(store, checks, charges, now_ns);
                 if !refused {
                     for offsets in &mut all {
-                        taken
-                            .extend(offsets.take(store, charges[offsets.position].verdict.reading));
+                        let reading = charges[offsets.position].verdict.reading;
+                        taken.extend(offsets.take(store, reading));
                         charges[offsets.position] = offsets.charge(sight);
                     }
                 }

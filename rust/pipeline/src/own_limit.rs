@@ -31,7 +31,8 @@ pub(super) enum Standing {
     Unlimited(Mode),
     /// Its limit is zero.
     Closed,
-    /// An operator has banned its key or its client.
+    /// An operator has banned its key or its client. `has_limit` is false if the key has no limit
+    /// to show, because that is 0 or `unlimited`.
     Banned { has_limit: bool },
     /// An operator has exempted its key or its client.
     Exempt,

@@ -1,5 +1,7 @@
-//! [`Prepared`], a released wrapper of a [`Batch`] whose checks are built once. Adapters call
-//! [`Batch::run`] instead.
+//! [`Prepared`], a wrapper of a [`Batch`] whose checks are built once, and only get new keys for
+//! each request.
+//!
+//! No adapter uses it: they call [`Batch::run`] instead. It stays because it has been released.
 
 use gabion_admit::Reading;
 use gabion_rule::{Applies, Counted, Key, Mode, Overdraft, RuleIdx, RuleTable, ValueHasher};
@@ -75,10 +77,10 @@ impl Prepared {
         self.zone
     }
 
-    /// As [`super::Batch::decide`]. Charges nothing and returns `None` if `key` returns `None`, a
-    /// rule has refunds, a key is banned or exempted by hand, or a token bucket is shared with
-    /// release 0.1; the caller then uses a [`super::Batch`].
-    /// With `ONE` it also returns `None` unless there is one rule.
+    /// As [`super::Batch::decide`], where `key` gives each check its key. Charges nothing and
+    /// returns `None` if `key` returns `None`, a rule has refunds, a key has a manual ban or
+    /// exemption, or a token bucket is shared with release 0.1. The caller then uses a
+    /// [`super::Batch`]. With `ONE` it also returns `None` unless there is one rule.
     pub fn decide<const ONE: bool>(
         &mut self,
         table: &Table<impl Mem>,
@@ -131,6 +133,7 @@ impl Prepared {
     }
 }
 
+/// A store that has the same table for every zone.
 struct OneTable<'t, M: Mem>(&'t Table<M>);
 
 impl<M: Mem> Store for OneTable<'_, M> {

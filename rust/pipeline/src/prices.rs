@@ -1,4 +1,35 @@
-//! Applies the prices of rules, and counts how reservations were settled. spec: prc-1
+//! Applies the prices of rules to checks, and counts how reservations were settled.
+//!
+//! A rule can have two prices. Its `estimate` is what a request reserves while it runs, and its
+//! `cost` is what the request is charged. [`gabion_rule::price`] computes them.
+//!
+//! # The sum
+//!
+//! A price is a number, or the sum of attributes times weights. Each value is rounded up to a
+//! millionth. The sum is exact, is rounded up once, and saturates at 2^64 - 1. So 3 input tokens at
+//! 0.5 and 1 output token at 1.25 cost 2.75, which is 3 hits. Prices are in a rule's digest, but
+//! not in the identity of its counters, so a new price keeps the counts.
+//!
+//! A request of 0 hits only reads, and is not priced. One whose estimate comes to 0 still waits for
+//! its turn. A request that no upstream received pays no price (spec: slt-13).
+//!
+//! # Missing values
+//!
+//! A sum that lacks a value is a lower bound. The hits are then the higher of that sum and what
+//! they would be without the price.
+//!
+//! A weight can come from a lookup, which gives its highest weight to a request that it does not
+//! list. If the lookup has only part of its entries, it may lack the highest, so the sum is again a
+//! lower bound. A list is faulty if it has a value that is no weight, or if several of its fields
+//! could be the weight.
+//!
+//! # Precedence
+//!
+//! An adapter's setting for one rule comes before that rule's price, and the price comes before a
+//! setting for all rules. In gabiond a complete price comes before any `hits_addend`, but a release
+//! with 0 hits and no attributes is free. A cost is worked out under the policy of the member that
+//! sees the request end.
+// defines: prc-1, prc-2, prc-3, prc-4
 
 use gabion_rule::price::{self, Amount, Kind};
 use gabion_rule::{Counted, RuleIdx, Values};
@@ -37,7 +68,8 @@ pub fn late_cost(
 }
 
 impl Check {
-    /// Gives it the price that is due now. A request without hits only reads.
+    /// Gives the check the price that is due now: a reservation's estimate, or the cost of a check
+    /// that is charged. A check without hits only reads, and is left alone.
     #[inline(never)]
     pub(crate) fn price(&mut self, rules: &impl Rules, values: &(impl Values + ?Sized)) {
         let kind = match self.counted {
@@ -64,7 +96,8 @@ impl Check {
         self.priced != PricedBy::Adapter
     }
 
-    /// Gives it the estimate that its adapter has for all rules.
+    /// Gives the check the estimate that its adapter has for all rules, unless its rule's price
+    /// comes first.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -81,12 +114,14 @@ impl Check {
 /// How many of a rule's reservations a member has charged.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Settlements {
-    /// Their real cost.
+    /// Those that were charged their real cost.
     pub by_cost: u64,
-    /// Their estimate, for lack of that.
+    /// Those that were charged their estimate, because no cost was known.
     pub by_estimate: u64,
 }
 
+/// The two counts are among the named totals of [`DeniedKeys`]. Their names are the rule's counter
+/// name XOR these arbitrary words.
 const BY_COST: u64 = u64::from_be_bytes(*b"by cost ");
 const BY_ESTIMATE: u64 = u64::from_be_bytes(*b"estimate");
 

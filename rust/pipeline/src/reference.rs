@@ -59,6 +59,7 @@ impl InOrder {
                 *sum = sum.saturating_add(check.hits);
             }
         }
+        // The reading includes all of the request's hits if they were charged, and otherwise none.
         let was_charged = !summary.denied || summary.denied_by_quotas || own.overdraft.is_some();
         let used = if own.refund {
             reading.used
@@ -67,6 +68,7 @@ impl InOrder {
         } else {
             reading.used.saturating_add(so_far)
         };
+        // The verdict is on the sum, so an earlier descriptor may still have fitted.
         let over = finding.said() != Said::Allowed && (later == 0 || used > reading.limit.into());
         Self {
             used,
@@ -154,6 +156,7 @@ impl ReferenceMode {
                     exceeded += 1;
                 }
             } else if all_are_quotas {
+                // An unlimited descriptor was counted above, but is no quota.
                 quotas -= 1;
             }
         }
@@ -176,6 +179,8 @@ impl ReferenceMode {
         self.quotas.get(usize::from(rule)) == Some(&true)
     }
 
+    /// Denies an allowed request whose quotas are all used up. The first of them becomes the
+    /// finding that the response describes.
     fn enforce_quotas(&self, summary: &mut Summary<'_>, descriptors: usize) {
         if !summary.denied && !self.is_shadow() && self.quotas_exhausted(summary, descriptors) {
             summary.denied = true;

@@ -185,7 +185,7 @@ impl Batch {
         }
     }
 
-    /// Makes `check` the only one.
+    /// Makes `check` the batch's only check, for an adapter that continues on the slow path.
     #[inline(always)]
     fn hold(&mut self, check: Check) -> &[Check] {
         cold_path();
@@ -238,6 +238,7 @@ fn plain_charge(check: &Check, zone: u16, table: &Table<impl Mem>) -> Option<Cha
         return None;
     }
     if let (Some(limit), Some(keys)) = (check.limit, table.denied_keys()) {
+        // The gossip thread judges by a key's own limit how urgent its hits are.
         keys.note_limit(check.key, limit);
     }
     let mut charge = Charge::new(index, check.key, hits, Mode::Enforce, 0);

@@ -1,6 +1,13 @@
-//! Decides token buckets whose keys have rates of their own. Such a bucket counts parts of its
-//! burst, so hits become parts on the way in, and readings become hits on the way out.
-//! spec: pol-24
+//! Decides token buckets whose keys have rates of their own, from `tiers` or `limit_from`.
+//!
+//! The table refills all keys of a rule at one speed. Such a bucket therefore counts *parts* of its
+//! burst instead of hits, and a check's `scale` is the parts that one hit takes. If the burst is
+//! 1,000 parts, a hit takes 100 for a key with a burst of 10, and 10 for a key with ten times that
+//! rate and burst. spec: pol-24
+//!
+//! [`run`] converts hits to parts, has [`metered::run`] decide, and converts the readings back to
+//! hits. Each rate (*plan*) that a key has had lately has a row of its own, which [`Plans`] finds
+//! and keeps up to date.
 
 mod plans;
 #[cfg(test)]
@@ -24,6 +31,7 @@ struct Beside {
 }
 
 impl Check {
+    /// The same check counted in parts, under the limit that `beside` leaves.
     fn in_parts(&self, beside: Beside) -> Check {
         let scale = u64::from(self.scale);
         let limit = (self.full_limit * scale).saturating_sub(beside.owed + beside.reserved);
@@ -35,6 +43,7 @@ impl Check {
         }
     }
 
+    /// Converts the result of [`Check::in_parts`] back to hits, and adds what is `beside` the row.
     fn in_hits(&self, plan: &GcraPlan, beside: Beside, charge: &mut Charge) {
         let mut verdict = charge.verdict;
         let burst = self.full_limit;
@@ -43,6 +52,8 @@ impl Check {
         parts.used += beside.owed;
         if verdict.outcome == Outcome::Denied && beside.owed + beside.reserved > 0 {
             let wanted = self.hits.clamp(1, burst) * scale;
+            // The table's wait is for the lowered limit. The real one is the time in which the
+            // excess refills. Without an excess, only reservations are in the way.
             verdict.retry_after_ns = match (parts.used + wanted).saturating_sub(burst * scale) {
                 0 => HELD_WAIT_NS,
                 excess => plan.ticks_to_ns(excess << plan.tick_shift()),
@@ -69,7 +80,7 @@ impl Check {
     }
 }
 
-/// As [`metered::run`].
+/// As [`metered::run`], for checks of which some may be counted in parts.
 pub(super) fn run<S: Store>(
     store: &S,
     checks: &[Check],

@@ -1,5 +1,16 @@
-//! Selects the rules that apply to a request. Selection charges and counts nothing, but it
-//! names the customer of a billed rule, since only it has the request's attributes.
+//! Selects the rules that apply to a request, and makes a [`Check`] for each.
+//!
+//! An adapter calls [`Batch::select`], and describes its request to the [`Selector`] that it gets.
+//! There are two kinds of rule. Some match a whole descriptor, as in Envoy's rate limit service,
+//! and `match: request` rules read attributes by name. Each domain's rules are compiled into a
+//! [`Program`].
+//!
+//! This is the request path, so most methods have a short inlined case and a fallback that is kept
+//! out of line. A rule that needs more than a charge of its counter is *rare*, and makes the
+//! request leave [`Batch::run`].
+//!
+//! Selection charges and counts nothing. It does record the customer of a billed rule, since only
+//! selection has the request's attributes.
 
 use std::cell::RefCell;
 use std::hint::cold_path;
@@ -61,8 +72,10 @@ pub struct Selector<'s, R, F> {
     /// Whether to also evaluate the rules that the attribute index excludes, for explanations.
     pub scan: Scan,
     scene: Scene<'s, R>,
+    /// The rules that the selected ones override, by `replaces` or `last`.
     aside: &'s mut Aside,
     selected: Selected<'s>,
+    /// Gets each rule that drops out.
     skipped: F,
 }
 
@@ -186,6 +199,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     /// Selects the rules of `domain` that match a whole descriptor.
     #[inline(always)]
     pub fn whole(&mut self, domain: &[u8], descriptor: Descriptor<'_>) -> Matched {
+        // Only descriptors of one entry are compiled.
         let program = match descriptor.0 {
             [_] => self.scene.rules.table().program(domain),
             _ => None,
@@ -193,7 +207,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         self.whole_in(program.map(|program| &**program), domain, descriptor)
     }
 
-    /// The same for an adapter that has the domain's program.
+    /// As [`Selector::whole`], for an adapter that has the domain's program.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -220,6 +234,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         }
     }
 
+    /// [`Selector::whole`] for a descriptor that no program covers.
     #[inline(never)]
     fn whole_by_index(&mut self, domain: &[u8], descriptor: Descriptor<'_>) -> Matched {
         let table = self.scene.rules.table();
@@ -252,7 +267,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         }
     }
 
-    /// The same for an adapter that has the domain's program.
+    /// As [`Selector::domain`], for an adapter that has the domain's program.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -285,7 +300,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         any
     }
 
-    /// [`Selector::program`] where some of the steps are left out.
+    /// [`Selector::program`] for the uncommon cases, where the index, precedence or `except` leaves
+    /// some rules out.
     #[inline(never)]
     fn candidates(
         &mut self,
@@ -335,6 +351,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         self.add_with(rule, result, &entries);
     }
 
+    /// Adds the check of a rule that applies, or reports why it was skipped.
     #[inline(always)]
     fn add_with(&mut self, rule: RuleIdx, result: Result<Applies, Dropped>, values: &impl Values) {
         let rules = self.scene.rules;
@@ -345,7 +362,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
                 self.selected.push(rules, applies, self.cost, values);
             }
             Err(why) => {
-                // The rules that it replaces must not limit in its place. spec: lkp-6
+                // The rule waits for a list to load. The rules that it replaces must not limit in
+                // its place. spec: lkp-6
                 if why == Dropped::Unreadable && is_awaited_by(table, rule) {
                     self.aside.note_awaited(table, rule);
                 }
@@ -402,6 +420,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         self.selected.is_rare
     }
 
+    /// Removes the checks of rules that another selected rule overrides.
     #[inline(never)]
     fn drop_superseded(&mut self) {
         let table = self.scene.rules.table();
@@ -422,6 +441,7 @@ fn concerns_request(result: Result<Applies, Dropped>) -> bool {
 }
 
 impl Selected<'_> {
+    /// Adds the check of a rule that applies. A rule that only counts needs none of its options.
     #[inline(always)]
     fn push(
         &mut self,
@@ -471,7 +491,8 @@ fn push_with_options(
 }
 
 impl Check {
-    /// As [`Check::under`], with the limit that [`Check::kept_limit`] gave.
+    /// As [`Check::under`], when the request's attributes are no longer at hand. The limit is the
+    /// one that [`Check::kept_limit`] gave.
     pub(super) fn recalled(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
         let table = rules.table();
         let check = Check::under(rules, applies, cost);
@@ -507,6 +528,7 @@ impl Check {
     }
 }
 
+/// [`Check::metered`], with the check's limit converted from units to hits.
 #[cold]
 fn metered(check: Check, table: &RuleTable, meter: Meter) -> Check {
     let rule = &table.rules()[usize::from(check.rule)];

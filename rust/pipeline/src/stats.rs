@@ -152,7 +152,7 @@ pub enum Counter {
     Replaced,
     /// Skipped because an earlier rule is `last`.
     AfterLast,
-    /// Charged after the response.
+    /// Charged after the response. The word before it holds [`LAST_MATCH`].
     ChargedLate = 12,
     /// Skipped by `only_if`.
     OnlyIf,

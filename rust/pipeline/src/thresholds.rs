@@ -1,4 +1,9 @@
-//! Finds the share of its limit that a key has reached, for rules with `notify`. spec: evt-2
+//! Finds the share of its limit that a key has reached, for rules with `notify`.
+//!
+//! Such a rule raises an event when a key passes a threshold, such as 80 %, once in each
+//! [`Period`]. This takes two steps. [`Level::at_most`] gives an upper bound from the request's own
+//! finding, without another read. That can include hits which are never charged, so
+//! [`Level::confirmed`] reads the counter again before an event is raised. spec: evt-2
 
 use gabion_admit::Plan;
 use gabion_rule::limits::CALENDAR_MONTH_NS;
@@ -23,12 +28,13 @@ pub struct Period {
 }
 
 impl Period {
-    /// The one around `now_ns`; `None` if the rule has no window.
+    /// The period around `now_ns`; `None` if the rule has no window.
     pub fn of(rule: &Rule, now_ns: u64) -> Option<Period> {
         let window_ns = rule.algorithm.window_ns()?;
         let plan = Plan::fixed_window(1, window_ns);
         let end_ns = now_ns.saturating_add(plan.epoch_rest_ns(now_ns));
         let start_ns = if window_ns == CALENDAR_MONTH_NS {
+            // Months differ in length. This time is in the previous month, which ends at the start.
             let earlier_ns = end_ns.saturating_sub(MONTH_AND_A_DAY_NS);
             earlier_ns + plan.epoch_rest_ns(earlier_ns)
         } else {
@@ -102,6 +108,8 @@ impl Level {
         }
         let used = self.used.min(found.charge.verdict.reading.used);
         let would_fit = used.saturating_add(check.hits.max(1)) <= self.limit;
+        // A denial that the counter no longer bears out came from reservations, or preceded a
+        // reset.
         let is_temporary = would_fit && (was_reset || check.reserves());
         Some(Level {
             used,

@@ -1,7 +1,8 @@
-//! Corrects the waits of denials that no time ends. spec: adm-8
+//! Lengthens the `Retry-After` of denials that no waiting will end.
 //!
 //! A counter only knows when its own window ends. Under a rate per second, it would ask a client
-//! that is blocked for good to return every second.
+//! that is blocked for good to return every second. That concerns a rule with `mode: deny`, and a
+//! request that costs more than the whole limit. Both are told to wait for a minute. spec: adm-8
 
 use gabion_admit::Outcome;
 use gabion_admit::limits::SECOND_NS;
@@ -16,7 +17,8 @@ use super::{Check, Finding};
 /// comes.
 pub(super) const CLOSED_WAIT_NS: u64 = 60 * SECOND_NS;
 
-/// Call it once a request is denied, and before its findings are compared.
+/// Lengthens the waits of such denials. Call it once a request is denied, and before its findings
+/// are compared, since the longest wait decides which one the response shows.
 #[cold]
 #[inline(never)]
 pub(super) fn extend_hopeless(checks: &[Check], charges: &mut [Charge]) {

@@ -1,8 +1,16 @@
-//! Decides when the driver polls the table for new hits. spec: pmp-8
+//! Decides when the gossip thread (the *driver*) polls the table for new hits.
 //!
-//! A poll costs far more than the few rows that it finds. An adapter that shares a process with the
-//! driver reports its hits to an [`Allowance`], and wakes the driver when that is spent. The driver
-//! then needs fast polling only in a burst. The driver and the simulator supply the timers.
+//! A poll costs far more than the few rows that it finds, so polls should be rare. But hits that
+//! wait for a poll are unknown to peers, who may spend the same quota. An adapter that shares a
+//! process with the driver therefore reports its hits to an [`Allowance`], and wakes the driver
+//! when that is spent. The interval can then double even under load, from 1 ms to 10 ms, counted
+//! from the last wake-up or urgent send round. nginx does not attach an allowance.
+//!
+//! The allowance is spent by any hit on a key that has used half of its limit, or once the hits
+//! since the last poll have taken 1 / (2 n) of their keys' remaining quota, for n members. With 5
+//! members and a key that has 1,000 hits left, that is about 100 hits.
+//!
+//! The driver and the simulator supply the timers. spec: pmp-8
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
@@ -13,7 +21,7 @@ pub const POLL_MIN_NS: u64 = 1_000_000;
 /// The poll interval of an idle driver.
 pub const POLL_MAX_NS: u64 = 10_000_000;
 
-/// The weight of hits that use up all that a key had left.
+/// The weight of hits that use up all that a key had left. Weights are fixed-point fractions of it.
 const WHOLE: i64 = 1 << 30;
 /// The allowance of a member without peers.
 const UNLIMITED: i64 = i64::MAX;
@@ -42,7 +50,9 @@ impl HitWeight {
 /// The weight of hits that may wait for the next poll. Shared by the adapter and the driver.
 #[derive(Debug, Default)]
 pub struct Allowance {
+    /// Whether an adapter reports its hits.
     pub(crate) attached: AtomicBool,
+    /// The weight that may still wait. It is spent at 0 or less.
     left: AtomicI64,
 }
 
@@ -85,10 +95,16 @@ impl Allowance {
 /// is spent or the node sends urgent updates.
 #[derive(Debug, Default)]
 pub struct PollSchedule {
+    /// When the next poll is due.
     due_ns: u64,
+    /// When the last poll began.
     polled_ns: u64,
+    /// The last poll that had a reason to hurry. The interval is the time since then, so it
+    /// doubles.
     urgent_ns: u64,
+    /// The node's total of urgent send rounds, as last seen.
     rounds: u64,
+    /// Whether the last poll found the allowance spent.
     woken: bool,
 }
 

@@ -1,4 +1,8 @@
-//! The pump's bookkeeping: bases, totals for future epochs, and which key each row last held.
+//! The pump's bookkeeping beside the counter table, all of which is bounded in size.
+//!
+//! - [`Bases`] keeps the local hits of rows that the table has evicted.
+//! - [`FutureTotals`] keeps the keys for which a peer has sent a total too early.
+//! - [`RowHistory`] remembers which key each row held, to tell when a row has started from zero.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,11 +18,13 @@ const KEY_MAX: Key = Key {
     b: u64::MAX,
 };
 
-/// Bases per (rule, epoch, key): local hits that were announced to the node but are no longer in a
-/// row, for example after an eviction.
+/// Bases per (rule, epoch, key). A *base* is the local hits that were announced to the node but are
+/// no longer in a row, for example after an eviction. The pump adds it to the row's count.
 ///
-/// A new base is refused once the map is full ([pmp-9]). Entries are ordered by epoch within a
-/// rule, so expiry takes from the front.
+/// A base is kept until its epoch expires. Once the map is full, a new base is dropped and counted.
+/// The key's announced count then stalls until its row's count passes it, which undercounts.
+/// Entries are ordered by epoch within a rule, so expiry takes from the front.
+// defines: pmp-9
 #[derive(Debug)]
 pub(crate) struct Bases {
     map: BTreeMap<(RuleIdx, u64, Key), u32>,
@@ -153,7 +159,8 @@ impl FutureTotals {
     }
 }
 
-/// How a row has changed since the last visit.
+/// How a row has changed since the last visit. The table raises a row's *generation* each time that
+/// a key claims it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowChange {
     /// The same (generation, key).
@@ -176,12 +183,14 @@ pub(crate) struct RowHistory {
 /// One rule's part of a [`RowHistory`].
 #[derive(Debug)]
 struct RuleRows {
-    /// The first rule of its pool, which holds the tags.
+    /// Rules can share a pool of rows. This is the first rule of the pool, which holds the tags for
+    /// all.
     pool: RuleIdx,
     /// Each page is allocated on its first visit, so memory follows the rows that are in use.
     pages: Vec<Option<Box<[u32; PAGE_TAGS]>>>,
 }
 
+/// The tags in one page, which takes 4 KiB.
 const PAGE_TAGS: usize = 1_024;
 
 /// Includes 15 bits of the key, to detect a generation that wrapped while the driver was stalled.
@@ -200,6 +209,7 @@ impl RowHistory {
         self.rules.push(RuleRows { pool, pages });
     }
 
+    /// Whether the rules have been added, which the pump's first turn does.
     pub(crate) fn ready(&self) -> bool {
         !self.rules.is_empty()
     }

@@ -1,8 +1,16 @@
-//! Moves replayed token buckets between the table and the node: local hits and checkpoints go to
-//! the node, and the debt replayed from all members' history comes back. spec: bkt-3 to bkt-7
+//! Moves token buckets between the counter table and the gossip node.
 //!
-//! The history is kept in *slots* of time, which expire. A *checkpoint* records a lower bound on
-//! the debt at the end of a slot, so that the debt survives the expiry of the hits that caused it.
+//! A bucket's *debt* is the tokens that are spent and not yet refilled. A plain total cannot give
+//! it, because it depends on when the hits came. So members replicate a *history*: each one's hits
+//! per key and *slot* of time, with the time of the first. [`Buckets::absorb`] passes the local
+//! hits to the node. [`Buckets::replay`] computes the debt from all members' history, and raises
+//! the key's row to it. Debts are in *ticks* of the bucket's clock; one hit is `1 << tick_shift`
+//! ticks.
+//!
+//! Slots expire. A *checkpoint* records a lower bound on the debt at the end of a slot, so that the
+//! debt survives the hits that caused it. `history` replays a key and writes its checkpoints,
+//! `lone` skips replays that would change nothing, and `carried` keeps debts over a change of rate.
+//! spec: bkt-3, bkt-4, bkt-5
 
 mod carried;
 mod history;
@@ -32,6 +40,7 @@ pub(crate) struct Member<'m, T: ?Sized> {
     pub(crate) now: Now,
 }
 
+/// The settings of one token bucket rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Bucket {
     plan: GcraPlan,
@@ -64,8 +73,10 @@ impl Bucket {
         self.long.unwrap_or(self.series)
     }
 
-    /// By how much a row may differ from its history. The owner of an exact key learns of a legacy
-    /// peer's hits only from checkpoints, so then each hit needs one. spec: bkt-6, bkt-9
+    /// By how much a row may differ from its history before it gets a checkpoint: 1% of the burst,
+    /// and at least an eighth of a hit. The owner of an exact key learns of the hits of a release
+    /// 0.1 peer only from checkpoints, so with such a peer the 1% does not apply.
+    /// spec: bkt-6, bkt-9
     fn tolerance_ticks(&self, has_legacy_peer: bool) -> u64 {
         let plan = &self.plan;
         let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
@@ -87,6 +98,27 @@ impl Bucket {
     }
 }
 
+/// Says which replays must wait while a starting member has only part of the history.
+///
+/// Part of a history can show too much debt, because it lacks a reset, a refund or the marker of a
+/// faster rate. nginx's saved state can also be older than its table. For example, under `rate:
+/// 1r/s, burst: 100`, a key spends 80 tokens, a member saves its state, and the key is reset. If
+/// that member restarts 10 s later, its file alone shows a debt of 70, although the bucket is full.
+/// So it replays the key only after its peers have sent the reset.
+///
+/// - While the member is meeting its peers, it leaves the rows of an inherited table alone. They
+///   lack peers' new hits meanwhile.
+/// - Up to 65,536 keys without a row, and the checkpoints that renew old debts, wait until it is
+///   warm.
+///
+/// All are replayed afterwards. If a marker arrives late, the rows whose debt came from a replay
+/// without it are lowered.
+///
+/// On a member without saved state, a key that gets hits while counts are arriving can still owe
+/// too much until it has refilled, by at most what the missing rates added. Suppose that the rate
+/// above rises to `4r/s` right after the 80 hits, so that the key owes 40 after 10 s. A member that
+/// has the hits but not yet the marker could compute up to 70, and the difference is (4 - 1) x 10.
+// defines: bkt-13
 #[derive(Debug, Default)]
 struct CatchUp {
     phase: Phase,
@@ -123,8 +155,10 @@ impl CatchUp {
     }
 }
 
+/// The pump's state for all token buckets.
 #[derive(Debug)]
 pub(crate) struct Buckets {
+    /// The token buckets that members share.
     rules: BTreeMap<RuleIdx, Bucket>,
     /// Local hits of a key's earlier rows, by the start of their slot.
     bases: Bases,
@@ -140,6 +174,7 @@ pub(crate) struct Buckets {
     /// Its refunds, which `history` allows for.
     refunds: Vec<Entry>,
     carried: Carried,
+    /// The keys that the next local hit must replay.
     raised: Raised,
     /// The rules, of any algorithm, that have refunds.
     refunded: BTreeSet<RuleIdx>,
@@ -184,6 +219,7 @@ impl Buckets {
         self.rates.start_ns(now)
     }
 
+    /// Drops all bases, when the member changes its incarnation.
     pub(crate) fn forget_bases(&mut self, tunables: &Tunables) {
         self.bases = Bases::new(tunables.bases_max);
     }
@@ -203,7 +239,8 @@ impl Buckets {
         all.map(|(rule, bucket)| (*rule, bucket.plan.lineage().unwrap_or(0), bucket.series))
     }
 
-    /// Takes the rules and capacities of `new`.
+    /// Takes the rules and capacities of `new`. A carried debt is in its bucket's ticks, so it
+    /// stays only if the bucket is unchanged. A base stays if the bucket's slots are.
     pub(crate) fn reload(&mut self, new: Buckets, renumbering: &Renumbering, now: Now) {
         let mut old = std::mem::replace(&mut self.rules, new.rules);
         renumbering.map(&mut old, |rule| rule);
@@ -277,6 +314,7 @@ impl Buckets {
             }
             let (known, known_first_ns) = m.node.own_hits(rule, key, slot).unwrap_or((0, first_ns));
             let mut base = self.bases.get(rule, slot.start_ns, key);
+            // The base is the announced hits that this row lacks. A new row lacks all of them.
             let least = if claimed {
                 known
             } else {
@@ -436,7 +474,9 @@ impl Buckets {
         self.replay_key(m, rule, key, own_row, may_lower);
     }
 
-    /// How many of the hits that a key's row holds for the slot at `at_ns` are announced.
+    /// How many of the hits that a key's row holds for the slot at `at_ns` are announced. The table
+    /// needs this to keep the others when it changes the row's debt. All hits of an expired slot
+    /// count as announced.
     fn announced<T: ?Sized>(&self, m: &Member<'_, T>, rule: RuleIdx, key: Key, at_ns: u64) -> u32 {
         let slot = self.rules[&rule].series.at(at_ns);
         if slot.after_ns(Slot::LIVE) <= m.now.cluster_ns {
@@ -447,7 +487,7 @@ impl Buckets {
     }
 
     /// Replays a key whose history a peer has changed. One without a row waits until this member
-    /// has caught up. spec: bkt-13
+    /// has caught up.
     pub(crate) fn receive<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -461,7 +501,7 @@ impl Buckets {
         self.replay(m, rule, key, false);
     }
 
-    /// Adds a key to those that wait, unless they are too many.
+    /// Adds a key to those that wait, and returns false if they are too many.
     fn hold(&mut self, rule: RuleIdx, key: Key) -> bool {
         let has_room = self.waiting.len() < self.timers_max;
         if has_room {
@@ -470,7 +510,7 @@ impl Buckets {
         has_room
     }
 
-    /// Returns whether a key's replay must wait for its whole history. spec: bkt-13, bud-7
+    /// Returns whether a key's replay must wait for its whole history. spec: bud-7
     fn postpone<T: Counters + ?Sized>(
         &mut self,
         m: &Member<'_, T>,
@@ -497,6 +537,7 @@ impl Buckets {
 
     /// Returns whether a pass over all rows must start now. `is_running`: one is under way.
     pub(crate) fn take_rescan(&mut self, node: &Node, is_running: bool) -> bool {
+        // The last pass has ended, so every row follows its history.
         if !self.needs_rescan && !is_running {
             self.owes_checkpoints = false;
             self.rates.forget_outdated();
@@ -523,6 +564,7 @@ impl Buckets {
         self.is_rescan_due(node) || self.has_waiting_keys() && !self.catch_up.holds_keys(node)
     }
 
+    /// Has a key replayed again at this cluster time.
     pub(crate) fn wake(&mut self, at_ns: u64, rule: RuleIdx, key: Key) {
         if self.timers.len() < self.timers_max {
             self.timers.insert((at_ns, rule, key));
@@ -559,11 +601,13 @@ impl Buckets {
             self.timers.pop_first();
             self.replay(m, rule, key, false);
         }
+        // A row holds the hits of two slots, so older bases are never read.
         let oldest = |rule| now_ns.saturating_sub(3 * self.rules[&rule].series.width_ns);
         self.bases.expire_all(oldest, budget);
     }
 }
 
+/// Merging a debt of 0 changes nothing and claims no row, so it serves as a read.
 fn has_row<T: Counters + ?Sized>(m: &Member<'_, T>, rule: RuleIdx, key: Key) -> bool {
     m.table
         .merge_level(rule, key, 0, m.now.cluster_ns)

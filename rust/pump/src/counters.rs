@@ -1,4 +1,11 @@
-//! The pump's interface to counters: one table, or several tables joined under one numbering.
+//! The pump's interface to the counters that it replicates.
+//!
+//! [`Counters`] is implemented by one [`Table`], and by [`Joined`] for the several tables of an
+//! nginx instance. Both forward nearly every call to a table, so one macro writes the methods that
+//! concern a single rule.
+//!
+//! A *row* holds one key's counts, and a *dirty* row has changed since the pump last read it. The
+//! *level* of a token bucket is its debt, in ticks of the bucket's clock.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,8 +17,12 @@ use gabion_table::denied::DeniedKeys;
 use gabion_table::internal::Loss;
 use gabion_table::{Announced, DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
 
-/// The identity that marks a rule given to [`crate::Pump::new`] as local: its counts are not
-/// replicated. spec: pmp-15
+/// The identity that marks a rule given to [`crate::Pump::new`] as local.
+///
+/// The rows of a local rule are scrubbed, but their counts are never announced, and no remote total
+/// raises them. Peers do not know its limiter. The node thus has no counts from which to rebuild
+/// such a row, so a reset that is older than the node is not applied again.
+// defines: pmp-15
 pub const LOCAL: CounterIdentity = CounterIdentity(*b"not replicated  ");
 
 /// Counters that a pump can serve. Where [`Table`] has a method of the same name, that defines the
@@ -297,6 +308,7 @@ macro_rules! delegate_by_rule {
             let Some((table, rule)) = $route(self, rule) else {
                 return true;
             };
+            // Requests copy debt from the row that is kept for release 0.1, so that goes first.
             Table::forget_legacy(table, rule, key);
             Table::forget(table, rule, key) != Forget::Busy
         }

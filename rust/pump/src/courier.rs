@@ -1,8 +1,18 @@
 //! Delivers each release to the member that holds its lease, and hands leases over when this member
-//! stops. spec: slt-9, slt-11, slt-12
+//! stops.
 //!
-//! The courier outlives nodes, sessions and channels. It repeats every parcel until it has an
-//! answer, and remembers its own answers, so that a repeated parcel changes nothing.
+//! gabiond keeps the slots and reservations of a request in flight under a *lease*, and gives the
+//! caller its id. The caller ends the lease with a *release*, which may reach any member. The
+//! member that gave the lease out is its *issuer*, and any member that can hold leases is a
+//! *lessor*. spec: slt-9
+//!
+//! The [`Courier`] sends releases and offers of leases as *parcels*, which are datagrams that need
+//! no session or channel. It therefore outlives nodes, sessions and channels. It repeats every
+//! parcel until it has an answer, and remembers its own answers, so that a repeated parcel changes
+//! nothing.
+//!
+//! `releases` has the sending side of releases (spec: slt-11), and `handover` the offers of a
+//! member that stops (spec: slt-12). This module answers the parcels of peers.
 
 mod handover;
 mod releases;
@@ -93,11 +103,14 @@ impl Round<'_> {
     }
 }
 
+/// Sends and answers parcels. Times are monotonic.
 #[derive(Debug, Default)]
 pub(crate) struct Courier {
     pub(crate) releases: Releases,
+    /// Set once this member has begun to stop.
     handover: Option<Handover>,
-    /// The token of the release that ended each lease here.
+    /// The token of the release that ended each lease here. A repetition of that release has the
+    /// same token, and gets the same answer.
     ended: Memory<u64>,
     /// The answer to each offer.
     offered: Memory<Answer>,
@@ -105,7 +118,9 @@ pub(crate) struct Courier {
     left: Memory<()>,
     /// When each of the others was last up.
     seen: BTreeMap<u64, u64>,
+    /// When `seen` is next updated.
     roll_call_ns: u64,
+    /// Until when this member must not stop, because it has just accepted a lease.
     stays_until_ns: u64,
 }
 
@@ -140,6 +155,7 @@ impl Courier {
                 self.seen.insert(peer.member, now_ns);
             }
             if round.has_earlier_peer() {
+                // That peer would never send the release of an adopted lease here. spec: slt-15
                 round.lessor.free_adopted();
             }
         }
@@ -189,6 +205,7 @@ impl Courier {
         let (lease, answer) = match parcel {
             Parcel::Survey(..) | Parcel::Envelope(_) => return,
             Parcel::Release(release) => (release.lease, self.end_here(&release, round)),
+            // A peer that stops asks this member to deliver a release for it.
             Parcel::Entrust(release) => {
                 let lease = release.lease;
                 let answer = if self.handover.is_none() && self.releases.add(release, None) {
@@ -212,6 +229,7 @@ impl Courier {
         round.node.send_parcel(from, &Parcel::Answer(lease, answer));
     }
 
+    /// Applies a release to this member's own leases.
     fn end_here(&mut self, release: &Release, round: &mut Round<'_>) -> Answer {
         if self.ended.get(release.lease) == Some(release.token) {
             return Answer::Ended;
@@ -226,6 +244,7 @@ impl Courier {
         Answer::Ended
     }
 
+    /// Answers a peer's offer of a lease. A member that is stopping refuses.
     fn consider(&mut self, from: u64, transfer: &Transfer, round: &mut Round<'_>) -> Answer {
         // A lease that this member has passed on can come back, and that offer is a new one.
         let offer = from ^ transfer.lease;
@@ -268,6 +287,8 @@ impl Courier {
     }
 }
 
+/// Remembers a value for each of the latest [`ENTRIES_MAX`] leases or members, and forgets the
+/// oldest first.
 #[derive(Debug)]
 struct Memory<T> {
     values: BTreeMap<u64, T>,

@@ -1,4 +1,17 @@
-//! Moves bans and denials between a member's table of denied keys and its node. spec: ban-6, ban-8
+//! Moves bans and denials between a member's table of denied keys and its gossip node.
+//!
+//! Requests record their denials and bans in [`DeniedKeys`]. In each turn of the pump, [`Exchange`]
+//! does three things with them:
+//!
+//! - It publishes new bans at once, and also *strikes*, which are the denials that count towards a
+//!   ban. Other denials only feed the list of denied keys, so they are sent in periodic *rounds*.
+//!   spec: ban-8
+//! - It copies the bans that the node has received into the table. Bans replicate as registers that
+//!   merge by maximum, and a ban of length 0 *lifts* an earlier one. spec: ban-6
+//! - It adds up the latest report of each peer on a key, and writes the sum into the table, so that
+//!   strikes at different members together start a ban.
+//!
+//! A *subject* is a key within a *scope*, which names the counters of one rule.
 
 use std::collections::BTreeMap;
 
@@ -20,17 +33,21 @@ const KEYS_PER_ROUND: usize = 2_048;
 const URGENT_PER_TURN: usize = 256;
 /// The most (key, peer) pairs whose denials are added up.
 const REPORTS_MAX: usize = 32_768;
+/// How often reports and bans that have ended are dropped.
 const EXPIRE_EVERY_NS: u64 = 10_000_000_000;
 
 /// One peer's denials of one key.
 #[derive(Clone, Copy, Debug)]
 struct Report {
+    /// The time of its latest denial.
     last_ms: u64,
+    /// When the report is dropped.
     until_ms: u64,
     count: u64,
     strikes: Dated,
 }
 
+/// The state of the exchange. Times in milliseconds are cluster time, and the others monotonic.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
     is_started: bool,
@@ -38,10 +55,12 @@ pub(crate) struct Exchange {
     register_cursor: u64,
     /// The liftings that are not in the table yet.
     lifts: BTreeMap<Subject, Dated>,
+    /// Where the scans of the table for urgent and for changed keys continue.
     urgent_cursor: usize,
     changed_cursor: usize,
     round_ns: u64,
     expire_ns: u64,
+    /// By subject and peer.
     reports: BTreeMap<(Subject, u64), Report>,
     /// The position in the node's register log up to which rows follow the resets.
     applied_cursor: u64,
@@ -63,12 +82,15 @@ impl Exchange {
         let now_ms = now.cluster_ns / 1_000_000;
         if !self.is_started {
             self.is_started = true;
+            // The table can outlive a node, and a new node knows none of its keys.
             keys.mark_all(now_ms);
             self.started_ms = now_ms;
         }
         keys.set_earlier_peer(node.has_earlier_peer());
         for entry in keys.take_urgent(&mut self.urgent_cursor, URGENT_PER_TURN) {
             if let Some(mut manual) = manual_of(&entry) {
+                // An operator has banned or exempted a key or a network. Only a key's text can be a
+                // credential.
                 if manual.topic == Topic::Key {
                     withhold_credential(&mut manual.sealed);
                 }
@@ -104,6 +126,7 @@ impl Exchange {
         has_changed
     }
 
+    /// Remembers a ban that this member has begun, for [`Exchange::lift_mistaken`].
     fn note_ban(&mut self, Entry { own, ban, .. }: &Entry) {
         let is_new = ban.value() > 0 && ban.at_ms() >= self.started_ms;
         if is_new && self.begun.len() < REPORTS_MAX {
@@ -111,8 +134,8 @@ impl Exchange {
         }
     }
 
-    /// Lifts the bans that this member began after a reset, because it had yet to learn of that.
-    /// spec: ban-10
+    /// Lifts the bans that this member began after a key was reset elsewhere, but before it learned
+    /// of the reset. They were caused by hits that are forgiven. spec: ban-10
     fn lift_mistaken(&mut self, keys: &DeniedKeys, node: &Node, now_ms: u64) {
         let applied = std::mem::replace(&mut self.applied_cursor, node.orders_head());
         if self.begun.is_empty() || applied == self.applied_cursor {
@@ -123,6 +146,7 @@ impl Exchange {
                 continue;
             };
             let reset_ms = node.reset_ms_at(key, u64::MAX);
+            // Rows already followed a reset as late as this one.
             if reset_ms <= node.reset_ms_at(key, applied) {
                 continue;
             }
@@ -135,6 +159,8 @@ impl Exchange {
         }
     }
 
+    /// Copies the node's new bans, exemptions and liftings into the table, and returns whether
+    /// there were any. Liftings are held back while the caller `waits` for rows to be reset.
     fn merge_bans(&mut self, keys: &DeniedKeys, node: &Node, waits: bool, now_ms: u64) -> bool {
         let head = node.orders_head();
         let mut has_changed = false;
@@ -143,7 +169,8 @@ impl Exchange {
                 keys.merge_manual(&entry.manual, now_ms);
                 has_changed = true;
             }
-            // An unsigned frame could otherwise forge an exemption. spec: ban-14
+            // A manual exemption is kept under a local scope, so an unsigned frame could forge one
+            // if a peer's ban under such a scope were accepted. spec: ban-14
             let bans = node.bans_since(self.register_cursor);
             for (subject, ban) in bans.filter(|((scope, _), _)| scope.is_shared()) {
                 if ban.reset_ms() == 0 {
@@ -172,6 +199,7 @@ impl Exchange {
         }
     }
 
+    /// Stores a peer's report on a key, and writes the sum over all peers into the table.
     fn receive(&mut self, keys: &DeniedKeys, member: u64, denials: &Denials, now_ms: u64) {
         let subject = (denials.scope, denials.key);
         let seconds = denials.ban_seconds;
@@ -185,6 +213,7 @@ impl Exchange {
             strikes: denials.strikes,
         };
         let known = self.reports.entry((subject, member)).or_insert(new);
+        // An older report never replaces a newer one.
         if (known.last_ms, known.count) <= (new.last_ms, new.count) {
             *known = new;
         }
@@ -206,6 +235,8 @@ impl Exchange {
     }
 }
 
+/// Passes a key's denials to the node, with its ban while that lasts or is recent. Keys of local
+/// rules stay here.
 fn publish(Entry { mut own, ban, .. }: Entry, node: &mut Node, now_ms: u64) {
     if own.scope.is_shared() {
         if ban.until_ms().max(ban.reset_ms() + RECENT_MS) > now_ms && ban.0 != 0 {
@@ -216,7 +247,8 @@ fn publish(Entry { mut own, ban, .. }: Entry, node: &mut Node, now_ms: u64) {
     }
 }
 
-// spec: ban-11
+/// Removes a key's sealed text if it was marked as a credential that must not leave this member.
+/// spec: ban-11
 fn withhold_credential(sealed: &mut Vec<u8>) {
     if sealed.starts_with(UNSENT) {
         sealed.clear();

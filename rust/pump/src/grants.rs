@@ -1,4 +1,16 @@
-//! Runs the protocol of `pace: exact` and of slots over a member's table and node.
+//! Runs the protocols of exact limits, queues and concurrency slots over a member's table and node.
+//!
+//! Under `pace: exact`, one member (the key's *owner*) grants a key's quota to all others. An
+//! adapter parks a request under a *ticket*, and submits its *claims*, one per counter. Once each
+//! claim has a [`Ruling`], the ticket comes back and the adapter resumes the request.
+//!
+//! The protocol itself is the node's [`Ownership`], which does no I/O. [`Grants`] connects it to
+//! its surroundings. In each turn it feeds in the messages from the peers' channels, the adapter's
+//! commands and the changes of the slots, and sends the messages that result.
+//!
+//! When a key moves to another owner, that owner must know all earlier hits before it grants any.
+//! Some messages are therefore deferred until the peer has acknowledged this member's counts.
+//! spec: exa-6
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,14 +35,15 @@ use crate::slots::InFlight;
 /// How often peers are prompted to acknowledge the counts that a message waits for.
 const PROMPT_NS: u64 = 2_000_000;
 
-/// How often the next member is pinged.
+/// How often the member with the next id is pinged, so that a dead owner is noticed even without
+/// traffic. spec: exa-12
 const PING_NS: u64 = 200_000_000;
 
 /// After a pause this long, peers may have given up on this member.
 const STALL_NS: u64 = 250_000_000;
 
-/// The longest rest of a member with channels. A stall may have begun at its start, so it counts
-/// towards [`STALL_NS`].
+/// The longest that the driver of a member with channels sleeps between requests. A stall may have
+/// begun at the start of that sleep, so the sleep counts towards [`STALL_NS`].
 const REST_MAX_NS: u64 = 50_000_000;
 
 /// What an adapter wants from the owners.
@@ -53,12 +66,13 @@ pub enum Command {
     Settle(u64, (u64, u64), Option<u64>),
 }
 
-/// What an adapter wants from its driver.
+/// What an adapter wants from its driver. It extends [`Command`], which is released and so cannot
+/// grow.
 #[derive(Clone, Debug)]
 pub enum Instruction {
     /// A command.
     Command(Command),
-    /// As [`Command::Ask`], for a request that must be ruled on within this many nanoseconds.
+    /// As [`Command::Ask`], with the nanoseconds within which the request must be ruled on.
     AskWithin(u64, Vec<Claim>, u64),
     /// The same, for a request that may wait in a queue.
     Enqueue(Box<Waiter>),
@@ -79,6 +93,7 @@ pub enum Instruction {
 pub struct Grants {
     ownership: Ownership,
     recent: Recent,
+    /// The exact limiters, by their names on the wire.
     rules: BTreeSet<u64>,
     slots: Option<InFlight>,
     timeout: Timeout,
@@ -86,13 +101,17 @@ pub struct Grants {
     courier: Courier,
     /// The slot that counts each attempt which awaits its report, by ticket and index.
     attempts: BTreeMap<(u64, usize), Slot>,
+    /// See [`Grants::take_lost_weight`].
     lost_weight: u64,
+    /// Whether the channels are open under the present rules. Clearing it restarts the protocol.
     is_started: bool,
+    /// Whether the member has its peers' counts, and so may own keys.
     is_ready: bool,
     is_leaving: bool,
     /// When to prompt peers next; `None` unless a message waits for counts.
     prompt_ns: Option<u64>,
     ping_ns: u64,
+    /// The monotonic time of the last turn.
     turned_ns: u64,
 }
 
@@ -145,6 +164,7 @@ impl Grants {
             self.courier.releases.for_channels.clear();
         }
         let releases = &mut self.courier.releases;
+        // Members of release 0.2 take a release only over their channel.
         for release in releases.for_channels.drain(..) {
             let message = Message::Settle {
                 id: release.lease,
@@ -168,7 +188,7 @@ impl Grants {
         self.courier.leave(until_ns);
     }
 
-    /// Whether that has ended.
+    /// Whether the hand-over of leases has ended.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -184,7 +204,8 @@ impl Grants {
         std::mem::take(&mut self.lost_weight)
     }
 
-    /// Frees the slots of the attempts that were reported, and notes what silent peers held.
+    /// Frees the slots that counted requests whose response has now been reported. Also adds up the
+    /// weight that peers held when they fell silent, unless they had said that they leave.
     pub(super) fn follow_attempts(&mut self) {
         for grant in self.ownership.take_reported() {
             if let (Some(attempt), Some(slots)) = (self.attempts.remove(&grant), &self.slots) {
@@ -224,10 +245,7 @@ impl Grants {
         if !self.is_enabled() && self.commands.is_empty() {
             return Vec::new();
         }
-        // Others may have taken over its keys, so it must hear from all of them again. spec: exa-3
-        let paused_ns = now.mono_ns.saturating_sub(self.turned_ns);
-        self.turned_ns = now.mono_ns;
-        self.is_started &= !node.was_given_up() && (paused_ns < STALL_NS || node.peers_up() == 0);
+        self.detect_stall(node, now);
         self.configure(node);
         self.is_ready = self.is_ready || has_peer_set && pump.phase() >= Phase::Warm;
         let times = Times {
@@ -263,11 +281,13 @@ impl Grants {
         }
         let messages = ownership.advance(books, times);
         books.expire();
+        // A request waits for a slot, so a release must be noticed soon.
         if books.has_watched
             && let Some(slots) = &mut self.slots
         {
             slots.note_activity(now.mono_ns);
         }
+        // A key may be moving. Its next owner needs the debts and counts first.
         if messages.iter().any(|out| out.after_counts) {
             books.checkpoint_all();
             books.m.node.publish_undeferred();
@@ -286,6 +306,14 @@ impl Grants {
         rulings
     }
 
+    /// Makes the protocol restart after a stall, or if a peer has given up on this member. Others
+    /// may have taken over its keys, so it must hear from all of them again. spec: exa-3
+    fn detect_stall(&mut self, node: &mut Node, now: Now) {
+        let paused_ns = now.mono_ns.saturating_sub(self.turned_ns);
+        self.turned_ns = now.mono_ns;
+        self.is_started &= !node.was_given_up() && (paused_ns < STALL_NS || node.peers_up() == 0);
+    }
+
     /// Sends the messages whose counts have arrived, and prompts the other peers when that is due.
     fn release_deferred(&mut self, node: &mut Node, now: Now) {
         if let Some(prompt_ns) = self.prompt_ns {
@@ -299,6 +327,7 @@ impl Grants {
         }
     }
 
+    /// Whether the member has exact rules or slots. Otherwise it opens no channels.
     fn is_enabled(&self) -> bool {
         !self.rules.is_empty() || self.slots.is_some()
     }
@@ -329,6 +358,7 @@ impl Grants {
         None
     }
 
+    /// Passes an instruction to the protocol. Returns a ticket's ruling if that is known at once.
     fn execute(
         &mut self,
         instruction: Instruction,
@@ -362,6 +392,7 @@ impl Grants {
             Instruction::Release(..) => return None, // the courier has taken it
         };
         match command {
+            // `configure` has applied these.
             Command::Configure(..) | Command::Share(_) => {}
             Command::Ask(ticket, claims) => ownership.ask(ticket, claims, books, times),
             Command::Hold(ticket, claims) => ownership.hold(ticket, &claims, books, times),
@@ -377,6 +408,8 @@ impl Grants {
         None
     }
 
+    /// Applies the queued changes of rules and slots, and restarts the protocol and its channels if
+    /// that is needed.
     fn configure(&mut self, node: &mut Node) {
         let was_enabled = self.is_enabled();
         let had_slots = self.slots.is_some();
@@ -459,6 +492,8 @@ impl Grants {
     }
 }
 
+/// The answer to a release of a lease, in the form of a ruling, which is all that a ticket can
+/// return.
 fn settled(ticket: u64, was_known: bool) -> (u64, Vec<Ruling>) {
     let ruling = if was_known {
         Ruling::Unasked

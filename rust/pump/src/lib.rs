@@ -1,14 +1,24 @@
-//! Moves counts between the counter table and the gossip node.
+//! Moves counts between the counter table, which requests charge, and the gossip node, which
+//! replicates the counts.
 //!
-//! Each *turn* of the driver's loop passes (*announces*) the local counts of changed rows to the
-//! node, writes remote totals into the table, and scans (*scrubs*) a slice of the table for expired
-//! rows and missed changes. Counts and totals are cumulative per key and epoch. Announced hits
-//! survive the eviction of their row as a *base*, within a memory bound. An announced count never
-//! exceeds what this incarnation (run of the member) has counted. Budgets bound the work per turn,
-//! except for key resets and a change of incarnation.
+//! Requests never talk to the node. The gossip thread (the *driver*) calls [`Pump::turn`] in a loop
+//! instead. Each *turn* passes (*announces*) the local counts of changed rows to the node, writes
+//! the peers' totals into the table, and scans (*scrubs*) a slice of the table for expired rows and
+//! missed changes.
 //!
-//! The crate does no I/O, so the driver and the simulator run the same code. See
-//! `docs/spec/pump.md`.
+//! Counts and totals are cumulative per key and *epoch*, which is one time bucket of a window.
+//! Announced hits survive the eviction of their row as a *base*, within a memory bound. An
+//! announced count never exceeds what this incarnation (run of the member) has counted. Budgets
+//! bound the work per turn, except for key resets and a change of incarnation.
+//!
+//! | Modules | Job |
+//! |---|---|
+//! | `pump`, `bases`, `scrub`, `rewind` | The turn, and the counts of windows |
+//! | `buckets`, `replay`, `rates`, `timeline` | Token buckets, whose history is replicated |
+//! | `denials`, `shares`, `phase` | Bans, the membership, and the start of a member |
+//! | `grants`, `slots`, `courier` | Exact limits, concurrency slots and leases |
+//!
+//! The crate does no I/O, so the driver and the simulator run the same code.
 #![forbid(unsafe_code)]
 
 mod bases;

@@ -1,4 +1,7 @@
 //! The crate's bounds and tunables. Names end in their unit.
+//!
+//! A *turn* is one run of the pump, the *scrub* is its background scan of the table, and a *base*
+//! is the hits of a key's evicted rows. The crate's documentation says more.
 
 /// A millisecond, in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;

@@ -63,6 +63,7 @@ pub(crate) struct Backlog {
     pub(crate) is_writing: bool,
 }
 
+/// Follows a member through its phases. Times are monotonic.
 #[derive(Debug, Default)]
 pub(crate) struct Startup {
     pub(crate) phase: Phase,
@@ -71,6 +72,7 @@ pub(crate) struct Startup {
     /// `None` if the driver does not say. The connection is then open once there are peers.
     pub(crate) connection: Option<Connection>,
     started_ns: Option<u64>,
+    /// How long after the start the first peer was up.
     first_peer_ns: Option<u64>,
 }
 
@@ -91,6 +93,8 @@ impl Startup {
             Some(connection) => connection == Connection::Open,
             None => node.peer_count() > 0,
         };
+        // The node knows only its links. Saved state and unread rows are also counts that it lacks,
+        // and without the peer set it cannot know that it has heard from everyone.
         let progress = match node.progress() {
             _ if node.is_restoring() || backlog.is_reading => Progress::Transferring,
             Progress::CaughtUp if !is_open => Progress::Connecting,

@@ -1,4 +1,19 @@
-//! The pump's turn: announces dirty rows, publishes remote totals and scrubs a slice of the table.
+//! The pump's turn, which moves counts between the counter table and the gossip node.
+//!
+//! The driver runs one turn per iteration of its loop. A turn
+//!
+//! 1. passes (*announces*) the local counts of rows that requests have changed to the node
+//!    (`outward`),
+//! 2. rebuilds the rows of keys that an operator has reset (`resets`),
+//! 3. writes the totals that peers have sent into the table (`inward`), and
+//! 4. visits (*scrubs*) a slice of the table, to find changes that were never marked.
+//!
+//! Counts are per key and *epoch*, which is one time bucket of a window. Token buckets replicate a
+//! history instead, which [`Buckets`] handles.
+//!
+//! The [`Tunables`] bound the work of each step, so that a turn never keeps the driver from its
+//! socket for long. If work remains, the next turn starts at once. Otherwise [`Pump::choose_pause`]
+//! decides how long the driver sleeps.
 
 pub(crate) mod books;
 mod inward;
@@ -51,9 +66,9 @@ pub struct PumpStats {
     pub rows_adopted: u64,
     /// Local counts of a key's earlier rows that were kept as a base.
     pub bases_set: u64,
-    /// Bases dropped because the map was full. The key is then undercounted ([pmp-9]).
+    /// Bases dropped because the map was full. The key is then undercounted.
     pub bases_refused: u64,
-    /// Counts lower than announced in an unchanged row ([pmp-12]).
+    /// Counts lower than announced in an unchanged row.
     pub shrunk_counts: u64,
     /// Remote totals left in the node, because they were small and no row was free.
     pub remote_left: u64,
@@ -61,7 +76,7 @@ pub struct PumpStats {
     pub remote_claims: u64,
     /// Claims the table refused.
     pub remote_claims_refused: u64,
-    /// Remote totals of an epoch too far ahead for the table, kept until it begins ([pmp-11]).
+    /// Remote totals of an epoch too far ahead for the table, kept until it begins.
     pub early_kept: u64,
     /// Such totals dropped because the set was full. They are published when they next change.
     pub early_refused: u64,
@@ -91,18 +106,21 @@ impl PumpStats {
     }
 }
 
+/// What the pump needs to know about one rule.
 #[derive(Clone, Copy, Debug)]
 struct RulePlan {
     plan: Plan,
     limit: u64,
+    /// How many epochs count towards the limit at one time.
     live_epochs: u64,
     /// Whether it is a fixed window that keeps its previous period.
     has_periods: bool,
     priority: Priority,
-    /// The first epoch that is replicated; `u64::MAX` for a local rule. spec: pmp-15, rep-25
+    /// The first epoch that is replicated. It is `u64::MAX` for a local rule, and the next epoch
+    /// for a strict rule whose member has just changed its incarnation. spec: pmp-15, rep-25
     shared_from: u64,
     /// Whether a row that is new to the pump may be a copy from the table before a reload, and so
-    /// hold announced hits. spec: rel-5
+    /// hold announced hits.
     has_copies: bool,
 }
 
@@ -166,21 +184,23 @@ fn scrub_period_ns(rules: &[SubSpec], tunables: &Tunables) -> u64 {
         .max(1)
 }
 
-/// Moves state between one table and one node. spec: pmp-1 to pmp-13
+/// Moves counts between one table and one node. Call [`Pump::turn`] in a loop.
 #[derive(Debug)]
 pub struct Pump {
     rules: Vec<RulePlan>,
+    /// The least number of members to assume, for the time before peers are known.
     members_hint: u32,
     tunables: Tunables,
+    /// Announced local hits that the table no longer holds.
     bases: Bases,
     buckets: Buckets,
     denials: Exchange,
     rewind: Rewind,
     /// Keys that were reset and still have their old row.
     resets: BTreeSet<(RuleIdx, Key)>,
-    /// Those of them that are token buckets, and whose reset an earlier pump has applied.
+    /// The token buckets among `resets` whose reset an earlier pump has already applied.
     repeated_resets: BTreeSet<(RuleIdx, Key)>,
-    /// The (rule, epoch) whose losses the peers have been told of.
+    /// The (rule, epoch) pairs whose lost hits have been reported to the peers.
     marked_losses: BTreeSet<(RuleIdx, u64)>,
     startup: Startup,
     /// Whether the scrub has ever passed over a whole table.
@@ -190,14 +210,17 @@ pub struct Pump {
     is_copying: bool,
     /// [`Counters::rebuilds`] at the first turn.
     inherited_rebuilds: u64,
+    /// The key that each row held at its last visit. It is empty before the first turn.
     seen: RowHistory,
     future_totals: FutureTotals,
+    /// The node's effects that are for the driver, until [`Pump::poll_effect`].
     forwarded: VecDeque<Effect>,
     /// The buffer for drained and scrubbed rows, reused between turns.
     rows: Vec<DirtyRow>,
     pause_ns: u64,
     /// Whether the last turn has left nothing for the next.
     has_finished: bool,
+    /// The size of the cluster, cached for one turn.
     members: Option<u64>,
     scrub: Scrub,
     shares: Shares,
@@ -263,10 +286,8 @@ impl Pump {
         self.members = None;
         self.shares.turn(table, m.node, now);
         self.rewind.observe(now, self.scrub.rows_total);
-        if self
-            .buckets
-            .take_rescan(m.node, self.rewind.has_rows_left())
-        {
+        let is_rescanning = self.rewind.has_rows_left();
+        if self.buckets.take_rescan(m.node, is_rescanning) {
             self.rewind.restart(self.scrub.rows_total);
         }
         let begun = self.begin_epochs(m);
@@ -284,24 +305,23 @@ impl Pump {
         let has_marked = self.exchange_losses(m);
         self.expire(now);
         self.buckets.turn(m, self.tunables.effects_per_turn);
+        let awaits_resets = !self.resets.is_empty();
         let has_bans = match table.denied_keys() {
-            Some(keys) => self
-                .denials
-                .turn(keys, m.node, !self.resets.is_empty(), now),
+            Some(keys) => self.denials.turn(keys, m.node, awaits_resets, now),
             None => false,
         };
         let idle = dirty_rows + remote_totals + found_rows == 0 && !has_bans && !has_marked;
-        let full = dirty_rows >= self.tunables.dirty_rows_per_turn
+        let has_more = dirty_rows >= self.tunables.dirty_rows_per_turn
             || more_effects
             || (may_rebuild && !self.resets.is_empty())
             || (!self.scrub.has_passed() && !self.is_copying)
             || self.buckets.has_backlog(m.node)
             || self.rewind.is_running()
             || self.rewind.has_rows_left();
-        let has_advanced = self.advance_phase(m.node, full, now);
+        let has_advanced = self.advance_phase(m.node, has_more, now);
         self.choose_pause(m.node, idle);
         let next_turn_ns = match m.node.hurries_ns() {
-            _ if full || has_advanced || self.scrub.is_behind => 0,
+            _ if has_more || has_advanced || self.scrub.is_behind => 0,
             Some(soon) => self.pause_ns.min(soon.max(limits::PAUSE_BURST_NS)),
             None => self.pause_ns,
         };
@@ -316,6 +336,7 @@ impl Pump {
         }
     }
 
+    /// Sets up what needs the table, at the first turn.
     fn start<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
         self.measure_table(m.table);
         self.buckets.start(m.table, m.now);
@@ -325,7 +346,8 @@ impl Pump {
         self.inherited_rebuilds = m.table.rebuilds();
     }
 
-    /// Returns whether that lets work begin which has waited.
+    /// Updates the startup phase. Returns whether the new phase releases work that has waited for
+    /// it, so that the next turn should follow at once.
     fn advance_phase(&mut self, node: &Node, is_busy: bool, now: Now) -> bool {
         let backlog = Backlog {
             is_reading: !self.has_read,
@@ -338,13 +360,25 @@ impl Pump {
     }
 
     /// Whether rows may be freed and rebuilt from the node. That needs all counts, and a table that
-    /// copies no freed row again. spec: ord-13, rel-5
+    /// copies no freed row again. spec: ord-13
     fn may_rebuild(&self) -> bool {
         self.startup.phase >= Phase::Warm && !self.is_copying
     }
 
-    /// Among very many keys some hit is always waiting, so only those that matter keep the turns
-    /// frequent. spec: pmp-8
+    /// Chooses the sleep after a turn that has left no work.
+    ///
+    /// After a turn that moved something the sleep is 1 ms, which keeps the replication lag short.
+    /// Each idle turn doubles it, up to 10 ms. A member without peers sleeps for 10 ms. During a
+    /// burst, [`Pump::turn`] shortens the sleep to the node's next send round, but to no less than
+    /// 0.2 ms.
+    ///
+    /// Among very many keys some hit is always waiting, so no turn would ever be idle. From 65,536
+    /// cells on, a turn therefore also counts as idle unless it leaves an urgent row or meets a key
+    /// that has used half of its limit.
+    ///
+    /// Outside nginx the driver can sleep longer still, because requests wake it: see `wake` in
+    /// `gabion-pipeline`.
+    // defines: pmp-8
     fn choose_pause(&mut self, node: &Node, idle: bool) {
         let is_pressing = std::mem::take(&mut self.buckets.saw_half_used) || node.has_urgent_rows();
         let is_calm = !is_pressing && node.stats().cells >= limits::CALM_FROM_CELLS;
@@ -391,7 +425,7 @@ impl Pump {
         self.has_totals_waiting
     }
 
-    /// Says what the driver knows of its way to the peers.
+    /// Records whether the driver has its socket and its peer set, which readiness depends on.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -407,7 +441,8 @@ impl Pump {
         self.startup.phase
     }
 
-    /// Whether it is warm, and has since written all that the node had to the table.
+    /// Whether the member has reached [`Phase::Warm`], and has since written all of the node's
+    /// counts to the table.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -423,7 +458,8 @@ impl Pump {
         self.may_rebuild()
     }
 
-    /// The longest rest. It is 0 while the pump or the node has work left.
+    /// How long the driver may go without a turn if no request comes. It is 0 while the pump or the
+    /// node has work left. spec: pmp-18
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -451,22 +487,26 @@ impl Pump {
         self.bases.len()
     }
 
+    /// Reads the number of slots to scrub, and which rules share them.
     fn measure_table<T: Counters + ?Sized>(&mut self, table: &T) {
         for (rule, plan) in (0..=RuleIdx::MAX).zip(&mut self.rules) {
             plan.priority = table.priority(rule).unwrap_or(plan.priority);
             let (pool, slots) = table.pool(rule);
+            // Rules that share a pool of slots count it once, at its first rule.
             let rows = if pool == rule { slots } else { 0 };
             self.scrub.rows_total = self.scrub.rows_total.saturating_add(rows);
             self.seen.push_rule(pool);
         }
     }
 
-    /// Gives rows the hits that an earlier pump announced, but that were counted in a table which a
-    /// reload had replaced. spec: pmp-12
+    /// Visits the rows whose announced count a peer or a state file has raised. An earlier pump
+    /// announced those hits, but they were counted in a table that a reload has replaced, so they
+    /// become a base. spec: pmp-12
     fn revisit_returned<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
         for (rule, key) in m.node.take_returned_keys() {
             let (_, rows) = resets::export(m, rule, key);
-            // Checked after the read. spec: pmp-17
+            // Another pump may have taken over during the read, so this is checked after it.
+            // spec: pmp-17
             if !m.table.is_superseded() {
                 self.absorb_all(m, &rows);
             }
@@ -476,59 +516,61 @@ impl Pump {
     /// Rebuilds a slice of the rows from the node, after a backward clock step or when token
     /// buckets need a rescan. spec: pmp-14
     fn follow_clock<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
+        let Member { table, now, .. } = *m;
         let Some((slots, by_ns)) = self.rewind.take(self.tunables.scrub_rows_per_turn) else {
             return;
         };
-        m.table
-            .rewind(slots, by_ns, m.now.cluster_ns, &mut |rule, key| {
-                let plan = self.rules.get(usize::from(rule)).map(|rule| rule.plan);
-                let Some(plan) = plan.filter(|plan| plan.as_bucket().is_none()) else {
-                    if by_ns > 0 {
-                        self.buckets.forget_carried(rule, key);
-                    }
-                    self.buckets.replay(m, rule, key, false);
-                    if self.buckets.owes_checkpoints {
-                        let (_, rows) = resets::export(m, rule, key);
-                        self.absorb_all(m, &rows);
-                    }
-                    return;
-                };
-                let current = plan.epoch_of(m.now.cluster_ns);
-                let oldest = *self.rules[usize::from(rule)].kept(m.now.cluster_ns).start();
-                for epoch in oldest..=current + FUTURE_EPOCHS_MAX {
-                    let own = m.node.own_count(rule, key, epoch);
-                    if own > 0 {
-                        self.bases.set(rule, epoch, key, own);
-                    }
-                    if epoch > current && (own > 0 || m.node.remote_total(rule, key, epoch) > 0) {
-                        self.future_totals.keep(rule, epoch, key);
-                    }
+        table.rewind(slots, by_ns, now.cluster_ns, &mut |rule, key| {
+            let plan = self.rules.get(usize::from(rule)).map(|rule| rule.plan);
+            // A token bucket is replayed from its history.
+            let Some(plan) = plan.filter(|plan| plan.as_bucket().is_none()) else {
+                if by_ns > 0 {
+                    self.buckets.forget_carried(rule, key);
                 }
-                self.claim(m, rule, key);
-            });
+                self.buckets.replay(m, rule, key, false);
+                if self.buckets.owes_checkpoints {
+                    let (_, rows) = resets::export(m, rule, key);
+                    self.absorb_all(m, &rows);
+                }
+                return;
+            };
+            // The table has cleared a window that was ahead of the clock. The hits announced for it
+            // become bases, and those of epochs that are now in the future wait until these begin.
+            let current = plan.epoch_of(now.cluster_ns);
+            let oldest = *self.rules[usize::from(rule)].kept(now.cluster_ns).start();
+            for epoch in oldest..=current + FUTURE_EPOCHS_MAX {
+                let own = m.node.own_count(rule, key, epoch);
+                if own > 0 {
+                    self.bases.set(rule, epoch, key, own);
+                }
+                if epoch > current && (own > 0 || m.node.remote_total(rule, key, epoch) > 0) {
+                    self.future_totals.keep(rule, epoch, key);
+                }
+            }
+            self.claim(m, rule, key);
+        });
     }
 
     /// Visits the rows that are due. Returns how many held unannounced counts. spec: pmp-7
     fn scrub<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> usize {
+        let Member { table, now, .. } = *m;
         let due = self
             .scrub
-            .due(m.now.mono_ns, self.tunables.scrub_rows_per_turn);
+            .due(now.mono_ns, self.tunables.scrub_rows_per_turn);
         if due == 0 || self.is_copying {
             return 0;
         }
         let mut rows = std::mem::take(&mut self.rows);
         rows.clear();
         let mut cursor = self.scrub.cursor;
-        m.table
-            .scrub(&mut cursor, due, m.now.cluster_ns, &mut |row| {
-                rows.push(row)
-            });
+        table.scrub(&mut cursor, due, now.cluster_ns, &mut |row| rows.push(row));
         self.scrub.cursor = cursor;
         let found = self.absorb_all(m, &rows);
         self.rows = rows;
         self.stats.scrub_found += u64::try_from(found).unwrap_or(u64::MAX);
         let is_first = !self.scrub.first_pass_done;
         self.stats.scrub_passes += self.scrub.advance(due);
+        // Every row that a reload copied has now been seen, so a new row starts from zero.
         if is_first && self.scrub.first_pass_done {
             for rule in &mut self.rules {
                 rule.has_copies = false;
@@ -537,43 +579,50 @@ impl Pump {
         found
     }
 
-    pub(super) fn set_priorities(&self, node: &mut Node) {
+    /// Gives the node each rule's priority, which decides whose counts it keeps when it is full.
+    fn set_priorities(&self, node: &mut Node) {
         for (rule, plan) in (0..=RuleIdx::MAX).zip(&self.rules) {
             node.set_priority(rule, plan.priority);
         }
     }
 
-    /// Returns whether it has counted a mark, which is a change to be saved.
-    pub(super) fn exchange_losses<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> bool {
+    /// Records lost counts, so that a usage report can say that it is incomplete. The table learns
+    /// of the epochs that the node has lost. For a quota with billing periods, peers learn of hits
+    /// that no member has, through a count on a reserved key (the loss mark).
+    ///
+    /// Returns whether it has counted such a mark, which is a change to be saved.
+    /// spec: use-4, use-6
+    fn exchange_losses<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> bool {
+        let Member { table, now, .. } = *m;
         while let Some((rule, epoch)) = m.node.take_lost_epoch() {
             let Some(rule_plan) = self.rules.get(usize::from(rule)) else {
                 continue;
             };
-            let epoch =
-                Slot::of(epoch).map_or(epoch, |_| rule_plan.plan.epoch_of(m.now.cluster_ns));
-            m.table
-                .note_loss(rule, Loss::Everywhere, epoch, m.now.cluster_ns);
+            // The node files a token bucket by time slot, which is not an epoch of the table.
+            let epoch = Slot::of(epoch).map_or(epoch, |_| rule_plan.plan.epoch_of(now.cluster_ns));
+            table.note_loss(rule, Loss::Everywhere, epoch, now.cluster_ns);
         }
         let mut has_marked = false;
-        m.table.each_loss(&mut |rule, loss, epoch| {
+        table.each_loss(&mut |rule, loss, epoch| {
             let Some(plan) = self.rules.get(usize::from(rule)) else {
                 return;
             };
             let is_billed = plan.priority.is_quota() && plan.has_periods && !plan.is_local();
-            let kept = plan.kept(m.now.cluster_ns);
+            let kept = plan.kept(now.cluster_ns);
             if loss != Loss::Everywhere || !is_billed || !kept.contains(&epoch) {
                 return;
             }
             if self.marked_losses.insert((rule, epoch)) {
                 self.marked_losses
                     .retain(|(other, epoch)| *other != rule || kept.contains(epoch));
-                m.node.mark_loss(rule, epoch, m.now);
+                m.node.mark_loss(rule, epoch, now);
                 has_marked = true;
             }
         });
         has_marked
     }
 
+    /// Drops the bases of epochs that no longer count.
     fn expire(&mut self, now: Now) {
         let oldest_kept = |rule| {
             // One epoch more than is live, for members whose clock is behind.

@@ -1,8 +1,29 @@
 //! Computes a token bucket's debt (tokens spent and not yet refilled) from its replicated history.
 //!
-//! Every hit is replayed no later than it happened, so the result never exceeds the debt of one
-//! ideal bucket that was charged with all of them, apart from what refills during the clock offset
-//! between members. spec: bkt-4, bkt-7
+//! The history has, for each member and *slot* of time, a number of hits and the time of the first.
+//! It can also have *checkpoints*, which are lower bounds on the debt. The debt is expressed as
+//! GCRA's theoretical arrival time (TAT), at which the bucket is full again. With T as the time
+//! that one hit takes to refill, a replay applies the records in order of time:
+//!
+//! ```text
+//! hits:        TAT = max(TAT, time of the first hit) + hits x T
+//! checkpoint:  TAT = max(TAT, checkpoint)
+//! ```
+//!
+//! At one hit a second, 5 hits at 0 s and another member's 3 hits at 2 s give max(5, 2) + 3 = 8 s.
+//! At 6 s the key therefore owes 2 hits.
+//!
+//! The row's TAT is raised to the result and never added to, so nothing counts twice. No hit is
+//! replayed later than it happened, so the debt never exceeds that of one ideal bucket that was
+//! charged with the same hits, apart from what refills during the clock offset between members. The
+//! debt may exceed the burst, so tokens that two members have both spent are paid back. Hits in a
+//! future slot are deferred until that slot begins locally.
+//!
+//! A change of rate or burst keeps the hits that a key owes, up to the new burst. Members with
+//! different settings still share the counter: each slot carries its writer's rate as a
+//! [code](rate_code), and times are converted to *ticks*, of which `1 << tick_shift` refill one hit
+//! at any rate.
+// defines: bkt-4, bkt-7
 
 use gabion_admit::GcraPlan;
 use gabion_admit::limits::TICK_SHIFT_MAX;
@@ -13,6 +34,7 @@ const RATE_BIAS: u32 = 58;
 /// Times are clamped to this many ticks from now.
 const TICKS_MAX: i64 = 1 << 60;
 
+/// One record of a history, with the slot of time that it is for.
 pub(crate) type Entry = (Slot, Record);
 
 /// The code of a rate that is above the plan's by at most 3.2 %.
@@ -187,11 +209,13 @@ impl Replay<'_> {
     }
 
     /// Replays entries that are sorted by [`order`]. Those that were written under another rate or
-    /// burst leave no more debt than this member's burst. spec: bkt-7
+    /// burst leave no more debt than this member's burst.
     pub(crate) fn run<'e>(&self, entries: impl Iterator<Item = &'e Entry>) -> Replayed {
         let shift = self.plan.tick_shift();
         let mut tat = -TICKS_MAX;
         let mut anchor = None;
+        // The most that entries under other settings may leave owing: this member's burst, plus the
+        // hits so far under its own settings.
         let mut allowed = i64::from(self.plan.burst()) << shift;
         for entry @ &(slot, record) in entries {
             let (floor, rounding, hits) = match record {
@@ -199,6 +223,8 @@ impl Replay<'_> {
                 Record::Hits { hits, first_ns } => (self.ticks(first_ns.min(self.now_ns)), 0, hits),
                 Record::Checkpoint(debt) => {
                     let debt = (debt >> (TICK_SHIFT_MAX - shift)) as i64;
+                    // A checkpoint is rounded down to 27 bits. It still takes over as the anchor if
+                    // only that rounding keeps it below the debt.
                     (self.origin(slot) + debt, debt >> 26, 0)
                 }
             };
@@ -226,8 +252,8 @@ impl Replay<'_> {
         Record::Checkpoint(debt.saturating_mul(1 << (TICK_SHIFT_MAX - self.plan.tick_shift())))
     }
 
-    /// The same for a `tat` that allows for `refunds`. Replay subtracts those of the slot from its
-    /// checkpoints, so they are added back.
+    /// As [`Replay::checkpoint`], for a `tat` that allows for `refunds`. A replay subtracts the
+    /// refunds of a slot from its checkpoints, so they are added back.
     pub(crate) fn gross_checkpoint(&self, slot: Slot, tat: i64, refunds: &[Entry]) -> Record {
         let overlapping = refunds.iter().filter(|(other, _)| {
             slot.start_ns < other.after_ns(1) && other.start_ns < slot.after_ns(1)
@@ -236,8 +262,8 @@ impl Replay<'_> {
         self.checkpoint(slot, tat.saturating_add(refunded))
     }
 
-    /// The same for a debt that is owed now, rounded down to a multiple of 1/128 of the burst, so
-    /// that most hits leave the record unchanged.
+    /// As [`Replay::checkpoint`], for a debt that is owed now. It is rounded down to a multiple of
+    /// 1/128 of the burst, so that most hits leave the record unchanged.
     pub(crate) fn coarse_checkpoint(&self, slot: Slot, debt_ticks: u64) -> Record {
         let tat = i64::try_from(debt_ticks).unwrap_or(TICKS_MAX);
         let step = i64::try_from(self.plan.depth_ticks() / 128).map_or(1, |step| step.max(1));

@@ -1,4 +1,10 @@
-//! Tracks the pass over the table that follows a backward step of cluster time. spec: pmp-14
+//! Tracks the pass over the table that follows a backward step of cluster time.
+//!
+//! After such a step, rows hold times and epochs that lie in the future, and a token bucket would
+//! seem to owe the whole step. The pump therefore visits every row at full speed, a slice per turn,
+//! and moves it back to the new clock. [`Rewind`] detects the step, by comparing cluster time with
+//! monotonic time, and hands out the slices. The same pass, without a step, serves to replay all
+//! token buckets. spec: pmp-14
 
 use std::ops::Range;
 
@@ -9,8 +15,9 @@ const STEP_MIN_NS: u64 = 50_000_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Rewind {
+    /// The clocks at the previous turn.
     last: Option<Now>,
-    /// The size of the step; 0 between passes.
+    /// The size of the step, or the sum of several; 0 between passes.
     by_ns: u64,
     unvisited: Range<usize>,
 }
@@ -34,7 +41,7 @@ impl Rewind {
         self.unvisited = 0..usize::try_from(rows).unwrap_or(usize::MAX);
     }
 
-    /// Starts a pass that is under way again, on another table.
+    /// Follows a reload. A pass that is under way starts again, on a table of this many `rows`.
     pub(crate) fn resize(&mut self, rows: u64) {
         if self.has_rows_left() {
             self.restart(rows);
@@ -46,6 +53,7 @@ impl Rewind {
         self.by_ns > 0
     }
 
+    /// Whether any pass is under way, with or without a step.
     pub(crate) fn has_rows_left(&self) -> bool {
         !self.unvisited.is_empty()
     }

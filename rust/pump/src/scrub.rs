@@ -1,8 +1,19 @@
-//! Paces the scrub, so that one pass over the table takes one period. The first pass runs at full
-//! speed, to learn the counts of an existing table. spec: pmp-7
+//! Paces the *scrub*, the pump's background scan of the counter table.
+//!
+//! The scrub visits every row once per period, and treats it as changed. That recovers the hits of
+//! a worker that was killed after it charged a row, but before it marked the row as dirty.
+//!
+//! The period is 60 s. Rows store only 22 bits of their epoch, and must be visited before those
+//! wrap, so the period is an eighth of the shortest epoch's wrap time if that is less. With epochs
+//! of 0.1 ms, the wrap takes 419 s and the period is 52 s.
+//!
+//! The first pass runs at full speed, so that a pump which takes over an existing table quickly
+//! learns all local counts. Later passes are spread evenly: with 600,000 rows, 200 ms make 2,000
+//! rows due.
+// defines: pmp-7
 
-/// Rows wait until they fill half a turn's budget or this part of the table, since a short scan is
-/// mostly cache misses.
+/// A short scan is mostly cache misses. So due rows wait until they fill half a turn's budget, or a
+/// 512th of the table.
 const SLICES_MAX: u64 = 512;
 
 /// The scrub's position and backlog.
@@ -13,7 +24,9 @@ pub(crate) struct Scrub {
     period_ns: u64,
     /// Time for which rows are due but not yet visited.
     owed_ns: u64,
+    /// When [`Scrub::due`] was last called.
     last_ns: Option<u64>,
+    /// The rows visited in the current pass.
     visited: u64,
     pub(crate) first_pass_done: bool,
     /// Whether more rows were due than one turn may visit, as after a rest.
@@ -56,6 +69,7 @@ impl Scrub {
             self.owed_ns = self.owed_ns.min(self.period_ns);
         }
         let rows = rows.min(most);
+        // Only the time that these rows stand for is used up, so rounding loses no rows.
         let paid = u128::try_from(rows).unwrap_or(0) * u128::from(self.period_ns)
             / u128::from(self.rows_total);
         self.owed_ns = self

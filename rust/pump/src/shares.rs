@@ -1,6 +1,12 @@
-//! Writes into the table what decisions need to know about the cluster: the membership for `paced`
-//! rules, clock steps for `strict` rules, and whether any peer runs release 0.1.
-//! spec: pace-3, pace-7
+//! Writes into the table what decisions need to know about the cluster, since requests cannot ask
+//! the gossip node.
+//!
+//! - Under `paced` and `strict`, each member spends only its share of a limit. The share depends on
+//!   the number of members, this member's ordinal and the replication lag, which together are a
+//!   [`Crowd`]. spec: pace-3
+//! - After a clock step, a `strict` rule cannot tell what it has admitted in the current window, so
+//!   it waits for a new one. spec: pace-7
+//! - While a peer runs release 0.1, token buckets also count their hits in that release's form.
 
 use gabion_admit::Crowd;
 use gabion_node::{Node, Now};
@@ -8,11 +14,14 @@ use gabion_node::{Node, Now};
 use crate::counters::Counters;
 use crate::limits::{CLOCK_JUMP_NS, CROWD_EVERY_NS};
 
+/// Remembers what was last written, and when to write again.
 #[derive(Debug)]
 pub(crate) struct Shares {
     /// The idle driver's polling interval, which adds to the replication lag.
     idle_pause_ns: u64,
+    /// When the [`Crowd`] is next written, in monotonic time.
     due_ns: u64,
+    /// Whether a peer runs release 0.1, as last written; `None` before the first turn.
     legacy_peers: Option<bool>,
     /// Cluster time minus monotonic time at the last turn.
     offset_ns: Option<i128>,

@@ -1,5 +1,9 @@
-//! What the driver needs of a member's slots in use: their table, when to look at it, and the
-//! leases of requests that callers hold. See `docs/spec/slots.md`.
+//! Tells the driver which concurrency slots to report to its peers, and when.
+//!
+//! A *slot* is a weight that a request holds on a key while it runs. Requests take and release
+//! slots in a [`SlotTable`], and each member sends its peers the weight that it holds of each key.
+//! The table marks a change near the limit as urgent, and that is sent at the next poll. Other
+//! changes wait for a *round*, so short requests far from the limit send nothing. spec: slt-4
 
 use std::sync::Arc;
 
@@ -7,10 +11,12 @@ use gabion_table::in_flight::SlotTable;
 
 /// The interval between rounds, which send the changes that are not urgent. spec: slt-4
 const ROUND_NS: u64 = 100_000_000;
-/// The interval between polls for a round's time after an urgent change here or at a peer.
+/// The interval between polls while slots are active. They stay so for [`ROUND_NS`] after an urgent
+/// change, here or at a peer.
 const POLL_NS: u64 = 1_000_000;
 
-/// Requests in flight that have an id, and that any member may be asked to end. spec: slt-9
+/// The *leases* of a member: requests in flight that have an id, and that any member may be asked
+/// to end. spec: slt-9
 pub trait Leases: Send + Sync {
     /// Ends a lease of this member, and charges its reservations `cost` or else their estimates.
     /// Returns whether it was open.
@@ -26,7 +32,9 @@ pub trait Leases: Send + Sync {
 pub struct InFlight {
     pub(crate) table: Arc<SlotTable>,
     pub(crate) leases: Option<Arc<dyn Leases>>,
+    /// When the next round is due, in monotonic time.
     round_ns: u64,
+    /// Until when the table is polled every [`POLL_NS`].
     active_until_ns: u64,
 }
 
@@ -64,6 +72,7 @@ impl InFlight {
         ids
     }
 
+    /// Keeps the polls frequent for another round, because more urgent changes are likely.
     pub(crate) fn note_activity(&mut self, mono_ns: u64) {
         self.active_until_ns = mono_ns + ROUND_NS;
     }

@@ -1,8 +1,15 @@
-//! Works out at which rate a token bucket refilled at each time. spec: bkt-10, bkt-12
+//! Works out at which rate a token bucket refilled at each time, for a replay of its history.
 //!
-//! A rate holds from its marker on. Members change one after the other, so a hit that was admitted
-//! under a faster rate shows that this rate held for its key until then. Where the evidence is
-//! incomplete the faster rate is assumed, which can forgive debt but never invents any.
+//! When a reload changes a bucket's rate, the first member to have the new rate publishes a
+//! *marker* of when it began (see [`crate::rates`]). A rate holds from its marker to the next.
+//! Members change one after the other, so a hit that was admitted under a faster rate shows that
+//! this rate held for its key until then. Where the evidence is incomplete the faster rate is
+//! assumed, which can forgive debt but never invents any.
+//!
+//! For example, a marker sets `1r/s` at 10 s, and a member that has yet to reload admits a hit
+//! under `10r/s` at 12 s. That key refills at `10r/s` until 12 s, and other keys until 10 s.
+//!
+//! Rates are compared by their codes; a higher code is a faster rate. spec: bkt-10, bkt-12
 
 use gabion_node::{Record, Slot};
 
@@ -27,6 +34,7 @@ pub(crate) struct Timeline {
 impl Timeline {
     /// How a key with this sorted `history` has refilled, for a member that writes `series`.
     pub(crate) fn refill(&self, history: &[Entry], series: Slot, now_ns: u64) -> Refill {
+        // The usual case: the rate has never changed.
         if self.markers.is_empty() && history.iter().all(|entry| is_of(series, entry)) {
             return Refill::default();
         }
@@ -44,10 +52,13 @@ impl Timeline {
                 until_ns: next.map_or(now_ns, |next| next.at_ns.min(now_ns)),
                 rate: marker.slot.rate,
             };
+            // The latest marker is not relied on for checkpoints unless this member has its rate
+            // too.
             if next.is_some() || period.rate == own_rate {
                 marked.push(period);
             }
-            // A slower rate may have been another member's alone.
+            // A slower rate may have been another member's alone. It applies only if it came before
+            // this member's rate, has ended, and the key has an entry at most that fast.
             let was_met = next.is_some()
                 && period.from_ns < self.start_ns
                 && history.iter().any(|(slot, _)| slot.rate <= period.rate);
@@ -58,6 +69,7 @@ impl Timeline {
             };
             periods.extend(after_faster_hits(history, Period { rate, ..period }));
         }
+        // Outside its periods, a `Refill` stands for this member's rate.
         periods.retain(|period| period.rate != own_rate && period.from_ns < period.until_ns);
         let hits = history
             .iter()

@@ -1,4 +1,14 @@
-//! The claims of one request: their rulings, their endings, and what stands in for a silent owner.
+//! Tracks the claims of one request, from the ask to the return of each grant.
+//!
+//! A *claim* is what a request asks of the member that owns an exact key or a queue. The owner
+//! answers with a [`Ruling`]. If it does not answer in time, the claim *lapses*, and local counts
+//! decide. Every claim finally gets an [`Ending`], which tells the owner whether its hits were
+//! charged.
+//!
+//! A rule that charges by the response's status, such as one for failed logins, charges nothing
+//! while its requests (*attempts*) run. The owner limits them by its grants. So that a lapse does
+//! not admit any number at once, each member also counts its own attempts, in its slot table.
+//! spec: exa-16
 
 use std::collections::BTreeSet;
 
@@ -27,18 +37,23 @@ pub struct Ended {
     pub attempt: Option<Slot>,
 }
 
+/// How far a claim has come.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
     Open,
+    /// It has an ending, which the adapter has yet to take.
     Ended(Ending),
     /// The adapter has taken its ending.
     Reported,
 }
 
+/// One claim, and what has become of it.
 #[derive(Debug)]
 struct Asked {
     claim: Claim,
+    /// Where it waits, if its rule has a queue.
     place: Option<Place>,
+    /// A timeout until the real ruling arrives.
     ruling: Ruling,
     /// Counts the request among this member's attempts in flight. spec: exa-16
     attempt: Option<Slot>,
@@ -46,6 +61,7 @@ struct Asked {
     is_ruled: bool,
 }
 
+/// The claims of one request, in the order in which they were asked.
 #[derive(Debug, Default)]
 pub(super) struct Claims(Vec<Asked>);
 
@@ -107,6 +123,7 @@ impl Claims {
         self.0.iter().any(|asked| asked.state == State::Open)
     }
 
+    /// Takes the rulings, in the order of the claims.
     pub(super) fn rule(&mut self, rulings: impl IntoIterator<Item = Ruling>) {
         for (asked, ruling) in self.0.iter_mut().zip(rulings) {
             asked.ruling = ruling;
@@ -129,6 +146,7 @@ impl Claims {
         host: &impl Host,
         now_ns: u64,
     ) {
+        // This marks the exact checks and drops old rulings, for the previews of `count_attempt`.
         batch.apply(names, &[]);
         if self.is_empty() {
             return;
@@ -162,6 +180,7 @@ impl Claims {
                 continue;
             };
             asked.state = State::Ended(how);
+            // The attempt goes on, so its slot passes to the driver.
             if how == Ending::Running {
                 continue;
             }
@@ -188,7 +207,8 @@ impl Claims {
 }
 
 impl Asked {
-    /// The claim with its check's key. That differs in the queue of a rule that counts alone.
+    /// The claim with its check's key. A rule that is not replicated queues under the complement of
+    /// the key, which is undone here.
     fn of_check(&self) -> Claim {
         let mut claim = self.claim;
         if self.place.is_some() && claim.hold == Hold::Confirm {
@@ -198,9 +218,10 @@ impl Asked {
         claim
     }
 
-    /// Counts a request whose status will be charged. While the owner does not know of it or of
-    /// another attempt here, it is denied if the attempts in flight could use up the rest of the
-    /// limit. A reservation has its own slot.
+    /// Counts a request whose status will be charged. If this or another attempt here has lapsed,
+    /// the owner does not know of all of them. The request is then denied if the attempts in flight
+    /// could use up the rest of the limit. A reservation needs none of this, since it has its own
+    /// slot.
     fn count_attempt(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) {
         let Claim { counter, hits, .. } = self.claim;
         let is_own = |check: &Check| awaited_counter(check, host) == Some(counter);
@@ -225,6 +246,7 @@ impl Asked {
             return;
         };
         self.attempt = Some(attempt);
+        // Granted and lapsed attempts are counted apart. `alike` has those of this one's kind.
         let unlike = slots.read(attempt_id(key, !is_lapsed)).own;
         if !is_lapsed && unlike == 0 {
             // The owner knows of every attempt here.
@@ -264,9 +286,9 @@ fn awaited_counter(check: &Check, host: &impl Host) -> Option<Counter> {
     Some((host.exact_name(check)?, check.key))
 }
 
-/// What to tell the owners when a caller reports a response, under [`super::End::Reported`].
-/// `admitted` has the checks of the request that the response is for, and `charged` those that were
-/// just decided for the response. spec: exa-10
+/// What to tell the owners when a caller reports a response, under [`super::End::Reported`]. Each
+/// report ends one grant of its counter. `admitted` has the checks of the request that the response
+/// is for, and `charged` those that were just decided for the response. spec: exa-10
 pub fn reports(
     admitted: &Batch,
     charged: &Batch,

@@ -1,7 +1,10 @@
-//! Puts a request's delay before its queues and its slots. spec: que-14
+//! Puts a request's delay before its queues and its slots.
 //!
-//! A delay follows from the charge of its token bucket. So those rules are decided first, and the
-//! others once the delay has passed.
+//! A token bucket with `delay` slows excess requests down instead of denying them. A request should
+//! not hold a slot, or its turn in a queue, while it is only being delayed. The delay follows from
+//! the charge of the bucket, so the rules with `delay` are decided first, and the others once the
+//! delay has passed. The request keeps that first charge even if it is then denied, so it is
+//! previewed against all its rules beforehand. spec: que-14
 
 use gabion_rule::{Counted, Holds};
 
@@ -16,7 +19,7 @@ pub enum First {
     Refusal,
     /// The batch has only the rules with `delay` now. Decide them, wait, and select the others.
     Delay,
-    /// Its queues and slots.
+    /// Nothing needs to come before its queues and slots. Go on with the whole batch.
     Rest,
 }
 
@@ -33,6 +36,7 @@ pub fn delay_first(
     let has_queue = queue::select(batch, host);
     let is_refused = batch.is_refused(host, Sight::Own, now_ns);
     let is_refused = is_refused || quota::too_late(batch, host, 0).is_some();
+    // The marks were only for the preview. `Lifecycle::begin` sets them again.
     for check in &mut batch.checks {
         check.is_seated = false;
         check.is_queued = false;
@@ -57,6 +61,7 @@ fn is_delayed(found: Finding<'_>, host: &impl Host) -> bool {
     let check = found.check;
     let undelayed = host.catalog().undelayed(check.rule).unwrap_or(0);
     let mut excess = found.charge.verdict.reading.used;
+    // A preview leaves out the request's own hits. One hit is never an excess.
     if check.counted == Counted::Now {
         excess = excess.saturating_add(check.hits).saturating_sub(1);
     }

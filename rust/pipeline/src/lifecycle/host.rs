@@ -1,4 +1,11 @@
-//! What a life cycle needs of its adapter.
+//! What a request's [life cycle](super::Lifecycle) needs of its adapter.
+//!
+//! A request can outlive a reload, so a life cycle keeps no reference to rules or tables. Each step
+//! gets a [`Host`] instead, which has the present ones. Its [`Catalog`] finds a rule again from a
+//! [`Part`]: the counter name, key, hits and limit that the request has kept.
+//!
+//! Several methods serve nginx alone. A worker that a reload has replaced goes on serving its
+//! requests, but cannot load the new rules, and may have lost its counters to a new zone.
 
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::{OwnLimit, Plan};
@@ -11,12 +18,13 @@ use crate::{Check, Cost, Rules, Store};
 pub trait Catalog {
     /// The name of a rule's counters on the wire.
     fn counter_name(&self, rule: RuleIdx) -> Option<u64>;
-    /// The same, if the owners of its keys are asked.
+    /// As [`Catalog::counter_name`], if the rule is exact, so that the owners of its keys are
+    /// asked.
     fn exact_name(&self, rule: RuleIdx) -> Option<u64>;
     /// A check of the rule that has the part's counters, which is probably `likely`. `None` if a
     /// reload has removed it.
     fn check_of(&self, part: &Part, likely: RuleIdx) -> Option<Check>;
-    /// The plan of a check whose rule is a token bucket with tiers.
+    /// The *plan* of a check whose rule is a token bucket with tiers: which tier or rate it has.
     fn plan_of(&self, _check: &Check) -> Option<Plan> {
         None
     }
@@ -28,9 +36,9 @@ pub trait Catalog {
     fn charges(&self, rule: RuleIdx, status: &[u8]) -> bool;
     /// A rule's queue.
     fn queue(&self, rule: RuleIdx) -> Option<Queue>;
-    /// Whether any rule has one.
+    /// Whether any rule has a queue.
     fn any_queues(&self) -> bool;
-    /// See [`queue::rank`].
+    /// The rule's place in the order in which a request passes several queues. See [`queue::rank`].
     fn queue_rank(&self, rule: RuleIdx) -> u64;
     /// Whether a rule is a token bucket.
     fn is_bucket(&self, _rule: RuleIdx) -> bool {
@@ -123,7 +131,7 @@ impl<R: Rules> Catalog for R {
 pub enum Present {
     /// It no longer enforces the rule.
     Gone,
-    /// It does.
+    /// It still enforces the rule.
     Enforced {
         /// The request's limit, if that has changed.
         limit: Option<OwnLimit>,
@@ -151,7 +159,7 @@ pub trait Host: Store {
     /// Learns that a request has waited in a check's queue.
     fn note_wait(&self, _check: &Check, _tenant: Tenant, _waited_ns: u64) {}
 
-    /// Who the request takes turns as in a check's queue.
+    /// The request's tenant in a check's queue. A queue serves its tenants in turn.
     fn tenant(&self, _check: &Check) -> Tenant {
         Tenant::NONE
     }

@@ -1,4 +1,25 @@
 //! The steps after a request was admitted: its status, its cost, and its move to another member.
+//!
+//! An admitted request keeps a [`Pending`] for each check that its end completes.
+//! [`Lifecycle::respond`] charges the rules that count responses by their status, and
+//! [`Lifecycle::finish`] settles the reservations. Both are *late charges*: they count even past
+//! the limit, and never deny.
+//!
+//! # Reservations
+//!
+//! A reservation is a slot whose weight is the request's estimate. It fits if the hits used, the
+//! weight held and the estimate (at least 1) are within the limit. Under a limit of 10,000 with
+//! 5,000 used and 2,000 held, an estimate of 3,000 fits and one of 3,001 does not.
+//!
+//! Settling charges the cost to the rule's counter, whatever its size, and only then releases the
+//! slot, so other requests always see one of the two. Without a cost it charges the estimate. If
+//! the rule has `charge.status`, another status is charged nothing, except a hang-up (499 or 0).
+//!
+//! A token bucket with tiers charges at the present rate of the request's *plan*. That is the
+//! rule's own rate, else the first tier that had the request's rate, else that rate itself. If a
+//! reload has removed the tier, a hit takes the same part of the burst as before. A lease keeps its
+//! plans when it moves or is saved.
+// defines: slt-8
 
 use std::cell::Cell;
 use std::io::Write as _;
@@ -25,10 +46,13 @@ pub struct Charging<'c> {
     pub record: &'c mut dyn FnMut(Finding<'_>),
 }
 
-/// A counter on which one call has several reservations. The first pays for all.
+/// A counter on which one call has several reservations, as when two descriptors have the same key.
+/// If the report gives their total cost, the first pays for all.
 struct SharedKey {
     key: Key,
+    /// The number of reservations.
     items: usize,
+    /// The sum of their estimates.
     estimate: u64,
     is_paid: Cell<bool>,
 }
@@ -79,7 +103,8 @@ impl Lifecycle {
         self.abandon(host.slots());
     }
 
-    /// Responds if the report has a status, and finishes.
+    /// Ends the request by a caller's report: responds if the report has a status, and finishes
+    /// with its costs.
     pub fn settle(&mut self, host: &impl Host, report: &Report, charging: &mut Charging<'_>) {
         if let Some(status) = report.status {
             self.respond_with(host, status, |_| None, charging);
@@ -106,6 +131,7 @@ impl Lifecycle {
         self.finish(host, cost, report.is_unserved, charging);
     }
 
+    /// The counters that have more than one pending check.
     fn shared_keys(&self) -> Vec<SharedKey> {
         let mut all = Vec::<SharedKey>::new();
         for key in self.pending.iter().map(|pending| pending.part.key) {
@@ -136,6 +162,7 @@ impl Lifecycle {
         cost: impl Fn(&Check) -> Option<u64>,
         charging: &mut Charging<'_>,
     ) {
+        // The status is formatted on the stack, to avoid an allocation.
         let mut digits = [0; 5];
         let mut rest = &mut digits[..];
         let length = write!(rest, "{status}").map_or(0, |()| 5 - rest.len());
@@ -169,6 +196,7 @@ impl Lifecycle {
         let endings = self
             .claims
             .endings_by(|claim| self.ending_of(claim, holds, &batch, now_ns));
+        // The adapter takes over the charges whose counters a reload has replaced.
         batch.checks.retain(|check| {
             let mut part = self.pending[check.descriptor].part;
             part.hits = check.hits;
@@ -251,6 +279,7 @@ impl Lifecycle {
             let Some(check) = check.filter(Check::holds) else {
                 continue;
             };
+            // The request is already running, so it gets its slot even beyond the limit.
             let want = Want {
                 is_enforced: false,
                 ..check.want(host, check.limit_in_units().into())

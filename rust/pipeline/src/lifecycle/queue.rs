@@ -1,8 +1,13 @@
-//! Finds the checks that have a queue, takes their slots, and counts their waits. See
-//! `docs/spec/queues.md`.
+//! Finds the checks that have a queue, takes their slots, and counts their waits.
 //!
-//! A decision that found such a key full would have to deny. So these slots are taken before it,
-//! and their checks are *seated*: the decision leaves them alone.
+//! A rule with a queue lets a request wait instead of denying it. The request waits either for a
+//! concurrency slot, which this module handles, or for the quota of a rate (`quota`). `waiting`
+//! puts the steps in order.
+//!
+//! A decision that found a key's slots full would have to deny. So the slots of rules with a queue
+//! are taken before the decision, and their checks are marked as *seated*, which makes the decision
+//! leave them alone. A request that cannot be seated makes a *claim*, and waits until the member
+//! that owns the key gives it its turn.
 
 use gabion_admit::exact::{Claim, Hold, Ruling};
 use gabion_admit::queue::{Exit, Place, complement, mark_id};
@@ -56,7 +61,8 @@ pub struct Queued {
     pub waited_ns: u64,
 }
 
-/// The running totals of one rule's queue at this member.
+/// The running totals of one rule's queue at this member. They are kept among the named totals of
+/// [`DeniedKeys`], which all workers share.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QueueTotals {
     /// In the order of [`Outcome::ALL`].
@@ -118,6 +124,7 @@ pub(super) fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
     }
 }
 
+/// Whether a check's denial would be acted on. Only then does its request really wait.
 pub(super) fn is_enforced(check: &Check) -> bool {
     check.mode == Mode::Enforce && !check.is_trial
 }
@@ -129,7 +136,8 @@ pub(super) fn has_any(batch: &Batch, host: &impl Host) -> bool {
     host.catalog().any_queues() && checks.any(|check| host.queue(check).is_some())
 }
 
-/// Gives the checks that have a queue the limits of any newer configuration. spec: que-8
+/// Gives the checks that have a queue the limits of any newer configuration, in an nginx worker
+/// that a reload has replaced. spec: que-8
 pub(super) fn follow_present(batch: &mut Batch, host: &impl Host) {
     for check in &mut batch.checks {
         if !is_enforced(check) || host.queue(check).is_none() {
@@ -169,7 +177,8 @@ pub(super) fn place_of(check: &Check, host: &impl Host) -> Option<Place> {
     })
 }
 
-/// A rule that counts alone is judged by its own member.
+/// The claim for a check's slot. A rule that is not replicated has no owner, so its own member
+/// judges the claim, under the complement of the key to keep it apart from the slots of peers.
 pub(super) fn claim_of(check: &Check, host: &impl Host) -> Claim {
     let (key, hold) = if host.is_shared(check) {
         (check.key, Hold::Slot)
@@ -214,7 +223,8 @@ pub(super) enum Rivals {
     Own,
 }
 
-/// Takes the slots of all seated checks, or of none.
+/// Takes the slots of all seated checks, or of none. Returns whether the request can go on to its
+/// decision.
 pub(super) fn seat(batch: &mut Batch, host: &impl Host, rivals: Rivals) -> bool {
     let Some(table) = host.slots() else {
         return true;
@@ -250,10 +260,13 @@ fn room_for(check: &Check, table: &dyn Slots, host: &impl Host, rivals: Rivals) 
     if rivals == Rivals::Own {
         return Some(check.full_limit);
     }
+    // Only the owner may give out the slots of an exact rule.
     if check.is_exact {
         return None;
     }
     let (_, key) = claim_of(check, host).counter;
+    // A member with waiters for the key publishes a mark, so that new requests do not overtake
+    // them. spec: que-3
     let has_waiters = table.read(mark_id(key)).remote > 0;
     if has_waiters {
         return None;
@@ -275,6 +288,7 @@ pub(super) fn count_exits(
             Some(Exit::TimedOut) => Outcome::TimedOut,
             Some(Exit::Full) => Outcome::Full,
             Some(Exit::Served) => Outcome::Served,
+            // It did not wait this time, but it has before.
             Some(Exit::AtOnce) if waited.has_restarted => Outcome::Served,
             Some(Exit::AtOnce) | None => continue,
         };

@@ -1,7 +1,13 @@
-//! The checks of windows and token buckets that wait in a queue. spec: que-10
+//! The checks of windows and token buckets that wait in a queue for quota.
 //!
-//! They are exact, so they have claims like any other. Those wait at the owner instead of being
-//! denied there.
+//! A rate with a queue is exact: one member, the key's *owner*, grants its quota. So such a check
+//! makes a *claim* on the owner like any other exact check. The difference is that the owner keeps
+//! a claim that does not fit, and grants it once enough quota has accrued.
+//!
+//! The functions here use this member's own counts, in two places. Before the wait, [`too_late`]
+//! finds a request that could not be served within its timeout, which is denied at once. After the
+//! wait, [`is_lacking`] finds one whose grant the local counter does not bear out, which waits
+//! again. spec: que-10
 
 use gabion_admit::exact::Claim;
 use gabion_admit::queue::Place;
@@ -29,7 +35,8 @@ pub(super) fn place(claim: &Claim, batch: &Batch, host: &impl Host) -> Option<Pl
     place_of(check, host)
 }
 
-/// The least time until a denied check fits. Requests in flight may end at any moment.
+/// The least time until a denied check fits. It is 0 if only reservations fill the limit, since
+/// their requests may end at any moment.
 pub(super) fn least_wait_ns(found: Finding<'_>) -> u64 {
     match found.charge.verdict.retry_after_ns {
         HELD_WAIT_NS if found.check.reserves() => 0,
@@ -45,11 +52,13 @@ fn lacking(batch: &Batch) -> impl Iterator<Item = Finding<'_>> {
     denials.filter(|found| batch.awaits_quota(*found))
 }
 
-/// Whether a request that has had its turns lacks quota all the same.
+/// Whether a request that has had its turns lacks quota all the same. That happens if this member's
+/// clock is behind the owner's, so that its window is still used up.
 pub(super) fn is_lacking(batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
     if !batch.checks.iter().any(|check| check.is_queued) {
         return false;
     }
+    // Without the rulings, the preview shows the local counts alone.
     batch.apply(&|check: &Check| host.exact_name(check), &[]);
     batch.preview_with(host, Sight::Own, now_ns);
     lacking(batch).next().is_some()
@@ -78,6 +87,8 @@ pub(super) fn trust_grants(batch: &mut Batch, host: &impl Host) {
     for check in &mut batch.checks {
         let is_charged_now = check.counted == Counted::Now && !check.holds();
         if check.is_queued && is_charged_now && host.has_moved(check) {
+            // A reload has replaced this worker's counters, so they must not overrule the owner's
+            // grant. A late check is charged, but never denied.
             check.counted = Counted::Late;
         }
     }

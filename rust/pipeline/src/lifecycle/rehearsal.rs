@@ -1,5 +1,16 @@
-//! Lets the requests of a dry run pass that would have waited instead of being denied.
-//! spec: que-7
+//! Simulates a queue for a rule in a dry run.
+//!
+//! A dry run never makes a request wait, but it should report what enforcing the rule would do. A
+//! request over the limit either *would wait*, and is then counted as allowed, or would be denied.
+//!
+//! - Under a concurrency rule, a request that finds no free slot takes one anyway, so the slots
+//!   beyond the limit stand for the waiters. It would wait if the requests beyond the limit, or
+//!   else all those of its member, fit the queue. With a limit of 10 and a queue of 5 at one
+//!   member, the 11th to 15th request would wait, and the 16th would be denied.
+//! - Under a rate, a request would wait if its hits accrue within the queue's timeout, and the hits
+//!   beyond the limit fit the queue. A token bucket keeps those hits as debt, and counts none that
+//!   would be denied.
+// defines: que-7
 
 use gabion_admit::exact::Ruling;
 use gabion_rule::Holds;
@@ -46,6 +57,7 @@ fn take_slot(batch: &mut Batch, position: usize, queue: Queue, host: &impl Host)
     let check = &mut batch.checks[position];
     let in_use = table.read(check.slot_id(host));
     let excess = (in_use.own + in_use.remote + 1).saturating_sub(check.full_limit);
+    // Each member has a queue of its own, which holds only its own requests.
     let ahead = excess.min(in_use.own + 1);
     if !(1..=queue.size.into()).contains(&ahead) {
         return false;
@@ -62,7 +74,8 @@ fn take_slot(batch: &mut Batch, position: usize, queue: Queue, host: &impl Host)
     true
 }
 
-/// Grants a check that would wait for quota, and returns whether it would.
+/// Grants a check that would wait for quota, and returns whether it would. The grant is a ruling,
+/// as a key's owner would give it.
 fn take_quota(
     batch: &mut Batch,
     position: usize,
@@ -85,6 +98,7 @@ fn take_quota(
         && batch.awaits_quota(found)
         && quota::least_wait_ns(found) <= queue.timeout_ns
         && excess.div_ceil(hits) <= queue.size.into();
+    // A dry run counts past the limit, but a request that the queue turned away adds no debt.
     let is_empty = found.said() == Said::WouldDeny && reading.remaining == 0;
     let is_empty_bucket = is_empty && host.catalog().is_bucket(found.check.rule);
     let check = &mut batch.checks[position];

@@ -1,4 +1,7 @@
-//! The compact form of a request with one slot or reservation, for whoever keeps many for long.
+//! A compact form of the [`Lifecycle`] of a request with one slot or reservation.
+//!
+//! A member can keep a million leases until their callers report, and most hold just one thing.
+//! [`Single::of`] packs such a life cycle, and `From` restores it when the request ends.
 
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::Plan;
@@ -7,7 +10,8 @@ use gabion_table::in_flight::Slot;
 
 use super::{End, Lifecycle, Pending};
 
-/// A [`Lifecycle`] that only waits for the report on one check. It takes a third of the memory.
+/// A [`Lifecycle`] that only waits for the report on one check. It takes a third of the memory. The
+/// fields are those of its `Pending` and [`Part`], flattened to avoid padding.
 #[derive(Clone, Copy, Debug)]
 pub struct Single {
     name: u64,

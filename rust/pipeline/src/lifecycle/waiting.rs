@@ -1,4 +1,18 @@
-//! The beginning of a request under a rule with a queue. See `docs/spec/queues.md`.
+//! Takes a request through the queues of its rules, up to its decision.
+//!
+//! One member, a key's *owner*, serves the key's queue, whatever the rule's pace.
+//! [`Lifecycle::begin`] comes here when the request arrives, and again after each wait:
+//!
+//! 1. [`Lifecycle::enter`] denies a request that no wait could help. It takes the request's slots
+//!    at once (*seats* it) if no rule is exact, the slots of all members leave room, and nobody
+//!    else waits. Otherwise it returns the *claims* with which the request joins the queues.
+//! 2. The owner's grant is the request's *turn*. [`Lifecycle::take_turns`] then takes the slots,
+//!    and the request is decided.
+//! 3. If another request of this member has taken the slot or the quota meanwhile, the request
+//!    enters again, and keeps its first arrival time. So does a request that a reload or an
+//!    operator's command has *recalled*.
+//!
+//! A claim *lapses* if its owner does not answer, and local counts then decide. spec: que-1
 
 use gabion_admit::Outcome;
 use gabion_admit::exact::{Claim, Hold, Ruling};
@@ -41,6 +55,8 @@ impl Lifecycle {
         // An exempt key takes no slot.
         batch.follow_manual(host, now_ns);
         queue::follow_present(batch, host);
+        // A request that has waited enters again only if its turns were of no use. A new one enters
+        // unless there is no driver, or it has waited for an owner outside any queue.
         let must_enter = match &self.wait {
             Some(_) => !self.take_turns(batch, host, now_ns),
             None => terms.can_ask && !self.is_resumed(),
@@ -53,6 +69,7 @@ impl Lifecycle {
         } else if self.wait.is_none() {
             self.claims.apply(batch, host, now_ns);
         }
+        // Dry runs never wait, but report whether they would have.
         self.queued = self.queued.or(rehearse(batch, host, now_ns));
         None
     }
@@ -62,7 +79,7 @@ impl Lifecycle {
         wait.map_or(0, |wait| now_ns.saturating_sub(wait.arrived_ns))
     }
 
-    /// Seats or refuses the request, or returns the claims that it must wait for. spec: que-1
+    /// Seats or refuses the request, or returns the claims that it must wait for.
     fn enter(
         &mut self,
         batch: &mut Batch,
@@ -139,11 +156,9 @@ impl Lifecycle {
             has_restarted: wait.asked_ns != wait.arrived_ns,
         };
         let has_lapsed = now_ns.saturating_sub(wait.asked_ns) >= LAPSE_MIN_NS;
-        if self
-            .claims
-            .rulings()
-            .all(|ruling| ruling == Ruling::Unasked)
-        {
+        let is_unasked = |ruling| ruling == Ruling::Unasked;
+        if self.claims.rulings().all(is_unasked) {
+            // The request has been recalled.
             return false;
         }
         queue::select(batch, host);
@@ -154,6 +169,7 @@ impl Lifecycle {
         let is_denied = self.claims.is_denied();
         let has_time = waited.for_ns < self.claims.longest_wait_ns();
         if is_granted && !is_denied {
+            // A change during the wait has given the request other slots or limits.
             if has_time && !self.covers(batch, host) {
                 return false;
             }
@@ -167,6 +183,7 @@ impl Lifecycle {
                 }
                 return false;
             }
+            // There is no point in waiting again, so the decision judges the slots itself.
             for check in &mut batch.checks {
                 check.is_seated = false;
             }
@@ -213,7 +230,8 @@ impl Lifecycle {
     }
 }
 
-/// All claims of a previewed batch that must wait, sorted. `exact` has those of its exact checks.
+/// All claims of a previewed batch that must wait, sorted, each with its place if it has a queue.
+/// `exact` has the claims of its exact checks.
 fn placed_claims(
     batch: &Batch,
     exact: Vec<Claim>,
@@ -236,7 +254,8 @@ fn placed_claims(
     claims
 }
 
-/// The wire name under which a check has claims.
+/// The wire name under which a check has claims: that of an exact rule, or after a wait that of any
+/// rule whose counters a reload has moved.
 pub(super) fn name_of(check: &Check, host: &impl Host, has_waited: bool) -> Option<u64> {
     match host.exact_name(check) {
         None if has_waited && is_judged_by_driver(check, host) => {
@@ -252,7 +271,8 @@ fn is_judged_by_driver(check: &Check, host: &impl Host) -> bool {
     is_charged_now && check.is_enforced() && host.has_moved(check)
 }
 
-/// The claims with which a waiter's other rules are decided by their present counts. spec: que-8
+/// The claims for a waiter's other rules, in an nginx worker whose counters a reload has replaced.
+/// Only the driver has their present counts, so it judges them. spec: que-8
 fn claims_of_moved<'b>(
     batch: &'b Batch,
     host: &'b impl Host,
@@ -274,7 +294,8 @@ fn claims_of_moved<'b>(
     })
 }
 
-/// Peers' slots can fill another rule during the wait, so they are looked at afterwards.
+/// The claims for the slots and reservations that have no queue and no claim yet. Peers can fill
+/// those during the wait, so their slots are confirmed afterwards.
 fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host, now_ns: u64) -> Vec<Claim> {
     let mut all = Vec::<Claim>::new();
     for found in batch.findings() {

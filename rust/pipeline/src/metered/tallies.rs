@@ -1,5 +1,15 @@
-//! Chooses the row of a key whose own limit does not suit its window's unit, and refunds hits from
-//! all its rows. spec: bud-3, bud-4
+//! Counts a key whose own limit does not suit its window's unit.
+//!
+//! A count has 32 bits, so a window with a large limit counts in *units* of many hits. All keys of
+//! a rule share that unit, but `limit_from`, `unlimited` or an exemption can give one key a far
+//! smaller or larger limit. A key can therefore have three rows, each of which is a [`Tally`]:
+//!
+//! - The *ordinary* row counts the rule's units.
+//! - The *fine* row counts single hits, under a limit of fewer than 100 units.
+//! - The *coarse* row counts 100,000 units at a time, once the ordinary row is nearly full.
+//!
+//! A key's limit can change, so its usage is always the sum of its rows. This module chooses the
+//! row to charge, adds up the others, and spreads a refund over all three. spec: bud-3, bud-4
 
 use gabion_rule::own_limits::rows::{self, Rows as _, Tally, WHOLE_MAX};
 use gabion_table::limits::OPEN_LIMIT;
@@ -50,6 +60,7 @@ impl Check {
         let is_window = table
             .plan(self.index)
             .is_some_and(|plan| plan.as_window().is_some());
+        // A fine or coarse row sets the same mark as a refund, so other rules read only one row.
         let has_further_rows = table.has_refunds(self.index) && is_window;
         if tally == Tally::Ordinary && !has_further_rows {
             return 0;
@@ -58,13 +69,15 @@ impl Check {
         let unit = self.meter.unit;
         let others = Tally::ALL.into_iter().filter(|other| *other != tally);
         let mut hits: u64 = others.map(|other| other.hits(&rows, self.key, unit)).sum();
+        // The ordinary row is full, so further remainders are counted under another key.
         if tally == Tally::Ordinary && rows.count(self.key) >= rows::REMAINDERS_MAX {
             hits += rows.count(rows::loose_key(self.key)) * u64::from(unit);
         }
         hits
     }
 
-    /// Gives back `hits`, which its key has used, under `limit`. Returns whether all were.
+    /// Refunds `hits`, which its key has used, from the fine, the coarse and then the ordinary row.
+    /// `limit` is the key's, in hits. Returns whether all were refunded.
     pub(super) fn give_back(
         &self,
         table: &Table<impl Mem>,
@@ -79,7 +92,8 @@ impl Check {
             hits -= u64::from(self.refund_units(table, Tally::Fine, hits, 0, now_ns));
             let coarse = u64::from(Tally::Coarse.unit(unit));
             let ordinary = Tally::Ordinary.hits(&table.rows_at(index, now_ns), key, unit);
-            // A whole unit is refunded for a remainder that the ordinary row lacks.
+            // If the ordinary row lacks the remainder, a whole coarse unit is refunded, and the
+            // excess is charged again.
             let units = (hits / coarse).max(hits.saturating_sub(ordinary).div_ceil(coarse));
             let units = self.refund_units(table, Tally::Coarse, units, 0, now_ns);
             let refunded = u64::from(units) * coarse;
@@ -99,6 +113,7 @@ impl Check {
         refunded >= narrow(units) && lost.is_none()
     }
 
+    /// Refunds units from one row, and returns how many were accepted.
     fn refund_units(
         &self,
         table: &Table<impl Mem>,

@@ -1,14 +1,28 @@
-//! Keeps the hits that a key owes when its plan changes. spec: bkt-15 to bkt-17
+//! Keeps the hits that a key owes when its plan changes.
 //!
-//! Each plan that a key has had lately has a bucket of its own, which is charged with all the key's
-//! hits. A request is decided by that of its plan. So no debt is ever converted in place, and a key
-//! that alternates between plans gets no more than the largest allows.
+//! Under a token bucket with tiers, a key's *plan* is its rate. The bucket counts *parts* of its
+//! burst, and the plan's *scale* is the parts that one hit takes, so a larger plan has a smaller
+//! scale. A debt in parts thus means nothing under another plan.
 //!
-//! Take a key that has spent 10 of 10, and buys 1,000. The new bucket begins with a debt of 10. The
-//! old one stays empty while the key is busy, and is forgotten once its marker has drained.
+//! Each plan that a key has had lately therefore has a row of its own. A request is decided by its
+//! plan's row, and by what is reserved under any plan. Its hits are also charged to the rows of the
+//! key's other plans, up to their bursts, and a refund applies to all. So no debt is ever converted
+//! in place. A key that alternates between plans gets no more than the largest allows, and one that
+//! returns to a plan owes what it would have owed there. Beyond 8 plans at once, a further one
+//! shares the row of the nearest.
+//!
+//! A plan lasts while its *marker* has debt. That is one more row of the bucket, which requests
+//! keep above the debts that they leave, and which drains and replicates like any other.
+//! spec: bkt-15
+//!
+//! The first request under a new plan *seeds* its row with the hits that the key owes. Take a key
+//! that has spent 10 of 10, and buys 1,000. The new bucket begins with a debt of 10. The old one
+//! stays empty while the key is busy, and is forgotten once its marker has drained.
 //!
 //! Markers all drain alike, so their order can tell which plan a key has left for which. A request
 //! keeps its marker level with those of larger plans, and ahead of those of smaller ones.
+//! spec: bkt-16
+// defines: bkt-17
 
 use gabion_rule::own_limits::buckets::KeyPlan;
 use gabion_rule::{Holds, Key, RuleIdx};
@@ -33,7 +47,9 @@ pub struct Plans<'t, M: Mem> {
     rule: RuleIdx,
     key: Key,
     now_ns: u64,
+    /// The request's plan.
     own: KeyPlan,
+    /// See [`Plans::row`].
     row: Key,
     /// The parts that the own plan's marker owes; 0 without one.
     marked: u64,
@@ -41,9 +57,9 @@ pub struct Plans<'t, M: Mem> {
     larger_marked: u64,
     /// The same for smaller plans.
     smaller_marked: u64,
-    /// Those with other rows.
+    /// The key's plans that have other rows.
     others: SmallVec<[KeyPlan; 2 * PLANS_MAX]>,
-    /// Set if the row is another plan's.
+    /// Set if the key has too many plans, so that this one shares another's row.
     is_guest: bool,
 }
 
@@ -167,6 +183,7 @@ impl<'t, M: Mem> Plans<'t, M> {
         parts.div_ceil(self.own.scale.into())
     }
 
+    /// Whether the key has other plans, and this one has yet to be seeded.
     fn is_new(&self) -> bool {
         self.marked == 0 && !self.is_guest && !self.others.is_empty()
     }
@@ -181,6 +198,7 @@ impl<'t, M: Mem> Plans<'t, M> {
         }
     }
 
+    /// Converts another plan's parts to the own plan's, keeping the number of hits.
     fn converted(&self, parts: u64, from: KeyPlan) -> u64 {
         parts.saturating_mul(self.own.scale.into()) / u64::from(from.scale)
     }
@@ -234,7 +252,8 @@ impl<'t, M: Mem> Plans<'t, M> {
         }
     }
 
-    /// Follows a decision that has charged `hits` and left the row with `owed` parts.
+    /// Follows a decision that has charged `hits` and left the row with `owed` parts. It applies
+    /// the charge or the refund to the key's other plans, and keeps the own plan's marker up.
     pub(super) fn conclude(&self, check: &Check, hits: u64, mut owed: u64) {
         for other in &self.others {
             let row = other.row(self.key);
@@ -253,6 +272,8 @@ impl<'t, M: Mem> Plans<'t, M> {
         }
     }
 
+    /// Raises the own plan's marker so that it outlasts a debt of `owed` parts, and shows this plan
+    /// to be the key's latest.
     fn keep(&self, owed: u64) {
         let marker = self.own.marker(self.key);
         let table = self.table;

@@ -1,8 +1,17 @@
-//! Keeps a token bucket's debt over a change to wider slots, as to a lower rate. spec: bkt-14
+//! Keeps a token bucket's debt over a change to wider slots, as after a reload to a lower rate.
 //!
-//! The narrow slots that caused the debt expire long before it is paid. One checkpoint replaces
-//! them, but later hits add to a checkpoint only once its slot has ended. Until then each member
-//! remembers the debt, and adds the hits of the wide slot itself.
+//! A bucket's history is kept in 16 *slots* of time, whose width follows the time that the bucket
+//! takes to refill. After a change to a lower rate, the narrow slots that caused a debt expire long
+//! before it is paid. A *checkpoint* (a recorded lower bound on the debt) can replace them, but
+//! later hits add to a checkpoint only once its slot has ended, and the new slot is wide.
+//!
+//! So each member remembers such a debt as a [`Carry`], and adds the hits of the current wide slot
+//! to it. A second after that slot has ended, when those hits have replicated, it writes the sum as
+//! a checkpoint. A debt that no narrow slot has caused is left to the history.
+//!
+//! Debts are in *ticks* of the bucket's clock, and a `tat` is the number of ticks from now until
+//! the bucket is full again.
+// defines: bkt-14
 
 use std::collections::BTreeMap;
 
@@ -12,6 +21,7 @@ use gabion_rule::{Key, RuleIdx};
 
 use crate::replay::{Entry, Replay, is_of, sum_hits};
 
+/// How often debts that were never settled are dropped.
 const EXPIRE_EVERY_NS: u64 = 10_000_000_000;
 
 /// One key's debt from narrow slots.
@@ -34,6 +44,7 @@ pub(super) struct Missing {
     pub(super) wake_ns: Option<u64>,
 }
 
+/// The carried debts of at most `max` keys.
 #[derive(Debug, Default)]
 pub(super) struct Carried {
     all: BTreeMap<(RuleIdx, Key), Carry>,
@@ -46,13 +57,15 @@ fn settled_ns(slot: Slot) -> u64 {
     slot.after_ns(1) + 1_000_000_000
 }
 
-/// The ticks that this member's series has charged in some slots, by a history net of refunds.
+/// The ticks of the hits under this member's rate, in the slots whose start `is_in` accepts. The
+/// history is net of refunds.
 fn charged(replay: &Replay<'_>, history: &[Entry], is_in: impl Fn(u64) -> bool) -> i64 {
     let ours = history.iter().filter(|entry| is_of(replay.series, entry));
     sum_hits(ours.filter(|(slot, _)| is_in(slot.start_ns))) << replay.plan.tick_shift()
 }
 
 impl Carry {
+    /// The carried debt as of now, plus the hits of the slots whose start `is_in` accepts.
     fn tat(&self, replay: &Replay<'_>, history: &[Entry], is_in: impl Fn(u64) -> bool) -> i64 {
         let now = replay.plan.ticks(replay.now_ns).cast_signed();
         self.full_at.wrapping_sub(now) + charged(replay, history, is_in)
@@ -95,6 +108,7 @@ impl Carried {
     ) -> Missing {
         let mut missing = Missing::default();
         let known = self.all.get(&counter).copied();
+        // The wide slot is complete, so a checkpoint takes over.
         if let Some(carry) = known.filter(|carry| replay.now_ns >= settled_ns(carry.slot)) {
             self.all.remove(&counter);
             let tat = carry.tat(replay, history, |start_ns| start_ns == carry.slot.start_ns);

@@ -1,5 +1,18 @@
-//! Replays one key's history into its row, and writes the checkpoints that the history needs.
-//! spec: bkt-4 to bkt-6
+//! Replays one token bucket key's history into its row, and writes the checkpoints that the history
+//! needs.
+//!
+//! The history is all members' hits, grouped in *slots* of time, of which 16 are kept. A
+//! *checkpoint* is a further record, a lower bound on the debt after all hits up to the end of its
+//! slot. Checkpoints merge by maximum, so several members can write the same one. One is written
+//!
+//! - when a row owes more than its history shows ([`Buckets::replay_key`]), which keys with refunds
+//!   work out differently ([`Buckets::add_to_refunded_debt`]),
+//! - before the slots that a debt depends on expire ([`Buckets::keep_debt`]),
+//! - when a lower rate has made the slots wider ([`Buckets::carry_debt`]), and
+//! - when a key begins a new plan with the debt of its old one ([`Buckets::absorb_seed`]).
+//!
+//! Debts are in *ticks* of the bucket's clock, and a `tat` is the number of ticks from now until
+//! the bucket is full again.
 
 use gabion_node::{Node, Record, Slot};
 use gabion_rule::own_limits::buckets::{SEED_HITS, seeded_by};
@@ -23,13 +36,25 @@ pub(super) struct Debt {
     /// The greater of `replayed` and what is carried over a change of rate.
     pub(super) ticks: u64,
     replayed: Replayed,
-    /// What applies to `replayed`.
+    /// The rates at which `replayed` has refilled.
     refill: Refill,
-    /// What `replayed` would be under an outdated timeline.
+    /// What `replayed` was before a change of rate became known late, if one did.
     outdated_ticks: Option<u64>,
 }
 
 impl Buckets {
+    /// Raises a key's row to the debt that its history gives. `own_row` means that the row's hits
+    /// were just announced and its debt is current. With `may_lower`, refunds can lower the row.
+    ///
+    /// A row can owe more than its history shows. That happens after a reload, and when the bucket
+    /// refilled between the hits of one slot, since a replay dates them all at the first. If the
+    /// difference is over 1% of the burst and an eighth of a hit, the row's debt is published as a
+    /// checkpoint of the current slot. Hits that other members admit at the same moment can then be
+    /// missed, up to what refills in one slot.
+    ///
+    /// A debt that outlasts 11 slots also gets a coarse checkpoint in the bucket's long slots, if
+    /// it has any, so that it survives a partition or a full restart (spec: bkt-11).
+    // defines: bkt-6
     pub(super) fn replay_key<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -75,12 +100,12 @@ impl Buckets {
             self.raised.insert(key);
         }
         self.carry_debt(m, rule, key, &replay, debt, replayed.anchor);
-        // spec: bkt-6
+        // The row owes more than its history shows.
         if let Some(level) = level.filter(|level| own_row && level.debt_ticks > debt + tolerance) {
             let slot = series.at(level.through_ns);
             let tat = level.debt_ticks as i64;
-            m.node
-                .record(rule, key, slot, replay.checkpoint(slot, tat), m.now);
+            let checkpoint = replay.checkpoint(slot, tat);
+            m.node.record(rule, key, slot, checkpoint, m.now);
             if replayed.debt_ticks() == 0 {
                 replayed = Replayed {
                     tat,
@@ -173,6 +198,7 @@ impl Buckets {
         debt: u64,
         anchor: Option<Slot>,
     ) {
+        // The history may be incomplete, so a key with narrow slots is replayed again later.
         if self.catch_up.holds_keys(m.node) {
             let mut widths = self.history.iter().map(|(slot, _)| slot.width_ns);
             if widths.any(|width_ns| width_ns < replay.series.width_ns) {
@@ -193,7 +219,10 @@ impl Buckets {
         }
     }
 
-    /// Writes a checkpoint before the slots that a debt depends on expire. spec: bkt-5
+    /// Writes a checkpoint before the slots that a debt depends on expire, or sets a timer for
+    /// that. The *anchor* is the oldest such slot. Once it is 11 slots old, the debt as of 5 slots
+    /// ago becomes the checkpoint and the new anchor. Newer hits may not have replicated yet, and
+    /// they add to it. spec: bkt-5
     fn keep_debt<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -205,11 +234,13 @@ impl Buckets {
         let Some(mut anchor) = replayed.anchor else {
             return;
         };
+        // `carry_debt` keeps the debts of narrower slots.
         let is_carried = anchor.width_ns < replay.series.width_ns;
         if is_carried || !outlives(replay, replayed, anchor) {
             return;
         }
         if replay.now_ns >= anchor.after_ns(RENEW_SLOTS) {
+            // A starting member waits for the whole history, unless the debt would be lost.
             let is_last_call = replay.now_ns >= anchor.after_ns(OUTLIVE_SLOTS);
             if self.catch_up.holds_keys(m.node) && !is_last_call {
                 return self.wake(anchor.at(replay.now_ns).after_ns(1), rule, key);
@@ -245,8 +276,13 @@ impl Buckets {
         Some(self.debt(m, &bucket, rule, key).ticks)
     }
 
-    /// Writes a checkpoint if `hits`, which were just recorded, have not added to the debt that the
-    /// history gave `before`. It never exceeds the row's debt.
+    /// Writes a checkpoint for a key with refunds, if `hits`, which were just recorded, have not
+    /// added to the debt that the history gave `before`.
+    ///
+    /// Hits add to a checkpoint only once its slot has ended, so until then each hit needs a new
+    /// one. Other keys take that from their row. But the row of a refunded key may have yet to be
+    /// lowered by a peer's refund. Its checkpoint is therefore `before` plus the new hits, and at
+    /// most the row's debt. The tolerance of 1% does not apply.
     pub(super) fn add_to_refunded_debt<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -275,7 +311,13 @@ impl Buckets {
         }
     }
 
-    /// Records and frees a row if it is a seed, and returns whether it was one.
+    /// Records and frees a row if it is a *seed*, and returns whether it was one.
+    ///
+    /// When a key changes its plan (tier), the new plan's row begins with the hits that the key
+    /// owes. The request that does this leaves the same debt in a seed, a row under a derived key.
+    /// That debt becomes a checkpoint of the slot before the change. Checkpoints merge by maximum
+    /// and precede the next slot's hits, so the debt counts once however many members bring it
+    /// over, and all later hits add to it. spec: bkt-16
     pub(super) fn absorb_seed<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,

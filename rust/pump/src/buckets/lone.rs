@@ -1,5 +1,14 @@
-//! Spares the replay for a row whose own latest hits explain its debt. That is the usual row of a
-//! client within its rate, and a replay would look its key up in every slot. spec: bkt-18
+//! Skips the replay of a token bucket whose own latest hits explain its debt.
+//!
+//! A *replay* computes a key's debt from all members' hits, and must look the key up in every time
+//! slot of the history. Most rows belong to a client within its rate, whose only debt is from the
+//! hits that it has just made. For such a *lone* row, a replay would change nothing.
+//!
+//! Local hits therefore cause no replay if those of the latest slot explain the row's debt, within
+//! the tolerance for checkpoints, and that debt is below half the burst and four slots' refill.
+//! They do cause one if the row is new, if its rule has refunds, or if a replay has given the row a
+//! debt since the last turn that collected all hits.
+// defines: bkt-18
 
 use gabion_rule::Key;
 use gabion_table::DirtyRow;
@@ -7,16 +16,19 @@ use gabion_table::DirtyRow;
 use super::{Buckets, Member};
 use crate::counters::Counters;
 
+/// The size of [`Raised`], which has 8,192 bits.
 const FILTER_WORDS: usize = 128;
 
-/// A filter of the keys whose rows were given a replayed debt. That may hide a local hit
-/// that was not announced yet, and only another replay adds the two.
+/// A Bloom filter, with one hash, of the keys whose rows a replay has given a debt. A row takes the
+/// greater of its own debt and the replayed one, which may hide a local hit that was not announced
+/// yet. Only another replay adds the two. A false positive just costs a replay.
 #[derive(Debug)]
 pub(super) struct Raised([u64; FILTER_WORDS]);
 
 impl Raised {
     pub(super) const NONE: Raised = Raised([0; FILTER_WORDS]);
 
+    /// A key's word, and its bit as a mask. Keys are hashes, so any two bytes will do.
     fn position(key: Key) -> (usize, u64) {
         let [word, bit, ..] = key.a.to_le_bytes();
         (usize::from(word) % FILTER_WORDS, 1 << (bit % 64))
@@ -55,6 +67,7 @@ impl Buckets {
         let now_ns = m.now.cluster_ns;
         let (first_ns, hits) = row.slots().max()?;
         let refilled = plan.ticks(now_ns.checked_sub(first_ns)?);
+        // What the hits of the latest slot would owe on their own.
         let own = (u64::from(hits) << plan.tick_shift()).saturating_sub(refilled);
         let debt = m.table.merge_level(rule, key, 0, now_ns)?.debt_ticks;
         let used = debt.div_ceil(1 << plan.tick_shift());
@@ -65,7 +78,8 @@ impl Buckets {
         (is_explained && is_small).then_some(used)
     }
 
-    /// Announces the hits of a row that has this [`Buckets::lone_debt`].
+    /// Announces the hits of a row whose [`Buckets::lone_debt`] is `used`, and has the node judge
+    /// by that debt whether they are urgent.
     pub(crate) fn absorb_lone<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,

@@ -1,7 +1,11 @@
-//! Several tables under one numbering of their rules.
+//! Presents several counter tables to the pump as one.
 //!
-//! They are scrubbed as one sequence of slots, and each gets a fair part of a turn's budget for
-//! dirty rows.
+//! nginx has one table per zone, but one pump and one node serve all of them. [`Joined`] numbers
+//! their rules and their rows consecutively: with tables of 2 and 3 rules, rule 3 is the second
+//! table's rule 1. The scrub visits them as one sequence of slots. Each table gets an equal part of
+//! a turn's budget for dirty rows, and may use what the others leave, so a busy zone cannot starve
+//! a quiet one.
+// defines: pmp-13
 
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
@@ -16,23 +20,25 @@ use gabion_table::{Announced, DirtyRow, Forget, Level, Mem, Publish, Renewal, Ta
 
 use super::Counters;
 
+/// One of the tables.
 struct Part<M: Mem> {
     table: Arc<Table<M>>,
     /// Its position among the tables that were given.
     position: usize,
-    /// Number of its first rule.
+    /// The joint number of its first rule.
     first: RuleIdx,
     rules: RuleIdx,
     rows: u64,
 }
 
 /// Several tables as one. Rules are numbered consecutively: those of the first table, then those of
-/// the second, and so on. spec: pmp-13
+/// the second, and so on.
 pub struct Joined<M: Mem> {
     parts: Vec<Part<M>>,
     fence: Option<AssertUnwindSafe<Box<Fence>>>,
 }
 
+/// Says whether another pump has taken over the table at a position. See [`Joined::fenced`].
 type Fence = dyn Fn(usize) -> bool + Send + Sync;
 
 impl<M: Mem> Joined<M> {
@@ -60,7 +66,14 @@ impl<M: Mem> Joined<M> {
         Joined { parts, fence: None }
     }
 
-    /// Stops reading a table's rows once `is_fenced` holds for its position. spec: pmp-17
+    /// Stops draining and scrubbing a table once `is_fenced` holds for its position.
+    ///
+    /// Two pumps must not read one table. A row that only the other pump has announced would look
+    /// newly claimed, so its hits would also become its base, and count twice. An nginx leader's
+    /// pump is therefore fenced once the leader's lease has been acquired again. It is also fenced
+    /// in a zone that a reload has replaced, whose hits are relayed to the new zone (spec: slt-14).
+    /// Until its driver ends, it still reads single keys, for resets and exact grants.
+    // defines: pmp-17
     #[doc(hidden)]
     #[must_use]
     pub fn fenced(mut self, is_fenced: impl Fn(usize) -> bool + Send + Sync + 'static) -> Self {
@@ -93,6 +106,7 @@ impl<M: Mem> Joined<M> {
         None
     }
 
+    /// The table that holds a rule of the joint numbering, and the rule's index there.
     fn part_of(&self, rule: RuleIdx) -> Option<(&Table<M>, RuleIdx)> {
         let after = self.parts.partition_point(|part| part.first <= rule);
         let part = self.parts.get(after.checked_sub(1)?)?;
@@ -174,6 +188,7 @@ impl<M: Mem> Counters for Joined<M> {
     }
 
     fn denied_keys(&self) -> Option<&Arc<DeniedKeys>> {
+        // All tables of a member share one table of denied keys.
         self.parts.first()?.table.denied_keys()
     }
 

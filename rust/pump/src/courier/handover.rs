@@ -1,7 +1,17 @@
-//! Moves the leases of a member that stops to its peers. spec: slt-12
+//! Moves the leases of a member that stops to its peers.
+//!
+//! A *lease* holds the slots and reservations of a request in flight until its caller releases it.
+//! A member that stops sets all its leases aside (*packs* them), and offers each to a peer, its
+//! *heir*. Leases that no peer takes in time are *stranded*: the adapter saves them, or charges
+//! their estimates.
 //!
 //! A lease is offered to one heir at a time, and to the next only once the first will never hold
 //! it. Otherwise two members could each charge its cost.
+//!
+//! An offer without an answer therefore cannot be taken back, and the link to a peer that has
+//! crashed stays up for seconds. So a peer must first answer a *probe*, which commits it to
+//! nothing. Among the peers that answer, [`Heirs`] prefers those that have the leases' rules.
+//! spec: slt-12
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -13,10 +23,12 @@ use super::{Fate, MS, Round};
 
 /// The most offers without an answer.
 const WINDOW: usize = 512;
+/// How often offers and probes are repeated.
 const RETRY_NS: u64 = 20 * MS;
 /// The time that is kept for the offers, when a member first waits for its leases to end.
 const OFFERS_NS: u64 = 500 * MS;
 
+/// An offer that has no answer yet.
 #[derive(Debug)]
 struct Offer {
     transfer: Transfer,
@@ -25,13 +37,16 @@ struct Offer {
     share: Transfer,
 }
 
+/// One member's hand-over. Times are monotonic.
 #[derive(Debug)]
 pub(super) struct Handover {
+    /// When whatever is left is given up.
     pub(super) until_ns: u64,
     /// The leases that have no heir yet; `None` while this member still takes releases.
     waiting: Option<Vec<Transfer>>,
     /// Those under rules that the heirs lack. They are stranded together, once none is waiting.
     unwanted: Vec<Transfer>,
+    /// By lease.
     offers: BTreeMap<u64, Offer>,
     pub(super) heirs: Heirs,
     retry_ns: u64,
@@ -71,6 +86,8 @@ impl Handover {
             self.retry_ns = round.now_ns + RETRY_NS;
         }
         if !self.is_packed() {
+            // A peer of release 0.2 sends a release only to the lease's issuer, so the leases stay
+            // here for as long as there is time. spec: slt-15
             let is_needed = round.has_earlier_peer() && !round.lessor.is_idle();
             if is_needed && round.now_ns + OFFERS_NS < self.until_ns {
                 return;
@@ -103,6 +120,7 @@ impl Handover {
         self.offer(&candidates, round);
     }
 
+    /// Offers waiting leases to the best candidates in turn, up to [`WINDOW`] at a time.
     fn offer(&mut self, candidates: &[u64], round: &mut Round<'_>) {
         let heirs = self.heirs.choose(candidates, round);
         for heir in heirs.iter().cycle().take(WINDOW - self.offers.len()) {
@@ -138,6 +156,7 @@ impl Handover {
         round.lessor.unpack(&stranded, fate);
     }
 
+    /// Takes the answer to an offer. A peer that refuses one lease is offered no more.
     pub(super) fn on_answer(
         &mut self,
         from: u64,
@@ -211,6 +230,7 @@ impl Heir {
     }
 }
 
+/// Chooses the peers that get offers: those that are alive, and have the most of the leases' rules.
 #[derive(Debug, Default)]
 pub(super) struct Heirs {
     /// The names of the leases' rules.
@@ -246,7 +266,8 @@ impl Heirs {
         Vec::from_iter(members.filter(|member| !self.unwilling.contains(member)))
     }
 
-    /// Releases a lease that does not exist, which every release with parcels answers.
+    /// Sends each candidate a release of lease 0. No member has that lease, and every version that
+    /// takes parcels answers.
     fn probe(candidates: &[u64], round: &mut Round<'_>) {
         let probe = Parcel::Release(Release {
             issuer: round.node.member_id(),
@@ -262,6 +283,7 @@ impl Heirs {
     /// The candidates that leases can be offered to now.
     fn choose(&self, candidates: &[u64], round: &Round<'_>) -> Vec<Heir> {
         let mut heirs = Vec::from_iter(candidates.iter().map(|member| self.heir(*member, round)));
+        // At first only the best candidates count, even if worse ones have answered sooner.
         if round.now_ns < self.choosy_until_ns {
             keep_best(&mut heirs);
         }

@@ -1,4 +1,17 @@
-//! The releases that this member has received and not yet delivered. spec: slt-11
+//! Delivers the releases that this member has received for leases which it does not hold.
+//!
+//! A *lease* is what a request in flight holds in gabiond, and a *release* is its caller's message
+//! that the request has ended. A release goes to the lease's *issuer*. If the issuer is gone or is
+//! handing its leases over, it goes to all peers, since any of them may have the lease now.
+//!
+//! Parcels can be lost, so a release is repeated for 60 s, at intervals of a quarter of its age. It
+//! ends when some member has ended the lease, or when the issuer says that it does not know it. If
+//! all peers say so while the issuer is gone, the release is *missed*: its caller is told that the
+//! lease is unknown, but it is still repeated, because a member that joins may bring the lease from
+//! a state file.
+//!
+//! A member that stops also asks one peer after another to deliver its releases, and saves those
+//! that no peer takes. spec: slt-11
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +31,7 @@ const RETRY_MAX_NS: u64 = 4_000 * MS;
 /// The least interval for one that was missed.
 const MISSED_RETRY_NS: u64 = 1_000 * MS;
 
+/// One undelivered release.
 #[derive(Debug)]
 struct Pending {
     release: Release,
@@ -36,12 +50,14 @@ struct Pending {
     entrusted: usize,
 }
 
+/// The undelivered releases. Times are monotonic.
 #[derive(Debug, Default)]
 pub(crate) struct Releases {
     /// By lease.
     pending: BTreeMap<u64, Pending>,
     /// (time, lease), soonest first.
     due: BTreeSet<(u64, u64)>,
+    /// How many pending releases are missed.
     missed: usize,
     /// When this member stops.
     last_ns: Option<u64>,
@@ -51,9 +67,10 @@ pub(crate) struct Releases {
     pub(crate) for_channels: Vec<Release>,
     /// The leases that those members have answered for, and whether they knew them.
     from_channels: Vec<(u64, bool)>,
-    /// The releases that there was no room for, or that repeat a pending one.
+    /// The releases for which there was no room, or whose lease already has another pending. They
+    /// are reported as missed in the next turn.
     refused: Vec<Release>,
-    /// Those that were given up because this member stops.
+    /// The releases that were given up because this member stops. They are saved for its successor.
     cut_short: Vec<Release>,
 }
 
@@ -116,6 +133,7 @@ impl Releases {
             let pending = self.pending.get_mut(&lease)?;
             let is_first = pending.started_ns.is_none();
             let age_ns = now_ns - *pending.started_ns.get_or_insert(now_ns);
+            // Even a member that is out of time tries each release once.
             let is_cut_short = !is_first && self.last_ns.is_some_and(|ns| now_ns >= ns);
             if age_ns >= PATIENCE_NS || is_cut_short {
                 if is_cut_short {
@@ -140,6 +158,7 @@ impl Releases {
         }
     }
 
+    /// Sets when a release is next sent; 0 is at once.
     fn postpone(&mut self, lease: u64, due_ns: u64) {
         if let Some(pending) = self.pending.get_mut(&lease) {
             self.due.remove(&(pending.due_ns, lease));
@@ -157,6 +176,7 @@ impl Releases {
         is_leaving: bool,
         round: &mut Round<'_>,
     ) {
+        // An issuer that stays has handed nothing over, so no peer can have the lease.
         if release.issuer == round.node.member_id() && !is_leaving {
             return self.give_up(release.lease, round);
         }
@@ -175,6 +195,7 @@ impl Releases {
             Some(LeaseRole::Lessor) if !pending.has_moved => BTreeSet::from([release.issuer]),
             role => {
                 let all = BTreeSet::from_iter(round.lessors().map(|peer| peer.member));
+                // An issuer that may return could still have the lease, whatever the peers answer.
                 let is_gone = role.is_some() || !is_expected;
                 pending.unsure = is_gone.then(|| all.clone());
                 all
@@ -219,6 +240,7 @@ impl Releases {
                 }
                 self.miss_if_unknown(lease, round);
             }
+            // The lease is moving, so all peers are asked at once.
             Answer::Leaving if is_issuer && !pending.has_moved => {
                 pending.has_moved = true;
                 self.postpone(lease, 0);
@@ -247,6 +269,7 @@ impl Releases {
         }
     }
 
+    /// Ends a release as unknown, and reports that unless it has been reported already.
     fn give_up(&mut self, lease: u64, round: &mut Round<'_>) {
         if let Some(pending) = self.pending.get(&lease)
             && !pending.is_missed
@@ -256,6 +279,7 @@ impl Releases {
         self.close(lease, false);
     }
 
+    /// Removes a release, and gives any waiting caller its result.
     pub(super) fn close(&mut self, lease: u64, was_known: bool) {
         if let Some(pending) = self.pending.remove(&lease) {
             self.due.remove(&(pending.due_ns, lease));

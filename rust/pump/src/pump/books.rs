@@ -1,7 +1,20 @@
-//! Shows an owner the hits of its grants before gossip brings them. spec: exa-8
+//! Gives the owner of an exact key the usage that it judges claims by.
 //!
-//! What members report goes into the table only, so each replicated count keeps one writer. Every
-//! value written is a lower bound that the table merges by maximum, so no hit counts twice.
+//! Under `pace: exact` one member, the key's *owner*, grants its quota to all others. The protocol
+//! is in the node, and reads the table through the [`Books`] trait, which [`TableBooks`]
+//! implements.
+//!
+//! A member that returns a grant *reports* the hits that it has charged. Gossip brings the same
+//! hits only later, and until then the owner would grant their quota again. So the owner keeps the
+//! reports in [`Recent`], and raises its row by them:
+//!
+//! - For a window, a report is the member's absolute count. The row's remote total is raised by the
+//!   amount that this is ahead of the count which gossip has brought.
+//! - For a token bucket, a report is the time and size of a charge. The owner applies it to the
+//!   debt that the bucket had when it began granting.
+//!
+//! Reports go into the table only, so each replicated count keeps one writer. Every value written
+//! is a lower bound that the table merges by maximum, so no hit counts twice. spec: exa-8
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,6 +52,7 @@ pub(crate) struct Recent {
 
 #[derive(Debug, Default)]
 struct Reports {
+    /// The monotonic time until which the reports are kept.
     until_ns: u64,
     /// A window's counts by epoch and origin, where they may be ahead of the node's.
     counts: BTreeMap<(u64, Origin), u32>,
@@ -50,7 +64,8 @@ struct Reports {
 /// early, and so would let a burst overdraw it.
 #[derive(Debug)]
 struct Debt {
-    /// The theoretical arrival time before `charges`, in ticks.
+    /// When the bucket would be full again without `charges` (GCRA's theoretical arrival time), in
+    /// the bucket's ticks.
     tat: u64,
     /// The tick and the hits of each charge, in order of time.
     charges: VecDeque<(u64, u32)>,
@@ -61,7 +76,8 @@ struct Debt {
 }
 
 impl Debt {
-    /// Returns the new theoretical arrival time.
+    /// Adds a charge, given as (tick, hits), and returns the new theoretical arrival time. Reports
+    /// arrive out of order, so the latest charges are kept sorted and applied again each time.
     fn add(&mut self, plan: &GcraPlan, charge: (u64, u32)) -> u64 {
         let position = self.charges.partition_point(|earlier| *earlier < charge);
         self.charges.insert(position, charge);
@@ -94,6 +110,7 @@ impl Recent {
         }
     }
 
+    /// The reports of a key, which are now kept for another [`KEPT_NS`].
     fn touch(&mut self, counter: (RuleIdx, Key), now_ns: u64) -> &mut Reports {
         let until_ns = now_ns + KEPT_NS;
         let reports = self.keys.entry(counter).or_insert_with(|| {
@@ -105,6 +122,7 @@ impl Recent {
     }
 }
 
+/// The view of the table, the node and the slots that the protocol gets for one turn.
 pub(crate) struct TableBooks<'b, T: ?Sized> {
     pub(crate) pump: &'b mut Pump,
     pub(crate) recent: &'b mut Recent,
@@ -115,6 +133,8 @@ pub(crate) struct TableBooks<'b, T: ?Sized> {
 }
 
 impl<T: Counters + ?Sized> TableBooks<'_, T> {
+    /// The rule and key of a counter, which peers name by its limiter. `None` if this member lacks
+    /// the rule, or does not share it.
     fn locate(&self, (name, key): Counter) -> Option<(RuleIdx, Key)> {
         let rule = self.m.node.limiter_named(name)?;
         let plan = self.pump.rules.get(usize::from(rule))?;
@@ -150,6 +170,7 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
         let Some(reports) = self.recent.keys.get_mut(&(rule, key)) else {
             return;
         };
+        // By epoch, the reported hits that gossip has yet to bring. Other reports are dropped.
         let mut ahead = BTreeMap::<u64, u64>::new();
         reports.counts.retain(|&(epoch, origin), count| {
             let lead = count.saturating_sub(node.count_of(origin, rule, key, epoch));
@@ -160,6 +181,7 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
             let base = u64::from(self.pump.bases.get(rule, epoch, key));
             let total = (node.remote_total(rule, key, epoch) + lead + base)
                 .saturating_sub(node.forgiven(rule, key, epoch));
+            // The row refuses an epoch that it does not hold, so those reports are of no use.
             if table.publish_remote_or_claim(rule, key, epoch, total, now.cluster_ns)
                 == Publish::Stale
             {
@@ -180,7 +202,8 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
         }
     }
 
-    /// Leaves recent debts to whichever member owns their keys next.
+    /// Writes checkpoints for the recently granted keys, so that whichever member owns them next
+    /// knows their debts.
     pub(crate) fn checkpoint_all(&mut self) {
         for (rule, key) in Vec::from_iter(self.recent.keys.keys().copied()) {
             self.checkpoint(rule, key);
@@ -266,6 +289,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         let at_ns = settled.at_ns.min(now.cluster_ns);
         if let Some(plan) = self.bucket(rule) {
             let debt = &mut self.recent.touch((rule, key), now.mono_ns).debt;
+            // A key reset or a clock step makes the remembered debt meaningless.
             debt.take_if(|debt| debt.rebuilds != table.rebuilds() || self.pump.rewind.is_running());
             if settled.hits == 0 {
                 return;

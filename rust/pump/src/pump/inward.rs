@@ -1,4 +1,11 @@
-//! Moves remote totals from the node into the table. spec: pmp-5, pmp-6, pmp-11
+//! Moves remote totals from the gossip node into the table.
+//!
+//! A *remote total* is the sum of all peers' counts for one key and epoch (time bucket). The node
+//! reports each change as an effect, and the pump writes the new total into the key's row, where
+//! decisions add it to the local count. The total that is written also includes the key's *base*,
+//! which is this member's hits from rows that were evicted, and leaves out the hits that a reset
+//! has forgiven. A token bucket has a history instead of totals, and is passed to
+//! [`crate::buckets`].
 
 use gabion_node::internal::LOSS_MARK;
 use gabion_node::{Effect, Node, Slot};
@@ -14,14 +21,19 @@ use crate::limits;
 /// What has made a total rise.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rise {
+    /// Hits at peers.
     Remote,
     /// This member's earlier hits, which a token bucket may have refilled long ago. spec: bkt-9
     Base,
 }
 
 impl Pump {
-    /// Raises a remote total in the table, less what a reset has forgiven. If its epoch is too far
-    /// ahead for the table, it is published again when that begins. spec: pmp-11
+    /// Raises a remote total in the table, less what a reset has forgiven.
+    ///
+    /// A peer whose clock is ahead can send a total for an epoch that the row cannot hold yet. The
+    /// key then waits in a bounded set, and [`Pump::begin_epochs`] publishes its total when the
+    /// epoch begins locally.
+    // defines: pmp-11
     pub(super) fn raise<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -31,21 +43,22 @@ impl Pump {
         total: u64,
         rise: Rise,
     ) -> Publish {
+        let Member { table, now, .. } = *m;
         let RulePlan {
             plan, shared_from, ..
         } = self.rules[usize::from(rule)];
+        // The rule is local, or is not replicated in this epoch.
         if epoch < shared_from {
             return Publish::Unchanged;
         }
         let total = total.saturating_sub(m.node.forgiven(rule, key, epoch));
+        // The table dates a token bucket's new hits at their arrival, unless they may be old.
         let answer = if m.node.take_undated(rule, key, epoch) || rise == Rise::Base {
-            m.table
-                .publish_undated(rule, key, epoch, total, m.now.cluster_ns)
+            table.publish_undated(rule, key, epoch, total, now.cluster_ns)
         } else {
-            m.table
-                .publish_remote(rule, key, epoch, total, m.now.cluster_ns)
+            table.publish_remote(rule, key, epoch, total, now.cluster_ns)
         };
-        if answer == Publish::Stale && epoch > plan.epoch_of(m.now.cluster_ns) {
+        if answer == Publish::Stale && epoch > plan.epoch_of(now.cluster_ns) {
             if self.future_totals.keep(rule, epoch, key) {
                 self.stats.early_kept += 1;
             } else {
@@ -56,7 +69,7 @@ impl Pump {
         answer
     }
 
-    /// Publishes the totals that waited for an epoch that has begun. spec: pmp-11
+    /// Publishes the totals that waited for an epoch which has now begun. Returns their number.
     pub(super) fn begin_epochs<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> usize {
         let mut published = 0;
         let mut from = Some(0);
@@ -79,13 +92,14 @@ impl Pump {
 
     /// Takes effects from the node. Returns (remote totals, whether the budget was used up).
     pub(super) fn effects<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> (usize, bool) {
+        let Member { table, now, .. } = *m;
         let mut totals = 0;
         for taken in 0..self.tunables.effects_per_turn {
             if self.forwarded.len() >= limits::HANDED_ON_MAX {
                 return (totals, false);
             }
             if taken % limits::PREFETCH_ROWS == 0 {
-                self.prefetch_totals(m.table, m.node);
+                self.prefetch_totals(table, m.node);
             }
             match m.node.poll_effect() {
                 None => return (totals, false),
@@ -94,9 +108,7 @@ impl Pump {
                     key: LOSS_MARK,
                     epoch,
                     ..
-                }) => m
-                    .table
-                    .note_loss(limiter, Loss::Everywhere, epoch, m.now.cluster_ns),
+                }) => table.note_loss(limiter, Loss::Everywhere, epoch, now.cluster_ns),
                 Some(Effect::RemoteTotal {
                     limiter,
                     key,
@@ -105,9 +117,10 @@ impl Pump {
                 }) => {
                     totals += 1;
                     if key == Key::REFUND_MARK {
-                        self.expect_refunds(m.table, limiter);
+                        self.expect_refunds(table, limiter);
                     }
                     match Slot::of(epoch) {
+                        // The epoch encodes a time slot of a token bucket's history.
                         Some(_) => self.buckets.receive(m, limiter, key),
                         None => self.publish(m, limiter, key, epoch, total),
                     }
@@ -142,7 +155,7 @@ impl Pump {
         let Some(plan) = self.rules.get(usize::from(rule)) else {
             return;
         };
-        // As if every live epoch had as many hits.
+        // A half-used key keeps the turns frequent. This assumes as many hits in every live epoch.
         self.buckets.saw_half_used |= total.saturating_mul(plan.live_epochs) >= plan.limit / 2;
         let base = u64::from(self.bases.get(rule, epoch, key));
         let total = total.saturating_add(base);
@@ -152,8 +165,15 @@ impl Pump {
     }
 
     /// Tries to claim a row for a key that has none. The new row has no local count, so the
-    /// announced local hits become its base. A key with at most `limit / (2 * members)` hits only
-    /// takes a free row; others may evict one. spec: pmp-6
+    /// announced local hits become its base.
+    ///
+    /// Peers have many keys that this member may never see, and those must not push out its own. A
+    /// key whose live epochs sum to at most `limit / (2 * members)` therefore only takes a free
+    /// row, in a set that is less than three quarters full. In a large table that is two thirds
+    /// full, a sample of four rows decides that. A key with more hits may evict a row: under a
+    /// limit of 1,000 and with 5 known or expected members, that takes 101 hits. A failed claim is
+    /// counted, and retried when the total next changes.
+    // defines: pmp-6
     pub(super) fn claim<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -163,7 +183,8 @@ impl Pump {
         self.claim_as(m, rule, key, false);
     }
 
-    /// As [`Pump::claim`]. A key that `is_needed` may evict a row however few hits it has.
+    /// As [`Pump::claim`]. A key that `is_needed`, because this member judges its exact limit, may
+    /// evict a row however few hits it has.
     pub(super) fn claim_as<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -171,8 +192,9 @@ impl Pump {
         key: Key,
         is_needed: bool,
     ) {
+        let Member { table, now, .. } = *m;
         let plan = self.rules[usize::from(rule)];
-        let live = plan.live(m.now.cluster_ns);
+        let live = plan.live(now.cluster_ns);
         let totals = live.map(|epoch| net_total(m.node, rule, key, epoch));
         let sum = totals.fold(0u64, u64::saturating_add);
         if is_needed && sum == 0 && !plan.has_periods {
@@ -183,17 +205,15 @@ impl Pump {
         let is_needed = is_needed || self.buckets.has_refunds(rule) || plan.priority.is_quota();
         let small = !is_needed && sum <= plan.limit / self.members(m.node).saturating_mul(2);
         let mut claimed = false;
-        for epoch in plan.kept(m.now.cluster_ns) {
+        for epoch in plan.kept(now.cluster_ns) {
             let total = net_total(m.node, rule, key, epoch);
             if total == 0 {
                 continue;
             }
             let answer = if small {
-                m.table
-                    .publish_remote_if_room(rule, key, epoch, total, m.now.cluster_ns)
+                table.publish_remote_if_room(rule, key, epoch, total, now.cluster_ns)
             } else {
-                m.table
-                    .publish_remote_or_claim(rule, key, epoch, total, m.now.cluster_ns)
+                table.publish_remote_or_claim(rule, key, epoch, total, now.cluster_ns)
             };
             if answer == Publish::Published {
                 claimed = true;

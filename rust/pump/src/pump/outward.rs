@@ -1,4 +1,40 @@
-//! Moves local counts from the table's rows into the node. spec: pmp-1 to pmp-3, pmp-12
+//! Moves local counts from the table's rows into the gossip node, which is called *announcing*
+//! them.
+//!
+//! For each epoch of a changed (*dirty*) row, the pump announces the absolute value `base + row
+//! count`. The node ignores decreases, so announcing a row twice is harmless.
+//!
+//! # Bases
+//!
+//! The table can evict a key's row, and the key's next row starts at zero. The *base* is the part
+//! of the key's local count that the table no longer holds. When a row is newly claimed, the count
+//! that was announced for its key becomes the base, in each live epoch. The pump recognises a new
+//! claim because the row's slot held another (generation, key) at its last visit, or was empty in
+//! the first pass over the table.
+//!
+//! The base is also written to the row, as part of the remote total. Decisions therefore see `row
+//! count + remote + base`, and an eviction neither loses announced hits nor counts them twice. Take
+//! a key with 7 announced hits and 20 at its peers, which is evicted and then gets 2 more hits. The
+//! pump announces 7 + 2 = 9, and gives the new row a remote total of 20 + 7.
+//!
+//! Hits that are evicted before the pump collects them are lost. The table counts them in
+//! `evicted_hits`.
+//!
+//! # Rows that hold less than was announced
+//!
+//! If `base + row count` is below the announced count in a row that is not newly claimed, the base
+//! becomes `announced - row count`. That happens when an earlier pump had a base, or when the table
+//! has discarded a row's newest epoch and restarted it. The correction is safe: the announced count
+//! never exceeds the true one, both then grow by the same hits, and discarded counts never reappear
+//! (spec: adm-23). A row is visited for this as soon as a peer or a state file raises its announced
+//! count.
+//!
+//! An nginx worker that takes over gossip is in this position. It has no bases, although peers may
+//! return what earlier leaders announced. A row that it sees in its first pass may be old, so only
+//! the correction above applies. A key that had a base can be undercounted by the hits between the
+//! old leader's last visit and the new leader's first. If the clock had stepped back into an
+//! earlier epoch, all hits of the later epoch were in the base, and can be lost with it.
+// defines: pmp-1, pmp-2, pmp-3, pmp-4, pmp-10, pmp-12
 
 use gabion_node::{Input, Node};
 use gabion_rule::{Key, RuleIdx};
@@ -12,25 +48,28 @@ use crate::counters::Counters;
 use crate::limits;
 
 impl Pump {
-    /// Notes that a rule has refunds, which its mark shows. spec: bud-6
+    /// Notes that a rule has refunds. A count on the reserved key [`Key::REFUND_MARK`] shows that.
+    /// spec: bud-6
     #[cold]
     pub(super) fn expect_refunds<T: Counters + ?Sized>(&mut self, table: &T, rule: RuleIdx) {
         table.expect_refunds(rule);
         self.buckets.expect_refunds(rule);
     }
 
-    /// Absorbs dirty rows, and returns their number.
+    /// Announces the dirty rows, up to the turn's budget, and returns their number.
     pub(super) fn drain<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> usize {
+        let Member { table, now, .. } = *m;
         let mut rows = std::mem::take(&mut self.rows);
         rows.clear();
         let budget = self.tunables.dirty_rows_per_turn;
-        let marks = m
-            .table
-            .drain_dirty(budget, m.now.cluster_ns, &mut |row| rows.push(row));
+        let marks = table.drain_dirty(budget, now.cluster_ns, &mut |row| rows.push(row));
         let count = rows.len();
+        // The short cut trusts a row's debt, which a start, a reset or a clock step can put in
+        // doubt.
         if self.may_rebuild() && self.resets.is_empty() && !self.rewind.is_running() {
             self.absorb_lone(m, &mut rows);
         }
+        // No dirty row is left, so every hit from before the earlier replays has been collected.
         if marks < budget {
             self.buckets.forget_raised();
         }
@@ -39,7 +78,7 @@ impl Pump {
         count
     }
 
-    /// Absorbs and removes the token buckets that need no replay. spec: bkt-18
+    /// Announces the token buckets that need no replay, and removes them from `rows`. spec: bkt-18
     fn absorb_lone<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -64,7 +103,7 @@ impl Pump {
         }
     }
 
-    /// Absorbs each row, and returns how many had counts that were new to the node.
+    /// Announces each row, and returns how many had counts that were new to the node.
     pub(super) fn absorb_all<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -84,7 +123,7 @@ impl Pump {
     }
 
     /// Announces the local counts of one row, each as the absolute value `base + row count`, and
-    /// returns whether any was new to the node. spec: pmp-1
+    /// returns whether any was new to the node.
     pub(super) fn absorb<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -100,6 +139,8 @@ impl Pump {
         if row.key == Key::REFUND_MARK {
             self.expect_refunds(m.table, row.rule);
         }
+        // During the first pass an unseen row may be an earlier pump's, and after a reload it may
+        // be a copy. Either already holds announced hits, which must not also become its base.
         let is_new = change == RowChange::Changed || change == RowChange::First && self.has_read;
         let claimed = is_new && !rule.has_copies;
         if row.is_replayed() {
@@ -112,10 +153,9 @@ impl Pump {
         if change != RowChange::Same {
             self.adopt(m, row, claimed);
         }
-        let limit = m
-            .table
-            .denied_keys()
-            .and_then(|keys| keys.limit_of(row.key));
+        // A key can have a limit of its own, by which the node judges how urgent its hits are.
+        let denied_keys = m.table.denied_keys();
+        let limit = denied_keys.and_then(|keys| keys.limit_of(row.key));
         m.node.set_key_limit(row.rule, row.key, limit);
         let mut is_new = false;
         let counts = row.counts.iter().take(usize::from(row.n));
@@ -123,7 +163,7 @@ impl Pump {
             let known = m.node.own_count(row.rule, row.key, epoch);
             let mut base = self.bases.get(row.rule, epoch, row.key);
             if count > 0 && base.saturating_add(count) < known {
-                // spec: pmp-12
+                // The row lacks hits that were announced, so those become its base.
                 self.stats.shrunk_counts += 1;
                 base = self.rebase(m.node, row, epoch, known - count);
                 let remote = m.node.remote_total(row.rule, row.key, epoch);
@@ -148,9 +188,10 @@ impl Pump {
         is_new
     }
 
-    /// Gives a newly seen row the node's remote totals. If it was `claimed` while this pump was
-    /// running, the hits announced for its key until then become its base.
-    /// spec: pmp-2, pmp-3, pmp-5
+    /// Gives a newly seen row the node's remote totals for all epochs that it holds, in the turn
+    /// that first finds it. If the row was `claimed` while this pump was running, the hits
+    /// announced for its key until then become its base.
+    // defines: pmp-5
     fn adopt<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,

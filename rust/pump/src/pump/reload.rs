@@ -1,5 +1,26 @@
-//! Gives a running pump, its node and its grants the rules and the table of a reload. Only what the
-//! reload changed starts again. spec: rel-1 to rel-5
+//! Gives a running pump, its node and its grants the rules and the table of a reload.
+//!
+//! gabiond, the Envoy module and the library change their rules inside the running node. nginx
+//! replaces its workers instead, so there a reload restarts gossip over the same zone, and this
+//! module is not used.
+//!
+//! A reload keeps the node's session, links, channels, registers and counts, and the requests in
+//! flight. Peers see no silence, and a rule that is the same afterwards gives the same verdicts
+//! throughout.
+//!
+//! - A new limiter takes over from the old one with the same counter name, whatever its position. A
+//!   [`Renumbering`] maps the old positions to the new. A limiter's totals are written to the table
+//!   again only if its limit has changed. Removed limiters are retained for a while (spec: ret-1).
+//! - Decisions and gossip change to the new rules at one moment, between two turns of the driver.
+//!   The hits of the last decisions under the old rules are announced first. If the driver has not
+//!   answered within 5 s, the runtime changes the decisions alone and logs a warning.
+//! - If the table's layout changes, its rows are copied afterwards, each at its first use or by the
+//!   reloading thread. A copied row's hits are not announced again. Resets of keys wait until the
+//!   copy has ended, since the copy could bring a freed row back. The next reload waits until the
+//!   pump has read every row.
+//! - If the set of limiters has changed, the node and its peers compare their counts, which fetches
+//!   those of a new limiter (spec: rel-3).
+// defines: rel-1, rel-2, rel-4, rel-5
 
 use gabion_node::internal::{Renumbering, Settings};
 use gabion_node::{LimiterSpec, Node, Now};
@@ -39,7 +60,7 @@ pub struct Reload<'r, T: ?Sized> {
 }
 
 impl Pump {
-    /// Adopts a reload, and returns where the limiters went.
+    /// Adopts a reload, and returns the new position of each limiter.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -71,6 +92,7 @@ impl Pump {
             node.report_totals(rule);
         }
 
+        // Rows may have moved, so the pump forgets them and starts a first pass over the table.
         self.is_copying = reload.is_copying;
         self.seen = RowHistory::default();
         self.scrub = Scrub::new(scrub_period_ns(reload.rules, &self.tunables));
@@ -78,7 +100,7 @@ impl Pump {
         self.set_priorities(node);
         self.rewind.resize(self.scrub.rows_total);
         self.shares = Shares::new(self.tunables.pause_idle_max_ns);
-        // The table has copied these when it was made, which was before the last turns.
+        // The new table copied these from the old one when it was made, and turns have run since.
         let rebuilds = reload.old_table.rebuilds().max(reload.table.rebuilds());
         reload.table.set_rebuilds(rebuilds);
         if let Some(renewal) = reload.old_table.renewal().filter(|r| r.incarnation != 0) {
@@ -107,6 +129,7 @@ impl Pump {
         self.has_read && !self.scrub.has_passed()
     }
 
+    /// Drains the old table under the old rules.
     fn announce_last_hits<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
         if !self.seen.ready() {
             self.turn(table, node, now);
@@ -120,7 +143,8 @@ impl Pump {
         }
     }
 
-    /// Takes the new rules. Returns those whose rows may lack counts of the node, in order.
+    /// Takes the new rules. Returns, in order, those that are new or changed, whose rows may
+    /// therefore lack counts of the node.
     fn renumber(&mut self, specs: &[SubSpec], renumbering: &Renumbering) -> Vec<RuleIdx> {
         let old = std::mem::replace(&mut self.rules, specs.iter().map(RulePlan::of).collect());
         let mut is_same = vec![false; specs.len()];

@@ -1,10 +1,18 @@
-//! Continues under a new incarnation after peers have retired this one. spec: rep-25
+//! Continues under a new incarnation after peers have retired this one.
 //!
-//! Local counts in the table are absolute, and peers have already archived part of them under the
-//! retired incarnation, so announcing them under a new one would count them twice. Rows are
-//! therefore rebuilt with them as remote counts, and only then does the incarnation change. Local
-//! and `strict` rules keep their rows, and the latter are not replicated until their next epoch. If
-//! the process dies in between, its successor is still retired and starts over.
+//! An *incarnation* identifies one run of a member. Peers retire one that seems to have left, and
+//! move its counts to an archive. If the member was only cut off, it finds itself retired when it
+//! returns. It then logs a warning and *renews*: it takes a new incarnation, records that in the
+//! table, and reconnects as if it had restarted.
+//!
+//! Local counts in the table are absolute, and peers have already archived part of them, so
+//! announcing them under the new incarnation would count them twice. Every row is therefore rebuilt
+//! first, with its local counts as remote ones, and only then does the incarnation change. If the
+//! process dies in between, its successor is still retired and starts over.
+//!
+//! Local and `strict` rules keep their rows. A strict rule is then not replicated until its next
+//! epoch.
+// defines: rep-25
 
 use gabion_admit::Pacing;
 use gabion_table::Renewal;
@@ -34,6 +42,8 @@ impl Pump {
         }
     }
 
+    /// Rebuilds all rows, and changes the incarnation. If a row is too busy, a later turn tries
+    /// again. Counters that cannot record an incarnation never renew.
     pub(super) fn renew<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
         if m.table.renewal().is_none() || !self.rebuild_all_rows(m) {
             return;
@@ -42,6 +52,7 @@ impl Pump {
             at_ns: m.now.cluster_ns,
             incarnation: m.node.next_incarnation(m.now),
         });
+        // The bases are hits of the old incarnation, which now count as remote.
         self.bases = Bases::new(self.tunables.bases_max);
         self.buckets.forget_bases(&self.tunables);
         self.resume_renewal(m);
@@ -50,6 +61,7 @@ impl Pump {
     /// Announces every row with recent local counts, and rebuilds those of rules that are neither
     /// `strict` nor local. False when one was too busy to be freed.
     fn rebuild_all_rows<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> bool {
+        let Member { table, now, .. } = *m;
         self.rebuild_reset_rows(m);
         let mut cursor = 0;
         let mut rows = Vec::new();
@@ -57,14 +69,12 @@ impl Pump {
         while left > 0 {
             let step = left.min(self.tunables.scrub_rows_per_turn.max(1));
             left -= step;
-            m.table
-                .scrub(&mut cursor, step, m.now.cluster_ns, &mut |row| {
-                    rows.push(row)
-                });
+            table.scrub(&mut cursor, step, now.cluster_ns, &mut |row| rows.push(row));
             for row in rows.drain(..) {
                 self.absorb(m, &row);
                 let rule = self.rules.get(usize::from(row.rule));
                 if rule.is_some_and(|rule| !rule.is_strict() && !rule.is_local()) {
+                    // The rebuild of reset keys does just what is needed here.
                     self.resets.insert((row.rule, row.key));
                 }
             }

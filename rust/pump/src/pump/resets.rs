@@ -1,6 +1,21 @@
-//! Gives keys that an operator has reset the node's counts less the forgiven hits. A row that
-//! cannot be corrected in place is replaced, and the local hits announced until then become bases,
-//! which are saved with the node's state for the next pump. spec: ord-13, pmp-16
+//! Applies an operator's resets of single keys to the table.
+//!
+//! Replicated counts only grow, so a reset does not lower them. It records how many hits are
+//! *forgiven*, and each member gives the key's row the node's total minus that amount.
+//!
+//! A row whose local counts include forgiven hits is freed and claimed again. The local hits
+//! announced until then become the key's *bases*: hits that count as announced, but that no row
+//! holds. A freed row reads as unused until it is rebuilt, so any other row is corrected in place,
+//! unless a peer runs release 0.1 or this incarnation is retired.
+//!
+//! A member that starts learns of earlier resets again. It applies them only once it is warm,
+//! because it needs all counts to rebuild a row. If a token bucket's reset is older than the
+//! table's last rebuild, an earlier pump has applied it. That row is corrected only if it owes more
+//! than all hits since the reset.
+//!
+//! Each rebuild has a number, which the table records. The bases are saved under that number with
+//! the node's state, for the next pump (spec: pmp-16).
+// defines: ord-13
 
 use gabion_node::{Base, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
@@ -18,7 +33,7 @@ const COMPARISONS_MAX: usize = 4;
 impl Pump {
     /// Queues the keys that the node has seen reset. A new node learns of earlier resets again.
     /// Repeating one would cost a local rule all its hits, and a token bucket the debt that its
-    /// history does not show. spec: ord-13, pmp-15
+    /// history does not show. spec: pmp-15
     pub(super) fn queue_resets(&mut self, node: &mut Node, now: Now) {
         for (rule, key) in node.take_reset_keys() {
             let plan = self.rules.get(usize::from(rule));
@@ -51,6 +66,8 @@ impl Pump {
                 m.table.clear_key(rule, key);
             }
         }
+        // The number is the cluster time in milliseconds, so it can be compared with the time of a
+        // reset. It rises even if the clock does not.
         let rebuild = (m.table.rebuilds() + 1).max(m.now.cluster_ns / MS);
         for (rule, key) in self.resets.clone() {
             if usize::from(rule) < self.rules.len() && !self.rebuild_row(m, rule, key, rebuild) {
@@ -62,8 +79,9 @@ impl Pump {
         m.table.set_rebuilds(rebuild);
     }
 
-    /// Returns false when the row was too contended to be freed. It is kept if possible, because
-    /// requests would find no count between its removal and its replacement.
+    /// Corrects or replaces one key's row, and saves its bases. The row is kept if possible,
+    /// because requests would find no count between its removal and its replacement. Returns false
+    /// if the row was too contended to be freed; the next turn tries again.
     fn rebuild_row<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -94,6 +112,7 @@ impl Pump {
                 !row.is_replayed() && counts.iter().any(|(counted, _)| *counted == epoch)
             });
             let own = m.node.own_count(rule, key, epoch);
+            // Announced hits that no remaining row holds become the base.
             if own > 0 && !holds_own {
                 self.bases.set(rule, epoch, key, own);
             }
@@ -143,7 +162,8 @@ impl Pump {
                 return None;
             }
             let used = used?;
-            // A replay gives only a lower bound.
+            // A replay gives only a lower bound on the debt. After a reset that was already
+            // applied, the row is right as long as the hits since then can explain its debt.
             let is_repeated = self.repeated_resets.contains(&(rule, key));
             if is_repeated && used <= Buckets::recorded_hits(m.node, rule, key) {
                 return Some(rows);
@@ -186,6 +206,7 @@ impl Pump {
                 continue;
             }
             m.node.keep_base(base);
+            // A token bucket's base is for a time slot, and a window's for an epoch.
             if let Some(slot) = Slot::of(epoch) {
                 self.buckets.restore_base(limiter, key, slot, count);
             } else if count > self.bases.get(limiter, epoch, key) {

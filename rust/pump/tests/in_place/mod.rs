@@ -35,7 +35,7 @@ impl Member {
     /// The same for the rules with these names. Removed rules are retained, as in a runtime.
     fn switch_to(&mut self, mut names: Vec<u8>) -> Arc<Table<RawMem>> {
         let listed = names.len();
-        let held = self.rules.iter().map(|own| own.identity.0[0]);
+        let held = self.rules.iter().map(|rule| rule.identity.0[0]);
         names.extend(Vec::from_iter(held.filter(|name| !names.contains(name))));
         self.switch_listing(listed, names.into_iter().map(rule).collect())
     }
@@ -71,7 +71,10 @@ impl Member {
     }
 
     fn index_of(&self, name: u8) -> Option<RuleIdx> {
-        let at = self.rules.iter().position(|own| own.identity.0[0] == name);
+        let at = self
+            .rules
+            .iter()
+            .position(|rule| rule.identity.0[0] == name);
         at.map(|at| at.try_into().unwrap())
     }
 
