@@ -18,7 +18,7 @@ pub(super) type Cycle<'c> = Handle<'c, ngx_cycle_t>;
 impl<'c> Cycle<'c> {
     /// The active cycle. It stays until the current callback returns, also while one is built.
     pub(super) fn active() -> Option<Self> {
-        // SAFETY: as the comment says.
+        // SAFETY: nginx frees the active cycle only between callbacks.
         unsafe { Handle::new(ngx_cycle) }
     }
 
@@ -58,6 +58,8 @@ pub(super) struct Process {
     pub(super) is_terminating: bool,
     /// Whether it only tests the configuration.
     pub(super) is_testing: bool,
+    /// The size of a page of memory.
+    pub(super) page_bytes: usize,
 }
 
 impl Process {
@@ -75,6 +77,7 @@ impl Process {
                 is_leaving: is_terminating || is_quitting || is_exiting,
                 is_terminating,
                 is_testing: ngx::ffi::ngx_test_config != 0,
+                page_bytes: ngx::ffi::ngx_pagesize,
             }
         }
     }

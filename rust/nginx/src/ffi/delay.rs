@@ -2,7 +2,7 @@
 
 use ngx::ffi::{
     ngx_http_block_reading, ngx_http_core_run_phases, ngx_http_finalize_request,
-    ngx_http_test_reading, ngx_int_t,
+    ngx_http_request_t, ngx_http_test_reading, ngx_int_t,
 };
 
 use super::code;
@@ -20,7 +20,7 @@ impl Request<'_> {
         if self.watch_client().is_none() {
             return code::INTERNAL_SERVER_ERROR;
         }
-        self.edit(|r| r.write_event_handler = raw::<Handler<()>>(resume));
+        self.edit(|r| r.write_event_handler = raw::<Handler<()>>(on_write_event::<true>));
         let write = self.connection().write();
         write.edit(|event| event.set_delayed(1));
         write.arm(ms);
@@ -59,12 +59,43 @@ impl Request<'_> {
     }
 }
 
-/// Called when the timer fires, which clears `delayed`, and whenever the socket becomes writable.
-extern "C" fn resume(r: Request<'_>) {
-    if r.is_cancelled() {
-        // SAFETY: the request is not used after the call, which may free it.
-        return unsafe { ngx_http_finalize_request(r.as_ptr(), code::CLIENT_CLOSED_REQUEST) };
+/// The write handler of a parked request. Its address identifies such a request.
+pub(super) static STAY_PARKED: Option<unsafe extern "C" fn(*mut ngx_http_request_t)> =
+    raw::<Handler<()>>(on_write_event::<false>);
+
+/// What becomes of a suspended request after a write event.
+enum Next {
+    Wait,
+    /// The request ends with this status.
+    Finalize(ngx_int_t),
+    RunPhases,
+}
+
+/// The write handler of a request that is delayed, or else parked.
+///
+/// Finalizing a request or running its phases may free it, so neither can be a safe method of a
+/// handle. Safe code returns a [`Next`] instead, which is carried out here as the last step.
+extern "C" fn on_write_event<const IS_DELAYED: bool>(r: Request<'_>) {
+    let next = if r.is_cancelled() {
+        Next::Finalize(code::CLIENT_CLOSED_REQUEST)
+    } else if IS_DELAYED {
+        continue_delay(r)
+    } else {
+        Next::Wait
+    };
+    // SAFETY: only nginx calls this handler, so no other handle to the request is in use, and this
+    // one is not used after the call.
+    unsafe {
+        match next {
+            Next::Wait => {}
+            Next::Finalize(status) => ngx_http_finalize_request(r.as_ptr(), status),
+            Next::RunPhases => ngx_http_core_run_phases(r.as_ptr()),
+        }
     }
+}
+
+/// Called when the timer fires, which clears `delayed`, and whenever the socket becomes writable.
+fn continue_delay(r: Request<'_>) -> Next {
     let connection = r.connection();
     let is_due = connection.write().get().delayed() == 0;
     let watched = if is_due {
@@ -73,14 +104,14 @@ extern "C" fn resume(r: Request<'_>) {
         connection.write().watch(Direction::Write)
     };
     if watched.is_none() {
-        // SAFETY: as above.
-        unsafe { ngx_http_finalize_request(r.as_ptr(), code::INTERNAL_SERVER_ERROR) };
-    } else if is_due {
-        r.edit(|r| {
-            r.read_event_handler = Some(ngx_http_block_reading);
-            r.write_event_handler = Some(ngx_http_core_run_phases);
-        });
-        // SAFETY: as above.
-        unsafe { ngx_http_core_run_phases(r.as_ptr()) };
+        return Next::Finalize(code::INTERNAL_SERVER_ERROR);
     }
+    if !is_due {
+        return Next::Wait;
+    }
+    r.edit(|r| {
+        r.read_event_handler = Some(ngx_http_block_reading);
+        r.write_event_handler = Some(ngx_http_core_run_phases);
+    });
+    Next::RunPhases
 }

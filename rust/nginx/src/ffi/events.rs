@@ -3,7 +3,6 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::os::unix::net::UnixDatagram;
-use std::ptr::{self, NonNull};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +14,12 @@ use gabion::internal::reload_losses;
 use gabion::rule::RuleTable;
 use gabion::rule::receiver::Receiver;
 use gabion::runtime::changes;
-use gabion::table::RawMem;
 
 use super::conf::Ready;
 use super::cycle::Process;
 use super::process::without_signals;
 use super::request::worker;
-use super::{log, upkeep};
+use super::{log, mapping, upkeep};
 use crate::events::{self, EVENTS};
 
 /// The master kills a worker that takes much longer to obey `nginx -s stop`.
@@ -40,32 +38,19 @@ thread_local! {
     static IS_STARTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Zeroed memory that the workers of all configurations share. It is no zone of nginx's, whose
-/// allocator would touch it.
-fn map(bytes: usize) -> io::Result<RawMem> {
-    let access = libc::PROT_READ | libc::PROT_WRITE;
-    let flags = libc::MAP_SHARED | libc::MAP_ANONYMOUS;
-    // SAFETY: a new mapping, at an address that the system chooses.
-    let start = unsafe { libc::mmap(ptr::null_mut(), bytes, access, flags, -1, 0) };
-    let words = match NonNull::new(start.cast()) {
-        Some(words) if start != libc::MAP_FAILED => words,
-        _ => return Err(io::Error::last_os_error()),
-    };
-    // SAFETY: it is aligned to a page, is never unmapped, and has no other user.
-    Ok(unsafe { RawMem::from_raw(words, bytes / 8) })
-}
-
 fn open(rules: &RuleTable) -> io::Result<()> {
     RELAY.take();
     if EVENTS.get().is_none() {
-        let [always, of_notify] = MEMORY_BYTES.map(map);
-        let [header, of_rules, ledger, journal, networks] = HISTORY_BYTES.map(map);
+        let [always, of_notify] = MEMORY_BYTES.map(mapping::words);
+        let [header, of_rules, ledger, journal, networks] = HISTORY_BYTES.map(mapping::words);
         let history = History::new([header?, of_rules?, ledger?, journal?, networks?]);
         let events = Events::of_processes([always?, of_notify?], history)?;
         EVENTS.get_or_init(|| events.into());
     }
-    if let (Some(events), true) = (events::get(), is_billed(rules)) {
-        events.names().allocate(map)?;
+    if let Some(events) = events::get()
+        && is_billed(rules)
+    {
+        events.names().allocate(mapping::words)?;
     }
     if Receiver::of(rules.attributes().attributes()).is_some() {
         let (sender, receiver) = UnixDatagram::pair()?;

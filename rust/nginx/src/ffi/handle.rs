@@ -6,12 +6,12 @@
 use std::cell::{Cell, UnsafeCell};
 use std::ffi::c_void;
 use std::marker::PhantomData;
-use std::mem;
+use std::mem::{self, MaybeUninit};
 
 use ngx::ffi::{
     ngx_array_t, ngx_conf_file_t, ngx_conf_t, ngx_connection_t, ngx_cycle_t, ngx_event_t,
-    ngx_http_complex_value_t, ngx_http_posted_request_t, ngx_http_request_t, ngx_log_t, ngx_pool_t,
-    ngx_table_elt_t,
+    ngx_http_complex_value_t, ngx_http_posted_request_t, ngx_http_request_t, ngx_http_upstream_t,
+    ngx_int_t, ngx_log_t, ngx_pool_t, ngx_str_t, ngx_table_elt_t, ngx_variable_value_t,
 };
 
 /// A structure that is valid for `'h`, which is invariant. It has the ABI of a pointer.
@@ -69,7 +69,8 @@ macro_rules! links {
             pub(super) fn $name(self) -> Handle<'h, $target> {
                 Handle(self.get().$field, PhantomData)
             })*
-            $(pub(super) fn $some(self) -> Option<Handle<'h, $other>> {
+            $(#[inline]
+            pub(super) fn $some(self) -> Option<Handle<'h, $other>> {
                 let pointer = self.get().$optional;
                 (!pointer.is_null()).then_some(Handle(pointer, PhantomData))
             })*
@@ -80,7 +81,7 @@ macro_rules! links {
 links! {
     ngx_http_request_t:
         always {connection = connection: ngx_connection_t, memory = pool: ngx_pool_t}
-        maybe {}
+        maybe {latest_upstream = upstream: ngx_http_upstream_t}
     ngx_connection_t: always {
         read = read: ngx_event_t,
         write = write: ngx_event_t,
@@ -123,6 +124,8 @@ unsafe impl Zeroed for ngx_table_elt_t {}
 unsafe impl Zeroed for ngx_http_posted_request_t {}
 // SAFETY: as above.
 unsafe impl Zeroed for ngx_http_complex_value_t {}
+// SAFETY: as above.
+unsafe impl Zeroed for ngx_variable_value_t {}
 
 /// A structure that this module makes for nginx. Its owner sets the links that it follows.
 pub(super) struct Owned<T>(UnsafeCell<T>);
@@ -174,6 +177,31 @@ unsafe impl<T, R> Callback for ConfHook<T, R> {
 // SAFETY: as above.
 unsafe impl<T, A, B, R> Callback for Hook3<T, A, B, R> {
     type Raw = unsafe extern "C" fn(*mut T, A, B) -> R;
+}
+
+/// The `get_handler` of a variable of `http` or `stream`, with the variable's name as its last
+/// argument.
+#[repr(transparent)]
+pub(super) struct Getter<T>(
+    pub(super)  extern "C" fn(
+        Handle<'_, T>,
+        &mut MaybeUninit<ngx_variable_value_t>,
+        &ngx_str_t,
+    ) -> ngx_int_t,
+);
+
+impl<T> Clone for Getter<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for Getter<T> {}
+
+// SAFETY: nginx passes a valid request or session, room for one value, and the variable's `data`.
+// `vars::add` and `stream::add_variables`, which install the getters, point `data` to the name.
+unsafe impl<T> Callback for Getter<T> {
+    type Raw = unsafe extern "C" fn(*mut T, *mut ngx_variable_value_t, usize) -> ngx_int_t;
 }
 
 /// A callback with the type that nginx declares.

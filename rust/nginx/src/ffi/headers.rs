@@ -32,7 +32,7 @@ static mut NEXT_FILTER: ngx_http_output_header_filter_pt = None;
 type Header<'r> = Handle<'r, ngx_table_elt_t>;
 
 /// The entries of a request's list of headers, including hidden ones.
-fn entries<'r>(list: &'r ngx_list_t) -> impl Iterator<Item = Header<'r>> + Clone {
+pub(super) fn entries<'r>(list: &'r ngx_list_t) -> impl Iterator<Item = Header<'r>> + Clone {
     // SAFETY: each part of the list holds `nelts` entries, in the request's pool.
     unsafe {
         let parts = iter::successors(Some(&list.part), |part| part.next.as_ref());
@@ -61,7 +61,7 @@ impl<'r> Request<'r> {
     /// Adds a decision's rate-limit headers, whose values mostly share one allocation.
     #[inline(always)]
     pub(super) fn add_limit_headers(self, sent: &Sent<'_>) -> Result<(), ()> {
-        let mut room = self.pool().reserve(USUAL_VALUE_BYTES).ok_or(())?;
+        let mut room = self.pool().reserve::<u8>(USUAL_VALUE_BYTES).ok_or(())?;
         let shown = (&sent.shown, sent.limit);
         full_headers(
             sent.families,

@@ -6,7 +6,6 @@
 
 mod admin;
 mod background;
-mod bell;
 mod body;
 mod build;
 mod conf;
@@ -26,6 +25,7 @@ mod lint;
 mod list_lag;
 mod log;
 mod lookups;
+mod mapping;
 mod migration;
 mod order;
 mod outcome;

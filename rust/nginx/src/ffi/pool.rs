@@ -59,20 +59,14 @@ impl<'p> Pool<'p> {
         if items.is_empty() {
             return Some(&[]);
         }
-        let memory = Allocator::allocate(&self.0, Layout::for_value(items)).ok()?;
-        let data = memory.cast::<T>().as_ptr();
-        // SAFETY: the allocation is new and has the layout of `items`.
-        unsafe {
-            data.copy_from_nonoverlapping(items.as_ptr(), items.len());
-            Some(slice::from_raw_parts(data, items.len()))
-        }
+        Some(self.reserve::<T>(items.len())?.write_copy_of_slice(items))
     }
 
-    /// Bytes that are not written yet.
+    /// Uninitialised room for `len` items.
     #[inline(always)]
-    pub(super) fn reserve(self, len: usize) -> Option<&'p mut [MaybeUninit<u8>]> {
-        let memory = Allocator::allocate(&self.0, Layout::array::<u8>(len).ok()?).ok()?;
-        // SAFETY: the allocation is new and has this length.
+    pub(super) fn reserve<T>(self, len: usize) -> Option<&'p mut [MaybeUninit<T>]> {
+        let memory = Allocator::allocate(&self.0, Layout::array::<T>(len).ok()?).ok()?;
+        // SAFETY: the allocation is new, has the layout of `len` items, and lives for `'p`.
         Some(unsafe { slice::from_raw_parts_mut(memory.cast().as_ptr(), len) })
     }
 

@@ -12,7 +12,7 @@ use ngx::ffi::ngx_int_t;
 use super::conf::Ready;
 use super::cycle::{Cycle, Process};
 use super::{
-    bell, caught, code, context, events, log, lookups, migration, planted, reloads, upkeep,
+    caught, code, context, events, log, lookups, mapping, migration, planted, reloads, upkeep,
 };
 use crate::drain::Drain;
 use crate::gossip::{Duty, Leader, Part, Say, Stop};
@@ -87,7 +87,7 @@ fn open_channels(ready: Option<&Ready>) {
         log::say(log::ERROR, &text, "drain_unavailable");
     }
     if ready.is_some_and(|ready| ready.settings.needs_driver())
-        && let Err(error) = bell::open()
+        && let Err(error) = mapping::open_bell()
     {
         let text = format!("requests cannot wake the gossip thread, so it polls: {error}");
         log::say(log::WARN, &text, "wake_unavailable");

@@ -8,16 +8,17 @@ use gabion::internal::masking::masked_value;
 use gabion::pipeline::clients::is_forwarded;
 use ngx::ffi::{
     ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_get_method,
-    ngx_http_core_run_phases, ngx_http_finalize_request, ngx_http_get_variable,
-    ngx_http_post_request, ngx_http_posted_request_t, ngx_http_request_t,
-    ngx_http_run_posted_requests, ngx_http_send_response, ngx_int_t, ngx_str_t, ngx_worker,
+    ngx_http_core_run_phases, ngx_http_get_variable, ngx_http_post_request,
+    ngx_http_posted_request_t, ngx_http_request_t, ngx_http_run_posted_requests,
+    ngx_http_send_response, ngx_int_t, ngx_str_t, ngx_worker,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
 use super::code;
 use super::conf::{LocConf, Ready};
-use super::handle::{Handle, Hook, Owned, Zeroed as _, raw};
-use super::headers::find;
+use super::delay::STAY_PARKED;
+use super::handle::{Handle, Hook, Owned, Zeroed as _};
+use super::headers::{entries, find};
 use super::log::Log;
 use super::pool::{Pool, ngx_str};
 use super::subject::Subject;
@@ -50,17 +51,6 @@ pub(super) fn monotonic_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// Identifies a parked request, as its write handler.
-static STAY_PARKED: Option<unsafe extern "C" fn(*mut ngx_http_request_t)> = {
-    extern "C" fn stay_parked(r: Request<'_>) {
-        if r.is_cancelled() {
-            // SAFETY: the request is not used after the call, which may free it.
-            unsafe { ngx_http_finalize_request(r.as_ptr(), code::CLIENT_CLOSED_REQUEST) };
-        }
-    }
-    raw::<Handler<()>>(stay_parked)
-};
-
 impl<'r> Subject<'r> for Request<'r> {
     const LIMITING: &'static str = "limiting requests";
 
@@ -81,11 +71,11 @@ impl<'r> Subject<'r> for Request<'r> {
     }
 
     fn ready(self) -> Option<&'r Ready> {
-        Module::main_conf(self.inner())?.ready.as_deref()
+        Module::main_conf(self.get())?.ready.as_deref()
     }
 
     fn loc(self) -> Option<&'r LocConf> {
-        Module::location_conf(self.inner())
+        Module::location_conf(self.get())
     }
 
     #[inline(always)]
@@ -153,9 +143,9 @@ impl<'r> Subject<'r> for Request<'r> {
     }
 
     fn each_forwarded_header(self, visit: &mut dyn FnMut(&[u8], &[u8])) {
-        for (name, value) in self.inner().headers_in_iterator() {
-            if is_forwarded(name.as_bytes()) {
-                visit(name.as_bytes(), value.as_bytes());
+        for header in entries(&self.get().headers_in.headers).map(Handle::get) {
+            if is_forwarded(header.key.as_bytes()) {
+                visit(header.key.as_bytes(), header.value.as_bytes());
             }
         }
     }
@@ -191,7 +181,7 @@ impl<'r> Subject<'r> for Request<'r> {
 
     /// nginx allocates each one anew, and frees none before the request ends.
     fn upstream(self) -> Option<Upstream> {
-        self.inner().upstream().map(|upstream| upstream.addr())
+        Some(self.latest_upstream()?.as_ptr().addr())
     }
 
     fn has_answer(self) -> bool {
@@ -215,17 +205,10 @@ impl<'r> Subject<'r> for Request<'r> {
 impl<'r> Request<'r> {
     /// Returns the URI that the upstream had, or `uri` itself if there is no upstream.
     fn replace_upstream_uri(self, uri: ngx_str_t) -> ngx_str_t {
-        // SAFETY: the pointer is null or into the request's pool, and nginx does not run meanwhile.
-        match unsafe { self.get().upstream.as_mut() } {
-            Some(upstream) => mem::replace(&mut upstream.uri, uri),
+        match self.latest_upstream() {
+            Some(upstream) => upstream.edit(|upstream| mem::replace(&mut upstream.uri, uri)),
             None => uri,
         }
-    }
-
-    fn inner(self) -> &'r ngx::http::Request {
-        // SAFETY: ngx's type is a transparent wrapper. Callers read a field and drop the reference
-        // before nginx runs again.
-        unsafe { &*self.as_ptr().cast() }
     }
 
     /// `$request_completion`. nginx has a bit for it, which the bindings may misplace.
@@ -251,9 +234,8 @@ impl<'r> Request<'r> {
 
     /// 0 until the latest upstream has answered.
     fn upstream_status(self) -> ngx::ffi::ngx_uint_t {
-        // SAFETY: the upstream lives in the request's pool.
-        let upstream = unsafe { self.get().upstream.as_ref() };
-        upstream.map_or(0, |upstream| upstream.headers_in.status_n)
+        self.latest_upstream()
+            .map_or(0, |upstream| upstream.get().headers_in.status_n)
     }
 
     /// The status with which the request failed, or its upstream answered, before a redirect.
@@ -278,15 +260,15 @@ impl<'r> Request<'r> {
     }
 
     pub(super) fn is_main(self) -> bool {
-        self.inner().is_main()
+        ptr::eq(self.get().main, self.as_ptr())
     }
 
     pub(super) fn has_upstream(self) -> bool {
-        self.inner().upstream().is_some()
+        self.latest_upstream().is_some()
     }
 
     pub(super) fn method(self) -> &'r [u8] {
-        self.inner().as_ref().method_name.as_bytes()
+        self.get().method_name.as_bytes()
     }
 
     /// The client's method, if `error_page` or `X-Accel-Redirect` has changed it to GET. nginx
@@ -306,24 +288,25 @@ impl<'r> Request<'r> {
 
     /// The decoded, normalised path.
     pub(super) fn path(self) -> &'r [u8] {
-        self.inner().as_ref().uri.as_bytes()
+        self.get().uri.as_bytes()
     }
 
     /// The raw query string.
     pub(super) fn args(self) -> &'r [u8] {
-        self.inner().as_ref().args.as_bytes()
+        self.get().args.as_bytes()
     }
 
     /// The prefix or pattern of the current location.
     pub(super) fn location(self) -> &'r [u8] {
-        NgxHttpCoreModule::location_conf(self.inner()).map_or(&[], |core| core.name.as_bytes())
+        NgxHttpCoreModule::location_conf(self.get()).map_or(&[], |core| core.name.as_bytes())
     }
 
     /// The first request header called `name`.
     pub(super) fn header(self, name: &str) -> Option<&'r [u8]> {
-        let mut headers = self.inner().headers_in_iterator();
-        let found = headers.find(|(key, _)| key.as_bytes().eq_ignore_ascii_case(name.as_bytes()));
-        found.map(|(_, value)| value.as_bytes())
+        let mut headers = entries(&self.get().headers_in.headers).map(Handle::get);
+        let found =
+            headers.find(|header| header.key.as_bytes().eq_ignore_ascii_case(name.as_bytes()));
+        found.map(|header| header.value.as_bytes())
     }
 
     #[inline(always)]

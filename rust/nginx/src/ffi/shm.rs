@@ -134,9 +134,7 @@ fn declarations(ready: &Ready) -> Vec<Declaration<'_>> {
 /// The size that leaves a zone as much room as it has with pages of 4 KiB. The slab pool's header
 /// takes a page, its last page stays free, and up to one is lost to rounding.
 fn mapped_bytes(declared: u64) -> Option<usize> {
-    // SAFETY: nginx sets it once, before it reads a configuration.
-    let page_bytes = unsafe { ngx_pagesize };
-    let extra = 3 * page_bytes.saturating_sub(4 << 10);
+    let extra = 3 * Process::now().page_bytes.saturating_sub(4 << 10);
     usize::try_from(declared).ok()?.checked_add(extra)
 }
 
@@ -207,15 +205,13 @@ impl Region {
 }
 
 unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_int_t {
-    // SAFETY: nginx passes a mapped zone with the data that `add_zones` stored. A configuration
-    // stops using its zones before they are unmapped.
-    let zone = unsafe { &*zone };
-    // SAFETY: as above.
-    let &ZoneData { ready, content } = unsafe { &*zone.data.cast::<ZoneData<'_>>() };
-    // SAFETY: as above.
-    let region = unsafe { Region::of(zone) };
-    // SAFETY: a zone has the log of its cycle.
-    let log = Log::of(unsafe { Handle::new(zone.shm.log) });
+    // SAFETY: nginx passes a mapped zone with the data that `add_zones` stored and the log of its
+    // cycle. A configuration stops using its zones before they are unmapped.
+    let (&ZoneData { ready, content }, region, log) = unsafe {
+        let zone = &*zone;
+        let data = &*zone.data.cast::<ZoneData<'_>>();
+        (data, Region::of(zone), Log::of(Handle::new(zone.shm.log)))
+    };
     caught(code::ERROR, || {
         let opened = match content {
             Content::Counters(index) => open_counters(&region, ready, index, old.is_null())

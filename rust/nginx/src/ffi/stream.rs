@@ -21,7 +21,7 @@ use ngx::http::HttpModule as _;
 
 use super::conf::{Limits, LocConf, MainConf, Ready};
 use super::flight::resumed_stage;
-use super::handle::{ConfHook, Handle, Hook, Hook3, raw};
+use super::handle::{ConfHook, Getter, Handle, Hook, raw};
 use super::parser::{Conf, Parser, out_of_memory};
 use super::phase::guarded;
 use super::pool::{Pool, ngx_str};
@@ -111,7 +111,7 @@ impl<T> Symbol<T> {
 
 /// This module's entry in nginx's array of main configurations, which is a [`MainConf`], or of
 /// server configurations, which is a [`LocConf`].
-fn own<'c, T>(all: *mut *mut c_void) -> &'c mut T {
+fn module_conf<'c, T>(all: *mut *mut c_void) -> &'c mut T {
     // SAFETY: `CONTEXT` creates the entries with these types, after nginx has set the index.
     unsafe { &mut *(*all.add(MODULE.ctx_index)).cast() }
 }
@@ -131,7 +131,7 @@ impl Conf<'_> {
     }
 
     pub(super) fn server_mut(&mut self) -> &mut LocConf {
-        own(self.stream().srv_conf)
+        module_conf(self.stream().srv_conf)
     }
 
     pub(super) fn compile_script(&self, template: &str) -> Option<Script> {
@@ -204,14 +204,18 @@ fn add_variables(cf: &mut Conf<'_>) -> Option<()> {
         // SAFETY: nginx copies the name, and returns a variable in its pool or null.
         let variable =
             unsafe { add(cf.as_ptr(), &mut name, NGX_STREAM_VAR_NOCACHEABLE as _).as_mut()? };
-        variable.get_handler = raw::<Hook3<_, _, _, _>>(get);
+        variable.get_handler = raw(Getter(get));
         variable.data = &raw const variable.name as usize;
     }
     Some(())
 }
 
-extern "C" fn get(s: Session<'_>, out: *mut ngx_stream_variable_value_t, name: usize) -> ngx_int_t {
-    vars::answer(out, name, |name| vars::shared_value(s, name))
+extern "C" fn get(
+    s: Session<'_>,
+    out: &mut mem::MaybeUninit<ngx_stream_variable_value_t>,
+    name: &ngx_str_t,
+) -> ngx_int_t {
+    vars::answer(out, || vars::shared_value(s, name.as_bytes()))
 }
 
 /// A session during one callback. It lives in its connection's pool.
@@ -242,11 +246,13 @@ impl<'s> Subject<'s> for Session<'s> {
     }
 
     fn ready(self) -> Option<&'s Ready> {
-        own::<MainConf>(self.get().main_conf).ready.as_deref()
+        module_conf::<MainConf>(self.get().main_conf)
+            .ready
+            .as_deref()
     }
 
     fn loc(self) -> Option<&'s LocConf> {
-        Some(own(self.get().srv_conf))
+        Some(module_conf(self.get().srv_conf))
     }
 
     fn evaluate(self, text: &'s Text) -> Option<&'s [u8]> {

@@ -2,16 +2,17 @@
 
 use arrayvec::ArrayString;
 use ngx::ffi::{
-    NGX_HTTP_VAR_NOCACHEABLE, NGX_HTTP_VAR_PREFIX, ngx_http_add_variable,
-    ngx_http_variable_value_t, ngx_int_t, ngx_str_t,
+    NGX_HTTP_VAR_NOCACHEABLE, NGX_HTTP_VAR_PREFIX, ngx_http_add_variable, ngx_int_t, ngx_str_t,
+    ngx_variable_value_t,
 };
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::mem::MaybeUninit;
 
 use gabion::rule::policy::yaml::nearest;
 
 use super::context::Context;
-use super::handle::{Hook3, raw};
+use super::handle::{Getter, Zeroed as _, raw};
 use super::parser::Conf;
 use super::pool::ngx_str;
 use super::request::Request;
@@ -49,7 +50,7 @@ pub(super) fn add(cf: &mut Conf<'_>) -> Option<()> {
         // SAFETY: nginx copies the name, and returns a variable in its pool or null.
         let variable =
             unsafe { ngx_http_add_variable(cf.as_ptr(), &mut name, flags as _).as_mut() }?;
-        variable.get_handler = raw::<Hook3<_, _, _, _>>(get);
+        variable.get_handler = raw(Getter(get));
         // For a prefix, nginx replaces this with the address of the full name.
         variable.data = &raw const variable.name as usize;
     }
@@ -125,24 +126,21 @@ fn name_unknown_attributes(catalog: &Catalog, used: &[String]) {
     }
 }
 
-extern "C" fn get(r: Request<'_>, out: *mut ngx_http_variable_value_t, name: usize) -> ngx_int_t {
-    answer(out, name, |name| value(r, name))
+extern "C" fn get(
+    r: Request<'_>,
+    out: &mut MaybeUninit<ngx_variable_value_t>,
+    name: &ngx_str_t,
+) -> ngx_int_t {
+    answer(out, || value(r, name.as_bytes()))
 }
 
-/// Sets a variable's value. `out` and `name` are the arguments of its getter.
+/// Gives nginx the result of `value`. `None` or a panic leaves the variable unset.
 pub(super) fn answer<'r>(
-    out: *mut ngx_http_variable_value_t,
-    name: usize,
-    value: impl FnOnce(&[u8]) -> Option<&'r [u8]>,
+    out: &mut MaybeUninit<ngx_variable_value_t>,
+    value: impl FnOnce() -> Option<&'r [u8]>,
 ) -> ngx_int_t {
-    // SAFETY: nginx passes room for a value.
-    let out = unsafe {
-        out.write_bytes(0, 1);
-        &mut *out
-    };
-    // SAFETY: nginx passes the variable's data, which points to its name.
-    let name = unsafe { &*(name as *const ngx_str_t) };
-    match caught(None, || value(name.as_bytes())) {
+    let out = out.write(ngx_variable_value_t::zeroed());
+    match caught(None, value) {
         Some(value) => {
             out.data = value.as_ptr().cast_mut();
             out.set_len(u32::try_from(value.len()).unwrap_or(0));
