@@ -8,10 +8,12 @@ use std::sync::{Arc, OnceLock};
 use gabion::internal::cost;
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::clients::Client;
-use gabion::pipeline::lifecycle;
+use gabion::pipeline::lifecycle::{self, Catalog as _};
 use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
+use gabion::rule::in_flight::Part;
 use gabion::rule::program::Program;
-use gabion::rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
+use gabion::rule::queue::{self, Tenant};
+use gabion::rule::{FlagIdx, Key, KeyHasher, Matching, RuleIdx, RuleTable, Share};
 use gabion::stats::{Cause, Counter};
 use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
@@ -19,14 +21,13 @@ use gabion::table::{RawMem, Table};
 
 use crate::answer::{Answer, InHeaders};
 use crate::catalog::{Bound, Catalog};
-use crate::newer_limits::Source;
+use crate::newer_limits::{Source, Waiter};
+use crate::relay;
 use crate::settings::Settings;
 use crate::zone::Zone;
 
 mod buckets;
-mod client;
 mod connections;
-mod host;
 mod late;
 mod origin;
 mod redirect;
@@ -34,15 +35,13 @@ mod run;
 mod sample;
 mod select;
 mod state;
-mod trial;
 
-pub(crate) use buckets::{Delay, Limited};
+pub(crate) use buckets::{Delay, Limited, Trial};
 pub(crate) use connections::Cap;
 pub(crate) use origin::{Block, Directive, Origins};
 pub(crate) use redirect::{ChargedBy, Evaluation};
 pub(crate) use run::Unfinished;
 pub(crate) use state::{Sent, Stage, State};
-pub(crate) use trial::Trial;
 
 /// A template from the configuration, which may contain nginx variables.
 #[derive(Clone, Copy)]
@@ -418,5 +417,63 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             zone.note_event(cause);
         }
         self.request.warn(Warning::Uncounted(bound, cause));
+    }
+
+    /// The value of an attribute or of a descriptor, as a rule sees it. Empty if it has none.
+    fn attribute_of(&self, rule: RuleIdx, name: &[u8]) -> Vec<u8> {
+        let value = if self.bound(rule).rule.matching == Matching::Request {
+            self.with_attribute(name, <[u8]>::to_vec)
+        } else {
+            let descriptors = &self.bound(rule).rule.descriptors;
+            let at = descriptors.iter().position(|own| own.key == name);
+            let value = at.and_then(|at| self.request.value(Variable::Binding(rule, at)));
+            value.map(<[u8]>::to_vec)
+        };
+        value.unwrap_or_default()
+    }
+}
+
+impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
+    fn catalog(&self) -> &impl lifecycle::Catalog {
+        self
+    }
+
+    fn note_wait(&self, check: &Check, tenant: Tenant, waited_ns: u64) {
+        if let Some(events) = crate::events::get() {
+            events
+                .history()
+                .note_wait(&self.catalog.table, check, tenant, waited_ns);
+        }
+    }
+
+    fn tenant(&self, check: &Check) -> Tenant {
+        let rule = check.rule;
+        let Some(by) = queue::fair_by(self.catalog.table.extensions(rule)) else {
+            return Tenant::NONE;
+        };
+        let value = match self.request.value(Variable::Tenant(rule)) {
+            Some(value) => value.to_vec(),
+            None => self.attribute_of(rule, by.as_bytes()),
+        };
+        Tenant::of(self.hasher, &value)
+    }
+
+    fn present(&self, check: &Check) -> Option<lifecycle::Present> {
+        let waiter = Waiter {
+            table: &self.catalog.table,
+            rule: &self.bound(check.rule).rule,
+            value: &|name| self.attribute_of(check.rule, name),
+        };
+        self.request
+            .present(self.counter_name(check.rule)?, &Source::Rule(waiter))
+    }
+
+    fn has_moved(&self, check: &Check) -> bool {
+        self.zone(check.zone).is_some_and(|zone| zone.is_retired())
+    }
+
+    fn diverts(&self, check: &Check, part: &Part) -> bool {
+        let is_outdated = self.zone(check.zone).is_some_and(|zone| zone.is_outdated());
+        is_outdated && relay::send(part)
     }
 }
