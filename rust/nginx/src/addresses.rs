@@ -1,5 +1,9 @@
 //! What the configuration's text says about clients' addresses: which variables pass one on, and
 //! which proxies realip trusts. spec: ban-18, ban-20, ban-21
+//!
+//! A ban of a network must find the client's address in a request. Behind a proxy, that address
+//! often reaches a rule's key only through a chain of `map` and `set`. `lint::addresses` follows
+//! those chains once, when the configuration loads, and stores the result here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +11,7 @@ use gabion::rule::network::Network;
 
 use crate::words::variables;
 
+/// The flow of addresses through one configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Addresses {
     /// For each variable of a `map` or `set`, the variables that can be its whole value.
@@ -51,13 +56,8 @@ impl Addresses {
         let mut open = vec![name];
         while let Some(name) = open.pop() {
             if all.insert(name) {
-                open.extend(
-                    self.values
-                        .get(name)
-                        .into_iter()
-                        .flatten()
-                        .map(String::as_str),
-                );
+                let passed_on = self.values.get(name).into_iter().flatten();
+                open.extend(passed_on.map(String::as_str));
             }
         }
         all

@@ -1,4 +1,9 @@
 //! Connects the library's admin API to an nginx instance.
+//!
+//! Any worker can answer a read from shared memory. A write, such as a reset or a ban, must be
+//! replicated, and only the leader (the worker that runs the gossip driver) can do that. So
+//! [`Site::write`] puts the request into the [`Mailbox`] and polls for the answer, which the
+//! leader's [`Site::executor`] produces. Without a driver, the worker applies the write itself.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -48,6 +53,7 @@ pub struct Site {
 
 type Work<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
+/// Polls without a waker, since the callers poll again on their own timers.
 fn poll<T>(work: &mut Work<'_, T>) -> Poll<T> {
     work.as_mut().poll(&mut Context::from_waker(Waker::noop()))
 }
@@ -161,6 +167,7 @@ impl Site {
         let mut running: Vec<(Ticket, Work<'_, Option<String>>)> = Vec::new();
         let mut known = Weak::new();
         move |driver| {
+            // A driver restarts when the lease changes hands, and each new one needs its callbacks.
             let new = driver.filter(|driver| known.as_ptr() != Arc::as_ptr(driver));
             if let Some(driver) = new {
                 known = Arc::downgrade(driver);

@@ -1,4 +1,7 @@
 //! `gabion_after_access`: which limits wait until a request is authenticated.
+//!
+//! Limits usually run before nginx's access checks. One whose key comes from `auth_request_set`
+//! must run after them. The directive takes `on`, `off`, or the names of rules, domains and zones.
 
 use gabion::rule::Place;
 use gabion::rule::policy::yaml::nearest;
@@ -30,6 +33,7 @@ impl AfterAccess {
         }
     }
 
+    /// Whether the rule, domain or zone called `name` waits for the access checks.
     pub(crate) fn defers(&self, name: &str) -> bool {
         self.0
             .iter()

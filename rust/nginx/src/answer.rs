@@ -27,7 +27,8 @@ pub enum Status {
 }
 
 impl Status {
-    /// The status of an admitted request after one more finding.
+    /// The status of an admitted request after one more rule's result. It is `Bypassed` only while
+    /// no rule has counted the request.
     #[inline]
     pub(crate) fn after(self, finding: Finding<'_>) -> Status {
         match finding.charge.fail_open {
@@ -125,7 +126,7 @@ impl Answer {
         in_headers: false,
     };
 
-    /// That of a sole rule which has admitted the request.
+    /// The answer of a location's only rule, which has admitted the request.
     #[cfg(feature = "ngx-module")]
     #[inline(always)]
     pub(crate) fn admitted(rule: u16, shown: Shown) -> Answer {
@@ -136,7 +137,7 @@ impl Answer {
         }
     }
 
-    /// `admitted` is the status unless a rule is over its limit.
+    /// Converts the pipeline's summary. `admitted` is the status unless a rule is over its limit.
     #[inline(always)]
     pub(crate) fn new(admitted: Status, summary: &Summary<'_>) -> (Answer, InHeaders) {
         let status = if summary.denied {

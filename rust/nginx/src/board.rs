@@ -2,6 +2,14 @@
 //!
 //! The gossip worker publishes its status this way. Neither side blocks. A checksum detects text
 //! that was overwritten during a read or left half-written by a killed worker.
+//!
+//! ```text
+//! pointer      version (high 32 bits), length in bytes (low 32 bits); 0 before the first text
+//! first half   checksum, then the text of an even version
+//! second half  checksum, then the text of an odd version
+//! ```
+//!
+//! The writer fills the half that the pointer does not name, and then swaps the pointer.
 
 use gabion::sampling::text::{FNV_START, fnv1a};
 use gabion::table::Mem;

@@ -162,6 +162,7 @@ impl Catalog {
         Ok(catalog)
     }
 
+    /// Finds for each flag the word of shared memory that holds its setting.
     fn locate_flags(&mut self) {
         let mut places = BTreeMap::new();
         for bound in &self.rules {
@@ -181,6 +182,8 @@ impl Catalog {
             .collect();
     }
 
+    /// Plans each zone. Its rules are sorted by identity, so that reordering them keeps the zone's
+    /// memory.
     fn assign_zones(&mut self, settings: &Settings, hasher: Option<&KeyHasher>) {
         let mut by_zone = vec![Vec::new(); settings.zones.len()];
         for (at, bound) in self.rules.iter().enumerate() {
@@ -239,7 +242,6 @@ impl Catalog {
     }
 
     /// A rule's zone, and its index in that zone's table.
-    #[cfg(feature = "ngx-module")]
     #[inline]
     pub(crate) fn locate(&self, rule: u16) -> (u16, u16) {
         let bound = &self.rules[usize::from(rule)];
@@ -384,13 +386,16 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
         .iter()
         .map(|r| (&r.name, &r.domain))
         .collect();
-    let (for_file, own): (Vec<_>, Vec<_>) = settings.rules.iter().partition(|words| {
+    // A directive that has the name of a rule in the file, and sets no limit, only adds bindings
+    // and conditions to that rule.
+    let (for_file, declared_here): (Vec<_>, Vec<_>) = settings.rules.iter().partition(|words| {
         let Some(&domain) = in_file.get(&words.spec.name) else {
             return false;
         };
-        words.bare && words.spec.domain.as_ref().is_none_or(|own| own == domain)
+        let named = words.spec.domain.as_ref();
+        words.bare && named.is_none_or(|named| named == domain)
     });
-    let count = own.len() + settings.file_rules.len();
+    let count = declared_here.len() + settings.file_rules.len();
     if count > RULES_MAX {
         let why = format!("{count} rules are more than {RULES_MAX}; merge similar ones with tiers");
         return Err(ConfError::new("gabion_rules_file", "", why));
@@ -402,7 +407,7 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
         .map(|w| (&w.spec.name, w))
         .collect();
     let mut rules = Vec::with_capacity(count);
-    for words in own {
+    for words in declared_here {
         let rule = build_rule(words, settings, notices)?;
         let bindings = words.bindings.clone();
         rules.push(bind_rule(rule, bindings, Some(words), settings, &zones)?);
@@ -433,6 +438,7 @@ fn check_names(rules: &[Bound]) -> Result<(), ConfError> {
     Ok(())
 }
 
+/// Builds the rule of a `gabion_limit_rule` directive.
 fn build_rule(
     words: &RuleWords,
     settings: &Settings,
@@ -526,6 +532,7 @@ fn check_request_rule(words: &RuleWords) -> Result<(), ConfError> {
     Err(ConfError::new(DIRECTIVE, value, why))
 }
 
+/// Adds a rule's zone, conditions and flag from its directive. Its index in the zone is set later.
 fn bind_rule(
     mut rule: Rule,
     bindings: Vec<Binding>,

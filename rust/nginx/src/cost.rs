@@ -1,4 +1,9 @@
 //! The `cost=`, `reserve=` and `charge=` options of `gabion_limit_rule`.
+//!
+//! `cost=` is the number of hits that a request counts for. `reserve=` is an estimate that is held
+//! from admission until the response, when the real cost replaces it. `charge=response` is the same
+//! as `reserve=0`. This file parses the options, and refuses combinations that would read a
+//! variable before it has a value.
 
 use gabion::internal::cost;
 use gabion::rule::amounts;
@@ -72,7 +77,8 @@ impl Costs {
         }
     }
 
-    /// Without a cost, a request that reserves nothing would never be charged.
+    /// Supplies a cost of 1 where `reserve=0` has none, since the request would otherwise never be
+    /// charged.
     pub(crate) fn complete(&mut self) {
         if self.estimate.as_deref() == Some("0") && self.cost.is_none() {
             self.cost = Some("1".to_owned());

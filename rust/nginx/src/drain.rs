@@ -1,7 +1,19 @@
-//! When a worker that takes no new requests gives up gossip. spec: slt-14
+//! Decides when a worker that drains (takes no new requests) gives up gossip.
 //!
-//! After a reload it leaves gossip to the new workers. In a stop or a binary upgrade there are
-//! none, so the leader stays until every other worker has finished its requests.
+//! The leader, which is the worker that runs gossip, resigns only to a worker that takes requests.
+//! After a reload the new workers do. In a stop or a binary upgrade there are none, so the leader
+//! stays until all other workers have exited, and replicates their last hits. In an upgrade it
+//! moves to a temporary port, which frees the configured one for the new master.
+//!
+//! Other files keep counts through the same operations:
+//!
+//! - `gossip::ending` passes on the hits that come after the leader has resigned.
+//! - `exact::closing` lets workers use the grants of a leader that stops.
+//! - `zone::instance` keeps the lease, the session and readiness through every reload.
+//! - `ffi::migration` copies the zones that a reload replaces, and [`crate::relay`] carries the
+//!   hits that old workers count afterwards.
+//! - [`crate::slots`] keeps the memory for slots.
+// defines: slt-14
 
 use std::sync::Arc;
 use std::sync::OnceLock;
@@ -20,6 +32,7 @@ const NOTICE_NS: u64 = LEASE_LOOK_MS * 3 / 2 * 1_000_000;
 pub(crate) struct Drain {
     /// The worker's zones of counters.
     zones: Vec<Arc<Zone<RawMem>>>,
+    /// When the worker began to drain.
     since_ns: OnceLock<u64>,
 }
 
@@ -42,7 +55,9 @@ impl Drain {
             Role::Serving.give_up();
             monotonic_ns()
         });
+        // In a stop, a worker that has not noticed it yet would look like a successor.
         let is_settled = !self.is_leader() || monotonic_ns() - since_ns >= NOTICE_NS;
+        // A replaced zone means that a reload has started new workers.
         self.zones.iter().any(|zone| zone.is_retired())
             || Role::Serving
                 .has_other()

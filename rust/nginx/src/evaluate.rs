@@ -1,4 +1,17 @@
 //! Runs a request through [`gabion::pipeline`], with values from variables and counters in zones.
+//!
+//! An [`Evaluator`] is the pipeline's view of one request: it implements the traits through which
+//! the pipeline finds rules, counters and queues. It reaches nginx only through [`RequestContext`],
+//! so this module has no unsafe code. This file has those traits and the statistics, and the
+//! submodules have the steps:
+//!
+//! - `select` reads keys, conditions and the client's address from variables.
+//! - `run`, `buckets` and `connections` decide rules, `gabion_limit_req` and `gabion_limit_conn`.
+//! - `late` charges after the response, and `sample` records keys for the admin API.
+//! - `state`, `redirect` and `origin` keep a request from being counted twice across redirects.
+//!
+//! A *check* is one rule applied to one key, and a *finding* is a check with its result. A *cap* is
+//! one `gabion_limit_conn`.
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -54,7 +67,7 @@ pub(crate) enum Variable {
     Estimate(RuleIdx),
     /// A rule's `queue_fair_by=`.
     Tenant(RuleIdx),
-    /// That of the `gabion_limit_conn` of this zone's rule.
+    /// The `queue_fair_by=` of the `gabion_limit_conn` whose zone has this rule.
     TenantOfCap(RuleIdx),
     /// An attribute, by slot.
     Attribute(usize),
@@ -94,7 +107,8 @@ pub(crate) trait RequestContext {
     fn slots(&self) -> Option<&dyn Slots>;
     /// Whether peers learn of a rule's slots.
     fn is_shared(&self, rule: RuleIdx) -> bool;
-    /// As [`lifecycle::Host::present`]. `source` says where the waiter has its limit from.
+    /// What a newer configuration says about a queued request's rule, or `None` if that stands.
+    /// `source` says where the request has its limit from. See [`lifecycle::Host::present`].
     fn present(&self, counter_name: u64, source: &Source<'_>) -> Option<lifecycle::Present>;
     /// Whether no location or stage has seen the request yet.
     fn is_first_evaluation(&self) -> bool;
@@ -125,7 +139,7 @@ pub(crate) trait RequestContext {
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
     pub(crate) rules: &'a [RuleIdx],
-    /// That of its domain.
+    /// The compiled rules of its `gabion_domain`.
     pub(crate) program: Option<&'a Program>,
     /// Whether no rule needs attributes.
     pub(crate) is_plain: bool,
@@ -153,6 +167,7 @@ pub(crate) enum Pass {
 
 /// Why an evaluation has decided nothing.
 pub(crate) enum Undecided {
+    /// The request waits for a key's owner, or in a queue.
     Parked,
     /// The request's values exceed `gabion_storage_max_descriptor_bytes`.
     TooLarge,
@@ -287,6 +302,7 @@ impl<R: RequestContext> Store for Evaluator<'_, R> {
 }
 
 impl<'a, R: RequestContext> Evaluator<'a, R> {
+    /// Reads a cost or an estimate, and warns if it is not a number.
     fn cost(&self, rule: RuleIdx, variable: Variable) -> Option<u64> {
         let text = self.request.value(variable)?;
         let hits = cost::parse(text);
@@ -330,6 +346,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         }
     }
 
+    /// The cluster's time, by the clock offset in the zone of the batch's first check.
     #[inline(always)]
     fn now_ns(&self, batch: &Batch) -> u64 {
         let zone = batch.checks.first().and_then(|check| self.zone(check.zone));
@@ -343,6 +360,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             .saturating_add_signed(zone.offset_ns())
     }
 
+    /// Counts a finding, warns of evictions, and relays its hits if a reload has replaced its zone.
     #[inline(always)]
     fn record(&self, finding: Finding<'_>, denied: bool, denial: Counter) {
         let Some(zone) = self.zone(finding.check.zone) else {
@@ -394,6 +412,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         }
     }
 
+    /// Counts why a rule was skipped.
     #[inline(always)]
     fn count_outcome(&self, rule: RuleIdx, counter: Counter) {
         let (zone, index) = self.locate(rule);
@@ -410,6 +429,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         }
     }
 
+    /// Counts and logs that a rule has let a request pass uncounted.
     #[cold]
     fn fail_open(&self, rule: RuleIdx, cause: Cause) {
         let bound = self.bound(rule);
@@ -425,7 +445,9 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             self.with_attribute(name, <[u8]>::to_vec)
         } else {
             let descriptors = &self.bound(rule).rule.descriptors;
-            let at = descriptors.iter().position(|own| own.key == name);
+            let at = descriptors
+                .iter()
+                .position(|descriptor| descriptor.key == name);
             let value = at.and_then(|at| self.request.value(Variable::Binding(rule, at)));
             value.map(<[u8]>::to_vec)
         };

@@ -1,4 +1,5 @@
-//! The events of this instance. The master opens them once, and every worker inherits them.
+//! Holds this instance's events: notifications about bans, thresholds and reloads, and their
+//! history. The master opens them once (see `ffi::events`), and every worker inherits them.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,8 +1,33 @@
-//! `pace: exact` between workers. Only the leader runs the driver, so every worker sends its claims
-//! to the leader over a Unix socket, and gets the owners' rulings back. See `docs/spec/exact.md`.
+//! Lets every worker use exact limits and queues, although only one runs the gossip driver.
+//!
+//! Under `pace: exact`, a request needs a *grant* from the member that owns its key. A worker sends
+//! the request's *claims* over a Unix socket to the *leader*, the worker with the driver, and gets
+//! the owners' *rulings* back. [`tickets`] is the worker's side, [`server`] the leader's, and
+//! `record` the format.
 //!
 //! The master opens the listening socket and all workers inherit it, so connections wait in its
 //! queue while the lease changes hands. A closed connection returns the worker's grants.
+//!
+//! # Recalls
+//!
+//! A *waiter* is a request in a queue, and a *line* is the queue of one key. A waiter's limit can
+//! change while it waits. So every member *recalls* its waiters after a reload, a flag change, a
+//! reset, a manual ban or exemption, and a change of a lookup. They are selected again, and rejoin
+//! with their first arrival time. To keep their order, no line asks for a grant until all are back,
+//! for at most the exact timeout's maximum, and each line's *mark*, which tells peers that the
+//! member has waiters for the key, stays meanwhile. A change in that time causes another recall.
+//!
+//! In nginx, waiters stay with their worker, which sends them to each new leader. A new leader asks
+//! for none during its first 200 ms, and then recalls them. The last leader's marks stay for 500
+//! ms. The leader also recalls the waiters of all workers when one worker connects, or reports a
+//! change (`ffi::upkeep`, `ffi::list_lag`).
+//!
+//! After a reload, old workers learn the new limits through `newer_limits`. Rules that the reload
+//! has added do not apply to their waiters, but later resets of a limiter and flag changes do
+//! ([`crate::orders`]). If the reload has replaced a zone, the leader judges a waiter's hits by the
+//! new counts, and the hits are relayed there before the waiter's grants end. A leader whose own
+//! zone is being replaced cannot count those hits, so it keeps their grants until it stops.
+// defines: que-8
 
 #![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // the workers' side needs nginx
 

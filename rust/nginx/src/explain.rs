@@ -1,4 +1,8 @@
-//! Previews a request against the zones, as if one location named every rule of its domain.
+//! The admin API's `explain`: shows how a described request would be decided, without charging it.
+//!
+//! There is no nginx request and no location here, only the descriptors that the operator has
+//! given. They are matched against every rule of their domain, and previewed against the live
+//! counters. The library renders the result.
 
 use std::convert::Infallible;
 
@@ -17,6 +21,7 @@ use serde_json::Value;
 
 use crate::report::{Member, View};
 
+/// Gives the pipeline the rules and zones, for descriptors in place of a request.
 struct Preview<'a, M: Mem> {
     view: &'a View<'a, M>,
     hasher: &'a KeyHasher,
@@ -56,8 +61,7 @@ impl<M: Mem> Rules for Preview<'_, M> {
     }
 
     fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
-        let rule = &self.view.catalog.rules[usize::from(rule)];
-        (u16::try_from(rule.zone).unwrap_or(u16::MAX), rule.index)
+        self.view.catalog.locate(rule)
     }
 }
 
@@ -93,7 +97,9 @@ impl<M: Mem> Store for Preview<'_, M> {
 
     fn counts_by_address(&self, check: &Check) -> bool {
         let entries = self.descriptors.get(check.descriptor).map(borrowed);
-        entries.is_some_and(|own| counts_by_address(Descriptor(&own), self.table(), check.rule))
+        entries.is_some_and(|entries| {
+            counts_by_address(Descriptor(&entries), self.table(), check.rule)
+        })
     }
 }
 
@@ -122,6 +128,7 @@ pub(crate) fn explain<M: Mem>(
     explain::explain(&request, domain, descriptors.iter().map(borrowed), &bound)
 }
 
+/// The request to explain.
 struct Request<'a, M: Mem> {
     zones: Preview<'a, M>,
     domain: &'a [u8],

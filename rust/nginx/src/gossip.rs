@@ -92,9 +92,11 @@ pub struct Leader<M: Mem> {
 /// What a worker does about gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Duty {
+    /// It competes for the lease, and runs the driver while it holds that.
     Serve,
     /// It only drains, while another instance needs the configured port. spec: slt-14
     Drain,
+    /// It leaves gossip to other workers.
     Resign,
 }
 
@@ -168,6 +170,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         }
     }
 
+    /// The thread's loop. `lead` is the first zone, through which the lease is reached.
     fn run_until_stopped(
         &self,
         lead: &Zone<M>,
@@ -193,6 +196,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 lead.raise_session(snapshot.session);
             }
             let busy = execute(running.as_ref().map(|running| &running.driver));
+            // An unfinished admin command is polled often, since nothing wakes this thread for it.
             if stop.wait(Duration::from_millis(if busy { 2 } else { LEASE_LOOK_MS })) {
                 break;
             }
@@ -203,6 +207,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         self.pass_on_late_requests(lead, duty, settings, say);
     }
 
+    /// Takes or renews the lease, and starts or stops the driver to match.
     fn poll_lease(
         &self,
         lead: &Zone<M>,
@@ -211,7 +216,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         settings: &Settings,
         say: &Logger<'_>,
     ) {
-        // A driver in this worker would not see the hits of the workers that have replaced it.
+        // A worker does not take the lease once a reload has replaced one of its zones. Its driver
+        // would not see the hits of the workers that have replaced it.
         if running.is_none() && self.parts.iter().any(|part| part.zone.is_retired()) {
             return;
         }
@@ -252,6 +258,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         }
     }
 
+    /// Starts a driver under the member's identity in the zone, with a higher session than the
+    /// last.
     fn start(&self, settings: &Settings, duty: Duty) -> Result<Running<M>, String> {
         // Without an address the driver binds no socket.
         let bind = settings.bind.unwrap_or(cluster::STANDALONE);

@@ -1,4 +1,8 @@
-//! Chooses the level of the driver's warnings, since nginx logs only errors by default.
+//! Tells the driver's health monitor about this instance, and chooses the log level of its
+//! warnings.
+//!
+//! nginx logs only errors by default. So a warning of the driver is logged as an error, unless it
+//! also occurs in a healthy cluster.
 
 use gabion::driver::internal::{Hosting, Terms};
 

@@ -1,4 +1,7 @@
 //! Converts between the values that nginx counts and their text in the admin API.
+//!
+//! The two differ mainly for `$binary_remote_addr`, whose 4 or 16 bytes an operator reads and types
+//! as an IP address. So the functions here look up the template that a key comes from.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -41,7 +44,7 @@ impl<M: Mem> View<'_, M> {
         let template = template_of(self.catalog, rule, key)?;
         let Some(name) = sole_variable(template) else {
             let names = variables(template);
-            let has_address = names.iter().any(|own| own.ends_with("remote_addr"));
+            let has_address = names.iter().any(|name| name.ends_with("remote_addr"));
             return (names.is_empty() || has_address).then_some(KeyForm::NoAddress);
         };
         let sources = self.settings.addresses.sources_of(&name);
@@ -65,7 +68,8 @@ impl<M: Mem> View<'_, M> {
     pub(crate) fn decode(&self, rule: usize, key: &[u8], value: &[u8]) -> Vec<u8> {
         let name = template_of(self.catalog, rule, key).and_then(sole_variable);
         let addresses = &self.settings.addresses;
-        let is_binary = name.is_some_and(|own| addresses.sources_of(&own).contains(BINARY_ADDRESS));
+        let is_binary =
+            name.is_some_and(|name| addresses.sources_of(&name).contains(BINARY_ADDRESS));
         decode_as(is_binary, value)
     }
 }

@@ -6,6 +6,10 @@
 //! Internal errors admit the request, and no panic unwinds into nginx. A configuration is applied
 //! entirely or not at all. All `unsafe` code is in [`ffi`], which needs the `ngx-module` feature;
 //! the rest builds without nginx.
+//!
+//! [`settings`], [`words`] and [`level`] parse directives, and [`catalog`] binds the rules to
+//! variables and zones. [`zone`] is the shared memory, and [`gossip`] the thread that replicates
+//! it. [`admin`], [`report`] and [`prometheus`] show its state.
 #![deny(unsafe_code)]
 
 mod addresses;
@@ -67,3 +71,10 @@ mod survey;
 pub mod truth;
 pub mod words;
 pub mod zone;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex, even if a panic has poisoned it. The module catches panics and keeps running.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,6 +1,11 @@
 //! The syntax and arithmetic of nginx's `limit_req`, for the zones of [`crate::stock`].
 //!
 //! Each zone is a token bucket, which is replicated as precisely as its smallest burst needs.
+//!
+//! nginx describes a bucket by its *excess*: the requests ahead of this one that have not drained
+//! yet, in thousandths. With `rate=2r/s burst=5 delay=1`, the fourth of several simultaneous
+//! requests has an excess of 3,000. The first 1,000 are not delayed, so it waits 2,000 / 2,000 per
+//! second = 1 s. The seventh would have 6,000, which exceeds the burst, so it is rejected.
 
 use gabion::admit::headers::RuleText;
 use gabion::admit::{Outcome, Verdict};
@@ -18,6 +23,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 pub(crate) struct Rate(u64);
 
 impl Rate {
+    /// Parses `10r/s`, `30r/m`, or a bare number per second.
     pub(crate) fn parse(text: &str) -> Option<Rate> {
         let (requests, seconds) = match text.strip_suffix("r/m") {
             Some(requests) => (requests, 60),
@@ -33,7 +39,8 @@ impl Rate {
         u32::try_from(depth.min(burst.saturating_add(1))).unwrap_or(u32::MAX) - 1
     }
 
-    /// The options of `gabion_limit_rule` that mean the same.
+    /// The options of `gabion_limit_rule` that mean the same. Its burst includes the first request,
+    /// which nginx's does not.
     pub(crate) fn options(self, burst: u64) -> [String; 2] {
         let rate = format!("rate={}.{:03}r/s", self.0 / MILLI, self.0 % MILLI);
         [rate, format!("burst={}", self.cap(burst) + 1)]
@@ -79,6 +86,7 @@ pub(crate) struct Bucket {
     pub(crate) text: RuleText,
     /// The excess that is not delayed, in thousandths.
     delay: u64,
+    /// Thousandths of a request per second.
     rate: u64,
 }
 

@@ -1,4 +1,11 @@
 //! Warnings about a configuration that nginx accepts, but that does not do what its author meant.
+//!
+//! The lints read an *outline*, which is the configuration's text parsed a second time (see
+//! [`outline`]). Each returns its warnings as text, and none changes a decision. spec: pol-25
+//!
+//! Most lints have a submodule. This file has their shared helpers, and the small lints: a
+//! forgotten `gabion_` prefix, keys that cannot be shared, bans of shared counters, and an unused
+//! rules file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,11 +49,13 @@ const PER_INSTANCE: [&str; 8] = [
     "pid",
 ];
 
+/// The directives of a block, and of all blocks inside it.
 fn flatten(block: &[Directive]) -> Vec<&Directive> {
     let below = block.iter().flat_map(|directive| flatten(&directive.block));
     block.iter().chain(below).collect()
 }
 
+/// The zone that a directive names, in `zone=NAME` or as its first argument.
 fn zone_of(directive: &Directive) -> Option<&str> {
     let mut words = directive.words.iter();
     let named = words.find_map(|word| word.strip_prefix("zone=")?.split(':').next());
@@ -56,7 +65,7 @@ fn zone_of(directive: &Directive) -> Option<&str> {
 fn named<'d>(all: &[&'d Directive], name: &str) -> Vec<&'d Directive> {
     all.iter()
         .copied()
-        .filter(|directive| directive.words[0] == name)
+        .filter(|directive| directive.is(name))
         .collect()
 }
 
@@ -105,11 +114,8 @@ pub(crate) fn missed_prefixes(
     if their_limits.is_empty() {
         let status = format!("{their_limit}_status");
         for directive in &all {
-            if directive
-                .words
-                .iter()
-                .any(|word| variables(word).contains(&status))
-            {
+            let mut words = directive.words.iter();
+            if words.any(|word| variables(word).contains(&status)) {
                 let name = format!("${status}");
                 warnings.insert(lacks_prefix(directive, &name, "it is always empty"));
             }
@@ -136,8 +142,8 @@ fn unused_settings<'d>(
 ) {
     let [limit, settings @ ..] = family.directives();
     let mut level = above.clone();
-    let own = block.iter().filter(|d| d.words[0].contains(family.name()));
-    level.extend(own.map(|directive| (&*directive.words[0], directive)));
+    let written = block.iter().filter(|d| d.words[0].contains(family.name()));
+    level.extend(written.map(|directive| (&*directive.words[0], directive)));
     if level.contains_key(limit) && !level.contains_key(family.name()) {
         for name in settings {
             let Some(theirs) = level.get(unprefixed(name)) else {
@@ -211,18 +217,20 @@ impl Definitions {
     }
 }
 
-/// The templates that a rule's keys come from.
-fn key_templates(catalog: &Catalog, rule: u16) -> impl Iterator<Item = &String> {
+/// The variables in the templates that a rule's keys come from.
+fn key_variables(catalog: &Catalog, rule: u16) -> Vec<String> {
     let bound = &catalog.rules[usize::from(rule)];
     let attributes = catalog.sources.iter().filter(|source| {
         let mut parts = bound.rule.descriptors.iter();
         bound.bindings.is_empty() && parts.any(|part| *part.key == *source.name.as_bytes())
     });
     let bindings = bound.bindings.iter().map(|binding| &binding.template);
-    bindings.chain(attributes.map(|source| &source.template))
+    let templates = bindings.chain(attributes.map(|source| &source.template));
+    templates.flat_map(|template| variables(template)).collect()
 }
 
-/// A map's source counts unless it only chooses between other variables.
+/// The variables whose text can end up in a map's value. Its source is one of them, unless the map
+/// only chooses between other variables.
 fn map_inputs(source: &str, entries: &[Directive]) -> Vec<String> {
     let mut inputs = Vec::new();
     let mut captures = false;
@@ -252,8 +260,7 @@ pub(crate) fn unshareable_keys(
     let definitions = Definitions::of_values(outline);
     let mut warnings = Vec::new();
     for (bound, index) in catalog.rules.iter().zip(0..) {
-        let keys = key_templates(catalog, index).flat_map(|template| variables(template));
-        let inputs = definitions.inputs(keys.collect());
+        let inputs = definitions.inputs(key_variables(catalog, index));
         if settings.is_local(&bound.rule.name, bound.zone) || inputs.contains("hostname") {
             continue;
         }
@@ -282,6 +289,8 @@ pub(crate) fn shared_bans(catalog: &Catalog) -> Vec<String> {
     warnings
 }
 
+/// Whether different clients can have the same key: by a fallback, or because the key names only a
+/// resource.
 fn has_shared_counter(bound: &Bound) -> bool {
     let mut inputs = bound.bindings.iter().flat_map(|b| variables(&b.template));
     bound.fallback.is_some() || inputs.all(|name| shared_ban::is_of_resource(name.as_bytes()))
@@ -316,12 +325,12 @@ pub(crate) fn misplaced_limits(
 ) -> Vec<String> {
     let blocks = outline
         .iter()
-        .filter(|own| matches!(&*own.words[0], "http" | "stream"));
+        .filter(|directive| matches!(&*directive.words[0], "http" | "stream"));
     let tops = Vec::from_iter(blocks.map(Level::of));
     let rules = Rules::new(catalog, settings);
     let mut warnings = unapplied::unapplied_rules(&tops, catalog, settings, zones);
     for top in &tops {
-        let is_stream = top.block.words[0] == "stream";
+        let is_stream = top.block.is("stream");
         for server in &top.children {
             let server = Locations::of(server, compile);
             warnings.extend(redirects::dropped_limits(&server, &rules));

@@ -2,6 +2,16 @@
 //!
 //! A slot's state is one word: a deadline and a phase. A slot is free again after its deadline, so
 //! a worker that dies blocks nobody.
+//!
+//! The deadline is in nanoseconds, and its lowest two bits hold the phase. The rest of the slot is
+//! a [`Board`] with the request, and later the response.
+//!
+//! ```text
+//! free --claim--> 0 --send--> SENT --receive--> RECEIVED --answer--> ANSWERED --collect--> free
+//! ```
+//!
+//! Every step is a compare-and-swap that includes the deadline, so it fails once the slot has gone
+//! to another request.
 
 use gabion::table::{Mem, RawMem};
 
@@ -30,6 +40,7 @@ pub struct Mailbox(RawMem);
 /// Identifies one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
+    /// The index of its slot's first word.
     word: usize,
     deadline_ns: u64,
 }
@@ -66,6 +77,7 @@ impl Mailbox {
         self.0.load(ticket.word) == ticket.deadline_ns | phase
     }
 
+    /// Moves a slot to the phase `to` from the one before it.
     fn advance(&self, ticket: Ticket, to: u64) -> bool {
         let next = ticket.deadline_ns | to;
         self.0.cas(ticket.word, next - 1, next).is_ok()

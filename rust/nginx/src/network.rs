@@ -1,4 +1,6 @@
-//! The value of `$gabion_client_network`.
+//! The value of `$gabion_client_network`: an IPv4 client's address, or an IPv6 client's /64
+//! network. An IPv6 client can usually choose any address in its /64, so a single address is a poor
+//! key.
 
 use std::fmt::Write as _;
 use std::net::Ipv6Addr;

@@ -1,8 +1,18 @@
-//! Tells the workers that a reload has replaced what has become of their rules with a queue. They
-//! cannot load the new configuration, but their waiters must follow it. spec: que-8
+//! Tells the workers that a reload has replaced what has become of their rules with a queue.
+//! spec: que-8
 //!
-//! The master describes what the new configuration enforces in an anonymous file, which all workers
-//! inherit. An old worker compares that description with its own.
+//! Those workers cannot load the new configuration, but their queued requests (*waiters*) must
+//! follow it. So the master writes an [`Enforced`] as JSON to an anonymous file, which all workers
+//! inherit. It lists the rules that some location enforces, each with its queue, the limit of each
+//! tier, and the names in `tiers.by` and `limit_from`. An old worker reads it once, and
+//! [`Newer::present`] compares it with the worker's own:
+//!
+//! - A rule with the same counters gives the waiter its new limit and queue.
+//! - If a rule of the same name, or a new one that queues the same keys, has other counters, the
+//!   waiter keeps the old rule. If that successor has `mode: deny`, the waiter is denied.
+//! - A rule that is gone or no longer enforced releases the waiter.
+//! - A waiter of `gabion_limit_conn` (a *cap*) follows the location with the same name, in the
+//!   server with the same name. Without a match it keeps its number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -135,21 +145,23 @@ impl EnforcedRule {
         }
     }
 
+    /// The waiter's limit under this rule: from `limit_from`, or else from its tier, or else the
+    /// default.
     fn limit_of(&self, waiter: &Waiter<'_>) -> OwnLimit {
         let rule = waiter.rule;
         let tier = waiter.read(self.tier_by.as_deref(), tier_by(rule));
-        let own = waiter.read(self.limit_from.as_deref(), own_limits::limit_from(rule));
+        let written = waiter.read(self.limit_from.as_deref(), own_limits::limit_from(rule));
         let mut tiers = self.tiers.iter();
         let of_tier = tiers.find(|(value, _)| tier.as_ref() == Some(value));
         let of_tier = of_tier.map(|(_, limit)| limit.0);
         // If one attribute serves both, the name of a tier is not read as a limit.
-        let own = match own {
+        let individual = match written {
             Some(value) if of_tier.is_none() || tier.as_ref() != Some(&value) => {
                 own_limits::of_value(rule, &value)
             }
             _ => None,
         };
-        own.or(of_tier).unwrap_or(self.limit.0)
+        individual.or(of_tier).unwrap_or(self.limit.0)
     }
 }
 
@@ -232,7 +244,8 @@ impl Newer {
         })
     }
 
-    /// What it says about a waiter's rule among `own`. `None` if the waiter keeps that rule.
+    /// What the new configuration says about a waiter's rule. `own` describes the worker's
+    /// configuration. `None` if the waiter keeps its rule.
     pub(crate) fn present(
         &self,
         own: &Enforced,
@@ -279,8 +292,9 @@ impl Newer {
         })
     }
 
-    /// Levels with one name are paired in order, unless they may have moved: their number has
-    /// changed, or several of their caps have. Then each keeps its own.
+    /// The new cap of a level. Levels with equal names are paired in order, if they are as many as
+    /// before and exactly one cap has changed. Otherwise they may have moved, and each keeps its
+    /// cap.
     fn cap(&self, own: &Enforced, rule: u64, level: LevelId) -> Option<Present> {
         let before = own.caps_named(level.name, rule);
         let now = self.enforced.caps_named(level.name, rule);

@@ -3,8 +3,10 @@
 //! A reset raises a limiter's reset generation (its era), which lives as long as the counters do.
 //! Each of a rule's two flags has its own slot. The driver replicates the commands.
 //!
-//! It cannot reach a zone that a reload has replaced, in which old workers still select their
-//! waiters. So it also leaves each command in the totals that all workers share. spec: que-8
+//! A *total* is a named word in the shared memory of denied keys, which reloads keep.
+//!
+//! The driver cannot reach a zone that a reload has replaced, in which old workers still select
+//! their queued requests. So it also leaves each command in a total. spec: que-8
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -90,7 +92,7 @@ pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, order: Order) {
     let word = applied(Orders::default(), order).word();
     match order {
         Order::Era { limiter, .. } => {
-            let is_own = names.iter().any(|own| own.limiter == limiter);
+            let is_own = names.iter().any(|rule| rule.limiter == limiter);
             if !is_own || word <= keys.total(limiter) {
                 return;
             }
@@ -147,6 +149,7 @@ pub(crate) fn adopt_flags<M: Mem>(zone: &Zone<M>, rules: &[Names]) {
     }
 }
 
+/// Applies a command to the slots of the rules that it concerns.
 fn write<M: Mem>(zone: &Zone<M>, names: &[Names], order: Order) {
     for (rule, names) in names.iter().enumerate() {
         for (slot, flag) in names.flags.into_iter().enumerate() {

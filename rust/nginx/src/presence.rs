@@ -2,6 +2,9 @@
 //!
 //! Each worker holds a shared lock on anonymous files of the master. The kernel drops its locks
 //! when it ends, so a crash leaves nothing behind.
+//!
+//! There is one file for each [`Role`]. Asking whether an exclusive lock would be granted shows
+//! whether another process holds a shared one.
 
 use std::io;
 use std::os::fd::OwnedFd;

@@ -1,7 +1,15 @@
-//! Carries hits and late charges from workers whose zones a reload has replaced to the workers
-//! that have the new zones. spec: slt-14, que-8
+//! Carries hits from the workers whose zones a reload has replaced to the workers that have the new
+//! zones. spec: slt-14, que-8
 //!
-//! The master opens a pipe, which all workers inherit. Each record is written and read whole.
+//! Old workers finish their requests after a reload, but cannot reach the new memory. Once their
+//! zone is being copied, they write their late charges (those made after a response) to a pipe,
+//! each with its limit and plan. Once the new configuration is active, they also write every hit
+//! that they count.
+//!
+//! The master opens the pipe, and all workers inherit it. Each record is written and read whole.
+//! New workers read the pipe every 250 ms, and a new leader reads it before it starts its driver. A
+//! hit counts from the time when it is read. If the pipe is full (1 MiB, or 26,112 charges), a
+//! worker counts its charges in the old zone, and says so when it exits.
 
 use std::cell::Cell;
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
@@ -22,8 +30,8 @@ use rustix::io::ioctl_fionbio;
 use crate::catalog::Catalog;
 use crate::zone::Zone;
 
-/// The name of a rule's counters, a key, the hits, and a limit above a plan. Each of the last two
-/// is 0 if the charge has none.
+/// One charge: the name of a rule's counters, two words of a key, the hits, and a word with a limit
+/// in its high half and a plan in its low half. Either half is 0 if the charge has none.
 type Record = [[u8; 8]; 5];
 
 static PIPE: OnceLock<(PipeReader, PipeWriter)> = OnceLock::new();
@@ -44,7 +52,7 @@ pub(crate) fn open(enlarge: impl FnOnce(BorrowedFd<'_>)) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether the pipe had room for a charge.
+/// Writes a charge to the pipe, and returns whether there was room.
 pub(crate) fn send(part: &Part) -> bool {
     let limit = u64::from(part.limit.unwrap_or(0));
     let rate = limit << 32 | u64::from(part.plan.map_or(0, Plan::to_bits));
@@ -122,7 +130,9 @@ impl Sink {
             if let Some(add) = zone.counters(self.worker, check.index.into()) {
                 finding.count(denied, add);
             }
-            if let (true, Some(events)) = (check.notifies, crate::events::get()) {
+            if check.notifies
+                && let Some(events) = crate::events::get()
+            {
                 let decided = Decided {
                     rules: &self.catalog.table,
                     finding,

@@ -1,6 +1,25 @@
-//! What a request's costs need from before a redirect. spec: slt-16
+//! Keeps what a request's costs need from before an internal redirect.
 //!
-//! nginx replaces the URI then, and forgets an upstream's headers if there is another one.
+//! A cost is read after the response. By then a redirect may have replaced the URI, and nginx
+//! forgets an upstream's headers if it contacts another. A cost is either the template of `cost=`,
+//! or a policy's *price*: a sum of *amounts*, each at a *weight* that another attribute can select.
+//!
+//! If a rule's cost reads only an upstream's headers, the costs that the upstreams report are added
+//! up. So is each amount that a price takes from those headers, at the weights that its own
+//! upstream names, and rounded up for each upstream. For example, an application reports 30 and
+//! redirects with `X-Accel-Redirect` to a backend that reports 12, so the request costs 42.
+//!
+//! - A later upstream need not report, unless it has received the request as the fallback of one
+//!   that failed (`error_page` with `=`), or never answers.
+//! - A weight that depends on a variable of `set` is that of each upstream's location.
+//! - A price has the path and the query of the moment when its rule admitted the request, unless it
+//!   also reads the response or a variable of `set`.
+//! - A `cost=` has the path and the query of the last redirect, unless that leaves it empty.
+//! - If a limit denies the request after a redirect, the request pays for the upstreams that it has
+//!   used, by the status that it had before.
+//!
+//! [`CostInputs`] says what to keep for a rule, and [`Reported`] keeps it for a request.
+// defines: slt-16
 
 use gabion::rule::RuleIdx;
 use gabion::rule::price::{Kind, Price};
@@ -16,7 +35,7 @@ pub(crate) type Upstream = usize;
 #[derive(Clone, Copy)]
 pub(crate) struct PricedHeader {
     pub(crate) slot: usize,
-    /// Otherwise it selects a weight.
+    /// Whether it is an amount. Otherwise it selects a weight.
     pub(crate) is_amount: bool,
 }
 
@@ -27,7 +46,7 @@ pub(crate) struct CostInputs {
     pub(crate) cached: Vec<usize>,
     /// The attributes that read the URI itself, by slot.
     pub(crate) copied: Vec<usize>,
-    /// Whether its `cost=` does.
+    /// Whether its `cost=` reads the URI itself.
     pub(crate) is_cost_copied: bool,
     /// The attributes that select a weight by a variable of `set`, by slot.
     pub(crate) assigned: Vec<usize>,
@@ -35,7 +54,7 @@ pub(crate) struct CostInputs {
 }
 
 impl CostInputs {
-    /// `own_cost` is the template of its `cost=`.
+    /// Sorts the inputs of a rule's cost. `own_cost` is the template of its `cost=`.
     pub(crate) fn of(
         catalog: &Catalog,
         rule: RuleIdx,
@@ -70,7 +89,7 @@ impl CostInputs {
     }
 }
 
-/// Attributes, by slot.
+/// Values that stand in for attributes, each with the attribute's slot.
 pub(crate) type Given = Vec<(usize, Vec<u8>)>;
 
 /// How far a request has come at an upstream.
@@ -101,7 +120,7 @@ impl Answer {
     }
 
     pub(crate) fn cost(&self, rule: RuleIdx) -> Option<u64> {
-        let (_, cost) = self.costs.iter().find(|(own, _)| *own == rule)?;
+        let (_, cost) = self.costs.iter().find(|(index, _)| *index == rule)?;
         Some(*cost)
     }
 }
@@ -127,6 +146,8 @@ pub(crate) struct Reported {
 }
 
 impl Reported {
+    /// Starts empty. `foreign` is the upstream that the request already has, whose cost is not this
+    /// life cycle's.
     pub(crate) fn after(foreign: Option<Upstream>, copies: Copies) -> Self {
         Self {
             foreign,
@@ -141,7 +162,7 @@ impl Reported {
     }
 
     pub(crate) fn copied_cost(&self, rule: RuleIdx) -> Option<u64> {
-        let (_, cost) = self.copies.costs.iter().find(|(own, _)| *own == rule)?;
+        let (_, cost) = self.copies.costs.iter().find(|(index, _)| *index == rule)?;
         Some(*cost)
     }
 
@@ -158,11 +179,9 @@ impl Reported {
 
     /// Keeps an answer, once. A request may pass several locations before its next upstream.
     pub(crate) fn keep(&mut self, answer: &Answer) {
-        let is_known = self
-            .answers
-            .iter()
-            .any(|own| own.upstream == answer.upstream);
-        if is_known || !self.is_own(Some(answer.upstream)) {
+        let mut kept = self.answers.iter();
+        if kept.any(|kept| kept.upstream == answer.upstream) || !self.is_own(Some(answer.upstream))
+        {
             return;
         }
         let mut answer = answer.clone();
@@ -185,7 +204,7 @@ impl Reported {
             return;
         }
         let all = self.answers.iter_mut().rev();
-        for answer in all.filter(|own| Some(own.upstream) != upstream) {
+        for answer in all.filter(|kept| Some(kept.upstream) != upstream) {
             answer.has_successor = last == Reception::Unanswered;
             if answer.reception != Reception::Unreached {
                 break;
@@ -199,9 +218,11 @@ impl Reported {
         all.filter(move |answer| Some(answer.upstream) != present)
     }
 
-    /// Those since the last that failed. The `present` upstream need not repeat their reports.
+    /// The earlier answers since the last one that failed. The `present` upstream need not repeat
+    /// their reports.
     pub(crate) fn standing(&self, present: Option<Upstream>) -> impl Iterator<Item = &Answer> {
-        self.before(present).take_while(|own| !own.is_superseded())
+        self.before(present)
+            .take_while(|answer| !answer.is_superseded())
     }
 
     /// The attributes for the price of the `present` upstream, whose headers `read` gives.
@@ -218,6 +239,9 @@ impl Reported {
                 if is_known || value.is_empty() || !read(header.slot).is_empty() {
                     continue;
                 }
+                // The present upstream lacks this header. An amount that was reported earlier is
+                // added separately, so it is 0 here. A weight is taken over from the earlier
+                // upstream.
                 if header.is_amount && age < standing {
                     all.push((header.slot, b"0".to_vec()));
                 } else if !header.is_amount && !answer.is_superseded() {

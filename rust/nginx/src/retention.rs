@@ -2,6 +2,9 @@
 //!
 //! The rules removed from a zone move to a hidden zone of the same name, so they take no space from
 //! configured rules. It is replicated like any other, and has no entry in the status.
+//!
+//! A rule that a later reload restores thus has its counts from its first request. The library's
+//! [`Retained`] decides for how long each rule is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 

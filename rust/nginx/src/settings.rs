@@ -22,7 +22,6 @@ use gabion::files::{self, AdminToken};
 use gabion::internal::masking::Disclosure;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::policy::FlagSpec;
-use gabion::rule::queue::Queue;
 use gabion::rule::{KeyHasher, Place, Rule, policy};
 use gabion::sampling::text::Formatter;
 use gabion::settings::{Missing, SETTINGS, Syntax, Tuning};
@@ -137,6 +136,7 @@ pub struct Settings {
     pub(crate) addresses: Addresses,
     state_path: Option<PathBuf>,
     state_interval_ns: Option<u64>,
+    /// The directives that were read and may appear only once.
     seen: BTreeSet<String>,
     events: events::Directives,
     pub(crate) sharing: zones::Sharing,
@@ -323,6 +323,7 @@ impl Settings {
         addresses.chain(self.peer_names.clone()).collect()
     }
 
+    /// Applies a directive that identifies the cluster or the member, or seeds its randomness.
     fn identity(&mut self, name: &str, text: &str) -> Result<(), ConfError> {
         let bad = |why: String| ConfError::new(name, text, why);
         match name {
@@ -341,6 +342,7 @@ impl Settings {
         Ok(())
     }
 
+    /// Applies a directive that names a file.
     fn file(&mut self, name: &str, path: &str) -> Result<(), ConfError> {
         let bad = |why: String| ConfError::new(name, path, why);
         match name {
@@ -390,6 +392,7 @@ impl Settings {
         Ok(())
     }
 
+    /// Applies any other directive with one value.
     fn single(&mut self, name: &str, text: &str) -> Result<(), ConfError> {
         let bytes = 1..=DESCRIPTOR_BYTES_MAX;
         match name {
@@ -430,6 +433,7 @@ impl Settings {
 
     /// Applies a setting that nginx shares with gabiond.
     fn tune(&mut self, name: &str, text: &str) -> Result<(), ConfError> {
+        // `gabion_gossip_fanout` is gabiond's `gossip.fanout`.
         let path = name.trim_start_matches("gabion_").replacen('_', ".", 1);
         let Some(setting) = SETTINGS.iter().find(|setting| setting.path == path) else {
             return Err(ConfError::new(
@@ -522,9 +526,7 @@ impl Settings {
 
     /// Whether anything reads the keys that are denied, or the totals that are kept with them.
     pub(crate) fn lists_denials(&self, rules: &gabion::rule::RuleTable) -> bool {
-        let mut indices = (0..=u16::MAX).take(rules.rules().len());
-        let has_queues = indices.any(|rule| Queue::of(rules.extensions(rule)).is_some());
-        self.serves_admin || self.bind.is_some() || rules.any_bans() || has_queues
+        self.serves_admin || self.bind.is_some() || rules.any_bans() || rules.any_queues()
     }
 
     /// Whether one of the notices is logged as a warning.

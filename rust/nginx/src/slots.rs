@@ -1,7 +1,15 @@
-//! The slots in use of one nginx instance. spec: slt-10, slt-14
+//! The slots in use of one nginx instance. A *slot* is what a request in flight holds under a
+//! concurrency limit or a reservation.
 //!
-//! Old workers keep their slots in the memory that they started with, so a reload never replaces
-//! it. One that needs more adds a *part*, which is used when the earlier ones are full.
+//! A worker that crashes cannot release its slots. So each worker records a slot in shared memory
+//! before it takes it (see [`records`]), and every 250 ms each worker releases the recorded slots
+//! of processes that no longer exist. A crash between the two steps leaves a record without a slot,
+//! which can free one slot of another request.
+//!
+//! Old workers keep their slots in the memory that they started with, so a reload never replaces or
+//! drops it. A reload that needs more adds a *part*, which is used when the earlier ones are full,
+//! and which older workers do not read. spec: slt-14
+// defines: slt-10
 
 mod records;
 
@@ -103,15 +111,15 @@ impl Slots for SlotZone {
     fn take(&self, want: &Want) -> Result<(Slot, InUse), Refusal> {
         let mut first_record = 0;
         for (part, records) in self.records.iter().enumerate() {
-            if let Some(own) = records.add(want) {
+            if let Some(in_part) = records.add(want) {
                 match self.table.take_in(part, want) {
                     Ok((slot, before)) => {
-                        let record = first_record + own;
+                        let record = first_record + in_part;
                         return Ok((Slot { record, ..slot }, before));
                     }
-                    Err(Refusal::Full) => records.remove(own),
+                    Err(Refusal::Full) => records.remove(in_part),
                     Err(no_room) => {
-                        records.remove(own);
+                        records.remove(in_part);
                         return Err(no_room);
                     }
                 }

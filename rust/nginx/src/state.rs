@@ -1,4 +1,8 @@
 //! Connects the driver's state file to the zones. Its status lives in the first zone's header.
+//!
+//! The driver restarts with every reload, and would forget its peers' counts. So without
+//! `gabion_state_file`, the same format is written to an anonymous file in memory, which the next
+//! driver reads.
 
 use std::sync::{Arc, OnceLock};
 
@@ -44,6 +48,7 @@ pub(crate) fn snapshot<M: Mem>(lead: &Zone<M>) -> StateStatus {
     StateStatus::new(Arc::new(words))
 }
 
+/// Where a new driver loads and saves its counts. `lead` is the first zone.
 pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
     settings: &Settings,
     lead: &Arc<Zone<M>>,

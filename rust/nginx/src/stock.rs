@@ -2,6 +2,9 @@
 //!
 //! Each zone becomes one rule in a zone of its own. The rule has the largest burst or number of
 //! connections that any level uses, and each level passes its own with every request.
+//!
+//! *Stock* means these directives of unmodified nginx, and each of the two is a [`Family`]. A site
+//! migrates by adding the prefix `gabion_`, so syntax and defaults follow nginx's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,11 +72,18 @@ impl Family {
         }
     }
 
+    /// The family whose zones have their rules in this domain.
+    pub(crate) fn of_domain(domain: &str) -> Option<Family> {
+        Family::ALL
+            .into_iter()
+            .find(|family| family.name() == domain)
+    }
+
     /// The family of a directive.
     pub(crate) fn of(name: &str) -> Option<Family> {
         Family::ALL
             .into_iter()
-            .find(|own| own.zone_directive() == name || own.directives().contains(&name))
+            .find(|family| family.zone_directive() == name || family.directives().contains(&name))
     }
 }
 
@@ -265,7 +275,9 @@ impl Zones {
             if zone.rule.is_some() {
                 continue;
             }
-            let own = if taken.contains(name) {
+            // `id` names the rule and its zone. A native rule or zone, or the other family, may
+            // have taken the plain name.
+            let id = if taken.contains(name) {
                 format!("{domain}:{name}")
             } else {
                 name.clone()
@@ -281,40 +293,35 @@ impl Zones {
             match zone.rate {
                 Some(rate) => {
                     let depth = limits.first().copied().unwrap_or(1);
-                    settings.sharing.least_bursts.insert(own.clone(), depth);
+                    settings.sharing.least_bursts.insert(id.clone(), depth);
                     words.extend(rate.options(largest));
                 }
                 None => words.push(format!("concurrency={}", largest.max(1))),
             }
-            settings.sharing.location_limits.insert(own.clone(), limits);
+            settings.sharing.location_limits.insert(id.clone(), limits);
             if zone.is_local {
-                settings.sharing.local_zones.insert(own.clone());
+                settings.sharing.local_zones.insert(id.clone());
             }
             let mut extensions = zone.extensions.clone();
             if let Some(queue) = used.and_then(|used| used.queue) {
                 let fair_by = used.and_then(|used| used.fair_by.clone());
                 queue.add_to(fair_by, &mut extensions);
             }
-            settings.attributes.set_extensions(domain, &own, extensions);
+            settings.attributes.set_extensions(domain, &id, extensions);
             // Zone names and keys allow more than the native syntax, so they are set afterwards.
             let words = Vec::from_iter(words.iter().map(String::as_str));
             let mut rule = rule_words(&words, zone.place.clone())?;
-            rule.spec.name.clone_from(&own);
+            rule.spec.name.clone_from(&id);
             rule.spec.limiter = Some(name.clone());
             rule.spec.domain = Some(domain.to_owned());
             rule.bindings[0].template.clone_from(&zone.key);
-            rule.zone = Some(own.clone());
+            rule.zone = Some(id.clone());
             settings.rules.push(rule);
-            settings.named.rules.insert(own.clone());
+            settings.named.rules.insert(id.clone());
             // The keys of connections are in the memory for slots.
-            let bytes = OVERHEAD
-                + if zone.rate.is_some() {
-                    zone.size
-                } else {
-                    MIN_SIZE
-                };
-            zone.rule = Some(own.clone());
-            settings.zones.push(ZoneWords { name: own, bytes });
+            let bytes = OVERHEAD + zone.rate.map_or(MIN_SIZE, |_| zone.size);
+            zone.rule = Some(id.clone());
+            settings.zones.push(ZoneWords { name: id, bytes });
             settings.sharing.derived += 1;
         }
         Ok(())

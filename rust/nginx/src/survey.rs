@@ -1,4 +1,8 @@
 //! Lets any worker ask the peers for their busiest keys, through the worker that runs the driver.
+//!
+//! Such a round of questions is a *survey*. The asking worker puts the question into the
+//! [`Mailbox`] and waits on a background thread. The leader's driver asks the peers, and also
+//! answers their surveys through the callbacks that are set here.
 
 use std::sync::Arc;
 
@@ -12,6 +16,7 @@ use crate::mailbox::Mailbox;
 /// A question in the mailbox: its counters, its two caps and the inquiry. A write has two elements.
 type Message = (Option<u64>, u8, u8, Vec<u8>);
 
+/// The question in a message of the mailbox. `None` if the message is an admin write.
 pub(crate) fn question_in(message: &str) -> Option<Asked> {
     let (counters, per_rule, most, inquiry) = serde_json::from_str::<Message>(message).ok()?;
     let question = Question {

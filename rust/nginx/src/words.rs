@@ -140,7 +140,7 @@ pub(crate) fn read_rule(
         return Err(invalid(name, why));
     }
     if let Some(by) = given.get("queue_fair_by")
-        && words.bindings.iter().any(|own| own.template == *by)
+        && words.bindings.iter().any(|binding| binding.template == *by)
     {
         let why = "it is part of the rule's key, so each of its values has a limit and a queue \
                        of its own; name what tells apart those who share one counter";
@@ -251,6 +251,8 @@ pub fn variables(template: &str) -> Vec<String> {
         .collect()
 }
 
+/// Applies `setting=value`. Options of the limit itself are only collected in `given`, for
+/// [`with_options`].
 fn set<'w>(
     words: &mut RuleWords,
     given: &mut BTreeMap<&'w str, &'w str>,

@@ -6,6 +6,15 @@
 //! unknown layout is rejected and left untouched.
 //!
 //! A reload replaces a zone whose rules change, so the gossip lease is in a zone of its own.
+//!
+//! ```text
+//! header       HEADER_WORDS words, at the AT_ positions below
+//! statistics   one block per rule in each slot; workers use different slots to avoid contention
+//! control      per rule, its reset generation (era) and the settings of its flags (orders)
+//! delays       per rule, the requests that it delayed
+//! board        the gossip status, as JSON
+//! table        the counters
+//! ```
 
 use std::sync::{Arc, OnceLock};
 
@@ -178,7 +187,6 @@ impl<M: Mem> Zone<M> {
 
     /// As [`Zone::format`], for a `head` of [`Layout::words_before_table`] words.
     pub fn format_with(head: M, table: Table<M>, layout: Layout, kept: &Kept) -> Self {
-        let table = Arc::new(table);
         for word in 0..HEADER_WORDS {
             head.swap(word, 0);
         }
@@ -188,13 +196,7 @@ impl<M: Mem> Zone<M> {
                 head.swap(word, 0);
             }
         }
-        let zone = Zone {
-            annex: OnceLock::new(),
-            instance: OnceLock::new(),
-            head,
-            layout,
-            table,
-        };
+        let zone = Zone::new(head, table, layout);
         zone.store(AT_SLOTS, layout.slots as u64);
         zone.store(AT_HAS_DELAYS, layout.has_delays.into());
         zone.store(AT_TABLE_WORDS, zone.table.mem().len() as u64);
@@ -234,14 +236,17 @@ impl<M: Mem> Zone<M> {
 
     /// Opens an existing zone. Call [`Zone::check`] first.
     pub fn attach(head: M, table: Table<M>, rules: usize) -> Self {
-        let table = Arc::new(table);
         let layout = Layout::read(&head, rules);
+        Zone::new(head, table, layout)
+    }
+
+    fn new(head: M, table: Table<M>, layout: Layout) -> Self {
         Zone {
             annex: OnceLock::new(),
             instance: OnceLock::new(),
             head,
             layout,
-            table,
+            table: Arc::new(table),
         }
     }
 

@@ -9,6 +9,8 @@ use gabion::table::SubSpec;
 /// memory name, so a reload can change it and keep the counts.
 const WIDE_LIMIT: u32 = 1 << 23;
 
+/// The zone's name with a hash of everything that determines the meaning of its rows: each rule's
+/// identity, row layout and cardinality, the tiers of token buckets, and the counter secret.
 pub(crate) fn memory_name(
     name: &str,
     subs: &[SubSpec],

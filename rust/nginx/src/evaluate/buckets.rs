@@ -1,4 +1,11 @@
 //! Token buckets that delay requests: `gabion_limit_req` zones, and rules with `delay`.
+//!
+//! A zone is decided as nginx's `limit_req` would: a request beyond the burst is rejected, and one
+//! within it may be delayed. The *excess* is nginx's measure of the requests ahead of this one.
+//!
+//! A dry run of `gabion_limit_req`, called a [`Trial`], charges its zones. If the target of a
+//! redirect enforces one of those zones, it judges that charge by its own burst and delay. So the
+//! request is limited, and still counts once.
 
 use std::iter;
 use std::time::Instant;
@@ -59,6 +66,7 @@ impl<'b> Limited<'b> {
         }
     }
 
+    /// Finds the zone that rejects the request, or else the longest delay.
     #[inline(always)]
     pub(crate) fn new(buckets: &'b [Bucket], dry_run: bool, summary: &Summary<'_>) -> Option<Self> {
         let (mut answer, _) = Answer::new(Status::Passed, summary);
@@ -116,6 +124,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
             |_, _, _| {},
             #[inline(always)]
             |selector| {
+                // This makes the pipeline stop after the selection, so that `finish_buckets`
+                // charges.
                 if dry_run || exact.is_some() {
                     selector.mark_rare();
                 }
@@ -124,6 +134,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
                     if is_in_trial || counted.contains(&bucket.rule) {
                         continue;
                     }
+                    // An empty key exempts the request. That is counted once, and not again after a
+                    // wait or a redirect.
                     match self.request.value(Variable::Binding(bucket.rule, 0)) {
                         Some(value @ [_, ..]) => self.add_bucket(bucket, value, dry_run, selector),
                         _ if exact.is_some() && self.request.is_resumed() => {}
@@ -216,6 +228,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         batch.preview(self, now_ns).enforced?.shown().denied_for_ns
     }
 
+    /// Adds the check of one bucket, with this location's burst as its limit.
     #[inline(always)]
     fn add_bucket(
         &self,
@@ -249,6 +262,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         findings.filter_map(|finding| self.delay_of(finding)).max()
     }
 
+    /// The delay that a rule with `delay` imposes.
     fn delay_of(&self, finding: Finding<'_>) -> Option<Delay> {
         let check = finding.check;
         let undelayed = self.table().extensions(check.rule).delay?;

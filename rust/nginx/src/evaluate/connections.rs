@@ -1,4 +1,9 @@
-//! Decides as nginx's `limit_conn` does.
+//! Decides `gabion_limit_conn` as nginx's `limit_conn` does.
+//!
+//! Each directive is a [`Cap`] on the requests in flight under one key, and each such request holds
+//! a *slot*. If every cap has room and none can make the request wait, the slots are taken at once.
+//! Otherwise the request goes through the pipeline's life cycle, which handles queues, exact zones,
+//! bans and rejections.
 
 use gabion::pipeline::clients::Client;
 use gabion::pipeline::lifecycle::{self, Decided, First, Present};
@@ -22,10 +27,10 @@ pub(crate) struct Cap {
     /// The index of its rule in the catalog.
     pub(crate) rule: RuleIdx,
     pub(crate) number: u16,
-    /// That of its level, which need not be the rule's.
+    /// The queue of this directive. The zone's rule has the largest of any level.
     pub(crate) queue: Option<Queue>,
     level_id: LevelId,
-    /// Complete but for its key.
+    /// The check, prepared except for its key.
     check: Check,
 }
 
@@ -141,8 +146,9 @@ fn set_trial(batch: &mut Batch, is_trial: bool) {
 }
 
 impl<R: RequestContext> Evaluator<'_, R> {
-    /// `None` if every key is empty or the request is parked. Slots that were free stay in the
-    /// batch. `may_wait` if any zone asks owners, or any cap has a queue.
+    /// Decides the caps. `None` if every key is empty or the request is parked. Slots that were
+    /// free stay in the batch, for the caller to hold. `may_wait` is set if any zone is exact, or
+    /// any cap has a queue.
     #[inline(always)]
     pub(crate) fn limit_conn(
         &self,
@@ -216,7 +222,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         lifecycle::delay_first(batch, &capped, false, now_ns) == First::Refusal
     }
 
-    /// Takes all slots if each has room, and returns whether it has.
+    /// Takes all slots if each has room, and returns whether it has. A banned or exempt client
+    /// needs the slow path.
     #[inline(always)]
     fn take_if_free(&self, batch: &mut Batch) -> bool {
         let checks = &*batch.checks;
@@ -233,7 +240,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         })
     }
 
-    /// nginx reports the first zone that is full. A dry run that it would reject holds no slot.
+    /// Decides through the life cycle. As in nginx, the first zone that is full is reported, and a
+    /// dry run that would be rejected holds no slot.
     #[inline(never)]
     fn limit_conn_slowly(
         &self,

@@ -1,4 +1,8 @@
 //! Charges a request once its status and its cost are known.
+//!
+//! The pipeline's life cycle does the charging, and asks this file for each rule's cost. That is
+//! usually one variable. If internal redirects have led the request through several upstreams,
+//! their costs are added up, as [`crate::reported`] describes.
 
 use gabion::internal::cost;
 use gabion::pipeline::lifecycle::{Charging, Lifecycle};
@@ -36,6 +40,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         });
     }
 
+    /// A check's real cost, from `cost=` or else from the rule's price. `None` if it is unknown.
     fn late_cost(&self, check: &Check, is_unserved: bool, earlier: Earlier<'_>) -> Option<u64> {
         let variable = Variable::Cost(check.rule);
         if let Some(sum) = self.sum_of_costs(check.rule, earlier) {
@@ -46,20 +51,26 @@ impl<R: RequestContext> Evaluator<'_, R> {
             return cost::parse(self.request.value(variable)?);
         }
         let is_priced = price::is_set(self.catalog.table.extensions(check.rule));
+        // A redirect may have emptied a cost that was read from the URI. The copy from admission
+        // then applies.
         let is_lost = |_: &u64| self.request.value(variable).is_none_or(<[u8]>::is_empty);
         let copied = earlier.0.copied_cost(check.rule).filter(is_lost);
         match copied.or_else(|| self.cost(check.rule, variable)) {
             None if is_priced => self.sum_of_prices(check.rule, earlier)?.over(check.hits),
-            own => own,
+            cost => cost,
         }
     }
 
     /// A rule's `cost=` over all upstreams, if an earlier one has reported it.
     fn sum_of_costs(&self, rule: RuleIdx, (kept, upstream): Earlier<'_>) -> Option<Amount> {
-        let costs = kept.before(upstream).filter_map(|own| own.cost(rule));
+        let costs = kept.before(upstream).filter_map(|answer| answer.cost(rule));
         let earlier = costs.reduce(u64::saturating_add)?;
         let variable = Variable::Cost(rule);
-        let latest = if kept.standing(upstream).any(|own| own.cost(rule).is_some()) {
+        // After a complete report from an earlier upstream, the last one need not report anything.
+        let latest = if kept
+            .standing(upstream)
+            .any(|answer| answer.cost(rule).is_some())
+        {
             self.request
                 .value(variable)
                 .and_then(cost::parse)
@@ -88,23 +99,26 @@ impl<R: RequestContext> Evaluator<'_, R> {
             price::of_request(table, rule, Kind::Cost, values, invalid)
         })?;
         for answer in kept.before(upstream) {
-            let own = answer.headers.iter().filter(|(_, value)| !value.is_empty());
-            let is_own = |name: &str| {
-                own.clone()
+            let reported = answer.headers.iter().filter(|(_, value)| !value.is_empty());
+            let is_reported = |name: &str| {
+                reported
+                    .clone()
                     .any(|(header, _)| self.catalog.sources[header.slot].name == name)
             };
             let mut given = latest.clone();
             given.extend(
-                own.clone()
+                reported
+                    .clone()
                     .map(|(header, value)| (header.slot, value.clone())),
             );
             sum = sum.plus(self.with_attributes_given(&given, |values| {
-                price::of_some_terms(table, rule, values, is_own, invalid)
+                price::of_some_terms(table, rule, values, is_reported, invalid)
             }));
         }
         Some(sum)
     }
 
+    /// Runs a step of a life cycle with the current time, and counts what it charges.
     fn charging(&self, step: impl FnOnce(&mut Charging<'_>)) {
         let now_ns = self.first_zone().map_or(0, |zone| self.zone_time_ns(zone));
         step(&mut Charging {

@@ -1,4 +1,8 @@
 //! Which level a location's rules come from, and which levels' rules they replace.
+//!
+//! A location's `gabion_limit` replaces that of its server. If the location then redirects a
+//! request to one that merely inherits the server's rules, those must not come back. So each level
+//! records where its directives were written, and `redirect` compares the two locations.
 
 use gabion::rule::RuleIdx;
 
@@ -51,18 +55,19 @@ impl Origins {
         self.directives[directive as usize].level = Some(level);
     }
 
+    /// Merges with the enclosing level. `block` is the kind of this level.
     pub(crate) fn inherit(&mut self, above: &Origins, block: Block) {
-        for (own, above) in self.directives.iter_mut().zip(&above.directives) {
-            own.replaced.clone_from(&above.replaced);
-            own.is_own = match block {
+        for (origin, above) in self.directives.iter_mut().zip(&above.directives) {
+            origin.replaced.clone_from(&above.replaced);
+            origin.is_own = match block {
                 Block::Server => false,
-                Block::Location => own.level.is_some(),
+                Block::Location => origin.level.is_some(),
                 Block::Branch => above.is_own,
             };
-            if own.level.is_some() {
-                own.replaced.extend(above.level);
+            if origin.level.is_some() {
+                origin.replaced.extend(above.level);
             } else {
-                own.level = above.level;
+                origin.level = above.level;
             }
         }
     }
@@ -70,7 +75,9 @@ impl Origins {
     /// Whether it overrides a directive of an enclosing level.
     #[inline]
     pub(crate) fn replaces_any(&self) -> bool {
-        self.directives.iter().any(|own| !own.replaced.is_empty())
+        self.directives
+            .iter()
+            .any(|origin| !origin.replaced.is_empty())
     }
 
     /// The directive through which it has a rule.

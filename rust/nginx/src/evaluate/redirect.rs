@@ -1,4 +1,11 @@
-//! What a request carries across internal redirects.
+//! Decides which rules still apply to a request after an internal redirect.
+//!
+//! nginx runs its phases again in the target of `try_files`, `index` or `error_page`. Each location
+//! leaves an [`Evaluation`] in the request, and the target uses those in two ways:
+//!
+//! - A rule that has already decided the request is *settled*, and does not count it again.
+//! - A rule that the target only inherits is *replaced* if an earlier location overrode that
+//!   directive and charged the request under its own rules.
 
 use std::hint::cold_path;
 use std::iter;
@@ -109,14 +116,16 @@ impl Evaluation<'_> {
         }
     }
 
+    /// This evaluation and those of the earlier locations, latest first.
     fn history(&self) -> impl Iterator<Item = &Self> {
         iter::successors(Some(self), |evaluation| evaluation.previous)
     }
 
-    /// The evaluations in which a rule applied, or else this one.
+    /// This evaluation, and the earlier ones in which a rule applied.
     pub(super) fn reported(&self) -> impl Iterator<Item = &Self> {
         let earlier = self.history().skip(1);
-        iter::once(self).chain(earlier.filter(|each| each.answer.status != Status::Exempted))
+        iter::once(self)
+            .chain(earlier.filter(|evaluation| evaluation.answer.status != Status::Exempted))
     }
 
     /// What happened to a rule here.
@@ -134,16 +143,18 @@ impl Evaluation<'_> {
     /// Whether a rule had such an outcome here or in an earlier location.
     fn any(&self, rule: RuleIdx, test: impl Fn(Counter) -> bool) -> bool {
         self.history()
-            .any(|each| each.outcome(rule).is_some_and(&test))
+            .any(|evaluation| evaluation.outcome(rule).is_some_and(&test))
     }
 
     /// Whether a rule has charged the request here that `target` would not get from the same
     /// directive.
-    fn has_charged_instead(&self, own: &Origins, target: &Origins) -> bool {
-        (self.charged_by.limit && !own.shares(target, Directive::Limit))
-            || (self.charged_by.domain && !own.shares(target, Directive::Domain))
+    fn has_charged_instead(&self, source: &Origins, target: &Origins) -> bool {
+        (self.charged_by.limit && !source.shares(target, Directive::Limit))
+            || (self.charged_by.domain && !source.shares(target, Directive::Domain))
     }
 
+    /// Removes the checks that this evaluation or an earlier one has settled, and the outcomes that
+    /// are counted already.
     fn remove_settled(&self, rules: &RuleTable, scratch: &mut Scratch) {
         scratch.batch.checks.retain(|check| {
             !self.any(check.rule, |earlier| match earlier {
@@ -178,7 +189,7 @@ impl<'r> State<'r> {
     pub(crate) fn has_met(&self, rules: &[RuleIdx]) -> bool {
         rules.iter().all(|rule| {
             self.evaluations_of_rules()
-                .any(|each| each.any(*rule, has_decided))
+                .any(|evaluation| evaluation.any(*rule, has_decided))
         })
     }
 
@@ -193,13 +204,14 @@ impl<'r> State<'r> {
     ) -> impl Iterator<Item = &'r Origins> + 's {
         let stages = [Stage::Rules, Stage::RulesAfterAccess].into_iter();
         let latest = stages
-            .filter(move |own| own.covers(stage))
-            .filter_map(|own| self.latest(own));
+            .filter(move |earlier| earlier.covers(stage))
+            .filter_map(|earlier| self.latest(earlier));
         let earlier = latest.flat_map(Evaluation::history);
-        earlier.filter_map(move |each| {
-            let own = each.origins?;
-            if own.replaces(target, directive) && each.has_charged_instead(own, target) {
-                Some(own)
+        earlier.filter_map(move |evaluation| {
+            let source = evaluation.origins?;
+            if source.replaces(target, directive) && evaluation.has_charged_instead(source, target)
+            {
+                Some(source)
             } else {
                 None
             }
@@ -228,7 +240,7 @@ impl<'r> State<'r> {
             .any(|earlier| earlier.domain != target.domain)
     }
 
-    /// The limit that a rule's figures may have saturated.
+    /// A rule's limit in 64 bits. `shown` holds only 32, and saturates.
     #[inline]
     pub(crate) fn full_limit(&self, rule: RuleIdx, shown: &Shown) -> u64 {
         match shown.reading.limit {
@@ -240,7 +252,9 @@ impl<'r> State<'r> {
     /// The limit of a rule, if it exceeds 32 bits.
     fn wide_limit(&self, rule: RuleIdx) -> Option<u64> {
         let all = Stage::ALL.iter().filter_map(|stage| self.latest(*stage));
-        let mut checks = all.flat_map(Evaluation::history).flat_map(|each| each.wide);
+        let mut checks = all
+            .flat_map(Evaluation::history)
+            .flat_map(|evaluation| evaluation.wide);
         checks.find(|check| check.rule == rule)?.full_limit()
     }
 

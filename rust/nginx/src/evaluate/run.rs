@@ -1,4 +1,10 @@
 //! Decides a location's rules with [`Batch::run`], and continues with a request that needs more.
+//!
+//! The `run_` methods are the request path, and are inlined into their callers. They admit a
+//! request whose rules only count. Any other request comes back as [`Unfinished`], either before or
+//! after its charge. [`Evaluator::finish_rules`] then handles redirects, costs, waits and denials
+//! out of line, which keeps that code out of the CPU's caches. A selection that is marked as *rare*
+//! always stops before the charge.
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -26,7 +32,7 @@ pub(crate) struct Unfinished {
 }
 
 impl Unfinished {
-    /// What an admission gives, or else where the decision stands.
+    /// The result of an admission, or else how far the decision has come.
     #[inline(always)]
     pub(super) fn unless<T>(progress: Progress<T>, start: Option<Instant>) -> Result<T, Self> {
         let charged = match progress {
@@ -118,6 +124,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         );
         if let Progress::Admitted(_) = progress {
             self.warn_if_lossy(zone, sole.rule);
+            // Requests are counted in the first zone, which needs no search if it is this one.
             match at {
                 0 => zone.note_request(false, true),
                 _ => self.note_request(false, true),
@@ -126,7 +133,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Some(Unfinished::unless(progress, start))
     }
 
-    /// The same for a location's only rule, with its conditions and the bounds on sizes.
+    /// [`Evaluator::run_sole`] for a native rule, which also has conditions and bounds on sizes.
     #[inline(always)]
     pub(crate) fn run_sole_rule(
         &self,

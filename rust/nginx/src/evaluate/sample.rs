@@ -1,5 +1,9 @@
 //! Samples decisions for the latency histogram and the admin API's `keys`, and records denials
 //! and thresholds.
+//!
+//! One decision in many is sampled, and stands for all of them. A key that is over its limit is
+//! recorded every time. Counters hold only hashes, so a key's text is rebuilt from the request's
+//! variables when something needs it.
 
 use std::hint::cold_path;
 use std::time::Instant;
@@ -47,7 +51,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
     fn sample(&self, start: Option<Instant>, summary: Summary<'_>) {
         if let (Some(samples), Some(start)) = (self.samples, start) {
             samples.latency.record(start.elapsed());
-            if let (Some(events), true) = (crate::events::get(), self.request.is_first_evaluation())
+            if let Some(events) = crate::events::get()
+                && self.request.is_first_evaluation()
             {
                 let checks = summary.findings().map(|finding| finding.check);
                 let history = events.history();
@@ -65,7 +70,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
     }
 
-    /// A key that is `over` its limit is recorded each time, so it stands only for itself.
+    /// Records a key for the list of the busiest. A key that is `over` its limit is recorded each
+    /// time, so it has a weight of 1.
     fn sample_key(&self, finding: Finding<'_>, over: bool) {
         let Some(samples) = self.samples else {
             return;
@@ -93,6 +99,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         self.settings.serves_admin || self.settings.key_secret.is_some()
     }
 
+    /// Adds a delayed request to the history that the admin API shows.
     #[cold]
     pub(super) fn remember_delay(&self, delay: Delay, zone: &Zone<RawMem>) {
         let rules = &self.catalog.table;
@@ -121,7 +128,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         history.note_delay(occasion, delay.is_enforced, delay.ms);
     }
 
-    /// Follows a request that lacked a rule's key.
+    /// Called after a request lacked a rule's key. Warns once if the rule has never matched.
     #[cold]
     pub(super) fn note_absent(&self, rule: RuleIdx, zone: &Zone<RawMem>, index: usize) {
         let count = zone.absent_at(self.worker, index);
@@ -136,6 +143,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
     }
 
+    /// Records a key that is over its limit, for the list of denied keys, for bans and for events.
     pub(super) fn record_denial(&self, finding: Finding<'_>) {
         let check = finding.check;
         let Some(zone) = self.zone(check.zone) else {
@@ -180,6 +188,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
     }
 
+    /// The request's key under a rule as text, with what may be shown of it.
     pub(super) fn key_name(&self, rule: RuleIdx) -> Option<Name> {
         Some(Name {
             text: self.key_text(rule)?,

@@ -1,4 +1,11 @@
 //! Reads the values that rules need from nginx's variables, and only when a rule needs them.
+//!
+//! A rule gets its key in one of two ways. A `gabion_limit_rule` has *bindings*, each a template of
+//! its own. A rule with `match: request` reads *attributes*, which all rules of a policy share, and
+//! which are numbered by *slot*.
+//!
+//! The last methods find the client's address, by which a network can be banned or exempt. Such a
+//! client is *held*. spec: ban-18
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -202,6 +209,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         Ok(())
     }
 
+    /// Evaluates a rule's `except_if=` and `only_if=`. The error says why the rule is skipped.
     #[inline(always)]
     pub(super) fn check_conditions(&self, rule: RuleIdx) -> Result<(), Dropped> {
         let bound = self.bound(rule);
@@ -221,6 +229,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         Ok(is_true(value))
     }
 
+    /// Reads the binding at position `at`. An empty value skips the rule, unless it has a fallback.
     #[inline(always)]
     fn read_entry(
         &self,
@@ -253,6 +262,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         Some(value)
     }
 
+    /// Calls `f` with the request's attributes, which are read on demand.
     #[inline(never)]
     pub(super) fn with_attributes<'s, T>(
         &'s self,
@@ -316,8 +326,8 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         self.with_attributes(|values| values.value(at).value().map(f))
     }
 
-    /// That of the policy's `client_address`. No bound on sizes applies, or a client could hide
-    /// behind a long header.
+    /// The address that the policy's `client_address` gives. No bound on sizes applies, or a client
+    /// could hide behind a long header.
     #[inline(never)]
     fn derived_address(&self) -> Option<IpAddr> {
         if let Some(address) = self.client.get() {
@@ -362,7 +372,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         self.with_key(rule, |key| {
             let entries = key
                 .iter()
-                .filter(|(name, _)| names.iter().any(|own| own == name));
+                .filter(|(name, _)| names.iter().any(|forwarded| forwarded == name));
             read(&mut entries.map(|(_, list)| *list))
         })
     }
@@ -408,6 +418,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         }
     }
 
+    /// The search of [`Evaluator::has_held_client`], which runs only if any client is held.
     #[inline(never)]
     fn is_among(&self, keys: &DeniedKeys, zone: &Zone<RawMem>, checks: &[Check]) -> bool {
         let now_ms = self.zone_time_ns(zone) / 1_000_000;

@@ -1,4 +1,8 @@
 //! The evaluations of one client request, across phases, redirects and subrequests.
+//!
+//! nginx may run a request's phases many times. The [`State`] records which [`Stage`]s are done, so
+//! that no limit counts the request twice. It also keeps each result, of which the `$gabion_*`
+//! variables show the most severe.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -47,6 +51,7 @@ impl Stage {
         }
     }
 
+    /// Whether `other` is done once this stage has counted.
     pub(super) fn covers(self, other: Stage) -> bool {
         self.completes() & other.bit() != 0
     }
@@ -112,6 +117,7 @@ pub(crate) struct Sent<'r> {
 /// The module's per-request state. It lives in the request's pool.
 #[derive(Default)]
 pub(crate) struct State<'r> {
+    /// The admin command for whose answer it waits.
     pub(crate) admin_write: Cell<Option<crate::mailbox::Ticket>>,
     /// The number of its admin page that a thread is preparing, or 0.
     pub(crate) admin_read: Cell<u32>,
@@ -145,6 +151,8 @@ impl<'r> State<'r> {
         self.done.get() & REJECTED != 0
     }
 
+    /// Stores a stage's result. A rejection ends all stages, so that the error page is not limited
+    /// too.
     #[inline]
     pub(crate) fn push(&self, stage: Stage, evaluation: &'r Evaluation<'r>) {
         self.latest[stage as usize].set(Some(evaluation));

@@ -2,11 +2,16 @@
 //!
 //! An owner takes a grant back when the leader's channel closes. Unless it knows of the request's
 //! slot or hits by then, it grants the same quota again. spec: slt-14
+//!
+//! So a leader that stops closes the [`Gate`]: it passes on no more rulings, and waits up to 250 ms
+//! for its workers to decide the requests that have theirs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+/// Counts the requests that have their rulings but are not decided yet.
+///
 /// All accesses are SeqCst: of [`Gate::pass`] and [`Gate::close`], one sees the other's write.
 #[derive(Default)]
 pub(crate) struct Gate {

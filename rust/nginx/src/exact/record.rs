@@ -1,4 +1,15 @@
 //! The fixed-size records between a worker and the leader. Both run the same build of the module.
+//!
+//! A record is 13 words in native byte order. A worker sends a [`Step`] for each claim of a
+//! request, which it identifies by a *ticket*. The leader answers with one ruling for each claim.
+//!
+//! ```text
+//! step    kind, ticket, value, counter name, key (2), hits, limit, hold, cost, size, tenant, rank
+//! ruling  kind, ticket, limit, remaining, reset_ns, used, wait_ns, then zeros
+//! ```
+//!
+//! `value` is the number of claims for `Ask` and `Hold`, and otherwise a time. `cost` is the cost
+//! of a settlement, or a queue's timeout. The last three words are used only by `Queue`.
 
 use gabion::admit::queue::Place;
 use gabion::admit::{Reading, Verdict};
@@ -18,6 +29,7 @@ pub(super) enum Step {
     Queue(Place, Arrival),
     /// As [`Step::Ask`], for a request that an earlier leader has answered.
     Hold(usize),
+    /// The request no longer needs the claim, and has or has not used its grant.
     End(Ending),
     /// The worker has relayed charges, which must be counted before the claim ends.
     Collect,
@@ -77,6 +89,7 @@ fn words_of(record: &[u8]) -> Words {
     std::array::from_fn(|at| u64::from_ne_bytes(words[at]))
 }
 
+/// Restores a field that was widened from 32 bits.
 fn narrow(word: u64) -> u32 {
     u32::try_from(word).unwrap_or(u32::MAX)
 }

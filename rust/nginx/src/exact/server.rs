@@ -1,4 +1,12 @@
-//! The leader's side: serves the workers' connections on the driver's event loop.
+//! The leader's side of [`crate::exact`]: serves the workers' connections on the driver's event
+//! loop.
+//!
+//! Each connection is a [`Worker`]. For every request it reads the claims, asks the keys' owners in
+//! a task, and sends the rulings back. It holds the resulting [`Permit`] until the worker has ended
+//! each claim, or disconnects.
+//!
+//! A new leader knows nothing of the grants and the queued requests (*waiters*) of the previous
+//! one. It pauses before it asks the owners, so that workers can send those again first.
 
 use std::collections::{HashMap, HashSet};
 use std::future::{Future, poll_fn};
@@ -123,7 +131,7 @@ fn own_user() -> io::Result<u32> {
     Ok(socket.peer_cred()?.uid())
 }
 
-/// One worker's requests. Dropping it returns their grants.
+/// The requests of one connected worker, by ticket. Dropping it returns their grants.
 #[derive(Default)]
 struct Worker {
     owners: Arc<Owners>,
@@ -142,6 +150,7 @@ struct Worker {
     /// Their queues, up to the last that has one.
     queueing: Option<Queueing>,
     tasks: JoinSet<(u64, Permit)>,
+    /// The tasks of the requests that have no rulings yet.
     waiting: HashMap<u64, AbortHandle>,
     /// Each permit with the number of its claims that have not ended.
     held: HashMap<u64, (Permit, usize)>,
@@ -203,6 +212,7 @@ impl Worker {
         self.held.insert(ticket, (permit, open));
     }
 
+    /// Handles the complete records among the worker's input.
     fn receive(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
         for (ticket, claim, step) in record::take_steps(&mut self.input) {
@@ -254,7 +264,7 @@ impl Worker {
     /// Ends a claim of a request, or its wait.
     fn end(&mut self, ticket: u64, claim: Claim, how: Ending) {
         if let Some((permit, open)) = self.held.get_mut(&ticket) {
-            let index = permit.rulings().iter().position(|(own, _)| *own == claim);
+            let index = permit.rulings().iter().position(|(held, _)| *held == claim);
             if let Some(index) = index {
                 permit.end(index, how);
             }
@@ -269,6 +279,7 @@ impl Worker {
         self.queued.remove(&ticket);
     }
 
+    /// Starts the task that asks the owners for the claims that have just been read.
     fn ask(&mut self, ticket: u64) {
         let owners = Arc::clone(&self.owners);
         let starting_until_ns = self.starting_until_ns;

@@ -1,4 +1,9 @@
-//! A worker's side: its requests that are parked or hold grants. Does no I/O.
+//! A worker's side of [`crate::exact`]: its requests that wait for rulings or hold grants.
+//!
+//! Each request gets a *ticket*, a number that identifies it in the records to and from the leader.
+//! A request stays here until all its claims have ended, so that it can be sent again to a new
+//! leader. This file does no I/O: the caller writes [`Tickets::output`] to the socket, and passes
+//! what it reads to [`Tickets::receive`].
 
 use std::collections::BTreeMap;
 
@@ -12,6 +17,7 @@ use crate::limits::EXACT_UNSENT_BYTES_MAX;
 /// The open requests by ticket. A `W` resumes a parked one.
 pub(crate) struct Tickets<W> {
     open: BTreeMap<u64, Request<W>>,
+    /// The latest ticket.
     last: u64,
     /// What `last` was at the latest recall without a leader.
     last_leaderless: u64,
@@ -26,17 +32,20 @@ struct Request<W> {
     /// The claims that have not ended. One without an answer has timed out.
     rulings: Vec<(Claim, Ruling)>,
     queueing: Option<Queueing>,
+    /// How many of the claims have their ruling.
     answered: usize,
     /// Set until the request is answered or resumes.
     waiter: Option<W>,
 }
 
 impl<W> Request<W> {
+    /// Whether it was woken without any ruling, to have its rules selected again.
     fn is_recalled(&self) -> bool {
         let mut rulings = self.rulings.iter();
         self.waiter.is_none() && rulings.all(|(_, ruling)| *ruling == Ruling::Unasked)
     }
 
+    /// Writes its records: a request for grants if it waits, or else the grants that it holds.
     fn ask(&self, ticket: u64, out: &mut Vec<u8>) {
         let step = match self.waiter {
             Some(_) => Step::Ask(self.rulings.len()),
@@ -85,7 +94,7 @@ impl<W> Tickets<W> {
         self.open.len() >= PARKED_MAX || self.output.len() >= EXACT_UNSENT_BYTES_MAX
     }
 
-    /// Returns the request's ticket.
+    /// Opens a request, queues its claims for the leader, and returns its ticket.
     pub(crate) fn ask(&mut self, claims: Vec<Claim>, queueing: Option<Queueing>, waiter: W) -> u64 {
         let unanswered = Ruling::Local(Lapse::Timeout);
         let request = Request {
@@ -98,7 +107,8 @@ impl<W> Tickets<W> {
             waiter: Some(waiter),
         };
         self.last += 1;
-        if let (Some(_), Some((claim, _))) = (&request.queueing, request.rulings.first())
+        if request.queueing.is_some()
+            && let Some((claim, _)) = request.rulings.first()
             && std::mem::take(&mut self.owes_recall)
         {
             record::put_step(self.last, claim, Step::Recall, &mut self.output);
@@ -129,8 +139,8 @@ impl<W> Tickets<W> {
             let Some(request) = request.filter(|request| request.waiter.is_some()) else {
                 continue;
             };
-            let (_, own) = &mut request.rulings[request.answered];
-            *own = ruling;
+            let (_, answer) = &mut request.rulings[request.answered];
+            *answer = ruling;
             request.answered += 1;
             if request.answered == request.rulings.len()
                 && let Some(waiter) = request.waiter.take()
@@ -143,8 +153,10 @@ impl<W> Tickets<W> {
     /// Without a leader, wakes the requests in queues to be selected again.
     pub(crate) fn recall(&mut self, mut wake: impl FnMut(W)) {
         self.last_leaderless = self.last;
-        for request in self.open.values_mut().filter(|own| own.queueing.is_some()) {
-            if let Some(waiter) = request.waiter.take() {
+        for request in self.open.values_mut() {
+            if request.queueing.is_some()
+                && let Some(waiter) = request.waiter.take()
+            {
                 for (_, ruling) in &mut request.rulings {
                     *ruling = Ruling::Unasked;
                 }
@@ -155,8 +167,9 @@ impl<W> Tickets<W> {
 
     /// Has the leader recall all waiters, as soon as any is this worker's.
     pub(crate) fn ask_for_recall(&mut self) {
-        let is_queued = |own: &Request<W>| own.queueing.is_some() && own.waiter.is_some();
-        if let Some((ticket, request)) = self.open.iter().find(|(_, own)| is_queued(own)) {
+        let is_queued =
+            |request: &Request<W>| request.queueing.is_some() && request.waiter.is_some();
+        if let Some((ticket, request)) = self.open.iter().find(|(_, request)| is_queued(request)) {
             if let Some((claim, _)) = request.rulings.first() {
                 record::put_step(*ticket, claim, Step::Recall, &mut self.output);
             }

@@ -39,12 +39,12 @@ impl Endpoint {
         let names = unsafe { server.server_names.as_slice::<ngx_http_server_name_t>() };
         let names = names
             .iter()
-            .map(|own| String::from_utf8_lossy(own.name.as_bytes()));
+            .map(|server| String::from_utf8_lossy(server.name.as_bytes()));
         self.server_names = names.map(|name| name.to_ascii_lowercase()).collect();
     }
 
-    /// Whether a request is for a name that no foreign web page can have. nginx gives those for
-    /// unknown names to the default server.
+    /// Whether a request's host is a name that no foreign web page can have. The host must be
+    /// checked here because nginx gives requests for unknown names to the default server.
     fn is_own_host(&self, r: Request<'_>) -> bool {
         // nginx has put it in lower case, and removed the port.
         let host = String::from_utf8_lossy(r.get().headers_in.server.as_bytes());
@@ -87,6 +87,7 @@ pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfErro
     }
 }
 
+/// The precontent handler. It declines in every location but the one with `gabion_admin`.
 pub(super) extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
     // Nested locations inherit the endpoint too, but have other names.
     let endpoint = r.loc().and_then(|loc| loc.admin.as_ref());
@@ -96,6 +97,8 @@ pub(super) extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
     caught(None, || serve(r, endpoint)).unwrap_or(code::INTERNAL_SERVER_ERROR)
 }
 
+/// Answers an admin request, or delays it until its result is ready, after which nginx calls the
+/// handler again. `None` is an internal error.
 fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
     let site = r.ready()?.site();
     let mut request = translate(r);
@@ -113,12 +116,14 @@ fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
     let reader = Reader::of(&access, &request, endpoint.is_own_host(r));
     let response: Response = match access.refusal(&request) {
         Some(refusal) => refusal,
+        // Writes go to the worker that runs gossip, and this worker polls for the answer.
         None if request.is_write() && r.is_main() => {
             match site.write(&request, &r.state_or_default()?.admin_write) {
                 Poll::Ready(response) => response,
                 Poll::Pending => return Some(r.delay(POLL_MS)),
             }
         }
+        // A slow page may wait for peers, so a thread prepares it.
         None if is_slow(&request) && r.is_main() => {
             let asked = request.clone();
             let read = move || site.read_surveyed(&asked, reader);
@@ -136,6 +141,7 @@ fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
     Some(r.finish(*status, response.content_type, body.as_bytes()))
 }
 
+/// Converts an nginx request to the library's, whose path is relative to the location.
 fn translate(r: Request<'_>) -> admin::Request {
     let path = r.path();
     let below = path.strip_prefix(r.location());
@@ -143,8 +149,8 @@ fn translate(r: Request<'_>) -> admin::Request {
         return with_path(r, below);
     }
     // An exact or regular-expression location has no prefix: the route is the end of the path.
-    for at in (0..path.len()).filter(|at| path[*at] == b'/') {
-        let request = with_path(r, &path[at..]);
+    for slash in (0..path.len()).filter(|index| path[*index] == b'/') {
+        let request = with_path(r, &path[slash..]);
         if request.allowed_methods().is_some() {
             return request;
         }

@@ -14,6 +14,7 @@ const THREADS_MAX: usize = 2;
 /// A page that is not collected in this time belongs to a client that has left.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
+/// A page that a thread is preparing for one request.
 struct Job {
     number: u32,
     thread: JoinHandle<Response>,
@@ -25,7 +26,8 @@ thread_local! {
     static LAST_NUMBER: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Starts `read` or collects its result. Call it with the same `number` until it is ready.
+/// Starts `read` on a thread, or collects its result. `number` is where the request keeps its job's
+/// number, and is 0 at first. Call this with the same cell until the result is ready.
 pub(super) fn poll(
     number: &Cell<u32>,
     read: impl FnOnce() -> Response + Send + 'static,

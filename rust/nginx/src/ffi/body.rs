@@ -47,7 +47,7 @@ impl Body {
         };
         let format = format.ok_or_else(|| bad("write escape=json, html, xml or none"))?;
         let parts = parts(template, format);
-        if let (None, [(_, Escape::JsonValue | Escape::Markup)]) = (escape, &parts[..]) {
+        if escape.is_none() && matches!(parts[..], [(_, Escape::JsonValue | Escape::Markup)]) {
             let warning =
                 bad("the variable is escaped; add escape=none if it holds the whole document");
             cf.report(log::WARN, &warning.to_string());

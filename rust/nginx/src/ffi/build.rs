@@ -1,5 +1,10 @@
-//! Builds the configuration: a catalog at the end of `http` and of `stream`, where their variables
-//! can be compiled, and everything else once nginx has read all blocks.
+//! Turns the directives that were read (the [`Draft`]) into a running configuration ([`Ready`]).
+//!
+//! This takes two steps. [`end_block`] runs at the end of `http` and of `stream`. It builds the
+//! catalog of the rules so far and compiles their templates (texts with variables), which is only
+//! possible inside the block that defines those variables. [`finish`] runs once nginx has read all
+//! blocks, since `http` and `stream` share one catalog. It checks the settings as a whole, gives
+//! each server and location its final rules, and declares the shared memory.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +43,7 @@ use crate::slots;
 use crate::stock::Family;
 
 const DIRECTIVE: &str = "gabion_limit_rule";
+/// Shows whether an upstream has received a request, which matters for settling its reservation.
 const SENT_UPSTREAM: &str = "$upstream_bytes_sent";
 const NO_RULES: &str = "there are no rules, so every request is admitted. An nginx that starts \
                         without any does not gossip, and cannot keep counts for its peers";
@@ -92,6 +98,8 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
         error
     })?;
     let table = &plan.catalog.table;
+    // Requests that are queued under the previous configuration must learn what this one enforces,
+    // even if this one has no queue.
     let has_waiters =
         table.any_queues() || previous.is_some_and(|old| old.catalog.table.any_queues());
     let mut enforced = Enforced::default();
@@ -111,6 +119,8 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
 impl Draft {
     fn end_block(&mut self, cf: &Conf<'_>) -> Result<(), ConfError> {
         let has_changed = std::mem::take(&mut self.has_changed);
+        // Without new directives the catalog is still valid. An `http` block always needs one, even
+        // if it is empty.
         if !has_changed && (self.plan.is_some() || cf.is_stream()) {
             return Ok(());
         }
@@ -170,7 +180,7 @@ impl Draft {
         }
     }
 
-    /// Notes the rules that `http` has not declared.
+    /// Assigns to `stream` the rules that `http` has not declared.
     fn claim_for_stream(&mut self, catalog: &Catalog) -> Result<(), ConfError> {
         let of_http = self.plan.iter().flat_map(|plan| &plan.catalog.rules);
         let of_http = BTreeSet::from_iter(of_http.map(|bound| &bound.rule.name));
@@ -187,6 +197,7 @@ impl Draft {
         Ok(())
     }
 
+    /// Collects the templates of a rule.
     pub(super) fn templates<'b>(&'b self, bound: &'b Bound) -> Templates<'b> {
         let costs = self.settings.costs.get(&bound.rule.name);
         let extensions = self.settings.attributes.extensions(&bound.rule);
@@ -194,7 +205,11 @@ impl Draft {
         let is_priced = Price::of(extensions, Kind::Cost).is_some();
         let named = costs.filter(|costs| !(is_priced && costs.is_cost_implied));
         Templates {
-            bindings: bound.bindings.iter().map(|own| &own.template).collect(),
+            bindings: bound
+                .bindings
+                .iter()
+                .map(|binding| &binding.template)
+                .collect(),
             except_if: bound.except_if.as_ref(),
             only_if: bound.only_if.as_ref(),
             cost: named.and_then(|costs| costs.cost.as_ref()),
@@ -208,6 +223,7 @@ impl Draft {
         self.stream_rules.contains(&bound.rule.name)
     }
 
+    /// Compiles the templates of the rules that belong to the block that ends.
     fn compile(&mut self, cf: &Conf<'_>, catalog: &Catalog) -> Result<(), ConfError> {
         let mut texts = BTreeMap::new();
         for bound in &catalog.rules {
@@ -289,6 +305,7 @@ impl Draft {
         Ok(retention)
     }
 
+    /// Assembles the configuration. Its cells for shared memory stay empty until nginx maps that.
     fn into_ready(
         self,
         plan: Plan,
@@ -323,7 +340,7 @@ impl Draft {
             sources: catalog
                 .sources
                 .iter()
-                .map(|each| self.texts.http[&each.template].clone())
+                .map(|source| self.texts.http[&source.template].clone())
                 .collect(),
             status: status.map(|status| self.texts.http[&status.template].clone()),
             rebinds_status: status.is_some_and(|status| status.template != "$status"),
@@ -346,6 +363,8 @@ impl Draft {
             return before.to_vec();
         }
 
+        // Zones of `gabion_limit_conn` contribute their whole size, and other zones with slots a
+        // fraction.
         let native = catalog
             .zones
             .iter()
@@ -355,6 +374,7 @@ impl Draft {
         slots::part_sizes(before, needed.max(SLOT_BYTES_MIN))
     }
 
+    /// Looks up the compiled templates of the rule with index `at`.
     fn compiled(&self, catalog: &Catalog, bound: &Bound, at: gabion::rule::RuleIdx) -> Compiled {
         let texts = self.texts.of(self.is_in_stream(bound));
         let text = |template: &String| -> Text { texts[template].clone() };

@@ -1,4 +1,12 @@
-//! The configuration's structures, and the directives that fill them.
+//! The module's part of an nginx configuration, and the dispatch of its directives.
+//!
+//! [`MainConf`] exists once and is shared by `http` and `stream`. Directives fill its [`Draft`],
+//! from which `build` makes the [`Ready`] that workers use. [`LocConf`] exists for each *level*:
+//! `http`, a server, a location, or an `if`. `resolve` turns a level's directives into [`Limits`],
+//! whose flags are computed in advance so that a request need not inspect its rules.
+//!
+//! A *bucket* is one `gabion_limit_req`, and a *cap* is one `gabion_limit_conn`. *Stock* names
+//! these two families, which mirror nginx's own directives.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +25,7 @@ use super::status;
 use super::text::Text;
 use crate::admin::Site;
 use crate::after_access::{self, AfterAccess};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, ZonePlan};
 use crate::error::ConfError;
 use crate::evaluate::{self, Cap, Origins, Scratch};
 use crate::level::{self, Level};
@@ -65,31 +73,34 @@ pub(super) struct Compiled {
     pub(super) cost: Option<Text>,
     /// Whether that cost is a header of the upstream.
     pub(super) has_reported_cost: bool,
+    /// What its cost reads that an internal redirect can change.
     pub(super) cost_inputs: crate::reported::CostInputs,
     pub(super) estimate: Option<Text>,
+    /// Its `queue_fair_by=`.
     pub(super) tenant: Option<Text>,
     /// Whether it counts on this instance alone.
     pub(super) is_local: bool,
     /// Whether a `map` makes its key, which is how a site exempts requests with an empty one.
     pub(super) has_mapped_key: bool,
-    /// What its denials answer.
+    /// The body of its rejections, if the rule has one.
     pub(super) body: Option<Body>,
 }
 
-/// What is made of a whole configuration.
+/// A complete configuration, as the workers use it.
 pub(super) struct Ready {
     pub(super) settings: Arc<Settings>,
     pub(super) catalog: Arc<Catalog>,
     /// Set when nginx has mapped it, if a location serves metrics.
     pub(super) shared: OnceLock<Arc<Shared>>,
-    /// By [`Family`].
+    /// The zones of `gabion_limit_req` and of `gabion_limit_conn`, indexed by [`Family`].
     pub(super) stock: [stock::Zones; 2],
     /// The size of each part of the memory for slots. There is none until a rule needs it.
     pub(super) slot_bytes: Vec<u64>,
     /// The parts that nginx has mapped, until it has mapped all.
     pub(super) slot_parts: RefCell<Vec<slots::Part>>,
-    /// Set after that.
+    /// All parts joined. Set once nginx has mapped the last.
     pub(super) slots: OnceLock<SlotZone>,
+    /// The rules that reloads have removed, whose counts are still kept.
     pub(super) retention: Retention,
     /// Whether it replaces a running configuration.
     pub(super) is_reload: bool,
@@ -97,7 +108,8 @@ pub(super) struct Ready {
     pub(super) has_delays: bool,
     /// Whether any server of `stream` has `proxy_half_close on`.
     pub(super) has_half_close: bool,
-    /// Empty unless it or the configuration before it has a queue.
+    /// What its levels enforce, for the queued requests of older workers. Empty unless this
+    /// configuration or the previous one has a queue.
     pub(super) enforced: Enforced,
     /// Its [`Zone::generation`], once it is active.
     pub(super) generation: Cell<u64>,
@@ -105,19 +117,21 @@ pub(super) struct Ready {
     pub(super) empty_tables: RefCell<Vec<(usize, Table<RawMem>)>>,
     /// Set with the first zone's memory when nobody else shares it.
     pub(super) hasher: OnceLock<KeyHasher>,
+    /// The compiled templates, by rule.
     pub(super) compiled: Vec<Compiled>,
     pub(super) scratch: RefCell<Scratch>,
-    /// By slot of the attributes that rules ask for.
+    /// The template of each attribute that rules read, by the attribute's slot.
     pub(super) sources: Vec<Text>,
     /// The status, for rules that are charged once it is known.
     pub(super) status: Option<Text>,
-    /// Whether that is another variable than `$status`, and so is read when the request ends.
+    /// Whether `gabion_bind` takes the status from another variable than `$status`. That variable
+    /// is read only when the request ends.
     pub(super) rebinds_status: bool,
     /// Whether its own workers or older ones may relay hits.
     pub(super) collects_charges: bool,
     /// `$upstream_bytes_sent` in `http` and in `stream`, if any rule reserves.
     pub(super) sent_upstream: PerBlock<Option<Text>>,
-    /// What new zones are given; set with the first of them.
+    /// The member's identity and secret, which all new zones get. Set with the first new zone.
     pub(super) identity: OnceLock<Kept>,
     /// Set when nginx has mapped the memory; by index of the catalog's zones.
     pub(super) zones: Vec<OnceLock<Arc<SharedZone>>>,
@@ -129,11 +143,18 @@ impl Ready {
         self.zones.iter().filter_map(OnceLock::get)
     }
 
+    /// The same, each with its plan.
+    pub(super) fn planned_zones(&self) -> impl Iterator<Item = (&ZonePlan, &Arc<SharedZone>)> {
+        let all = self.catalog.zones.iter().zip(&self.zones);
+        all.filter_map(|(plan, zone)| Some((plan, zone.get()?)))
+    }
+
     /// The zone that holds the gossip status and instance-wide statistics.
     pub(super) fn first_zone(&self) -> Option<&Arc<SharedZone>> {
         self.mapped_zones().next()
     }
 
+    /// A copy of the configuration that other threads can use.
     pub(super) fn site(&self) -> Site {
         Site {
             settings: Arc::clone(&self.settings),
@@ -175,8 +196,9 @@ pub(super) struct Draft {
     pub(super) neighbours: Neighbours,
     /// The merged levels, which live in the configuration's pool.
     pub(super) levels: Vec<*mut LocConf>,
-    /// How many of those have each name.
+    /// How many merged levels have each name, which numbers those with equal names.
     pub(super) level_names: BTreeMap<u64, usize>,
+    /// The configuration's text, parsed a second time for the lints.
     pub(super) outline: Option<Vec<Directive>>,
     /// What the templates depend on, by that outline.
     pub(super) inputs: Option<Inputs>,
@@ -241,7 +263,8 @@ pub(super) struct LocConf {
 }
 
 impl LocConf {
-    /// Its address identifies a level, since the configuration's pool never moves it.
+    /// Records that this level has the directive. A level's address identifies it, since the
+    /// configuration's pool never moves it.
     fn declare(&mut self, directive: evaluate::Directive) {
         let level = std::ptr::from_ref(self).addr();
         self.origins.declare(directive, level);
@@ -256,7 +279,7 @@ pub(super) struct Limits {
     /// Indices of the rules that `gabion_limit` names.
     pub(super) rules: Vec<u16>,
     pub(super) domain: Option<Box<str>>,
-    /// That of the domain, unless all its rules are disabled.
+    /// The domain's compiled rules, unless all are disabled.
     pub(super) program: Option<Arc<Program>>,
     pub(super) buckets: Vec<Bucket>,
     pub(super) caps: Vec<Cap>,
@@ -264,9 +287,9 @@ pub(super) struct Limits {
     pub(super) has_costs: bool,
     /// Whether any of the rules may wait for other members, or outlasts the decision.
     pub(super) has_flight: bool,
-    /// Whether any of the buckets asks owners.
+    /// Whether any of the buckets is `exact`, and so asks its key's owner.
     pub(super) has_exact_buckets: bool,
-    /// Whether any of the caps does, or has a queue.
+    /// Whether any of the caps asks a key's owner, or has a queue.
     pub(super) has_waiting_caps: bool,
     /// Whether any of the caps makes requests wait in a queue.
     pub(super) has_queued_caps: bool,
@@ -336,6 +359,7 @@ pub(super) fn apply(
             }
             cf.loc_mut().level.apply(name, args)
         }
+        // A relative path starts at the directory of nginx.conf.
         (_, &[path]) if name.ends_with("_file") && (name, path) != ("gabion_state_file", "off") => {
             let path = cf.path(path);
             cf.draft().settings.apply(name, &[&path], place)
@@ -344,6 +368,7 @@ pub(super) fn apply(
     }
 }
 
+/// Applies a directive of the `gabion_limit_req` or `gabion_limit_conn` family.
 fn apply_stock(
     cf: &mut Conf<'_>,
     family: Family,

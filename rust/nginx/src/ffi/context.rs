@@ -1,4 +1,8 @@
 //! Connects an nginx request to the [`Evaluator`].
+//!
+//! The evaluator knows nothing of nginx's API. [`Context`] implements its [`RequestContext`] by
+//! reading variables, clocks and addresses from an HTTP request or a stream session. The files that
+//! decide, suspend and answer a request add their methods to the same type.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -16,7 +20,7 @@ use crate::catalog::Bound;
 use crate::evaluate::{Evaluation, Evaluator, RequestContext, Stage, Variable, Warning};
 use crate::newer_limits::Source;
 
-/// Relaxed: only one thread uses it, for a log line.
+/// See [`counted_late`]. Relaxed: only one thread uses it, for a log line.
 static COUNTED_LATE: AtomicU64 = AtomicU64::new(0);
 
 /// Requests that this process counted in memory that a reload had replaced.
@@ -44,13 +48,11 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
             Variable::Estimate(rule) => self.compiled(rule)?.estimate.as_ref()?,
             Variable::Tenant(rule) => self.compiled(rule)?.tenant.as_ref()?,
             Variable::TenantOfCap(rule) => {
-                let mut tenants = self
-                    .loc
-                    .early
-                    .tenants
-                    .iter()
-                    .chain(&self.loc.deferred.tenants);
-                tenants.find_map(|(own, text)| (*own == rule).then_some(text))?
+                let LocConf {
+                    early, deferred, ..
+                } = self.loc;
+                let mut tenants = early.tenants.iter().chain(&deferred.tenants);
+                tenants.find_map(|(cap, text)| (*cap == rule).then_some(text))?
             }
             Variable::Attribute(slot) => {
                 return self.r.evaluate_as_sent(self.ready.sources.get(slot)?);
@@ -173,12 +175,13 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         })
     }
 
-    /// As many evaluators as are needed.
+    /// An endless supply of fresh evaluators, since each accumulates the sizes of what it reads.
     pub(super) fn evaluators(&self) -> impl Iterator<Item = Evaluator<'_, Self>> {
         std::iter::from_fn(|| self.evaluator())
     }
 
-    /// Keeps an evaluation; `None` if nginx is out of memory.
+    /// Stores an evaluation in the request's pool, for variables and for later redirects. `None` if
+    /// nginx is out of memory.
     #[inline(always)]
     pub(super) fn remember(&self, stage: Stage, evaluation: Evaluation<'r>) -> Option<&'r Answer> {
         let Some((state, evaluation)) = self.r.pool().state_with(evaluation) else {

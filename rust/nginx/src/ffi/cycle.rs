@@ -1,4 +1,5 @@
-//! A cycle, which is one configuration of nginx, and the state of this process.
+//! Safe access to nginx's globals: the active *cycle*, which is nginx's name for one loaded
+//! configuration, and the flags that describe this process.
 
 use std::ffi::{CStr, c_void};
 use std::ptr;
@@ -63,7 +64,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// For any thread.
+    /// Reads nginx's flags. Any thread may call this.
     pub(super) fn now() -> Self {
         // SAFETY: nginx's main thread sets each once. A stale value only delays a hand-over.
         unsafe {

@@ -1,4 +1,7 @@
 //! Suspends a request on an nginx timer, and watches for its client to leave.
+//!
+//! A request is *delayed* for a known time by a token bucket. It is *parked* while it waits for a
+//! key's owner or in a queue (see `flight`). Both kinds have their write handler here.
 
 use ngx::ffi::{
     ngx_http_block_reading, ngx_http_core_run_phases, ngx_http_finalize_request,

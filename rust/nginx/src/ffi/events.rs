@@ -1,4 +1,10 @@
-//! Opens the events in the master, and has each worker log and post its own. spec: evt-9
+//! Sets up events (notifications about bans, thresholds and reloads) across nginx's processes.
+//! spec: evt-9
+//!
+//! The master maps the memory for events and their history once, so that it survives reloads. Each
+//! worker logs its own events and posts them to the configured receiver from a thread. The master
+//! can have no thread, so it logs the events of reloads and sends them over a socket to a worker,
+//! which posts them.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -25,7 +31,7 @@ use crate::events::{self, EVENTS};
 /// The master kills a worker that takes much longer to obey `nginx -s stop`.
 const FLUSH_WHEN_TERMINATING: Duration = Duration::from_millis(700);
 
-/// Takes the master's events to the workers of one configuration, since it can have no thread.
+/// The socket pair that takes the master's events to the workers of one configuration.
 struct Relay {
     sender: UnixDatagram,
     receiver: UnixDatagram,
@@ -35,9 +41,11 @@ thread_local! {
     /// When the active configuration became so; 0 if there is none.
     static ACTIVATED_NS: Cell<u64> = const { Cell::new(0) };
     static RELAY: RefCell<Option<Relay>> = const { RefCell::new(None) };
+    /// Whether this process runs the threads for events, as a worker or a single process does.
     static IS_STARTED: Cell<bool> = const { Cell::new(false) };
 }
 
+/// Maps whatever memory these rules need that is not mapped yet, and replaces the [`Relay`].
 fn open(rules: &RuleTable) -> io::Result<()> {
     RELAY.take();
     if EVENTS.get().is_none() {
@@ -61,7 +69,7 @@ fn open(rules: &RuleTable) -> io::Result<()> {
     Ok(())
 }
 
-/// A configuration has become the active one.
+/// Called when `ready` has become the active configuration. `None` means that it lacks the module.
 pub(super) fn activated(old: Option<&Ready>, ready: Option<&Ready>) {
     let Some(ready) = ready else {
         ACTIVATED_NS.set(0);
@@ -102,13 +110,16 @@ pub(super) fn refused() {
     }
 }
 
+/// Logs an event of the master, and passes it to a worker for posting.
 fn announce(event: Event) {
     let Some(events) = events::get() else {
         return;
     };
     let json = log::listening(|| events.log(event));
     RELAY.with_borrow(|relay| {
-        if let Some(Err(error)) = relay.as_ref().map(|own| own.sender.send(json.as_bytes())) {
+        if let Some(relay) = relay
+            && let Err(error) = relay.sender.send(json.as_bytes())
+        {
             let text = format!("the event of this reload is not posted: {error}");
             log::say(log::ERROR, &text, "events_unavailable");
         }
@@ -140,7 +151,8 @@ pub(super) fn start(ready: &Ready) {
     });
 }
 
-/// `None` without peers.
+/// Lets a key's counter be read again after its last request, when peers' hits may have taken it
+/// over a threshold. `None` without gossip.
 fn counter_reader(ready: &Ready) -> Option<Reader> {
     ready.settings.bind?;
     let sink = upkeep::sink(ready)?;
@@ -151,7 +163,7 @@ fn counter_reader(ready: &Ready) -> Option<Reader> {
     }))
 }
 
-/// Passes on what this worker has left, for a bounded time.
+/// Posts the events that this worker has left, for a bounded time.
 pub(super) fn finish() {
     let Some(events) = events::get() else {
         return;

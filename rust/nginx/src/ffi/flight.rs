@@ -1,8 +1,17 @@
-//! Runs the life cycles of a request or session, one for each stage and location that decides it.
+//! Suspends requests that must wait, and keeps what admitted requests hold. spec: exa-7, slt-6
 //!
-//! A request that must wait is suspended until the leader answers. Its phase handler then runs
-//! again, selects the same rules, and decides by the rulings. What it holds afterwards lives in its
-//! pool, which frees that however the request ends. spec: exa-7, slt-6
+//! The pipeline's [`Lifecycle`] tracks a request from its decision to its end: its slots, its
+//! grants from keys' owners, and the charges that await the response. A request has one life cycle
+//! for each stage and location that decides it. An admitted one is called a [`Flight`] here.
+//!
+//! 1. [`Context::begin_flight`] finds that the request needs an owner's grant or must queue. It
+//!    *parks* the request: it sends the claims to the leader (the worker that runs gossip) under a
+//!    *ticket*, and the phase handler returns `NGX_AGAIN`.
+//! 2. The leader's answers, called *rulings*, or a timeout trigger [`resume`]. That puts the life
+//!    cycle into a thread-local and runs the request's phases again.
+//! 3. The handler selects the same rules, and `begin_flight` now decides by the rulings.
+//! 4. [`Context::keep_flight`] moves the life cycle into the request's pool, whose cleanup releases
+//!    everything however the request ends.
 
 use std::cell::{Cell, RefCell};
 use std::iter;
@@ -48,6 +57,8 @@ impl TicketedLifecycle {
             return;
         }
         with_leader(|leader| {
+            // The leader must count relayed hits before their grants end, or the quota would seem
+            // unused.
             if relay::take_has_sent() {
                 leader.tickets.collect(ticket);
             }
@@ -74,6 +85,7 @@ pub(super) struct Flight<'r> {
     pub(super) has_late_cost: bool,
     /// Whether it began in an error page, whose upstream is then the one that its rules limit.
     pub(super) is_of_error_page: bool,
+    /// What its costs need from before internal redirects.
     pub(super) reported: RefCell<Reported>,
 }
 
@@ -119,6 +131,7 @@ struct Wait<'r, R: Subject<'r>> {
 }
 
 impl<'r, R: Subject<'r>> Wait<'r, R> {
+    /// Whether the leader has woken the request only to have its rules selected again.
     fn is_recalled(&self) -> bool {
         let ticketed = self.ticketed.take();
         let ticket = ticketed.ticket;
@@ -136,21 +149,26 @@ impl<'r, R: Subject<'r>> Drop for Wait<'r, R> {
 thread_local! {
     /// The address and stage of the request that has its rulings, until it is decided.
     static RESUMED: Cell<Option<(usize, Stage)>> = const { Cell::new(None) };
-    /// Its life cycle.
+    /// The life cycle of that request, with its rulings.
     static RULED: Cell<Option<TicketedLifecycle>> = const { Cell::new(None) };
 }
 
 static LAPSES: LineThrottle = LineThrottle::new();
 
+/// The handler of a [`Wait`]'s event, which fires on the leader's answer or on the timer.
 extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
     // SAFETY: `park` has bound the event to its `Wait`, which disarms it when it is dropped.
     let wait = unsafe { &*event.get().data.cast::<Wait<'r, R>>() };
+    // The short first part of a queued request's timer has ended. The wait will be long, so from
+    // now on the request ends if its client leaves.
     if event.get().timedout() != 0 && wait.watched_ms.get() > 0 {
         event.edit(|event| event.set_timedout(0));
         event.arm(wait.watched_ms.take());
         return wait.subject.watch();
     }
     event.disarm();
+    // Another worker has a newer copy of a lookup. Selecting rules with the old copy could change
+    // the order of the queue, so the request waits for the new one.
     if caught(false, || wait.is_recalled() && upkeep::awaits_lists()) {
         wait.watched_ms.set(0);
         return event.arm(EXACT_RETRY_MS);
@@ -164,6 +182,7 @@ extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
         }
         let ticket = ticketed.ticket.unwrap_or_default();
         with_leader(|leader| {
+            // Answers are missing, so the timer has fired, and the leader may have stalled.
             if leader.tickets.stop_waiting(ticket) {
                 leader.leave_if_silent(wait.timeout_ns);
             }
@@ -192,7 +211,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         resumed_stage(self.r)
     }
 
-    /// See [`crate::evaluate::RequestContext::begin`].
+    /// Begins or resumes a life cycle. Returns true if the batch can be decided now, and false if
+    /// the request has been parked.
     pub(super) fn begin_flight(
         &self,
         stage: Stage,
@@ -234,6 +254,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         if is_parked {
             return false;
         }
+        // There was no room to park the request, so it is decided from local counts.
         if must_wait {
             self.count_wait(Waited::Local(Lapse::Overloaded));
             ticketed
@@ -244,6 +265,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         if let Some(queued) = ticketed.life.queued() {
             self.note_queued(queued);
         }
+        // `keep_flight` takes the life cycle from here once the batch is decided.
         if ticketed.life.is_resumed() {
             RESUMED.set(Some((self.r.address(), stage)));
             RULED.set(Some(ticketed));
@@ -295,6 +317,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         Some(())
     }
 
+    /// Counts how a wait for owners ended, and logs a lapse (a local decision for lack of an
+    /// answer).
     fn count_wait(&self, waited: Waited) {
         if let Some(zone) = self.ready.first_zone() {
             zone.note_wait(waited);
@@ -307,7 +331,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
-    /// See [`crate::evaluate::RequestContext::conclude`].
+    /// Concludes a decided life cycle, and keeps it in the request's pool unless it is already
+    /// over.
     pub(super) fn keep_flight(
         &self,
         stage: Stage,
@@ -336,12 +361,13 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
-    /// Evaluates what a redirect would change of its costs. Returns what nginx will not keep.
+    /// Reads now the inputs of costs that an internal redirect would change. nginx caches some of
+    /// them once they are evaluated, and the others are returned as copies.
     fn copy_inputs(&self, batch: &Batch) -> Copies {
         let mut copies = Copies::default();
         let copy = |&slot: &usize| Some((slot, self.value(Variable::Attribute(slot))?.to_vec()));
         for check in &batch.checks {
-            let Some(inputs) = self.compiled(check.rule).map(|own| &own.cost_inputs) else {
+            let Some(inputs) = self.compiled(check.rule).map(|rule| &rule.cost_inputs) else {
                 continue;
             };
             for &slot in &inputs.cached {
@@ -359,13 +385,15 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         copies
     }
 
+    /// Whether a check is charged by the response's status, at a cost that may need the whole
+    /// response.
     fn has_late_cost(&self, check: &Check) -> bool {
         let compiled = &self.ready.compiled[usize::from(check.rule)];
         let has_price = || price::is_set(self.ready.catalog.table.extensions(check.rule));
         check.counted == Counted::Read && !check.holds() && (compiled.cost.is_some() || has_price())
     }
 
-    /// Keeps the slots of the short path until the request's pool is destroyed.
+    /// Keeps the slots that were taken without a life cycle, until the request's pool is destroyed.
     #[inline]
     pub(super) fn hold_slots(&self, batch: &mut Batch) {
         while let Some(slot) = batch.slots.pop() {

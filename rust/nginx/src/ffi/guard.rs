@@ -1,4 +1,7 @@
-//! Which build of nginx this process is.
+//! Refuses an nginx whose structures differ from those that the module was compiled against.
+//!
+//! nginx checks only a module's version and signature, which patched builds share with upstream.
+//! This file finds out which build is running, and [`crate::flavour`] compares the two.
 
 use std::fs;
 
@@ -13,7 +16,7 @@ pub(super) fn built_for() -> &'static str {
     BUILT_FOR
 }
 
-/// Why this process's structures are not those that the module was built for.
+/// The error message if this process's structures are not those that the module was built for.
 pub(super) fn other_layout() -> Option<String> {
     let built = of(BUILT_FOR, CONFIGURED);
     let running = if !symbol(c"ngx_is_privileged_agent").is_null() {

@@ -2,6 +2,10 @@
 //!
 //! A handle comes from nginx as the argument of a callback, from a field of another handle, or from
 //! memory that this module owns. Handles stay on nginx's thread, except that of a log.
+//!
+//! The unsafe steps are concentrated here: `links!` follows fields, [`Owned`] creates structures,
+//! and [`Callback`] lets a safe function that takes handles stand where nginx declares raw
+//! pointers.
 
 use std::cell::{Cell, UnsafeCell};
 use std::ffi::c_void;
@@ -152,7 +156,7 @@ impl<T: Zeroed> Owned<T> {
 ///
 /// # Safety
 /// It has the ABI of `Raw`, and the arguments that nginx passes are valid for it.
-pub(super) unsafe trait Callback: Copy {
+pub(super) unsafe trait Callback {
     /// The type that nginx declares.
     type Raw;
 }
@@ -190,14 +194,6 @@ pub(super) struct Getter<T>(
     ) -> ngx_int_t,
 );
 
-impl<T> Clone for Getter<T> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<T> Copy for Getter<T> {}
-
 // SAFETY: nginx passes a valid request or session, room for one value, and the variable's `data`.
 // `vars::add` and `stream::add_variables`, which install the getters, point `data` to the name.
 unsafe impl<T> Callback for Getter<T> {
@@ -206,6 +202,8 @@ unsafe impl<T> Callback for Getter<T> {
 
 /// A callback with the type that nginx declares.
 pub(super) const fn raw<C: Callback>(callback: C) -> Option<C::Raw> {
-    // SAFETY: the promise of `Callback`.
+    // A `const fn` cannot drop a generic value.
+    let callback = mem::ManuallyDrop::new(callback);
+    // SAFETY: the promise of `Callback`. `ManuallyDrop` is transparent.
     Some(unsafe { mem::transmute_copy(&callback) })
 }

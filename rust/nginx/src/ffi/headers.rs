@@ -1,5 +1,9 @@
-//! Response headers: adding and restoring the module's own, and hiding
-//! an upstream's of the same names.
+//! Adds the rate-limit headers to a response, and keeps them there.
+//!
+//! Headers are added when a request is decided, long before the response exists. A header filter
+//! later corrects two things: it hides an upstream's headers of the same names, and it adds the
+//! module's headers again if nginx has emptied the list meanwhile. nginx *hides* a header by
+//! setting its `hash` to 0.
 
 use std::hint::cold_path;
 use std::iter;
@@ -25,8 +29,10 @@ const OURS: ngx_uint_t = 0x6761_6269;
 /// Enough for the values of all rate-limit headers, unless the rule has a long name.
 const USUAL_VALUE_BYTES: usize = 128;
 
+/// Whether nginx passes on an upstream's 103 response.
 const HAS_EARLY_HINTS: bool = ngx::ffi::nginx_version >= 1_029_000;
 
+/// The filter that follows this module's in nginx's chain.
 static mut NEXT_FILTER: ngx_http_output_header_filter_pt = None;
 
 type Header<'r> = Handle<'r, ngx_table_elt_t>;
@@ -194,7 +200,8 @@ pub(super) fn install_filter(cf: &mut Conf<'_>) {
     }
 }
 
-/// The other filters can still change the status, for example to 304.
+/// The filter for configurations with rules that charge by status. It charges after the other
+/// filters, which can still change the status, for example to 304.
 extern "C" fn charging_filter(r: Request<'_>) -> ngx_int_t {
     let result = filter(r);
     if r.is_main() && result != code::ERROR {

@@ -2,6 +2,10 @@
 //!
 //! It is not one of nginx's `worker_connections`, so clients cannot crowd it out, and it neither
 //! keeps a worker from exiting nor is closed while the worker drains.
+//!
+//! The *leader* is the worker that runs gossip, and so the only one that can reach keys' owners.
+//! This file does the socket's I/O, and [`Tickets`] holds the protocol's state. The socket is
+//! opened when there is first something to send.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -29,6 +33,7 @@ thread_local! {
     };
 }
 
+/// This worker's side of the connection.
 pub(super) struct Leader {
     /// Each parked request has an event, which is valid while its ticket is open.
     pub(super) tickets: Tickets<*mut ngx_event_t>,
@@ -48,6 +53,7 @@ pub(super) fn with_leader<T>(body: impl FnOnce(&mut Leader) -> T) -> T {
     })
 }
 
+/// Creates the structures through which nginx's event loop watches the socket.
 fn new_connection() -> Connection {
     let read = Owned::<ngx_event_t>::leak();
     let write = Owned::<ngx_event_t>::leak();
@@ -56,9 +62,9 @@ fn new_connection() -> Connection {
         event.set_cancelable(1);
     });
     let connection = Owned::<ngx_connection_t>::leak();
-    connection.edit(|own| {
-        own.read = read.as_ptr();
-        own.write = write.as_ptr();
+    connection.edit(|raw| {
+        raw.read = read.as_ptr();
+        raw.write = write.as_ptr();
     });
     connection
 }
@@ -68,7 +74,7 @@ fn connection() -> Connection {
     let connection = CONNECTION.with(|connection| *connection);
     let log = Cycle::active().map(|cycle| cycle.error_log().as_ptr());
     if let Some(log) = log.filter(|log| *log != connection.get().log) {
-        connection.edit(|own| own.log = log);
+        connection.edit(|raw| raw.log = log);
         for event in [connection.read(), connection.write()] {
             event.bind(on_event, connection.as_ptr(), log);
         }
@@ -93,7 +99,7 @@ fn connect() -> io::Result<UnixStream> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
     socket.connect(&listener.local_addr()?)?;
     let fd = socket.as_raw_fd();
-    connection().edit(|own| own.fd = fd);
+    connection().edit(|raw| raw.fd = fd);
     let at = fd.unsigned_abs() as usize;
     if let Some(cycle) = Cycle::active().filter(|cycle| at < cycle.get().files_n) {
         // SAFETY: with `use poll`, `files` has `files_n` entries, one for each descriptor.
@@ -125,8 +131,9 @@ fn wake(event: *mut ngx_event_t) {
 }
 
 impl Leader {
-    /// Has the waiters selected again. Workers notice a change at different times, so the leader
-    /// does it for all of them. Otherwise the first worker's would overtake the rest.
+    /// Has the queued requests select their rules again. Workers notice a change at different
+    /// times, so the leader recalls the requests of all workers at once. Otherwise those of the
+    /// first worker would overtake the rest.
     pub(super) fn recall(&mut self) {
         if self.socket.is_some() {
             self.tickets.ask_for_recall();
@@ -135,13 +142,16 @@ impl Leader {
         }
     }
 
-    /// Leaves a leader that has said nothing for this long, since another may have the lease now.
+    /// Disconnects from a leader that has sent nothing for this long, since another worker may have
+    /// the lease now.
     pub(super) fn leave_if_silent(&mut self, silence_ns: u64) {
         if monotonic_ns() - self.heard_ns >= silence_ns && self.socket.is_some() {
             self.disconnect();
         }
     }
 
+    /// Connects if needed, reads the answers that have arrived, and writes as much as the socket
+    /// takes.
     fn exchange(&mut self, is_readable: bool) -> io::Result<()> {
         let mut socket = match &self.socket {
             Some(socket) => socket,
@@ -180,7 +190,7 @@ impl Leader {
         // After a reload, the next leader must hear of the waiters under their new limits.
         self.tickets.recall(wake);
         let connection = connection();
-        connection.edit(|own| own.fd = -1);
+        connection.edit(|raw| raw.fd = -1);
         for event in [connection.read(), connection.write()] {
             event.edit(|event| event.set_active(0));
         }

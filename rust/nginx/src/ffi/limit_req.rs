@@ -1,4 +1,9 @@
 //! Applies `gabion_limit_req` to a request, with the log lines of nginx's `limit_req`.
+//!
+//! Each directive is a token *bucket* in a zone. The usual location has a single bucket that admits
+//! the request at once, and takes a short path without rule selection. Everything else goes through
+//! [`Context::select_buckets`]. Both paths end by storing the result, adding headers, and delaying
+//! or rejecting the request.
 
 use std::hint::cold_path;
 use std::slice;
@@ -15,6 +20,7 @@ use crate::evaluate::{Delay, Evaluation, Limited, Pass, Scratch, Stage, State, T
 use crate::limit_req::Bucket;
 
 impl<'r> Context<'r> {
+    /// Decides the request under the level's buckets, and returns the phase handler's result.
     #[inline(never)]
     pub(super) fn limit_req(&self, stage: Stage, limits: &'r Limits) -> ngx_int_t {
         let (Some(sole), [bucket], true) = (limits.sole_bucket, &*limits.buckets, self.is_first)
@@ -24,7 +30,8 @@ impl<'r> Context<'r> {
         };
         let mut scratch = self.ready.scratch.borrow_mut();
         let evaluator = self.evaluator();
-        let result = evaluator.and_then(|each| each.run_sole(sole, u64::MAX, &mut scratch.batch));
+        let result =
+            evaluator.and_then(|evaluator| evaluator.run_sole(sole, u64::MAX, &mut scratch.batch));
         drop(scratch);
         let shown = match result {
             Some(Ok(shown)) => shown,
@@ -77,6 +84,7 @@ impl<'r> Context<'r> {
         self.act_on(stage, &limits.buckets, counted, limited, None)
     }
 
+    /// The general path: several buckets, dry runs, exact zones, and requests that were redirected.
     #[inline(never)]
     fn select_buckets(&self, stage: Stage, limits: &'r Limits) -> ngx_int_t {
         let buckets = &*limits.buckets;
@@ -90,6 +98,9 @@ impl<'r> Context<'r> {
         let previous = state.and_then(|state| state.trial.get());
         let earlier = state.map_or(&[][..], State::counted_zones);
         let mut scratch = self.ready.scratch.borrow_mut();
+        // `previous` is a dry run before a redirect, which has already charged its zones. Another
+        // dry run is skipped as in nginx, and an enforcing location judges that charge instead of
+        // repeating it.
         let limited = match previous {
             Some(trial) if dry_run && trial.covers(stage) => None,
             Some(trial) if !dry_run => {
@@ -113,6 +124,7 @@ impl<'r> Context<'r> {
                 .trial
                 .set(self.store_trial(stage, buckets, &scratch, previous));
         }
+        // The stage after access checks must know these zones, so as not to count them again.
         let counted = if limits.buckets_may_recur && !dry_run {
             self.r
                 .pool()
@@ -126,7 +138,8 @@ impl<'r> Context<'r> {
         self.act_on(stage, buckets, counted, limited, Some(state))
     }
 
-    /// Only a request with a `state` can be in a dry run, or have been in one.
+    /// Stores the result, adds headers, and delays or rejects the request. Only a request with a
+    /// `state` can be in a dry run, or have been in one.
     #[inline(always)]
     fn act_on(
         &self,
@@ -217,6 +230,7 @@ impl<'r> Context<'r> {
         }
     }
 
+    /// For how long the level's rules would deny the request, if at all.
     #[cold]
     fn rules_wait_ns(&self, stage: Stage) -> Option<u64> {
         let limits = self.loc.limits_of(stage);

@@ -1,4 +1,12 @@
 //! Runs [`crate::lint`] on the files of the configuration that nginx is loading.
+//!
+//! nginx accepts many keys, conditions, costs, dry runs and placements of limits that cannot work
+//! as written. The module loads those too, and logs a warning with the file and line. A warning
+//! never changes a decision.
+//!
+//! The lints themselves are pure. This file gives them what needs the system: the files that
+//! `include` names, and regular expressions for locations.
+// defines: pol-25
 
 use std::ffi::{CStr, CString};
 use std::fs;
@@ -73,7 +81,6 @@ pub(super) fn compile(pattern: &str, ignores_case: bool) -> Option<Pattern> {
 }
 
 /// Reads the configuration again, and logs the mistakes that its text alone shows.
-// spec: pol-25
 pub(super) fn outline(cf: &Conf<'_>) -> Vec<Directive> {
     let outline = read(cf);
     let mut warnings = misread_templates(&outline);
@@ -94,6 +101,7 @@ pub(super) fn check_passwords(cf: &mut Conf<'_>) {
     }
 }
 
+/// Parses the main file and everything that it includes.
 fn read(cf: &Conf<'_>) -> Vec<Directive> {
     outline::read(&cf.main_file(), &|pattern| {
         expand(cf.path(pattern))

@@ -1,8 +1,12 @@
-//! Has the workers take a new list together, so that the first one's waiters do not overtake the
-//! rest. spec: que-8
+//! Makes all workers switch to a lookup's new list at about the same time. spec: que-8
 //!
-//! A worker whose lists have changed announces their revision. The others then take the copy that
-//! it has saved, and select no waiter again until they have.
+//! Each worker loads its own copy of a list, and a list can change the limits of queued requests.
+//! If one worker applied a change before the others, its requests would overtake theirs.
+//!
+//! So a worker whose lists have changed announces their revision in shared memory. The others then
+//! load the copy that it has saved, and delay selecting their queued requests again until they
+//! have. They wait for at most half the exact timeout's maximum or 1 s, whichever is less, and not
+//! beyond a change of leader.
 
 use std::cell::Cell;
 
@@ -17,6 +21,7 @@ use super::request::monotonic_ns;
 /// A worker may never get the announced revision, as when its policy refuses that list.
 const PATIENCE_MAX_NS: u64 = 1_000_000_000;
 
+/// The revisions as of this worker's last check.
 #[derive(Clone, Copy)]
 struct Seen {
     own: u64,
@@ -29,16 +34,17 @@ thread_local! {
     static SEEN: Cell<Option<Seen>> = const { Cell::new(None) };
 }
 
-/// The name of the total that has the announced revision, unless no lookup follows a source.
-/// Configurations with other lookups have other revisions, so they do not share it.
+/// The name of the shared word (a *total*) that holds the announced revision. `None` if no lookup
+/// follows a source. The name depends on the lookups, because a configuration with other lookups
+/// has unrelated revisions.
 fn total_name(attributes: &Attributes) -> Option<u64> {
     let names = followed(attributes).map(|lookup| flag_name(lookup.name));
     let all = names.reduce(|all, name| all.rotate_left(1) ^ name)?;
     Some(all ^ u64::from_be_bytes(*b"lookups!"))
 }
 
-/// Announces this worker's revision if it is new, or else starts to get that of another worker.
-/// Returns whether that is still worth waiting for.
+/// Announces this worker's revision if it is new, or else starts to load that of another worker.
+/// Returns whether the caller should still wait for that.
 pub(super) fn catch_up(attributes: &Attributes, totals: &DeniedKeys, patience_ns: u64) -> bool {
     let Some(name) = total_name(attributes) else {
         return false;

@@ -1,4 +1,8 @@
 //! nginx's error log, for this module and for the driver's thread.
+//!
+//! nginx's thread logs directly. Other threads go through [`say_from_thread`], which avoids the
+//! parts of nginx's logging that only its own thread may use. The library's `tracing` events take
+//! the same way. Every line ends in `event=NAME`, a stable name that operators can search for.
 
 use std::ffi::CStr;
 use std::fmt::{Arguments, Write as _};
@@ -32,6 +36,7 @@ pub(super) const DEBUG: ngx_uint_t = NGX_LOG_DEBUG as ngx_uint_t;
 /// The log of the active cycle.
 static LOG: AtomicPtr<ngx_log_t> = AtomicPtr::new(ptr::null_mut());
 
+/// nginx's level for a configured severity. Higher numbers are less severe.
 pub(super) fn of(severity: Severity) -> ngx_uint_t {
     match severity {
         Severity::Error => ERROR,
@@ -210,7 +215,8 @@ impl LogSubscriber {
     }
 }
 
-/// Once in a worker, before its gossip thread starts.
+/// Sends the library's `tracing` events to nginx's log. Call it in a worker before it starts
+/// threads.
 pub(super) fn listen_to_library() {
     // SAFETY: nginx's thread starts the others, and the shared log is that of its cycle.
     unsafe { syslog::keep_sockets(Log::shared().as_ptr()) };

@@ -1,6 +1,12 @@
-//! Has each worker follow its lookups, and passes their entries on in a reload.
+//! Starts the threads that keep each worker's lookups (lists from files or URLs) up to date, and
+//! carries their entries across a reload.
+//!
+//! Entries travel in both directions. A [`Handoff`] gives new workers the entries that the old ones
+//! had, so that a reload does not empty a list. A [`Handback`] gives old workers the entries of the
+//! new configuration, because their queued requests must follow it. The master prepares both before
+//! it forks.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Instant;
 
 use gabion::internal::lookups::{
@@ -11,6 +17,7 @@ use gabion::rule::RuleTable;
 use super::conf::Ready;
 use super::cycle::Process;
 use super::log;
+use crate::lock;
 
 /// What the master has prepared for the workers of the active configuration.
 struct Prepared {
@@ -21,10 +28,6 @@ struct Prepared {
 
 static PREPARED: Mutex<Option<Prepared>> = Mutex::new(None);
 static FOLLOWERS: Mutex<Option<Followers>> = Mutex::new(None);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Gives a configuration that becomes active the entries that no copy on disk has. Its workers
 /// inherit them. spec: lkp-8
@@ -65,15 +68,15 @@ pub(super) fn prepare(old: Option<&Ready>, new: Option<&Ready>) {
 pub(super) fn follow(ready: &Ready) {
     let rules = &ready.catalog.table;
     let prepared = lock(&PREPARED);
-    let handoff = prepared.as_ref().map(|own| &own.handoff);
+    let handoff = prepared.as_ref().map(|prepared| &prepared.handoff);
     if let Some(handoff) = handoff {
         // This worker may replace one that has crashed.
         handoff.restore(rules);
     }
     let events = crate::events::EVENTS.get();
     let followers = match &*prepared {
-        Some(own) if !ready.is_reload => {
-            let patience = PATIENCE.saturating_sub(own.activated.elapsed());
+        Some(prepared) if !ready.is_reload => {
+            let patience = PATIENCE.saturating_sub(prepared.activated.elapsed());
             Followers::start(rules, Occasion::Start, patience, handoff, events)
         }
         _ => Followers::start(rules, Occasion::Reload, PROXY_PATIENCE, handoff, events),
@@ -81,11 +84,14 @@ pub(super) fn follow(ready: &Ready) {
     *lock(&FOLLOWERS) = Some(followers);
 }
 
-/// Does this worker's part of the [`Handback`].
+/// Takes the newer entries if a reload has replaced this worker, and otherwise offers its entries
+/// to older workers. This applies to a lookup that keeps its name, `from` and `networks`, but has
+/// other `values` or another source. Entries are offered for an hour, which is the longest wait in
+/// a queue. spec: que-8
 pub(super) fn hand_back(rules: &RuleTable, is_replaced: bool) {
     match &mut *lock(&PREPARED) {
-        Some(own) if is_replaced => own.handback.take(rules),
-        Some(own) => own.handback.offer(rules),
+        Some(prepared) if is_replaced => prepared.handback.take(rules),
+        Some(prepared) => prepared.handback.offer(rules),
         None => {}
     }
 }
@@ -93,7 +99,9 @@ pub(super) fn hand_back(rules: &RuleTable, is_replaced: bool) {
 /// See [`Handback::revision`].
 pub(super) fn handed_back() -> u64 {
     let prepared = lock(&PREPARED);
-    prepared.as_ref().map_or(0, |own| own.handback.revision())
+    prepared
+        .as_ref()
+        .map_or(0, |prepared| prepared.handback.revision())
 }
 
 /// See [`Followers::take_copies`].

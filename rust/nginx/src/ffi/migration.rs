@@ -1,6 +1,14 @@
-//! Copies the counts of the zones that a reload replaces, once nginx has committed to the reload.
-//! An earlier copy would lack the hits that come while nginx retries a busy port, and would have to
-//! be undone if the reload failed. spec: slt-14
+//! Copies the counts of the zones that a reload replaces. spec: slt-14
+//!
+//! A zone gets new memory if its size or the layout of its rules changes. The master copies the
+//! counts only once nginx can no longer refuse the configuration. An earlier copy would lack the
+//! hits that come while nginx retries a busy port, and would have to be undone if the reload
+//! failed.
+//!
+//! Old workers keep serving meanwhile, so an old zone passes through two states. It is *outdated*
+//! from before the copy, and workers then [relay](crate::relay) its late charges instead of
+//! counting them there. It is *retired* after the copy, and workers then also relay every hit that
+//! they count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,15 +43,16 @@ pub(super) fn migrate(old: Option<&Ready>, new: Option<&Ready>) {
 /// The zones of `old` that `new` does not go on with.
 fn replaced_zones<'c>(old: &'c Ready, new: Option<&Ready>) -> Vec<&'c SharedZone> {
     let mut replaced = Vec::new();
-    for (plan, zone) in old.catalog.zones.iter().zip(&old.zones) {
+    for (plan, zone) in old.planned_zones() {
         let mut plans = new.iter().flat_map(|new| &new.catalog.zones);
         if !plans.any(|new| new.memory_name == plan.memory_name && new.bytes == plan.bytes) {
-            replaced.extend(zone.get().map(|zone| &**zone));
+            replaced.push(&**zone);
         }
     }
     replaced
 }
 
+/// Copies into each new zone. `old` is `None` at a start, and if the counter secret has changed.
 fn fill_zones(old: Option<&Ready>, new: &Ready) {
     let mut inherited = None;
     for (index, mut table) in new.empty_tables.take() {
@@ -61,6 +70,8 @@ fn fill_zones(old: Option<&Ready>, new: &Ready) {
     }
 }
 
+/// Copies the rows of `plan`'s rules from the old zones with the indices `sources`, and logs the
+/// result.
 fn copy_counts(
     old: &Ready,
     sources: BTreeSet<usize>,
@@ -104,6 +115,7 @@ fn report_migration(plan: &ZonePlan, rows: u64, lost: u64) {
 struct Inherited {
     /// The old zones that hold each rule's counters.
     zones: BTreeMap<u64, Vec<usize>>,
+    /// Reset generations and flag settings.
     orders: orders::Saved,
     /// When each rule last matched, and its statistics, by the names of its counters.
     last_matches: BTreeMap<u64, (u64, RuleCounts)>,
@@ -116,16 +128,17 @@ impl Inherited {
         for (zone, plan) in old.catalog.zones.iter().enumerate() {
             for (rule, sub) in plan.subs.iter().enumerate() {
                 let mapped = old.zones[zone].get();
-                let last =
-                    mapped.and_then(|own| Some((own.last_match_s(rule)?, own.rule_counts(rule))));
+                let last = mapped
+                    .and_then(|zone| Some((zone.last_match_s(rule)?, zone.rule_counts(rule))));
                 for name in counter_names(sub) {
                     zones.entry(name).or_default().push(zone);
                     last_matches.extend(last.map(|last| (name, last)));
                 }
             }
         }
-        let mapped = old.catalog.zones.iter().zip(&old.zones);
-        let mapped = mapped.filter_map(|(plan, zone)| Some((&**zone.get()?, &*plan.order_names)));
+        let mapped = old
+            .planned_zones()
+            .map(|(plan, zone)| (&**zone, &*plan.order_names));
         let orders = orders::Saved::read(&mapped.collect::<Vec<_>>());
         Inherited {
             zones,

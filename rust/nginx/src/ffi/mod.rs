@@ -3,6 +3,15 @@
 //! `Handle` wraps nginx's pointers for HTTP and stream, so handlers and directives are safe
 //! code. A panic stops at the callback: the request is admitted, or the directive is refused. The
 //! gossip thread uses nothing of nginx but atomics, its exit flags and its log.
+//!
+//! Where to start:
+//!
+//! - Loading a configuration: `tables` registers the module, `conf` applies directives, `resolve`
+//!   merges levels, `build` completes the rules, and `shm` maps the zones.
+//! - A request: `phase` has the handlers, `rules`, `limit_req` and `limit_conn` decide, `flight`
+//!   suspends, `respond` rejects, and `outcome` charges after the response.
+//! - A process: `process` has the hooks of the master and the workers, and `upkeep` a worker's
+//!   timer.
 
 mod admin;
 mod background;

@@ -1,9 +1,31 @@
-//! Keeps the order of a request's limits: refuse, delay, queue, take. spec: que-14
+//! Keeps the order in which a request meets its limits.
 //!
-//! nginx's own `limit_req` runs between two handlers of this module. Usually the first decides the
-//! rules and `gabion_limit_req`, and the second `gabion_limit_conn`. Where a request could then be
-//! delayed with a slot, or be charged before a queue, the first only previews the rules and decides
-//! those with `delay`. The second decides the rest.
+//! Every adapter takes the same four steps:
+//!
+//! 1. It *refuses* a request that any rule would deny by this member's counts.
+//! 2. It *delays* the request. (gabiond delays nothing.)
+//! 3. It *queues* the request.
+//! 4. It *takes* the request's slots and its other hits.
+//!
+//! So a hopeless request does not wait, and a waiting request holds no slot. A delay follows from
+//! the charge of its token bucket, though. A request with a queue, or with both a slot and a delay,
+//! is therefore decided under its rules with `delay` first, and keeps that charge if it is then
+//! denied. A rule with `delay` that itself holds a reservation or an exact grant until the response
+//! is decided with the slots. So is the delay of a location that a redirect leads to.
+//!
+//! In nginx, `gabion_limit_req` and nginx's own `limit_req` count as rules with `delay`, and
+//! `gabion_limit_conn` (a *cap*) as a rule with slots. nginx's `limit_req` runs between two
+//! handlers of this module, and its `limit_conn` after the queues.
+//!
+//! Usually the first handler decides the rules and `gabion_limit_req`, and the second the caps.
+//! Rules keep their charge if a cap then rejects the request, as in nginx. Where that order would
+//! delay a request with a slot, or charge it before a queue, the rules are *postponed*: the first
+//! handler only previews them and decides those with `delay`, and the second decides the rest.
+//!
+//! Two cases still make a request wait with a slot, and `resolve` warns about both. If a cap and a
+//! rule both have a queue, the request waits for the cap first and keeps its slot. And a request
+//! keeps a slot from before the access checks while it waits after them.
+// defines: que-14
 
 use std::collections::BTreeMap;
 
@@ -13,10 +35,11 @@ use ngx::ffi::ngx_int_t;
 
 use super::code;
 use super::conf::{Draft, Limits, LocConf};
+use super::context::Context;
 use super::flight::resumed_stage;
 use super::phase::guarded;
 use super::subject::Subject;
-use crate::evaluate::{Pass, Stage};
+use crate::evaluate::{Evaluator, Pass, Scratch, Stage};
 use crate::limit_req::Bucket;
 use crate::newer_limits::{Enforced, LevelCap, StoredQueue};
 use crate::stock::Family;
@@ -61,7 +84,9 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
     let mut has_delay = false;
     for at in rules(limits, table) {
         has_queue |= Queue::of(table.extensions(at)).is_some();
-        has_slot |= table.meter(at).is_some_and(|own| own.holds == Holds::Slot);
+        has_slot |= table
+            .meter(at)
+            .is_some_and(|meter| meter.holds == Holds::Slot);
         has_delay |= table.extensions(at).delay.is_some();
     }
     limits.previews_buckets =
@@ -79,7 +104,7 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
     limits.previews_caps = has_queue && !limits.caps.is_empty() && !loc.limit_conn.is_dry_run();
 }
 
-/// Adds the rules that a level enforces.
+/// Adds a level's rules and caps to the description that older workers get after a reload.
 pub(super) fn note_enforced(loc: &LocConf, table: &RuleTable, enforced: &mut Enforced) {
     let mut caps = BTreeMap::new();
     for limits in [&loc.early, &loc.deferred] {
@@ -111,6 +136,8 @@ pub(super) fn queue_and_take<'r, R: Subject<'r>>(
     apply_caps: impl Fn() -> ngx_int_t,
 ) -> ngx_int_t {
     let is_resuming_caps = resumed_stage(r) == Some(Stage::LimitConn);
+    // If a cap will reject the request anyway, it must not join a rule's queue. Only the rules with
+    // `overdraft` count it, since they count denied requests too.
     let is_refused = !limits.has_queued_caps && !is_resuming_caps && caps_refuse(r, limits);
     if is_refused {
         let result = apply_rules(Pass::Overdrafts);
@@ -118,12 +145,14 @@ pub(super) fn queue_and_take<'r, R: Subject<'r>>(
             return result;
         }
     }
+    // The caps go first, so that the rules charge nothing before a cap's queue or rejection.
     if limits.has_queued_caps || is_refused {
         return match apply_caps() {
             code::DECLINED => apply_rules(Pass::Whole),
             result => result,
         };
     }
+    // A request that resumes from its caps has passed the rules already.
     let result = if is_resuming_caps {
         code::DECLINED
     } else {
@@ -137,34 +166,36 @@ pub(super) fn queue_and_take<'r, R: Subject<'r>>(
 
 /// Whether `gabion_limit_req` will reject the request, so that no rule need delay it first.
 pub(super) fn buckets_refuse<'r, R: Subject<'r>>(r: R, limits: &'r Limits) -> bool {
-    if !limits.previews_buckets {
-        return false;
-    }
-    let result = guarded(r, false, |context| {
-        let mut scratch = context.ready.scratch.borrow_mut();
-        let evaluator = context.evaluator();
-        match evaluator.and_then(|each| each.buckets_wait_ns(&limits.buckets, &mut scratch)) {
-            Some(_) => code::OK,
-            None => code::DECLINED,
-        }
-    });
-    result == code::OK
+    limits.previews_buckets
+        && preview(r, |evaluator, scratch| {
+            evaluator
+                .buckets_wait_ns(&limits.buckets, scratch)
+                .is_some()
+        })
 }
 
+/// Whether a `gabion_limit_conn` will reject the request, whatever it waits for.
 fn caps_refuse<'r, R: Subject<'r>>(r: R, limits: &'r Limits) -> bool {
-    let has_caps_decided = r
-        .pool()
-        .state()
-        .is_some_and(|own| own.connection.get().is_some());
-    if !limits.previews_caps || has_caps_decided {
-        return false;
-    }
-    let result = guarded(r, false, |context| {
-        let mut scratch = context.ready.scratch.borrow_mut();
-        match context.evaluator() {
-            Some(evaluator) if evaluator.caps_refuse(&limits.caps, &mut scratch) => code::OK,
-            _ => code::DECLINED,
+    let state = r.pool().state();
+    let has_caps_decided = state.is_some_and(|state| state.connection.get().is_some());
+    limits.previews_caps
+        && !has_caps_decided
+        && preview(r, |evaluator, scratch| {
+            evaluator.caps_refuse(&limits.caps, scratch)
+        })
+}
+
+/// Runs a test that charges nothing. It is false if there are no counters, or after a panic.
+fn preview<'r, R: Subject<'r>>(
+    r: R,
+    test: impl FnOnce(&Evaluator<'_, Context<'r, R>>, &mut Scratch) -> bool,
+) -> bool {
+    let mut result = false;
+    guarded(r, false, |context| {
+        if let Some(evaluator) = context.evaluator() {
+            result = test(&evaluator, &mut context.ready.scratch.borrow_mut());
         }
+        code::OK
     });
-    result == code::OK
+    result
 }

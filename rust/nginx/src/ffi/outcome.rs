@@ -1,5 +1,16 @@
-//! Tells a request's life cycles how it went: its status once that is known, and then its cost.
+//! Charges an admitted request once its status and its cost are known.
 //! spec: pol-16, pol-22, slt-8, slt-13
+//!
+//! Rules with `charge` count only certain statuses, and rules with `reserve` replace an estimate
+//! with the real cost. Each such request has life cycles (`Flight`s) in its pool. The `on_`
+//! functions here are called from nginx's phases and filters, and advance those life cycles:
+//!
+//! - [`on_content`], [`on_leaving_upstream`] and [`on_error_page`] save what an internal redirect
+//!   would lose.
+//! - [`on_head`] charges by status as soon as the response's header is sent.
+//! - [`on_end`] settles the rest in the log phase.
+//!
+//! A request is *unserved* if it failed before any upstream or other content received it.
 
 use std::fmt::Write as _;
 
@@ -71,6 +82,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         self.r.has_failed_early() && !self.has_sent_upstream()
     }
 
+    /// Tells a life cycle how far the last upstream came, which decides whether the earlier
+    /// upstreams' reports are the whole cost.
     fn close_answers(&self, flight: &Flight<'_>) {
         let mut reported = flight.reported.borrow_mut();
         if reported.has_answers() {
@@ -78,6 +91,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
+    /// Charges by `status` what is still open, settles the reservations, and frees the slots.
     fn finish(&self, status: &[u8]) {
         let has_no_upstream = self.is_unserved();
         let has_only_page = self.r.has_got_only_error_page();
@@ -107,8 +121,9 @@ impl Context<'_> {
         }
     }
 
-    /// Charges what happened before the redirect that has led to a rejection. Otherwise a client
-    /// that has used up the target's limit could fail to log in, or use an upstream, for free.
+    /// Charges what happened before the redirect that has led to a rejection: the request pays for
+    /// the upstreams that it has used, by the status that it had then. Otherwise a client that has
+    /// used up the target's limit could fail to log in, or use an upstream, for free. spec: slt-16
     pub(super) fn charge_before_redirect(&self) {
         if !self.r.is_main() {
             return;
@@ -130,6 +145,7 @@ impl Context<'_> {
         }
     }
 
+    /// Saves the costs in an upstream's headers, which nginx forgets when it contacts the next one.
     fn keep_reported_costs(&self, upstream: Upstream) {
         let has_failed = self.r.earlier_status().is_some_and(|status| status >= 400);
         let mut answer = Answer {

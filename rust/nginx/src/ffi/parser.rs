@@ -1,4 +1,8 @@
 //! A safe handle to nginx's configuration parser.
+//!
+//! Every callback of the configuration runs through [`Conf::run`], which turns errors and panics
+//! into nginx's results. The methods of [`Conf`] read the current directive, find this module's and
+//! the core module's structures for the current block, and register handlers.
 
 use std::ffi::CStr;
 
@@ -164,10 +168,8 @@ impl<'c> Conf<'c> {
 
     pub(super) fn has_content_handler_besides(&self, handler: Handler) -> bool {
         let core = NgxHttpCoreModule::location_conf(self.raw());
-        match core.and_then(|core| core.handler).zip(raw(handler)) {
-            Some((own, other)) => !std::ptr::fn_addr_eq(own, other),
-            None => false,
-        }
+        let handlers = core.and_then(|core| core.handler).zip(raw(handler));
+        handlers.is_some_and(|(installed, other)| !std::ptr::fn_addr_eq(installed, other))
     }
 
     /// Appends `added` to a phase and returns all its handlers, which nginx runs

@@ -2,6 +2,11 @@
 //!
 //! Each location that a request is redirected to evaluates the rules that it has not met yet. As
 //! with `limit_req`, the prefixed directives count it only once. Any failure admits the request.
+//!
+//! In the preaccess phase, the first handler applies the rules and `gabion_limit_req`, and the
+//! second `gabion_limit_conn`. nginx's own `limit_req` runs between them; [`order`] explains why.
+//! The same pair runs in the precontent phase for the limits that `gabion_after_access` defers.
+//! [`install`] registers only the handlers that the configuration needs.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -138,7 +143,7 @@ fn apply<'r>(r: Request<'r>, limits: &'r Limits, rules: Stage, limit_req: Stage)
     result
 }
 
-/// What follows the delays.
+/// The second handler's work, which follows all delays.
 #[inline(always)]
 fn apply_second<'r>(r: Request<'r>, limits: &'r Limits, rules: Stage) -> ngx_int_t {
     if limits.postpones_rules {
@@ -148,6 +153,7 @@ fn apply_second<'r>(r: Request<'r>, limits: &'r Limits, rules: Stage) -> ngx_int
     }
 }
 
+/// Applies the rules to a client's request, unless the stage is done. Subrequests are not counted.
 #[inline(always)]
 fn apply_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage, pass: Pass) -> ngx_int_t {
     let state = r.state();
@@ -159,6 +165,7 @@ fn apply_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage, pass: Pass)
     })
 }
 
+/// The first handler's part of postponed rules: it rejects or delays, and leaves the rest.
 #[cold]
 #[inline(never)]
 fn preview_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
@@ -178,6 +185,7 @@ fn apply_postponed<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_
     order::queue_and_take(r, limits, apply, || apply_caps(r, limits))
 }
 
+/// Applies `gabion_limit_conn`, once for each request.
 #[inline(always)]
 fn apply_caps<'r>(r: Request<'r>, limits: &'r Limits) -> ngx_int_t {
     if limits.caps.is_empty() {

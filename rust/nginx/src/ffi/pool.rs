@@ -1,4 +1,8 @@
 //! Allocation in nginx's pools, and the state that hangs off their cleanups.
+//!
+//! nginx frees a pool as a whole and runs no destructors. A value that needs one is stored with a
+//! pool *cleanup*, a callback that nginx runs before it frees the pool. The list of cleanups also
+//! serves to find such values again, by the address of their callback.
 
 use std::alloc::Layout;
 use std::ffi::c_void;
@@ -95,9 +99,9 @@ impl<'p> Pool<'p> {
         // SAFETY: the cleanups form a valid list, and only this file uses the handlers.
         unsafe {
             let all = iter::successors(self.0.as_ref().cleanup.as_ref(), |e| e.next.as_ref());
-            let own =
+            let ours =
                 all.filter(move |entry| entry.handler.is_some_and(|h| ptr::fn_addr_eq(h, handler)));
-            own.map(|entry| &*entry.data.cast())
+            ours.map(|entry| &*entry.data.cast())
         }
     }
 

@@ -1,8 +1,12 @@
 //! The hooks of the master and the workers. A worker's gossip thread starts and ends with it.
+//!
+//! nginx calls [`init_module`] in the master for each configuration that becomes active, and
+//! [`init_process`] and [`exit_process`] in each worker. With `master_process off`, one process has
+//! both roles and outlives a reload, so `init_module` also restarts its threads.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::ptr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -18,8 +22,8 @@ use crate::drain::Drain;
 use crate::gossip::{Duty, Leader, Part, Say, Stop};
 use crate::limits::RELAY_BYTES;
 use crate::presence::{self, Role};
-use crate::relay;
 use crate::settings::Settings;
+use crate::{lock, relay};
 
 /// How often a leader that has finished its requests looks whether the other workers have.
 const LINGER: Duration = Duration::from_millis(10);
@@ -50,12 +54,8 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         reloads::activated(ready.and_then(|ready| ready.shared.get()));
         migration::migrate(old, ready);
         upkeep::publish_limits(old, ready);
-        if let Some(ready) = ready {
-            for (plan, zone) in ready.catalog.zones.iter().zip(&ready.zones) {
-                if let Some(zone) = zone.get() {
-                    crate::orders::adopt_flags(zone, &plan.order_names);
-                }
-            }
+        for (plan, zone) in ready.into_iter().flat_map(Ready::planned_zones) {
+            crate::orders::adopt_flags(zone, &plan.order_names);
         }
         open_channels(ready);
         events::activated(old, ready);
@@ -94,6 +94,7 @@ fn open_channels(ready: Option<&Ready>) {
     }
 }
 
+/// A worker starts.
 pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
     caught(code::OK, || {
         log::use_log(cycle);
@@ -103,6 +104,7 @@ pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
             Role::Running.take();
             Role::Serving.take();
             if let Some(ready) = cycle.ready() {
+                // A worker that crashed may have had the same process id.
                 upkeep::release_own(ready);
                 upkeep::start(cycle, ready);
                 events::start(ready);
@@ -115,6 +117,8 @@ pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
     })
 }
 
+/// A worker exits. A leader without a successor first waits for the other workers, so that their
+/// last hits are still replicated. See [`Drain`].
 pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
     caught((), || {
         let ready = if Process::now().is_worker {
@@ -153,26 +157,22 @@ fn collect_charges(ready: Option<&Ready>) {
     }
 }
 
-/// A system that refuses leaves the pipe at its default size.
+/// Enlarges the relay's pipe. A system that refuses leaves the pipe at its default size.
 fn enlarge_pipe(pipe: BorrowedFd<'_>) {
     // SAFETY: the descriptor is open, and this command takes an integer.
     unsafe { libc::fcntl(pipe.as_raw_fd(), libc::F_SETPIPE_SZ, RELAY_BYTES) };
 }
 
+/// Starts the thread that competes for the lease and runs gossip, if the configuration needs one.
 fn start(ready: &Ready) {
     upkeep::prepare_collection(ready);
-    let plans = ready.catalog.zones.iter().zip(&ready.zones);
-    let parts: Vec<_> = plans
-        .filter_map(|(plan, zone)| {
-            Some(Part {
-                zone: Arc::clone(zone.get()?),
-                names: ready.retention.names(plan, &ready.catalog),
-                subs: plan.pump.clone(),
-                limiters: plan.limiters.clone(),
-                order_names: plan.order_names.clone(),
-            })
-        })
-        .collect();
+    let parts = Vec::from_iter(ready.planned_zones().map(|(plan, zone)| Part {
+        zone: Arc::clone(zone),
+        names: ready.retention.names(plan, &ready.catalog),
+        subs: plan.pump.clone(),
+        limiters: plan.limiters.clone(),
+        order_names: plan.order_names.clone(),
+    }));
     log::listen_to_library();
     if !ready.settings.needs_driver() || parts.is_empty() {
         return;
@@ -207,13 +207,13 @@ fn start(ready: &Ready) {
     });
     match thread {
         Ok(thread) => {
-            let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
-            *running = Some(Running {
+            *lock(&RUNNING) = Some(Running {
                 stop,
                 drain,
                 thread,
             });
-            // Connections wait in the listen queue meanwhile.
+            // The worker serves nothing until the state file is loaded. Connections wait in the
+            // listen queue meanwhile.
             if let Some(state) = state {
                 state.wait_until_loaded();
             }
@@ -236,7 +236,8 @@ fn log_event(what: &Say<'_>, event: &str) {
     }
 }
 
-/// Called by the gossip thread.
+/// What the gossip thread, which calls this, should do now. A worker that drains resigns only if it
+/// has a successor. In a binary upgrade it has none, but must free the port for the new master.
 fn duty(drain: &Drain, settings: &Settings) -> Duty {
     planted("gossip");
     let process = Process::now();
@@ -252,11 +253,7 @@ fn duty(drain: &Drain, settings: &Settings) -> Duty {
 /// Runs `linger`, then ends the thread and waits for it. Returns whether there was one.
 fn stop(linger: impl FnOnce(&Drain)) -> bool {
     super::background::finish();
-    let running = RUNNING
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .take();
-    let Some(running) = running else {
+    let Some(running) = lock(&RUNNING).take() else {
         return false;
     };
     linger(&running.drain);

@@ -8,10 +8,11 @@ use crate::shared::Shared;
 
 thread_local! {
     static ACTIVE: RefCell<Weak<Shared>> = const { RefCell::new(Weak::new()) };
+    /// Whether a configuration has been created, but not activated yet.
     static LOADING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Lives as long as one configuration.
+/// Lives as long as one configuration. Dropping it before [`activated`] records a refused reload.
 pub(super) struct Attempt(());
 
 impl Default for Attempt {
@@ -23,13 +24,12 @@ impl Default for Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
-        let has_failed = LOADING.take();
-        if has_failed {
-            super::events::refused();
+        if !LOADING.take() {
+            return;
         }
-        match ACTIVE.with_borrow(Weak::upgrade) {
-            Some(shared) if has_failed => shared.record_reload(true),
-            _ => {}
+        super::events::refused();
+        if let Some(shared) = ACTIVE.with_borrow(Weak::upgrade) {
+            shared.record_reload(true);
         }
     }
 }
@@ -38,7 +38,9 @@ impl Drop for Attempt {
 pub(super) fn activated(shared: Option<&Arc<Shared>>) {
     LOADING.set(false);
     let previous = ACTIVE.replace(shared.map(Arc::downgrade).unwrap_or_default());
-    if let (Some(_), Some(shared)) = (previous.upgrade(), shared) {
+    if previous.upgrade().is_some()
+        && let Some(shared) = shared
+    {
         shared.record_reload(false);
     }
 }

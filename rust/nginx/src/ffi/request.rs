@@ -1,4 +1,7 @@
 //! A safe handle to an HTTP request.
+//!
+//! The first half implements [`Subject`], which is what decisions need of requests and stream
+//! sessions alike. The second half reads the parts that only HTTP has, and sends responses.
 
 use std::hint::cold_path;
 use std::{mem, ptr};
@@ -108,8 +111,9 @@ impl<'r> Subject<'r> for Request<'r> {
         }
     }
 
-    /// nginx ends each line with the request line, the upstream's URI and the referrer, any of
-    /// which can hold the key.
+    /// nginx ends each log line with the request line, the upstream's URI and the referrer, any of
+    /// which can hold a credential. They are masked or removed while `write` runs, and then
+    /// restored.
     fn with_masked_log(self, write: impl FnOnce(Log<'r>)) {
         let Some(ready) = self.ready() else {
             return write(self.log());
@@ -150,7 +154,8 @@ impl<'r> Subject<'r> for Request<'r> {
         }
     }
 
-    /// nginx does not cache `$request_method`.
+    /// Puts the client's method back while `text` is evaluated. This works because nginx does not
+    /// cache `$request_method`.
     #[inline(always)]
     fn evaluate_as_sent(self, text: &'r Text) -> Option<&'r [u8]> {
         let Some(method) = self.replaced_method() else {
@@ -165,7 +170,7 @@ impl<'r> Subject<'r> for Request<'r> {
 
     fn is_parked(self) -> bool {
         let handlers = self.get().write_event_handler.zip(STAY_PARKED);
-        handlers.is_some_and(|(own, parked)| ptr::fn_addr_eq(own, parked))
+        handlers.is_some_and(|(handler, parked)| ptr::fn_addr_eq(handler, parked))
     }
 
     /// Content without an upstream, such as Lua's, may have used what the estimate stands for.
@@ -179,7 +184,8 @@ impl<'r> Subject<'r> for Request<'r> {
         has_failed && (self.has_upstream() || !has_content)
     }
 
-    /// nginx allocates each one anew, and frees none before the request ends.
+    /// An upstream's address identifies it, since nginx allocates each one anew and frees none
+    /// before the request ends.
     fn upstream(self) -> Option<Upstream> {
         Some(self.latest_upstream()?.as_ptr().addr())
     }
@@ -203,7 +209,7 @@ impl<'r> Subject<'r> for Request<'r> {
 }
 
 impl<'r> Request<'r> {
-    /// Returns the URI that the upstream had, or `uri` itself if there is no upstream.
+    /// Sets the upstream's URI. Returns the previous one, or `uri` itself if there is no upstream.
     fn replace_upstream_uri(self, uri: ngx_str_t) -> ngx_str_t {
         match self.latest_upstream() {
             Some(upstream) => upstream.edit(|upstream| mem::replace(&mut upstream.uri, uri)),

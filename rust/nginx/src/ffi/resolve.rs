@@ -1,4 +1,13 @@
-//! Gives each level what it inherits, and turns the names in it into rules.
+//! Gives each level (a server, a location or an `if`) its [`Limits`].
+//!
+//! [`merge`] runs when nginx merges the level with its parent. It inherits directives, and resolves
+//! the names in them once to report mistakes while nginx still knows the block. [`finish`] resolves
+//! them again after all blocks, because `stream` may have added rules to the catalog since. It also
+//! computes the flags that keep the request path short.
+//!
+//! A level has two sets of limits: those that run before access checks, and those that
+//! `gabion_after_access` defers. A *bucket* is a `gabion_limit_req`, and a *cap* a
+//! `gabion_limit_conn`.
 
 use gabion::pipeline::run::Sole;
 use gabion::rule::dependencies;
@@ -74,7 +83,7 @@ pub(super) fn merge(
     Ok(())
 }
 
-/// For a level that has not been merged yet.
+/// Whether the level itself has a directive that selects limits. Call it before merging.
 fn selects_limits(loc: &LocConf) -> bool {
     loc.level.names.is_some()
         || loc.level.domain.is_some()
@@ -188,10 +197,15 @@ fn describe_zones(limits: &mut Limits, loc: &LocConf, draft: &Draft, catalog: &C
 /// Notes the stages that need no selection, because they have one rule.
 fn find_sole_rules(limits: &mut Limits, loc: &LocConf, catalog: &Catalog) {
     let sole = |rule, limit| Sole::of(&catalog.table, rule, catalog.locate(rule), limit);
-    if let (&[rule], true) = (&*limits.rules, limits.is_plain && !limits.has_costs) {
+    if let [rule] = *limits.rules
+        && limits.is_plain
+        && !limits.has_costs
+    {
         limits.sole_rule = sole(rule, None).map(|sole| (sole, [(rule, Counter::Allowed)]));
     }
-    if let ([bucket], false) = (&*limits.buckets, loc.limit_req.is_dry_run()) {
+    if let [bucket] = &*limits.buckets
+        && !loc.limit_req.is_dry_run()
+    {
         limits.sole_bucket = sole(bucket.rule, bucket.depth);
     }
 }
@@ -221,6 +235,7 @@ struct Finder<'a> {
 }
 
 impl Finder<'_> {
+    /// The index of the rule called `name`. Errors name the `directive`.
     fn rule(&self, directive: &str, name: &str) -> Result<u16, ConfError> {
         let catalog = &self.plan.catalog;
         let at = match self.plan.named.get(name) {
@@ -234,6 +249,7 @@ impl Finder<'_> {
         Ok(u16::try_from(at).unwrap_or(u16::MAX))
     }
 
+    /// The index of the rule that stands for the zone of a bucket or a cap.
     fn rule_of_zone(&self, family: Family, limit: &Limit) -> Result<u16, ConfError> {
         let zone = self.draft.stock[family as usize].declared.get(&limit.zone);
         let name = zone.and_then(|zone| zone.rule.as_ref());
@@ -241,6 +257,7 @@ impl Finder<'_> {
     }
 }
 
+/// Resolves the names in a level's directives, and sorts the limits into the two phases.
 fn select(loc: &LocConf, draft: &Draft, plan: &Plan) -> Result<Phases, ConfError> {
     let catalog = &plan.catalog;
     let after_access = &loc.after_access;

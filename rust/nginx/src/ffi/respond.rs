@@ -12,7 +12,7 @@ use crate::catalog::Bound;
 use crate::evaluate::{Delay, Sent};
 use crate::lines::shown_fields;
 
-/// Added to the log line of a rejection if the limit itself had room.
+/// Added to the log line of a rejection if the limit had room, but this member had used its share.
 const ON_SHARE: &str = ", on this member's share";
 
 impl<'r> Context<'r> {
@@ -128,7 +128,8 @@ impl<'r> Context<'r> {
         }
     }
 
-    /// The rule's own body goes before the location's, and that before nginx's page.
+    /// Rejects the request. The body is the rule's own, or else the location's, or else nginx's
+    /// error page, which returning a status triggers.
     pub(super) fn reject(&self, answer: &Answer, status: u16) -> ngx_int_t {
         self.charge_before_redirect();
         let rule = answer.shown.map(|(rule, _)| rule);

@@ -1,4 +1,12 @@
 //! Applies a stage's `gabion_limit` and `gabion_domain` to a request or a session.
+//!
+//! There are three paths, from fastest to most general. A location's only rule needs no selection
+//! ([`Context::apply_sole_rule`]). Several rules that only count are selected and charged in one
+//! pass ([`Context::decide`]). A request that is denied, delayed, queued or redirected leaves
+//! either path for [`Context::finish_rules`], which is kept out of line.
+//!
+//! Each path stores an [`Evaluation`] in the request, so that the target of an internal redirect
+//! does not count the same rule again.
 
 use std::hint::cold_path;
 
@@ -49,6 +57,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     ) -> ngx_int_t {
         let mut scope = limits.scope(stage, pass);
         let unreplaced;
+        // The request has been here before, or comes from another location. Rules that it has met,
+        // or that the other location has overridden, do not apply again.
         if let Some(state) = earlier {
             cold_path();
             let origins = &self.loc.origins;
@@ -108,8 +118,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let previous = earlier.and_then(|state| state.latest(stage));
         let wide = self.r.pool().copy(scratch.wide()).unwrap_or_default();
         let kept = self.remember_all(stage, (decided.answer, delay), previous, wide, &mut scratch);
-        if let (Status::Rejected, Some((_, shown))) =
-            (decided.answer.status, &mut decided.in_headers)
+        if decided.answer.status == Status::Rejected
+            && let Some((_, shown)) = &mut decided.in_headers
         {
             // A retry must pass `gabion_limit_req` too.
             let buckets = &self.loc.limits_of(stage).buckets;
@@ -216,6 +226,7 @@ impl<'r> Context<'r> {
         kept.map_or(code::DECLINED, |kept| self.act(kept, &kept.shown, None))
     }
 
+    /// Responds and delays. An admission without headers or a debug log needs neither.
     #[inline(always)]
     fn act(&self, answer: &Answer, in_headers: &InHeaders, delay: Option<Delay>) -> ngx_int_t {
         let is_silent = self.loc.level.families() == Families::NONE && !self.logs(log::DEBUG);

@@ -1,7 +1,10 @@
 //! Declares the zones in shared memory, and creates or reopens each when nginx has mapped it.
 //! A reload can still fail then, so new zones stay empty until [`super::migration`] fills them.
+//!
+//! [`add_zones`] runs at the end of the configuration, and nginx then calls [`init`] for each zone
+//! in the same order. On a reload, nginx reuses the memory of a zone with the same name and size.
+//! Besides the zones of counters, the module has a few internal ones, which [`Content`] lists.
 
-use std::borrow::Cow;
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
@@ -40,12 +43,15 @@ struct ZoneData<'c> {
 enum Content {
     /// The catalog's zone with this index.
     Counters(usize),
+    /// Samples, reload counts and the admin mailbox.
     Shared,
-    /// See [`Zone::set_annex`].
+    /// Room for a gossip status that outgrows the first zone. See [`Zone::set_annex`].
     Annex,
-    /// See [`Zone::set_instance`].
+    /// The gossip lease, and what else must survive every reload. See [`Zone::set_instance`].
     Instance,
+    /// One part of the memory for the slots of requests in flight.
     Slots,
+    /// Recently denied keys, bans, and the words through which workers pass commands on.
     DeniedKeys,
 }
 
@@ -56,77 +62,61 @@ const DENIED_ZONE: &str = "gabion-denied-1";
 const SLAB_BYTES: u64 = 512 << 10;
 
 /// A zone that a configuration needs.
-struct Declaration<'c> {
+struct Declaration {
     content: Content,
     /// Its name in messages.
-    label: Cow<'c, str>,
+    label: String,
     /// The name by which nginx finds its memory again after a reload.
-    name: Cow<'c, str>,
+    name: String,
     bytes: u64,
 }
 
-impl<'c> Declaration<'c> {
-    /// A zone that holds no counters.
-    fn internal(content: Content, name: impl Into<Cow<'c, str>>, bytes: u64) -> Self {
-        let name = name.into();
-        Declaration {
-            content,
-            label: name.clone(),
-            name,
-            bytes,
-        }
-    }
-
+impl Declaration {
     fn error(&self, why: &str) -> ConfError {
         ConfError::new("gabion_limit_zone", &*self.label, why)
     }
 }
 
 /// The zones of a configuration, in the order in which nginx is to map them.
-fn declarations(ready: &Ready) -> Vec<Declaration<'_>> {
+fn declarations(ready: &Ready) -> Vec<Declaration> {
     let settings = &ready.settings;
     let mut zones = Vec::new();
     for (at, plan) in ready.catalog.zones.iter().enumerate() {
         if !plan.subs.is_empty() {
             zones.push(Declaration {
                 content: Content::Counters(at),
-                label: Cow::Borrowed(&plan.name),
-                name: Cow::Borrowed(&plan.memory_name),
+                label: plan.name.clone(),
+                name: plan.memory_name.clone(),
                 bytes: plan.bytes,
             });
         }
     }
     let has_counters = !zones.is_empty();
+    let mut add_internal = |content, name: &str, bytes| {
+        zones.push(Declaration {
+            content,
+            label: name.to_owned(),
+            name: name.to_owned(),
+            bytes,
+        });
+    };
     if has_counters && settings.bind.is_some() {
         let rules = ready.catalog.zones.iter().map(|plan| plan.subs.len()).sum();
-        let bytes = annex_bytes(rules) + SLAB_BYTES;
-        zones.push(Declaration::internal(Content::Annex, ANNEX_ZONE, bytes));
+        add_internal(Content::Annex, ANNEX_ZONE, annex_bytes(rules) + SLAB_BYTES);
     }
     if has_counters && settings.lists_denials(&ready.catalog.table) {
         let bytes = DeniedKeys::BYTES as u64 + SLAB_BYTES;
-        zones.push(Declaration::internal(
-            Content::DeniedKeys,
-            DENIED_ZONE,
-            bytes,
-        ));
+        add_internal(Content::DeniedKeys, DENIED_ZONE, bytes);
     }
     if has_counters {
-        zones.push(Declaration::internal(
-            Content::Instance,
-            INSTANCE_ZONE,
-            SLAB_BYTES,
-        ));
+        add_internal(Content::Instance, INSTANCE_ZONE, SLAB_BYTES);
     }
-    for (at, bytes) in ready.slot_bytes.iter().enumerate() {
-        zones.push(Declaration::internal(
-            Content::Slots,
-            slots::zone_name(at),
-            *bytes,
-        ));
+    for (part, bytes) in ready.slot_bytes.iter().enumerate() {
+        add_internal(Content::Slots, &slots::zone_name(part), *bytes);
     }
     if settings.serves_metrics {
         let bytes = Shared::bytes(settings.serves_admin) as u64 + SLAB_BYTES;
-        zones.push(Declaration::internal(Content::Shared, Shared::ZONE, bytes));
+        add_internal(Content::Shared, Shared::ZONE, bytes);
     }
     zones
 }
@@ -194,6 +184,7 @@ impl Region {
         }
     }
 
+    /// The `words` words from word `from` on, or an error if the region is too small.
     fn slice(&self, from: usize, words: usize) -> Result<RawMem, String> {
         let start = match NonNull::new(self.start) {
             Some(start) if from.saturating_add(words) <= self.words => start,
@@ -204,6 +195,7 @@ impl Region {
     }
 }
 
+/// nginx's callback for a mapped zone. `old` is null unless the memory is that of a previous zone.
 unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_int_t {
     // SAFETY: nginx passes a mapped zone with the data that `add_zones` stored and the log of its
     // cycle. A configuration stops using its zones before they are unmapped.
@@ -352,6 +344,7 @@ fn create(
     let head = region.slice(0, before)?;
     let memory = region.slice(before, rest)?;
     let table = Table::format(memory, &plan.subs).map_err(|error| error.to_string())?;
+    // The migration needs a table that it can borrow mutably, while the zone shares its own.
     let writer = Table::attach(region.slice(before, rest)?, &plan.subs);
     let writer = writer.map_err(|error| error.to_string())?;
     ready.empty_tables.borrow_mut().push((index, writer));
@@ -392,6 +385,7 @@ fn identity(ready: &Ready, previous: Option<&Ready>) -> Kept {
     }
 }
 
+/// A new identity. The secret of a state file is kept, since its counts are stored under that.
 fn fresh(ready: &Ready) -> Kept {
     let stored = ready
         .settings

@@ -3,13 +3,13 @@
 use gabion::internal::admin::Route;
 use ngx::ffi::ngx_int_t;
 
-use super::caught;
 use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject as _;
+use super::{caught, code};
 use crate::error::ConfError;
 
-/// How it answers.
+/// What the location answers with.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Json,
@@ -18,7 +18,6 @@ pub(super) enum Form {
 }
 
 const METHOD_NOT_ALLOWED: ngx_int_t = 405;
-const INTERNAL_ERROR: ngx_int_t = 500;
 
 /// `gabion_status [json|prometheus|ready]`.
 pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfError> {
@@ -42,10 +41,10 @@ pub(super) fn has_other_handler(cf: &Conf<'_>) -> bool {
 }
 
 extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
-    caught(INTERNAL_ERROR, || {
+    caught(code::INTERNAL_SERVER_ERROR, || {
         let form = r.loc().and_then(|loc| loc.report).unwrap_or(Form::Json);
         let Some(ready) = r.ready() else {
-            return INTERNAL_ERROR;
+            return code::INTERNAL_SERVER_ERROR;
         };
         if !matches!(r.method(), b"GET" | b"HEAD") {
             return METHOD_NOT_ALLOWED;

@@ -2,6 +2,10 @@
 //!
 //! nginx may lack the stream module, or load it later. Its functions are therefore looked up when
 //! they are needed, so that this library links to none of them.
+//!
+//! The file has three parts: the module's tables, the functions that are looked up, and the
+//! handlers. A session implements [`Subject`], so it shares the code that decides HTTP requests. A
+//! rejected session is closed with status 503.
 
 use std::ffi::{CStr, c_void};
 use std::marker::PhantomData;
@@ -312,6 +316,8 @@ extern "C" fn preaccess_handler(s: Session<'_>) -> ngx_int_t {
     }
 }
 
+/// Keeps the order of [`order`] in a single handler, since `stream` has no `limit_req` to run
+/// between two. A session that resumes skips the steps that it has passed.
 #[cold]
 fn apply_postponed<'s>(s: Session<'s>, limits: &'s Limits) -> ngx_int_t {
     let resumed = resumed_stage(s);

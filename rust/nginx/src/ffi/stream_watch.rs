@@ -14,7 +14,9 @@ use super::event::{Direction, Event};
 use super::handle::{Handle, Hook, raw};
 use super::stream::finalize;
 
-/// Ends the connection's session if its client leaves. A UDP client cannot.
+/// Ends the connection's session if its client leaves. A UDP client cannot leave. With
+/// `proxy_half_close` (`has_half_close`), a client that has closed its side can still get an
+/// answer.
 pub(super) fn watch(connection: Handle<'_, ngx_connection_t>, has_half_close: bool) {
     if connection.get().type_ != libc::SOCK_STREAM {
         return;
@@ -50,7 +52,7 @@ extern "C" fn on_read<const HAS_HALF_CLOSE: bool>(read: Event<'_>) {
     }
 }
 
-/// Reads nothing, since what the client has sent is for the upstream.
+/// Peeks at the socket. It consumes nothing, since what the client has sent is for the upstream.
 fn has_left(fd: libc::c_int, has_half_close: bool) -> bool {
     // SAFETY: the connection owns the descriptor, and is open during the call.
     let socket = unsafe { BorrowedFd::borrow_raw(fd) };

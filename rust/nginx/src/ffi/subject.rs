@@ -1,4 +1,6 @@
-//! What decisions need of an HTTP request or of a stream session.
+//! The [`Subject`] trait, which lets one implementation decide both HTTP requests and stream
+//! sessions. The defaults of its methods are those of a session, which has no redirects, headers or
+//! error pages.
 
 use std::net::IpAddr;
 
@@ -19,10 +21,14 @@ pub(super) trait Subject<'r>: Copy + 'r {
     /// What [`Subject::wake`] needs.
     type Suspended: Copy + 'r;
 
+    /// The address of nginx's structure, which identifies the subject.
     fn address(self) -> usize;
+    /// The client's connection.
     fn client(self) -> Handle<'r, ngx_connection_t>;
     fn pool(self) -> Pool<'r>;
+    /// The configuration under which it runs.
     fn ready(self) -> Option<&'r Ready>;
+    /// The module's part of its current location or server.
     fn loc(self) -> Option<&'r LocConf>;
     /// The value of a template: empty when a variable is not set, `None` when one fails.
     fn evaluate(self, text: &'r Text) -> Option<&'r [u8]>;

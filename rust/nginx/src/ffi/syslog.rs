@@ -2,6 +2,9 @@
 //!
 //! nginx's own writer keeps its state in the peer without a lock, and drops any line that comes
 //! while it sends another.
+//!
+//! So other threads format and send their lines here. They use a copy of the socket that the master
+//! opened, or else a new socket for each line. A *peer* is nginx's structure for one syslog server.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
 use std::ptr;
@@ -10,6 +13,7 @@ use std::sync::OnceLock;
 use ngx::ffi::{
     ngx_cycle, ngx_log_t, ngx_log_writer_pt, ngx_syslog_peer_t, ngx_syslog_writer, ngx_uint_t,
 };
+use socket2::SockRef;
 
 /// The peer of a log, if it is one for syslog.
 pub(super) fn peer_of(log: &ngx_log_t) -> Option<*const ngx_syslog_peer_t> {
@@ -54,6 +58,7 @@ pub(super) unsafe fn send(
     // SAFETY: these fields keep the values that the configuration gave them, and the server's
     // address has `socklen` bytes.
     unsafe {
+        // RFC 3164 counts severities from 0, and nginx from 1.
         let priority = (*peer).facility * 8 + level - 1;
         let mut message = format!("<{priority}>{time} ").into_bytes();
         if ngx_syslog_peer_t::nohostname_raw(peer) == 0 {
@@ -62,15 +67,9 @@ pub(super) unsafe fn send(
         }
         message.extend([(*peer).tag.as_bytes(), b": ", line.trim_ascii_end()].concat());
         let mut inherited = INHERITED.get().into_iter().flatten();
-        if let Some((_, socket)) = inherited.find(|(own, _)| *own == peer.addr()) {
+        if let Some((_, socket)) = inherited.find(|(address, _)| *address == peer.addr()) {
             // This fails once the server has restarted.
-            if libc::send(
-                socket.as_raw_fd(),
-                message.as_ptr().cast(),
-                message.len(),
-                0,
-            ) >= 0
-            {
+            if SockRef::from(socket).send(&message).is_ok() {
                 return;
             }
         }

@@ -1,4 +1,11 @@
-//! What nginx reads of a module: its name, its commands, its callbacks.
+//! The static tables through which nginx finds the module: its names, directives and callbacks.
+//!
+//! The library exports up to three nginx modules. The HTTP module and the stream module have the
+//! directives and handlers. A core module, [`Root`], owns the configuration that both share, and
+//! completes it after nginx has read all blocks.
+//!
+//! nginx needs the directives as a static array of C structures, so `const` functions build that
+//! from the lists of names.
 #![allow(non_upper_case_globals)] // names that nginx looks up
 #![allow(missing_docs)]
 
@@ -52,6 +59,7 @@ const GROUPS: Groups = &[
     ),
 ];
 
+/// The name and flags of the directive at position `n`, counted through all groups.
 const fn nth_directive(mut groups: Groups, mut n: usize) -> Option<(&'static [u8], u32)> {
     while let [(names, flags), rest @ ..] = groups {
         if n < names.len() {
@@ -85,6 +93,7 @@ pub(super) const fn names<const N: usize>(groups: Groups) -> [[u8; 48]; N] {
     all
 }
 
+/// nginx's table of directives. All have the same callback, which dispatches by name.
 pub(super) const fn commands<const N: usize>(
     groups: Groups,
     names: &'static [[u8; 48]; N],
@@ -121,6 +130,7 @@ extern "C" fn directive(cf: Parser<'_>, _: *mut ngx_command_t, _: *mut c_void) -
     })
 }
 
+/// The HTTP module.
 pub(super) struct Module;
 
 // SAFETY: `CONTEXT` returns that of [`Root`].
@@ -170,6 +180,7 @@ pub(super) fn begin_block(
     })
 }
 
+/// Gives `http` or `stream` the core module's configuration, in place of one of its own.
 pub(super) extern "C" fn share_main_conf(cf: Parser<'_>) -> *mut c_void {
     let main = Root::main_conf_mut(cf.get());
     main.map_or(ptr::null_mut(), |main| ptr::from_mut(main).cast())
@@ -180,7 +191,6 @@ pub(super) extern "C" fn end_block(cf: Parser<'_>, _: *mut c_void) -> *mut c_cha
 }
 
 /// ngx's `Merge` trait has no access to the parser, which resolving names needs.
-#[derive(Clone, Copy)]
 #[repr(transparent)]
 pub(super) struct Merge(extern "C" fn(Parser<'_>, &LocConf, &mut LocConf) -> *mut c_char);
 
@@ -239,6 +249,7 @@ extern "C" fn create_root(cycle: Cycle<'_>) -> *mut c_void {
         .cast()
 }
 
+/// Completes the configuration. nginx passes no parser to a core module here, so this makes one.
 extern "C" fn finish_root(cycle: Cycle<'_>, _: *mut c_void) -> *mut c_char {
     // Declaring zones and logging errors use only these fields of a parser.
     let cf = Owned::<ngx_conf_t>::new();

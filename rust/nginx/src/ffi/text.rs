@@ -1,4 +1,7 @@
 //! Text with variables: compiled with the configuration, evaluated in a request.
+//!
+//! nginx calls such a template a *complex value*. Most keys are a single variable, which is read by
+//! its index without nginx's script engine.
 
 use std::ptr;
 

@@ -23,7 +23,8 @@ impl Uninherited {
         limit_conn: true,
     };
 
-    /// For a level that has not been merged yet.
+    /// Finds the directives that `loc` only inherits and must not apply. Call it before merging,
+    /// while the level's own directives can still be told from inherited ones.
     pub(super) fn of(cf: &Conf<'_>, loc: &LocConf, above: &LocConf) -> Self {
         // `gabion_admin` answers before any such handler, but `gabion_status` gives way to it.
         let is_admin = loc.admin.is_some() || above.admin.is_some() && loc.report.is_none();

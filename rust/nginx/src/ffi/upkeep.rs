@@ -1,12 +1,19 @@
-//! What each worker does regularly for the others: it frees the slots of those that have crashed,
-//! and counts the late charges of those whose zones a reload has replaced. It also has its own
-//! waiters follow reloads, commands and lookups. spec: slt-10, slt-14, que-8
+//! The work that each worker does outside of requests, mostly on a timer every 250 ms.
+//! spec: slt-10, slt-14, que-8
+//!
+//! - It releases the slots of workers that have crashed.
+//! - It counts the hits that older workers have [relayed](crate::relay) since a reload.
+//! - It has its queued requests (*waiters*) follow changes. A worker notices a reload, or a change
+//!   of its own copy of a lookup, on the timer or when it queues a request. It then asks the leader
+//!   to *recall* the waiters of all workers, which selects their rules again.
+//!
+//! A *generation* numbers the configurations that the master has published to older workers. A
+//! worker whose generation is not the latest has been replaced by a reload.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use gabion::pipeline::lifecycle::Present;
-use gabion::rule::RuleIdx;
 use gabion::rule::lists;
 use gabion::table::denied::DeniedKeys;
 use ngx::ffi::ngx_event_t;
@@ -26,10 +33,18 @@ use crate::newer_limits::{self, Enforced, Newer, Source};
 use crate::orders;
 use crate::relay::Sink;
 
+/// The versions of everything that can change a waiter's limit in this worker.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Revisions {
+    generation: u64,
+    lists: u64,
+    handed_back: u64,
+}
+
 thread_local! {
     static TIMER: Event<'static> = Owned::<ngx_event_t>::leak();
     /// What [`recall_waiters`] has last seen.
-    static FOLLOWED: Cell<[u64; 3]> = const { Cell::new([0; 3]) };
+    static FOLLOWED: Cell<Revisions> = Cell::default();
     /// What [`present`] has last read, and its generation.
     static NEWER: RefCell<(u64, Option<Newer>)> = const { RefCell::new((0, None)) };
     /// What [`follow_changes`] has last seen.
@@ -45,12 +60,10 @@ pub(super) fn release_own(ready: &Ready) -> (usize, u64) {
     }
 }
 
-/// A fast stop ends a worker without finishing its requests.
+/// Releases the slots of the requests that a fast stop cuts off, and logs it if costs are lost.
 pub(super) fn abandon_requests(ready: &Ready) {
     let (slots, weight) = release_own(ready);
-    let table = &ready.catalog.table;
-    let mut rules = (0..=RuleIdx::MAX).take(table.rules().len());
-    if slots > 0 && rules.any(|rule| table.extensions(rule).reserve) {
+    if slots > 0 && ready.catalog.reserves() {
         let text = format!(
             "the stop has cut requests with {slots} slots and reservations, which weighed \
              {weight}, so their costs are lost; let nginx -s quit finish"
@@ -115,6 +128,7 @@ pub(super) fn publish_limits(old: Option<&Ready>, new: Option<&Ready>) {
         result = newer_limits::publish(new.map_or(&Enforced::default(), |new| &new.enforced));
         zone.raise_generation();
         if !new.is_some_and(has_queues) {
+            // Without queues, the new workers have no entries that the old ones must wait for.
             zone.note_started(zone.generation());
         }
     }
@@ -134,12 +148,18 @@ pub(super) fn recall_waiters(ready: &Ready) {
         return;
     };
     let generation = zone.generation();
+    // New limits must match the new entries of lookups, so an old worker keeps its limits and asks
+    // for no recall until a new worker has started.
     if zone.is_starting() && generation != ready.generation.get() {
         return;
     }
     let lists = lists::revision(ready.catalog.table.attributes().attributes());
     catch_up_lists(ready);
-    let present = [generation, lists, lookups::handed_back()];
+    let present = Revisions {
+        generation,
+        lists,
+        handed_back: lookups::handed_back(),
+    };
     if FOLLOWED.replace(present) != present {
         with_leader(Leader::recall);
     }
@@ -205,13 +225,14 @@ pub(super) fn follow_changes() {
     if COMMANDS.replace(revision) == revision {
         return;
     }
-    for (plan, zone) in ready.catalog.zones.iter().zip(&ready.zones) {
-        if let Some(zone) = zone.get().filter(|zone| zone.is_retired()) {
+    for (plan, zone) in ready.planned_zones() {
+        if zone.is_retired() {
             orders::catch_up(zone, &plan.order_names, keys);
         }
     }
 }
 
+/// Whether no process has this id.
 fn has_ended(pid: u32) -> bool {
     let pid = pid.try_into().ok().and_then(Pid::from_raw);
     pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH))

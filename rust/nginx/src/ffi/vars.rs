@@ -1,4 +1,8 @@
 //! The module's variables, and warnings about variables that rules use and nothing defines.
+//!
+//! `$gabion_status` and its relatives show the decisions that are stored in the request, and are
+//! not cached, since a redirect can add a decision. `$gabion_attr_NAME` evaluates an attribute of
+//! the policy.
 
 use arrayvec::ArrayString;
 use ngx::ffi::{
@@ -57,7 +61,8 @@ pub(super) fn add(cf: &mut Conf<'_>) -> Option<()> {
     Some(())
 }
 
-/// nginx names an unknown variable alone when it refuses it; this says which rule it stands in.
+/// Warns about each undefined variable with the rule that uses it. nginx refuses the configuration
+/// afterwards, but names only the variable.
 pub(super) fn name_unknown(cf: &mut Conf<'_>) {
     let known = cf.variables();
     let draft = &*cf.draft();
@@ -91,9 +96,7 @@ pub(super) fn name_unknown(cf: &mut Conf<'_>) {
             }
             let place = bound.rule.place.as_ref();
             let place = place.map_or(String::new(), |place| format!(" (rule at {place})"));
-            let family = Family::ALL
-                .into_iter()
-                .find(|own| own.name() == bound.rule.domain);
+            let family = Family::of_domain(&bound.rule.domain);
             let directive = family.map_or("gabion_limit_rule", Family::zone_directive);
             let text = format!(
                 "\"{directive}\" value \"${name}\": rule {} uses a variable that is not \

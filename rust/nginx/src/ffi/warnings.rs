@@ -1,4 +1,8 @@
 //! Throttled log lines about requests and counts that were lost.
+//!
+//! The module fails open: it admits a request that it cannot count. Each such cause gets a line
+//! that names the rule and a remedy. Every cause has its own throttle, so a frequent one does not
+//! hide a rare one.
 
 use std::fmt::Arguments;
 
@@ -82,13 +86,12 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         });
     }
 
-    /// An empty key is how nginx's own limits exempt a request, so those are not reported.
+    /// Reports a rule whose key has been empty in every request. An empty key is how nginx's own
+    /// limits and a `map` exempt a request, so those rules are not reported.
     #[cold]
     pub(super) fn report_never_matched(&self, at: u16) {
         let rule = &self.bound(at).rule;
-        let is_stock = Family::ALL
-            .iter()
-            .any(|family| family.name() == rule.domain);
+        let is_stock = Family::of_domain(&rule.domain).is_some();
         if !is_stock && !self.ready.compiled[usize::from(at)].has_mapped_key {
             self.line(log::ERROR, &never_matched(rule), "never_matched");
         }

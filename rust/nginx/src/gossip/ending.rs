@@ -1,5 +1,11 @@
 //! How a leader gives up the lease, and leaves its last hits with its peers or in the state file.
-//! spec: state-8, slt-14
+//! spec: slt-14
+//!
+//! In a graceful shutdown, workers can count requests after the leader's last save. So a leader
+//! records each zone's number of requests when it resigns. Each exiting worker that finds a
+//! different number, and finds the lease free, takes the lease and saves again. With gossip, it
+//! first waits up to 2 s to meet its peers, so that they get those hits too.
+// defines: state-8
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -49,7 +55,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         self.resign(lead, running);
     }
 
-    /// In a graceful shutdown, requests can end after the leader has resigned.
+    /// Runs a driver once more if requests have ended after the leader resigned.
     pub(super) fn pass_on_late_requests(
         &self,
         lead: &Zone<M>,

@@ -16,7 +16,7 @@ use gabion::table::Mem;
 use crate::gossip::Part;
 use crate::zone::Zone;
 
-/// One term of the lease.
+/// One worker's tenure of the lease, identified by the number of takeovers at its start.
 pub(super) struct Fence<M: Mem> {
     lead: Arc<Zone<M>>,
     takeovers: u64,

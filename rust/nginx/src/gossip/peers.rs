@@ -1,4 +1,7 @@
-//! Where a driver finds its peers.
+//! Builds a driver's sources of peers from the settings.
+//!
+//! A driver restarts whenever the lease changes hands. The new one starts with the peers that its
+//! predecessor published, so it need not wait for discovery.
 
 use std::net::SocketAddr;
 

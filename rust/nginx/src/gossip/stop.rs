@@ -3,6 +3,8 @@
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use crate::lock;
+
 /// A shutdown signal for a worker's gossip thread.
 #[derive(Debug, Default)]
 pub struct Stop {
@@ -13,19 +15,13 @@ pub struct Stop {
 impl Stop {
     /// Requests shutdown.
     pub fn ask(&self) {
-        *self
-            .requested
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = true;
+        *lock(&self.requested) = true;
         self.changed.notify_all();
     }
 
     /// Waits up to `timeout`, and returns whether shutdown was requested.
     pub(super) fn wait(&self, timeout: Duration) -> bool {
-        let requested = self
-            .requested
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let requested = lock(&self.requested);
         let waited = self
             .changed
             .wait_timeout_while(requested, timeout, |requested| !*requested);

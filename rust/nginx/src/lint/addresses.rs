@@ -1,4 +1,15 @@
-//! Finds the [`Addresses`] in an outline and its rules.
+//! Fills [`Addresses`] from a configuration's text and its rules.
+//!
+//! A ban of a network must recognise a client behind a proxy. nginx knows that client's address
+//! only if realip is set up, but a rule's key may hold it anyway:
+//!
+//! ```text
+//! map $http_x_forwarded_for $client { ~^([^,]+) $1; }
+//! gabion_limit_rule api $client rate=10r/s;
+//! ```
+//!
+//! This file follows such chains of `map` and `set` back to a header in which proxies name their
+//! client.
 
 use gabion::pipeline::clients;
 use gabion::rule::network::Network;
@@ -17,20 +28,20 @@ fn is_forwarded(variable: &str) -> bool {
 }
 
 impl Addresses {
+    /// Collects which variables pass on which others, and the proxies that realip trusts.
     pub(crate) fn of(outline: &[Directive]) -> Addresses {
         let mut found = Addresses::default();
         for directive in flatten(outline) {
             match (&*directive.words[0], &directive.words[1..]) {
                 ("set", [target, value]) => found.note(target, value),
                 ("map", [matched, target]) => {
-                    for value in directive.block.iter().filter_map(|own| own.words.get(1)) {
+                    for (_, value) in directive.values() {
                         found.note(target, value);
-                        if let (Some(name), true) = (sole_variable(target), value.contains('$')) {
-                            found
-                                .captures
-                                .entry(name)
-                                .or_default()
-                                .extend(variables(matched));
+                        if let Some(name) = sole_variable(target)
+                            && value.contains('$')
+                        {
+                            let captured = found.captures.entry(name).or_default();
+                            captured.extend(variables(matched));
                         }
                     }
                 }
@@ -51,10 +62,8 @@ impl Addresses {
         for (at, bound) in catalog.rules.iter().enumerate() {
             for part in &bound.rule.descriptors {
                 let template = template_of(catalog, at, &part.key);
-                is_proxied |= template
-                    .into_iter()
-                    .flat_map(variables)
-                    .any(|name| is_forwarded(&name));
+                let mut names = template.into_iter().flat_map(variables);
+                is_proxied |= names.any(|name| is_forwarded(&name));
                 let name = template.and_then(sole_variable);
                 if name.is_some_and(|name| self.may_be_forwarded(&name)) {
                     self.forwarded.resize(at + 1, Vec::new());
@@ -62,6 +71,8 @@ impl Addresses {
                 }
             }
         }
+        // The site reads forwarded addresses, so it is behind a proxy, but nothing tells nginx or
+        // the policy who the client is. A rule without a forwarded key then sees only the proxy.
         if is_proxied
             && self.trusted.is_empty()
             && catalog.table.attributes().client_name().is_none()
@@ -71,16 +82,18 @@ impl Addresses {
         }
     }
 
+    /// Whether a variable can hold a forwarded address, whole or as a capture of a `map`.
     fn may_be_forwarded(&self, name: &str) -> bool {
         self.sources_of(name).into_iter().any(|source| {
             let matched = self.captures.get(source).into_iter().flatten();
             is_forwarded(source)
                 || matched
-                    .flat_map(|own| self.sources_of(own))
+                    .flat_map(|variable| self.sources_of(variable))
                     .any(is_forwarded)
         })
     }
 
+    /// Records that `target` can have the value of another variable, if `value` is only that.
     fn note(&mut self, target: &str, value: &str) {
         if let (Some(target), Some(value)) = (sole_variable(target), sole_variable(value)) {
             self.values.entry(target).or_default().insert(value);

@@ -1,8 +1,13 @@
 //! Warnings about limits that requests never reach, because nginx rewrites or answers them first.
+//!
+//! `return` and `rewrite` run in the rewrite phase, and limits in the later preaccess phase. So the
+//! limit in `location / { gabion_limit api; return 200; }` never runs. The lint warns only if every
+//! request leaves the block that way.
 
 use super::flatten;
 use super::outline::Directive;
 
+/// The directives that apply limits.
 pub(super) const LIMITS: [&str; 4] = [
     "gabion_domain",
     "gabion_limit",
@@ -11,10 +16,6 @@ pub(super) const LIMITS: [&str; 4] = [
 ];
 /// What follows a fixed start in a pattern that matches every path with that start.
 const ANY_REST: [&str; 7] = ["", ".*", ".*$", "(.*)", "(.*)$", "(.+)$", "/?$"];
-
-fn is(directive: &Directive, name: &str) -> bool {
-    directive.words[0] == name
-}
 
 /// Whether a `rewrite` with this pattern takes every request of a block.
 fn covers(pattern: &str, block: &Directive) -> bool {
@@ -34,14 +35,14 @@ fn covers(pattern: &str, block: &Directive) -> bool {
 /// Whether it is the `if` of a front controller, which takes whatever is not a file.
 fn tests_for_missing_file(directive: &Directive) -> bool {
     let mut words = directive.words.iter();
-    is(directive, "if") && words.any(|word| word.ends_with("!-e") || word.ends_with("!-f"))
+    words.any(|word| word.ends_with("!-e") || word.ends_with("!-f"))
 }
 
 /// Whether it is a `rewrite` that takes every request out of `block`.
 fn rewrites_all(directive: &Directive, block: &Directive) -> bool {
     match &directive.words[..] {
         [name, pattern, rest @ ..] if name == "rewrite" => {
-            let stays = is(block, "server") && !is_redirect(rest);
+            let stays = block.is("server") && !is_redirect(rest);
             covers(pattern, block) && !stays
         }
         _ => false,
@@ -50,19 +51,20 @@ fn rewrites_all(directive: &Directive, block: &Directive) -> bool {
 
 /// The directive by which the requests of a server or location leave it in the rewrite phase.
 pub(super) fn exit(block: &Directive) -> Option<&Directive> {
-    let mut own = block.block.iter();
-    if let Some(exit) = own.find(|own| is(own, "return") || rewrites_all(own, block)) {
+    let mut directives = block.block.iter();
+    if let Some(exit) = directives.find(|inner| inner.is("return") || rewrites_all(inner, block)) {
         return Some(exit);
     }
-    let branches = block.block.iter().filter(|own| tests_for_missing_file(own));
-    branches
+    block
+        .children("if")
+        .filter(|branch| tests_for_missing_file(branch))
         .flat_map(|branch| &branch.block)
         .find(|inner| rewrites_all(inner, block))
 }
 
 /// Whether a directive inside `block` may keep some requests under its limits.
 fn may_stay(directive: &Directive, block: &Directive) -> bool {
-    (is(directive, "location") && is(block, "location"))
+    (directive.is("location") && block.is("location"))
         || directive.words.iter().any(|word| word == "break")
 }
 
@@ -83,7 +85,7 @@ fn warning(block: &Directive) -> Option<String> {
     {
         return None;
     }
-    let remedy = if is(exit, "return") || is_redirect(&exit.words[2..]) {
+    let remedy = if exit.is("return") || is_redirect(&exit.words[2..]) {
         "move that to a location @answer, and put try_files /none @answer beside the limit"
     } else {
         "move the limit to the server, or to the location that the rewrite leads to"
@@ -96,8 +98,8 @@ fn warning(block: &Directive) -> Option<String> {
 
 /// The warnings for `http`. In `stream`, `return` comes after the limits.
 pub(crate) fn never_reached(outline: &[Directive]) -> Vec<String> {
-    let http = outline.iter().filter(|directive| is(directive, "http"));
+    let http = outline.iter().filter(|directive| directive.is("http"));
     let blocks = http.flat_map(|http| flatten(&http.block));
-    let blocks = blocks.filter(|block| is(block, "location") || is(block, "server"));
+    let blocks = blocks.filter(|block| block.is("location") || block.is("server"));
     blocks.filter_map(warning).collect()
 }

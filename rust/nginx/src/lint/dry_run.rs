@@ -1,4 +1,9 @@
 //! Warnings about a dry run that is switched on for one kind of limit, where only others apply.
+//!
+//! For example, `limit_req_dry_run on` does nothing for a `gabion_limit` in the same location,
+//! which then rejects requests that its author meant only to log. The lint walks the blocks with
+//! the directives that each inherits. It warns if no block under a dry-run directive has a limit of
+//! its kind, but one has a limit of another.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +29,10 @@ struct Reach {
     has_own_limit: bool,
     /// The warning about the first limit of another kind.
     warning: Option<String>,
+}
+
+fn is_limit(name: &str) -> bool {
+    LIMITS.iter().any(|(limit, _)| *limit == name)
 }
 
 fn is_ours(name: &str) -> bool {
@@ -62,7 +71,8 @@ fn other_limit(level: &Level<'_>, kind: &str, switch: &Directive) -> Option<Stri
     None
 }
 
-/// `reaches` is keyed by the address of the dry-run directive.
+/// Notes in `reaches` what each dry-run directive covers in this block and those inside it. The map
+/// is keyed by the directive's address.
 fn visit<'d>(
     block: &'d [Directive],
     above: &Level<'d>,
@@ -71,16 +81,12 @@ fn visit<'d>(
     let mut level = above.clone();
     if endpoint(block).is_some() {
         // It inherits none of the module's limits.
-        level.retain(|name, _| {
-            !LIMITS
-                .iter()
-                .any(|(limit, _)| limit == name && is_ours(name))
-        });
+        level.retain(|name, _| !(is_ours(name) && is_limit(name)));
     }
     for directive in block {
         let name = &*directive.words[0];
         let limit = name.trim_end_matches("_dry_run");
-        if name == "gabion" || LIMITS.iter().any(|(known, _)| *known == limit) {
+        if name == "gabion" || is_limit(limit) {
             level.insert(name, directive);
         }
     }
@@ -99,7 +105,7 @@ fn visit<'d>(
             reach.warning = other_limit(&level, kind, switch);
         }
     }
-    for directive in block.iter().filter(|own| !own.block.is_empty()) {
+    for directive in block.iter().filter(|directive| !directive.block.is_empty()) {
         visit(&directive.block, &level, reaches);
     }
 }

@@ -1,9 +1,8 @@
 //! Warnings about keys that limit nobody over HTTP/3.
 
 use super::outline::Directive;
-use super::{Definitions, flatten, key_templates};
+use super::{Definitions, flatten, key_variables};
 use crate::catalog::Catalog;
-use crate::words::variables;
 
 /// Each variable, what it is over HTTP/3, and what to use instead.
 const UNFIT: [[&str; 3]; 2] = [
@@ -16,21 +15,22 @@ const UNFIT: [[&str; 3]; 2] = [
 ];
 
 fn is_quic_listener(directive: &Directive) -> bool {
-    directive.words[0] == "listen" && directive.words.iter().any(|word| word == "quic")
+    directive.is("listen") && directive.words.iter().any(|word| word == "quic")
 }
 
+/// Warns about each rule whose key depends on one of the [`UNFIT`] variables, if any server listens
+/// for QUIC.
 pub(crate) fn unfit_keys(outline: &[Directive], catalog: &Catalog) -> Vec<String> {
     let Some(listener) = flatten(outline)
         .into_iter()
-        .find(|own| is_quic_listener(own))
+        .find(|directive| is_quic_listener(directive))
     else {
         return Vec::new();
     };
     let definitions = Definitions::of_values(outline);
     let mut warnings = Vec::new();
     for (bound, index) in catalog.rules.iter().zip(0..) {
-        let keys = key_templates(catalog, index).flat_map(|template| variables(template));
-        let inputs = definitions.inputs(keys.collect());
+        let inputs = definitions.inputs(key_variables(catalog, index));
         for [variable, value, remedy] in UNFIT {
             if inputs.contains(variable) {
                 warnings.push(format!(

@@ -1,19 +1,19 @@
 //! Warnings about a limit around nothing but `gabion_admin` and `gabion_status`, which do not
 //! inherit it.
+//!
+//! Those two *endpoints* must answer during a flood, so they apply only limits that their own
+//! location names. A limit on a server that serves nothing else therefore limits nobody.
 
 use super::bypass::LIMITS;
 use super::flatten;
 use super::outline::Directive;
 use super::passwords::endpoint;
 
-fn locations(block: &Directive) -> impl Iterator<Item = &Directive> {
-    block.block.iter().filter(|own| own.words[0] == "location")
-}
-
+/// Whether a location and all inside it serve only endpoints.
 fn is_only_endpoint(location: &Directive) -> bool {
     endpoint(&location.block).is_some()
         && !location.serves.other
-        && locations(location).all(is_only_endpoint)
+        && location.children("location").all(is_only_endpoint)
 }
 
 pub(super) fn is_catch_all(location: &Directive) -> bool {
@@ -22,20 +22,20 @@ pub(super) fn is_catch_all(location: &Directive) -> bool {
 
 /// Whether a server or location has no content besides that of the endpoints inside it.
 fn has_only_endpoints(block: &Directive, http: &Directive) -> bool {
-    let has_root = block.serves.files || block.words[0] == "server" && http.serves.files;
-    let serves_files = has_root && !locations(block).any(is_catch_all);
+    let has_root = block.serves.files || block.is("server") && http.serves.files;
+    let serves_files = has_root && !block.children("location").any(is_catch_all);
     !serves_files
         && !block.serves.other
         && endpoint(&block.block).is_none()
-        && locations(block).all(is_only_endpoint)
+        && block.children("location").all(is_only_endpoint)
 }
 
 /// The warning if an endpoint in `block` lacks a limit of this kind.
 fn warning(block: &Directive, limit: &Directive) -> Option<String> {
     let name = &limit.words[0];
-    let location = locations(block).find(|location| {
-        let mut own = location.block.iter();
-        !own.any(|own| own.words[0] == *name || own.words == ["gabion", "off"])
+    let location = block.children("location").find(|location| {
+        let mut directives = location.block.iter();
+        !directives.any(|inner| inner.is(name) || inner.words == ["gabion", "off"])
     })?;
     let endpoint = endpoint(&location.block)?;
     Some(format!(
@@ -48,7 +48,7 @@ fn warning(block: &Directive, limit: &Directive) -> Option<String> {
 /// Warnings about the limits that can only be meant for an admin or status location.
 pub(crate) fn limits_around_endpoints(outline: &[Directive]) -> Vec<String> {
     let mut warnings = Vec::new();
-    for http in outline.iter().filter(|own| own.words[0] == "http") {
+    for http in outline.iter().filter(|inner| inner.is("http")) {
         for block in flatten(&http.block) {
             let is_level = matches!(&*block.words[0], "server" | "location");
             if !is_level || !has_only_endpoints(block, http) {

@@ -1,7 +1,10 @@
 //! The servers and locations of an outline, each with the directives that it inherits.
+//!
+//! This repeats nginx's inheritance for the lints: a block that has any directive of a name
+//! replaces all that it would inherit of that name. [`Rules`] then resolves a level's directives to
+//! the rules of the catalog.
 
 use std::collections::BTreeMap;
-use std::iter::successors;
 use std::rc::Rc;
 
 use gabion::rule::{Mode, Rule, RuleIdx};
@@ -24,8 +27,8 @@ pub(super) struct Setting<'d> {
 impl<'d> Setting<'d> {
     /// Whether it replaces `other`, directly or not.
     pub(super) fn replaces(&self, other: &Setting<'d>) -> bool {
-        successors(self.replaced.as_deref(), |own| own.replaced.as_deref())
-            .any(|own| std::ptr::eq(own, other))
+        let replaced = self.replaced.as_deref();
+        replaced.is_some_and(|above| std::ptr::eq(above, other) || above.replaces(other))
     }
 }
 
@@ -56,11 +59,14 @@ impl<'d> Level<'d> {
     }
 
     fn inside(block: &'d Directive, mut settings: BTreeMap<&'d str, Rc<Setting<'d>>>) -> Self {
-        let mut own = BTreeMap::<&str, Vec<_>>::new();
-        for directive in block.block.iter().filter(|own| is_inherited(&own.words[0])) {
-            own.entry(&directive.words[0]).or_default().push(directive);
+        let mut written = BTreeMap::<&str, Vec<_>>::new();
+        for directive in &block.block {
+            let name = &directive.words[0];
+            if is_inherited(name) {
+                written.entry(name).or_default().push(directive);
+            }
         }
-        for (name, directives) in own {
+        for (name, directives) in written {
             let replaced = settings.remove(name);
             settings.insert(
                 name,
@@ -70,14 +76,14 @@ impl<'d> Level<'d> {
                 }),
             );
         }
-        let inner = block.block.iter().filter(|own| {
+        let inner = block.block.iter().filter(|directive| {
             matches!(
-                &*own.words[0],
+                &*directive.words[0],
                 "server" | "location" | "if" | "limit_except"
             )
         });
         let children = inner
-            .map(|own| Self::inside(own, settings.clone()))
+            .map(|directive| Self::inside(directive, settings.clone()))
             .collect();
         Level {
             block,
@@ -95,12 +101,12 @@ impl<'d> Level<'d> {
     pub(super) fn locations(&self) -> impl Iterator<Item = &Self> {
         self.children
             .iter()
-            .filter(|own| own.block.words[0] == "location")
+            .filter(|child| child.block.is("location"))
     }
 
     /// Whether it is a server whose `location /` takes the requests that no other location does.
     pub(super) fn is_replaced_by_root(&self) -> bool {
-        self.block.words[0] == "server" && self.locations().any(|own| is_catch_all(own.block))
+        self.block.is("server") && self.locations().any(|child| is_catch_all(child.block))
     }
 
     pub(super) fn setting(&self, name: &str) -> Option<&Setting<'d>> {
@@ -114,18 +120,22 @@ impl<'d> Level<'d> {
 
     /// The directives of this name that are in force.
     pub(super) fn directives(&self, name: &str) -> &[&'d Directive] {
-        self.setting(name).map_or(&[], |own| &own.directives)
+        self.setting(name)
+            .map_or(&[], |setting| &setting.directives)
     }
 
     /// Their arguments.
     pub(super) fn arguments(&self, name: &str) -> impl Iterator<Item = &'d str> + '_ + use<'d, '_> {
-        let words = self.directives(name).iter().flat_map(|own| &own.words[1..]);
+        let words = self
+            .directives(name)
+            .iter()
+            .flat_map(|directive| &directive.words[1..]);
         words.map(String::as_str)
     }
 
     /// The first directive of this name in the block itself.
-    pub(super) fn own(&self, name: &str) -> Option<&'d Directive> {
-        self.block.block.iter().find(|own| own.words[0] == name)
+    pub(super) fn written(&self, name: &str) -> Option<&'d Directive> {
+        self.block.children(name).next()
     }
 
     pub(super) fn is_on(&self) -> bool {

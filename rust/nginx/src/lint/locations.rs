@@ -18,7 +18,7 @@ pub(super) fn selector(location: &Directive) -> (&str, &str) {
         [word] => {
             let modifier = ["=", "~*", "~"]
                 .into_iter()
-                .find(|own| word.starts_with(own));
+                .find(|modifier| word.starts_with(modifier));
             word.split_at(modifier.map_or(0, str::len))
         }
         _ => ("", ""),
@@ -58,7 +58,11 @@ impl<'l, 'd> Locations<'l, 'd> {
         all
     }
 
-    /// The location for a path or `@name`, or else its own level.
+    /// The location for a path or `@name`, or this level if none matches.
+    ///
+    /// As in nginx, an exact match wins. Otherwise the longest prefix is searched, and then the
+    /// first matching regular expression overrides it, unless the prefix has `^~` or a nested
+    /// location has matched exactly or by pattern.
     pub(super) fn find(&self, path: &str) -> &'l Level<'d> {
         if let Some(location) = self.exact.get(path) {
             return location;

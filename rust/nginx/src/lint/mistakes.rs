@@ -1,5 +1,14 @@
 //! Warnings about keys, conditions and costs that nginx reads differently from their author: it
 //! has no operators, ends a name at a dash, and takes a name without `$` for text.
+//!
+//! ```text
+//! key:$http_x-api-key     reads $http_x, followed by the text "-api-key"
+//! except_if=$a=1          is never empty, so it is always true
+//! cost=$size*2            is never a number
+//! ```
+//!
+//! [`misread_templates`] checks each template that a limit uses, and then the `map` and `set`
+//! directives behind its variables.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,6 +108,7 @@ impl<'d> Use<'d> {
     }
 }
 
+/// The templates in one of the module's directives.
 fn uses(directive: &Directive) -> Vec<Use<'_>> {
     match (&*directive.words[0], &directive.words[1..]) {
         ("gabion_limit_rule", [_, words @ ..]) => {
@@ -125,15 +135,10 @@ fn definition(directive: &Directive) -> Option<(String, &str)> {
     Some((variables(target).pop()?, source))
 }
 
-/// The values in the block of a `map`, `geo` or `split_clients`, with their entries.
-fn values(directive: &Directive) -> impl Iterator<Item = (&Directive, &str)> {
-    let entries = directive.block.iter();
-    entries.filter_map(|entry| Some((entry, &**entry.words.get(1)?)))
-}
-
 fn default_of(directive: &Directive) -> Option<&str> {
-    let (_, value) =
-        values(directive).find(|(entry, _)| matches!(&*entry.words[0], "default" | "*"))?;
+    let (_, value) = directive
+        .values()
+        .find(|(entry, _)| matches!(&*entry.words[0], "default" | "*"))?;
     Some(value)
 }
 
@@ -228,6 +233,7 @@ impl<'d> Defined<'d> {
         }
     }
 
+    /// Why a condition is always true, if it is.
     fn condition_problem(&self, template: &Template<'_>) -> Option<String> {
         let text = template.with_values("");
         if is_true(text.as_bytes()) {
@@ -261,13 +267,14 @@ impl<'d> Defined<'d> {
         let Some(map) = self.only(name) else {
             return false;
         };
-        let all = BTreeSet::from_iter(values(map).map(|(_, value)| value));
+        let all = BTreeSet::from_iter(map.values().map(|(_, value)| value));
         let are_true = all
             .iter()
             .all(|value| !value.contains('$') && is_true(value.as_bytes()));
         default_of(map).is_some() && all.len() > 1 && are_true
     }
 
+    /// Why a cost is not always a number, if that can be seen.
     fn cost_problem(&self, template: &Template<'_>) -> Option<String> {
         if cost::parse(template.with_values("1").as_bytes()).is_none() {
             let problem = "is never a number, since nginx does no arithmetic; compute the cost \
@@ -278,7 +285,7 @@ impl<'d> Defined<'d> {
         if is_among(&name, &ALWAYS_TEXT) {
             return Some(format!("is never a number; map ${name} to one"));
         }
-        let (entry, value) = values(self.only(&name)?).find(|(_, value)| {
+        let (entry, value) = self.only(&name)?.values().find(|(_, value)| {
             let sample = Template::new(value).with_values("1");
             !matches!(*value, "" | "-") && cost::parse(sample.as_bytes()).is_none()
         })?;
@@ -305,7 +312,7 @@ impl<'d> Defined<'d> {
 fn in_definition(directive: &Directive) -> Vec<String> {
     let source = definition(directive).map(|(_, source)| (directive, source));
     let mut warnings = Vec::new();
-    for (holder, text) in source.into_iter().chain(values(directive)) {
+    for (holder, text) in source.into_iter().chain(directive.values()) {
         // Words such as `host` and `request` are ordinary values.
         let problem = if text.contains('_') && is_usual_variable(text) {
             Some(lacks_dollar(text))
@@ -322,8 +329,8 @@ fn early_sets(block: &[Directive]) -> Vec<&Directive> {
     let mut sets = Vec::new();
     for directive in block {
         let is_named = directive.words.iter().any(|word| word.starts_with('@'));
-        let is_internal = directive.block.iter().any(|own| own.words == ["internal"]);
-        if directive.words[0] == "set" {
+        let is_internal = directive.has_flag("internal");
+        if directive.is("set") {
             sets.push(directive);
         } else if !is_named && !is_internal {
             sets.extend(early_sets(&directive.block));
@@ -375,7 +382,7 @@ pub(crate) fn misread_templates(outline: &[Directive]) -> BTreeSet<String> {
                 warnings.insert(warning(directive, used.word, &problem));
             }
             read.extend(variables(used.text));
-            let is_attribute = directive.words[0] == "gabion_bind";
+            let is_attribute = directive.is("gabion_bind");
             if is_attribute || (charges_late && used.word.starts_with("cost=")) {
                 late_costs.extend(variables(used.text));
             }

@@ -1,4 +1,8 @@
 //! Finds the directives of nginx's own modules that bear on how requests wait.
+//!
+//! The module orders its handlers around `limit_req` and `limit_conn`, and must know whether a
+//! stream client that closes its side has left. nginx does not show a module the settings of
+//! others, so they are read from the configuration's text.
 
 use super::outline::Directive;
 use super::{flatten, named};
@@ -26,7 +30,9 @@ impl Neighbours {
             has_limit_req: !limits.is_empty(),
             has_limit_conn: !named(&of_http, "limit_conn").is_empty(),
             has_delay: limits.iter().any(|limit| delays(limit)),
-            has_half_close: half_closes.iter().any(|own| has_word(own, "on")),
+            has_half_close: half_closes
+                .iter()
+                .any(|directive| has_word(directive, "on")),
         }
     }
 }
@@ -38,5 +44,5 @@ fn delays(limit: &Directive) -> bool {
 
 fn has_word(directive: &Directive, word: &str) -> bool {
     let mut words = directive.words.iter();
-    words.any(|own| own.eq_ignore_ascii_case(word))
+    words.any(|written| written.eq_ignore_ascii_case(word))
 }

@@ -1,6 +1,9 @@
 //! Reads nginx's configuration a second time, since nginx shows a module only its own directives.
 //!
 //! nginx has accepted the text already, so this reports no errors. What it cannot read is left out.
+//!
+//! The result, the *outline*, is a tree of [`Directive`]s with all `include`s expanded. It keeps
+//! only what a lint may need, since lists of addresses and maps can be huge.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -82,6 +85,28 @@ pub(crate) struct Directive {
     pub(crate) serves: Serves,
 }
 
+impl Directive {
+    pub(super) fn is(&self, name: &str) -> bool {
+        self.words[0] == name
+    }
+
+    /// The directives of this name directly inside its block.
+    pub(super) fn children(&self, name: &str) -> impl Iterator<Item = &Directive> {
+        self.block.iter().filter(move |child| child.is(name))
+    }
+
+    /// Whether its block has this directive without arguments.
+    pub(super) fn has_flag(&self, name: &str) -> bool {
+        self.block.iter().any(|child| child.words == [name])
+    }
+
+    /// The values in the block of a `map`, `geo` or `split_clients`, with their entries.
+    pub(super) fn values(&self) -> impl Iterator<Item = (&Directive, &str)> {
+        let entries = self.block.iter();
+        entries.filter_map(|entry| Some((entry, &**entry.words.get(1)?)))
+    }
+}
+
 /// What a block may serve, besides the module's own pages and its locations.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Serves {
@@ -126,7 +151,8 @@ fn include(pattern: &str, content: Content, files: Files<'_>, depth: usize, all:
     }
 }
 
-/// `constants` has the values of the entries that this file has kept.
+/// Whether a lint may need this statement. `constants` has the values of the map entries that this
+/// file has kept.
 fn is_kept(directive: &Directive, content: Content, constants: &mut BTreeSet<String>) -> bool {
     let words = &directive.words;
     match (content, &words[..]) {
@@ -165,6 +191,7 @@ fn is_marked(word: &str) -> bool {
     MARKS.iter().any(|mark| word.contains(mark))
 }
 
+/// Splits one file into words and statements.
 struct Scanner {
     bytes: Peekable<std::vec::IntoIter<u8>>,
     line: u32,
@@ -236,6 +263,8 @@ impl Scanner {
         }
     }
 
+    /// Reads the word that starts with `first`, without its quotes. The brace of `${name}` opens no
+    /// block.
     fn word(&mut self, first: u8) -> Option<Vec<u8>> {
         let (quote, mut word) = match first {
             b'"' | b'\'' => (Some(first), Vec::new()),

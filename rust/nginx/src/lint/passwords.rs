@@ -1,5 +1,9 @@
 //! Warnings about passwords that can be guessed without limit, since `gabion_admin` and
 //! `gabion_status` inherit a password check but no limits.
+//!
+//! A site may protect `auth_basic` with a limit on failed logins. An attacker could then try the
+//! same passwords at the admin location instead. The lint warns unless that location names a limit
+//! itself, or admits only some addresses.
 
 use gabion::rule::Rule;
 
@@ -80,7 +84,7 @@ fn counts_failed_logins(rule: &Rule) -> bool {
 pub(super) fn endpoint(block: &[Directive]) -> Option<&Directive> {
     block
         .iter()
-        .find(|own| matches!(&*own.words[0], "gabion_admin" | "gabion_status"))
+        .find(|directive| matches!(&*directive.words[0], "gabion_admin" | "gabion_status"))
 }
 
 fn names_limit(directive: &Directive) -> bool {
@@ -105,7 +109,9 @@ fn warning(block: &[Directive], level: Level<'_>, catalog: &Catalog) -> Option<S
         return None;
     };
     let check = level.password_check(catalog).or_else(|| {
-        let branch = block.iter().find(|own| own.words[0] == "limit_except")?;
+        let branch = block
+            .iter()
+            .find(|directive| directive.is("limit_except"))?;
         level.enter(&branch.block).password_check(catalog)
     })?;
     Some(format!(
@@ -118,7 +124,7 @@ fn warning(block: &[Directive], level: Level<'_>, catalog: &Catalog) -> Option<S
 fn visit(block: &[Directive], above: Level<'_>, catalog: &Catalog, warnings: &mut Vec<String>) {
     let level = above.enter(block);
     warnings.extend(warning(block, level, catalog));
-    for directive in block.iter().filter(|own| !own.block.is_empty()) {
+    for directive in block.iter().filter(|directive| !directive.block.is_empty()) {
         visit(&directive.block, level, catalog, warnings);
     }
 }

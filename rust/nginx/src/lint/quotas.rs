@@ -1,5 +1,9 @@
 //! Warnings about a quota that is charged for requests which `limit_req` or `limit_conn` then
 //! rejects. They follow the order in `ffi::order`.
+//!
+//! A *quota* here is a rule with a period of an hour or more, and a *limiter* is one of those two
+//! directives, with or without the prefix. Rules usually run before limiters, so a client's burst
+//! would use up its quota on requests that are never served.
 
 use gabion::rule::Mode;
 use gabion::rule::{price, queue::Queue};
@@ -70,10 +74,10 @@ fn later_limiter<'d>(
 ) -> Option<&'d Directive> {
     let beside = applied
         .iter()
-        .filter(|own| own.is_deferred == quota.is_deferred);
-    let mut extensions = beside.map(|own| rules.catalog.table.extensions(own.at));
-    let has_delay = extensions.clone().any(|own| own.delay.is_some());
-    let has_queue = extensions.any(|own| Queue::of(own).is_some())
+        .filter(|rule| rule.is_deferred == quota.is_deferred);
+    let mut extensions = beside.map(|rule| rules.catalog.table.extensions(rule.at));
+    let has_delay = extensions.clone().any(|options| options.delay.is_some());
+    let has_queue = extensions.any(|options| Queue::of(options).is_some())
         || level
             .arguments("gabion_limit_conn")
             .any(|word| word.starts_with("queue="));
@@ -87,6 +91,8 @@ fn later_limiter<'d>(
                 "limit_conn" => false,
                 _ => has_queue,
             };
+            // Within one phase the rules come first. Across phases, the limiter is later if it is
+            // the one that is deferred.
             let is_later = if is_deferred == quota.is_deferred {
                 !is_asked_first
             } else {
@@ -136,18 +142,18 @@ pub(super) fn charged_rejections(
             .map(|selector| rules.enforced(level, selector))
             .concat();
         let mut quotas = applied.clone();
-        quotas.retain(|own| {
-            let period_ns = own
+        quotas.retain(|quota| {
+            let period_ns = quota
                 .rule
                 .algorithm
                 .window_ns()
-                .unwrap_or(own.rule.rate.per_ns);
-            let can_pay = own.rule.mode == Mode::Enforce && pays(*own, "limit_req", rules);
+                .unwrap_or(quota.rule.rate.per_ns);
+            let can_pay = quota.rule.mode == Mode::Enforce && pays(*quota, "limit_req", rules);
             period_ns >= QUOTA_PERIOD_MIN_NS && can_pay
         });
         // The rules of a domain move together, so the first that pays most often stands for them.
-        quotas.sort_by_key(|own| (own.name, !rules.charges_on_admission(*own)));
-        quotas.dedup_by_key(|own| own.name);
+        quotas.sort_by_key(|quota| (quota.name, !rules.charges_on_admission(*quota)));
+        quotas.dedup_by_key(|quota| quota.name);
         for quota in quotas {
             if let Some(limiter) = later_limiter(level, quota, &applied, rules) {
                 let remedy = if is_stream {
@@ -159,8 +165,8 @@ pub(super) fn charged_rejections(
                     )
                 };
                 warnings.push(warning(quota, limiter, &remedy));
-            } else if let Some(limiter) =
-                limiter_of_target(server, level).filter(|own| pays(quota, &own.words[0], rules))
+            } else if let Some(limiter) = limiter_of_target(server, level)
+                .filter(|limiter| pays(quota, &limiter.words[0], rules))
             {
                 let remedy = format!(
                     "apply that zone in the {} at {} too, and name {} in gabion_after_access",

@@ -1,5 +1,10 @@
 //! Warnings about an inherited limit that a request loses on its way to the target of an internal
 //! redirect. They follow [`crate::evaluate::Origins`].
+//!
+//! A location's `gabion_limit` replaces its server's, and that also holds after `try_files`,
+//! `index` or `error_page` has sent the request to another location. So a request can reach an
+//! application without meeting the limit that the application's location inherits. The lint follows
+//! each redirect that the text shows, and reports the rules that are lost.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +27,7 @@ fn leads_to_content(page: &Directive, level: &Level<'_>) -> bool {
     let is_for_denials = codes
         .iter()
         .all(|code| code == "429" || code.starts_with('='));
-    !is_for_denials && (!is_static || level.own("error_page").is_some())
+    !is_for_denials && (!is_static || level.written("error_page").is_some())
 }
 
 /// The redirects of a level after its limits, each with a URI that it can lead to.
@@ -34,27 +39,21 @@ fn redirects<'d>(level: &Level<'d>) -> Vec<(&'d Directive, String)> {
         "/"
     };
     let mut all = Vec::new();
-    let try_files = level.own("try_files");
+    let try_files = level.written("try_files");
     let pages = level.directives("error_page").iter().copied();
     for directive in try_files
         .into_iter()
-        .chain(pages.filter(|own| leads_to_content(own, level)))
+        .chain(pages.filter(|directive| leads_to_content(directive, level)))
     {
-        all.extend(
-            directive
-                .words
-                .last()
-                .map(|uri| (directive, uri.replace("$uri", path))),
-        );
+        if let Some(uri) = directive.words.last() {
+            all.push((directive, uri.replace("$uri", path)));
+        }
     }
-    let has_handler = level
-        .block
-        .block
-        .iter()
-        .any(|own| is_handler(&own.words[0]));
+    let written = &level.block.block;
+    let has_handler = written.iter().any(|inner| is_handler(&inner.words[0]));
     let takes_directories = (modifier != "=" || path.ends_with('/'))
         && !modifier.starts_with('~')
-        && try_files.is_none_or(|own| own.words.iter().any(|word| word.ends_with('/')));
+        && try_files.is_none_or(|directive| directive.words.iter().any(|word| word.ends_with('/')));
     if takes_directories && !has_handler {
         for &index in level.directives("index") {
             for file in &index.words[1..] {
@@ -83,7 +82,7 @@ fn arrival<'l, 'd>(server: &Locations<'l, 'd>, uri: &str) -> Option<&'l Level<'d
             return None;
         }
         let target = server.find(path);
-        match exit(target.block).map(|own| &own.words[..]) {
+        match exit(target.block).map(|directive| &directive.words[..]) {
             None => return Some(target),
             Some([.., flag]) if flag == "break" => return Some(target),
             Some([name, _, rest @ ..]) if name == "rewrite" && !is_redirect(rest) => {
@@ -107,8 +106,8 @@ pub(super) fn targets<'l, 'd>(
             let Some(target) = arrival(server, &uri) else {
                 continue;
             };
-            let mut known = found.iter().map(|(_, own)| *own).chain([source]);
-            if !known.any(|own| std::ptr::eq(own, target)) {
+            let mut known = found.iter().map(|(_, level)| *level).chain([source]);
+            if !known.any(|level| std::ptr::eq(level, target)) {
                 let first = first.unwrap_or(redirect);
                 found.push((first, target));
                 open.push((Some(first), target));
@@ -120,7 +119,8 @@ pub(super) fn targets<'l, 'd>(
 
 /// Whether a location's limits run, and are not skipped by a `return` or a `rewrite`.
 pub(super) fn is_limited(location: &Level<'_>) -> bool {
-    let stays = exit(location.block).is_none_or(|own| own.words.iter().any(|word| word == "break"));
+    let stays = exit(location.block)
+        .is_none_or(|directive| directive.words.iter().any(|word| word == "break"));
     location.has_limits() && stays
 }
 
@@ -131,19 +131,20 @@ fn dropped<'c, 'd>(
     selector: &str,
     rules: &Rules<'c>,
 ) -> Vec<&'c str> {
-    let (Some(own), Some(inherited)) = (source.setting(selector), target.setting(selector)) else {
+    let (Some(overriding), Some(inherited)) = (source.setting(selector), target.setting(selector))
+    else {
         return Vec::new();
     };
-    let is_written_there = target.block.words[0] == "location" && target.own(selector).is_some();
-    if !own.replaces(inherited) || is_written_there || !target.has_limits() {
+    let is_written_there = target.block.is("location") && target.written(selector).is_some();
+    if !overriding.replaces(inherited) || is_written_there || !target.has_limits() {
         return Vec::new();
     }
     let mut charging = Vec::new();
     let mut met = BTreeSet::new();
-    for each in SELECTORS {
-        for applied in rules.enforced(source, each) {
+    for other in SELECTORS {
+        for applied in rules.enforced(source, other) {
             met.insert(applied.at);
-            if !source.shares(target, each) && rules.charges_on_admission(applied) {
+            if !source.shares(target, other) && rules.charges_on_admission(applied) {
                 charging.push(applied);
             }
         }
@@ -153,7 +154,7 @@ fn dropped<'c, 'd>(
         // A charge before access checks replaces no rule that waits for them.
         let is_replaced = charging
             .iter()
-            .any(|own| own.is_deferred || !lost.is_deferred);
+            .any(|charged| charged.is_deferred || !lost.is_deferred);
         if is_replaced && !met.contains(&lost.at) {
             names.push(lost.name);
         }
@@ -168,7 +169,7 @@ fn warning<'l, 'd>(
     selector: &str,
     rules: &Rules<'_>,
 ) -> Option<String> {
-    let own = source.directives(selector).first()?;
+    let overriding = source.directives(selector).first()?;
     for (redirect, target) in targets(server, source) {
         let names = dropped(source, target, selector, rules).join(" ");
         if names.is_empty() {
@@ -182,7 +183,7 @@ fn warning<'l, 'd>(
         return Some(format!(
             "\"{selector}\" at {} replaces {names} of {}, also after the {} at {} has redirected \
              to the {} at {}; to keep that limit, {remedy}",
-            own.place,
+            overriding.place,
             target.directives(selector).first()?.place,
             redirect.words[0],
             redirect.place,

@@ -1,4 +1,9 @@
 //! Warnings about limits that nginx evaluates before their variables have a value.
+//!
+//! Limits run before the request's body is read, before `auth_request_set`, and long before the
+//! response. [`Inputs`] follows a template through `map` and `set` to nginx's own variables, and
+//! checks those against the [`Moment`] of the limit. It also tells [`crate::reported`] which costs
+//! depend on a URI that a redirect can replace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +64,7 @@ impl Inputs {
                 continue;
             }
             let name = map.words.last().and_then(|last| variables(last).pop());
-            if map.block.iter().any(|entry| entry.words == ["volatile"]) {
+            if map.has_flag("volatile") {
                 volatile.extend(name.clone());
             }
             mapped.extend(name);
@@ -104,7 +109,7 @@ impl Inputs {
             UriUse::None
         } else if named
             .iter()
-            .any(|own| is_of_uri(own) || self.volatile.contains(own))
+            .any(|name| is_of_uri(name) || self.volatile.contains(name))
         {
             UriUse::Direct
         } else {

@@ -1,4 +1,7 @@
 //! Warnings about the rules and zones that no server or location applies.
+//!
+//! A rule limits nobody if no directive names it, or if every location overrides the directive that
+//! does.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +14,8 @@ use crate::catalog::Catalog;
 use crate::settings::Settings;
 use crate::stock::{Family, Zones};
 
-/// The pairs of a directive and a name that it has.
+/// Pairs of a directive and a name in it: all that are written, and those that are in force where
+/// requests are served.
 #[derive(Default)]
 struct Uses<'d> {
     written: BTreeSet<(&'static str, &'d str)>,
@@ -19,15 +23,13 @@ struct Uses<'d> {
 }
 
 impl<'d> Uses<'d> {
+    /// Adds the directives in force at a level. `is_served` is false for `http` and `stream`
+    /// themselves.
     fn add(&mut self, level: &Level<'d>, is_served: bool) {
         for limit in LIMITS {
+            let directives = level.directives(limit).iter().copied();
             let names = match Family::of(limit) {
-                Some(_) => Vec::from_iter(
-                    level
-                        .directives(limit)
-                        .iter()
-                        .filter_map(|own| zone_of(own)),
-                ),
+                Some(_) => Vec::from_iter(directives.filter_map(zone_of)),
                 None => Vec::from_iter(level.arguments(limit)),
             };
             let uses = names.into_iter().map(|name| (limit, name));
@@ -35,14 +37,15 @@ impl<'d> Uses<'d> {
             // Whoever writes `off` knows that a location replaces its server's limits.
             let is_default = level
                 .locations()
-                .any(|own| own.arguments(limit).eq(["off"]));
+                .any(|location| location.arguments(limit).eq(["off"]));
             if is_served && level.is_on() && (!level.is_replaced_by_root() || is_default) {
                 self.applied.extend(uses);
             }
         }
     }
 
-    /// `is_named` is what nginx has parsed, which counts if the outline has missed the directive.
+    /// Whether a directive applies `name` anywhere. `is_named` says that nginx has parsed such a
+    /// directive, which is trusted if the outline has missed it.
     fn applies(&self, limit: &'static str, name: &str, is_named: bool) -> bool {
         is_named
             && (self.applied.contains(&(limit, name)) || !self.written.contains(&(limit, name)))
@@ -69,7 +72,7 @@ pub(super) fn unapplied_rules(
 ) -> Vec<String> {
     // A configuration without a listener is a fragment, or only keeps counts for its peers.
     let mut servers = tops.iter().flat_map(|top| &top.children);
-    if !servers.any(|server| server.own("listen").is_some()) {
+    if !servers.any(|server| server.written("listen").is_some()) {
         return Vec::new();
     }
     let mut uses = Uses::default();

@@ -1,4 +1,7 @@
 //! `gabion_exact_timeout`, and which rules ask their keys' owners.
+//!
+//! Under `pace: exact`, one member owns each key and grants its quota. Queues and shared slots use
+//! the same connection to the leader, so they are found here too.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -23,6 +26,7 @@ pub(crate) struct Exact {
     pub(crate) names: BTreeSet<u64>,
     /// Whether any of them counts requests in flight.
     pub(crate) holds_grants: bool,
+    /// Whether the driver reads the slots in use, for peers or for queues.
     pub(crate) shares_slots: bool,
     /// Set when nginx has mapped it, if any rule needs it.
     pub(crate) slots: OnceLock<Arc<SlotTable>>,
@@ -31,6 +35,7 @@ pub(crate) struct Exact {
 }
 
 impl Exact {
+    /// Whether workers need a connection to the leader.
     pub(crate) fn is_asking(&self) -> bool {
         !self.names.is_empty() || self.shares_slots
     }

@@ -1,4 +1,6 @@
 //! The directives that declare zones and rules, and which of them are `local`.
+//!
+//! A `local` rule counts on this instance alone, and is not replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +28,7 @@ pub(crate) struct Sharing {
 }
 
 impl Settings {
+    /// Applies `gabion_limit_zone`.
     pub(super) fn zone(&mut self, args: &[&str]) -> Result<(), ConfError> {
         let directive = "gabion_limit_zone";
         let bad = |why: String| Err(ConfError::new(directive, args.join(" "), why));
@@ -57,6 +60,8 @@ impl Settings {
         Ok(())
     }
 
+    /// Applies `gabion_limit_rule`. The words that only nginx has are taken out here, and
+    /// [`read_rule`] parses the rest.
     pub(super) fn rule(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
         let mut others = Vec::new();
         let mut costs = Costs::default();
@@ -72,6 +77,7 @@ impl Settings {
             }
         }
         let mut words = read_rule(&others, place.clone(), &mut self.attributes)?;
+        // `reserve=N` implies the policy's `reserve: true`, unless the rule is that of a file.
         if costs.estimate.is_some() && !words.bare {
             others.push("reserve=true");
             words = read_rule(&others, place, &mut self.attributes)?;

@@ -13,6 +13,7 @@ use std::cell::RefCell;
 use gabion::table::in_flight::{Slot, Want};
 use gabion::table::{Mem as _, RawMem};
 
+/// Records in a chunk. Within its own chunks, a worker finds a free record without contention.
 const CHUNK: u32 = 32;
 const RECORD_WORDS: usize = 2;
 /// The records take this fraction of the memory.
@@ -64,6 +65,7 @@ impl Records {
         None
     }
 
+    /// Claims a chunk, adds its records to `free`, and returns one of them.
     #[cold]
     fn claim_chunk(&self, free: &mut Vec<u32>) -> Option<u32> {
         let chunk = self.own_free_chunk()?;
@@ -88,6 +90,7 @@ impl Records {
             if !u32::try_from(pid).is_ok_and(&has_ended) {
                 alive.push(pid);
             } else if self.owners.cas(at, pid, me).is_ok() {
+                // Taking the chunk over has kept other workers from releasing the same slots.
                 let slots = (chunk * CHUNK..(chunk + 1) * CHUNK).filter_map(|r| self.recorded(r));
                 for slot in slots {
                     release(slot);

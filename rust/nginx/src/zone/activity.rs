@@ -1,4 +1,7 @@
 //! When each rule last matched a request.
+//!
+//! The time is one word of a rule's statistics in each worker's slot. It is written at most once a
+//! second, and shows operators the rules that match nothing.
 
 use gabion::pipeline::activity::LAST_MATCH;
 use gabion::table::Mem;

@@ -4,6 +4,8 @@
 //!
 //! Its words have the positions that they have in a zone's header, so that a zone which stands
 //! alone can keep them there. The rest follow.
+//!
+//! Only a new counter secret resets readiness. spec: slt-14
 
 #![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // only nginx maps that zone
 
@@ -30,6 +32,11 @@ impl<M: Mem> Zone<M> {
 
     fn instance(&self) -> &M {
         self.instance.get().unwrap_or(&self.head)
+    }
+
+    /// Reads a word that only the instance's zone has. It is 0 in a zone that stands alone.
+    fn load_extra(&self, at: usize) -> u64 {
+        self.instance.get().map_or(0, |words| words.load(at))
     }
 
     /// Tries to acquire or renew the lease. Returns whether `me` holds it, and whether it was
@@ -112,18 +119,12 @@ impl<M: Mem> Zone<M> {
 
     /// The generation of the newest rules.
     pub(crate) fn generation(&self) -> u64 {
-        self.instance
-            .get()
-            .map_or(0, |words| words.load(AT_GENERATION))
+        self.load_extra(AT_GENERATION)
     }
 
     /// Whether the newest rules may belong with entries of lookups that no worker has yet.
     pub(crate) fn is_starting(&self) -> bool {
-        let started = self
-            .instance
-            .get()
-            .map_or(0, |words| words.load(AT_STARTED));
-        started < self.generation()
+        self.load_extra(AT_STARTED) < self.generation()
     }
 
     /// Starts the next generation. For the master.
@@ -152,7 +153,6 @@ impl<M: Mem> Zone<M> {
 
     /// The counts, by [`Waited::index`].
     pub(crate) fn waits(&self) -> [u64; Waited::ALL.len()] {
-        let instance = self.instance.get();
-        std::array::from_fn(|at| instance.map_or(0, |words| words.load(AT_WAITS + at)))
+        std::array::from_fn(|index| self.load_extra(AT_WAITS + index))
     }
 }

@@ -1,4 +1,8 @@
 //! Offsets of the per-rule words between a zone's header and its table.
+//!
+//! In order, these are the statistics (by slot, then by rule), the control state, the counts of
+//! delays, and the board for the gossip status. Each section starts on a cache line of 8 words. A
+//! *slot* here is one copy of the statistics, which a worker chooses by its number.
 
 use gabion::stats::Counter;
 use gabion::table::Mem;
