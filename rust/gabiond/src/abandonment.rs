@@ -1,7 +1,9 @@
-//! Reports HTTP callers that give up while their call waits in a queue.
+//! Warns when an HTTP caller gives up while its call waits in a rule's queue.
 //!
-//! Such a call has no deadline that gabiond could keep. Most callers admit their request after a
-//! timeout, so one that is shorter than the queue's switches the limit off.
+//! Unlike a gRPC call, an HTTP call carries no deadline that gabiond could keep. Most callers admit
+//! their request after a timeout, so a timeout that is shorter than the queue's switches the limit
+//! off. The HTTP server drops the future of a call whose caller has left, and a guard in that
+//! future notices the drop.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +12,12 @@ use gabion::runtime::Throttle;
 
 use crate::engine::Engine;
 
-/// A shorter wait is more likely for an owner than in a queue.
+/// Shorter waits are not reported. Such a call was more likely waiting for the member that owns an
+/// exact key than in a queue.
 const WAIT_MIN: Duration = Duration::from_millis(100);
 
-/// Logs a warning if it is dropped with its call.
+/// Logs a warning if it is dropped with its call. It holds the start of the wait, or `None` if no
+/// rule has a queue or the call was answered.
 pub(crate) struct Abandonment(Option<Instant>);
 
 impl Abandonment {

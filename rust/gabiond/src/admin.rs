@@ -1,4 +1,6 @@
-//! Serves the runtime's admin API, with gabiond's own metrics and status.
+//! The admin port. The pages and commands are in `gabion::admin`, which all adapters share. This
+//! module routes every request there, and implements `Adapter` to add what only gabiond has: its
+//! metrics, its fields of `/snapshot`, the explanation of a protobuf request, and reloads.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -47,6 +49,7 @@ impl Connected<IncomingStream<'_, Gate>> for Operator {
 }
 
 async fn serve(State(member): State<Arc<Member>>, mut head: Parts) -> impl IntoResponse {
+    // The shared handlers find the caller's address as a plain `SocketAddr` extension.
     if let Some(&ConnectInfo(Operator(Some(address)))) = head.extensions.get() {
         head.extensions.insert(address);
     }

@@ -1,5 +1,9 @@
-//! Builds a response from verdicts: one status per descriptor, in request order, plus headers,
-//! body and metadata.
+//! Builds the protobuf response from the pipeline's summary of a decision.
+//!
+//! The summary has one *finding* for each rule that applied to each descriptor. The response has
+//! one status for each descriptor, in request order, which describes that descriptor's tightest
+//! finding. Headers describe one enforced rule for the whole request, and a denial carries that
+//! rule's custom body. Dynamic metadata also reports what dry runs would have denied.
 
 use std::convert::Infallible;
 
@@ -15,16 +19,18 @@ use crate::policy::Policy;
 use crate::protocol::{Code, DescriptorStatus, HeaderValue, RateLimitRequest, RateLimitResponse};
 
 impl Policy {
+    /// The native response. With envoyproxy/ratelimit's rules, `Reference::adapt` then adjusts it.
     pub(crate) fn respond(
         &self,
         request: &RateLimitRequest,
         summary: &Summary<'_>,
     ) -> RateLimitResponse {
+        // Findings are ordered by descriptor, so one pass groups them.
         let mut rest = summary.findings().peekable();
         let mut statuses = Vec::with_capacity(request.descriptors.len());
         for index in 0..request.descriptors.len() {
-            let own = std::iter::from_fn(|| rest.next_if(|found| found.check.descriptor == index));
-            statuses.push(self.status(own.reduce(Finding::tighter)));
+            let run = std::iter::from_fn(|| rest.next_if(|found| found.check.descriptor == index));
+            statuses.push(self.status(run.reduce(Finding::tighter)));
         }
         let denied = summary.denied;
         let mut headers = match summary.enforced {
@@ -58,6 +64,7 @@ impl Policy {
         }
     }
 
+    /// The status of a descriptor, from its tightest finding if any rule applied.
     fn status(&self, found: Option<Finding<'_>>) -> DescriptorStatus {
         let Some(found) = found else {
             return DescriptorStatus {
@@ -78,7 +85,7 @@ impl Policy {
         } else {
             Code::Ok
         };
-        // Envoy turns this into headers for the client.
+        // Envoy turns this into headers for the client, so a dry run does not report it.
         let current_limit = match self.shown.get(usize::from(found.charge.rule)) {
             Some(shown) if found.check.mode != Mode::DryRun => Some(shown.limit(reading.limit)),
             _ => None,
@@ -94,6 +101,7 @@ impl Policy {
         }
     }
 
+    /// The rate-limit headers of the configured families, for one finding.
     fn headers(&self, found: Finding<'_>) -> Vec<HeaderValue> {
         let Some(shown) = self.shown.get(usize::from(found.charge.rule)) else {
             return Vec::new();
@@ -167,6 +175,8 @@ impl Policy {
         Some(metadata.finish())
     }
 
+    /// Reports the descriptors that exceed a rule in envoyproxy/ratelimit's `quota_mode`. Such a
+    /// rule's verdict is `WouldDeny`, like a dry run's.
     fn add_quotas(&self, summary: &Summary<'_>, metadata: &mut Metadata) {
         let mut enabled = false;
         let mut exceeded = Vec::new();

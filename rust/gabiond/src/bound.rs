@@ -1,16 +1,25 @@
-//! The over-admission bound that follows from a configuration alone.
+//! Estimates from a configuration alone how many hits a cluster may admit beyond a rule's limit.
+//!
+//! `gabiond explain` prints this when it reads a file, since no running member can report the live
+//! bound.
 
 use gabion::node::bound_at_rest_hits;
 use gabion::rule::{Pace, Rule};
 use serde_json::{Value, json};
 
-/// The bound for a rule that `members` share: with all of them connected, and in the worst case.
+/// The bound for a rule that `members` share, in hits.
+///
+/// While all members are connected and idle (*at rest*), each peer holds back only its share of the
+/// rule's error budget, or one hit if that is more. At worst no peer is reachable, and each admits
+/// the whole limit: three members with a limit of 100 can then exceed it by 200.
 // spec: bnd-2, bnd-3, bnd-10
 pub(crate) fn from_config(rule: &Rule, members: u64) -> Value {
     let limit = match rule.pace {
+        // Strict pacing divides the limit among the members, so it never over-admits.
         Pace::Strict { .. } => 0,
         Pace::Fast | Pace::Paced => rule.algorithm.limit(),
     };
+    // A counter counts in units of this many hits.
     let unit = u64::from(rule.unit());
     let at_rest = bound_at_rest_hits(limit, rule.error_budget_ppm, members);
     let at_worst = u64::from(limit).saturating_mul(members.saturating_sub(1));

@@ -1,4 +1,5 @@
-//! Message encoding into a growable buffer.
+//! The trait through which [`crate::codec::SmallCodec`] encodes the protocol's two messages into a
+//! growable buffer.
 
 use bytes::BufMut;
 use prost::Message as _;

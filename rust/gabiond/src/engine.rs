@@ -1,9 +1,17 @@
-//! Decides requests.
+//! Decides requests, for the gRPC, JSON and forward-auth ports alike.
 //!
-//! Runs a protobuf request through the pipeline. A denied request charges only rules with
-//! overdraft; whatever cannot be decided is admitted, counted and logged. A decision takes no lock,
-//! allocates only for an unusually large request, and waits only while a reload moves counters.
-//! A request that must wait for other members is handed back to the caller, to be parked.
+//! A protobuf request has a domain and *descriptors*, each a list of key-value entries. The shared
+//! pipeline selects the rules of each descriptor, which gives a *batch* of *checks*, one for each
+//! counter. It then charges the counters, and yields a *finding* for each check. The engine counts
+//! and logs the findings, and builds the response.
+//!
+//! Most requests finish within `Batch::run`. Those that need more, such as a slot, a queue or an
+//! exact limit, continue in `finish_rare`. A request that must wait for other members is *parked*:
+//! it is handed back to the caller, which waits and then *resumes* it by deciding it again.
+//!
+//! A denied request charges only rules with overdraft. Whatever cannot be decided is admitted,
+//! counted and logged. A decision takes no lock, allocates only for an unusually large request, and
+//! waits only while a reload moves counters.
 
 use std::sync::Arc;
 
@@ -26,7 +34,6 @@ use crate::reference::Process;
 use crate::tally::{Cause, Said, Tally};
 
 pub mod explain;
-mod forwarded;
 mod gather;
 mod open;
 mod overdraft;
@@ -42,7 +49,7 @@ pub(crate) use returns::{gives_back, lease_of, time_until};
 pub(crate) enum Port {
     Grpc,
     Json,
-    /// Its requests hold nothing once they are decided, since gabiond never sees their end.
+    /// A request from this port holds nothing once it is decided, since gabiond never sees its end.
     ForwardAuth,
 }
 
@@ -62,7 +69,7 @@ impl Port {
 pub struct Engine {
     core: Arc<runtime::Engine<Policy>>,
     observer: Arc<Observer>,
-    /// Takes the warnings of a selection that must not be counted.
+    /// Discards the warnings of a selection that must not be counted, such as a resumed request's.
     silent: Warnings,
     /// A copy of every policy's `process`, readable without loading the active policy.
     pub(crate) process: Option<&'static Process>,
@@ -152,6 +159,7 @@ impl Engine {
         }
     }
 
+    /// An engine for the gRPC port, on the counters and policies of `core`.
     pub(crate) fn on(core: Arc<runtime::Engine<Policy>>, observer: Arc<Observer>) -> Self {
         let process = core.policy().settings.process;
         Self {
@@ -199,11 +207,14 @@ impl Engine {
         self.answer_in(request, None)
     }
 
+    /// Decides one request. With `open`, the request may take slots or be parked. The response to a
+    /// parked request is a placeholder, and the caller repeats the call after the wait.
     pub(crate) fn answer_in(
         &self,
         request: &RateLimitRequest,
         mut open: Option<&mut Open>,
     ) -> RateLimitResponse {
+        // A resumed request keeps its first sampling decision.
         let mut watch = match &open {
             Some(open) if open.flight.is_resumed() => Watch::new(open.is_sampled),
             _ => self.observer.begin(),
@@ -216,6 +227,8 @@ impl Engine {
         })
     }
 
+    /// Decides a request under one policy. `weight` collects what it charged, for the gossip
+    /// thread.
     fn decide(
         &self,
         call: Call<'_>,
@@ -226,6 +239,7 @@ impl Engine {
         let policy = call.policy;
         let request = call.request;
         let descriptors = &request.descriptors;
+        // A resumed request is selected again, and must not be counted twice.
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
         let warnings = if is_first {
             &self.core.warnings
@@ -240,12 +254,15 @@ impl Engine {
             return self.deny_too_large(policy, descriptors.len());
         }
         let mut batch = Batch::default();
-        let on_skipped = |at, rule, why| self.note_skipped(call, is_first, (at, rule), why);
+        let on_skipped =
+            |position, rule, why| self.note_skipped(call, is_first, (position, rule), why);
         let progress = batch.run(
             &policy.ruleset,
             &call,
             on_skipped,
             |selector| {
+                // Leave the charge to `finish_rare`, which can apply an owner's ruling, adapt the
+                // response for the reference service, and report to owners.
                 if !is_first || policy.reference.is_some() || policy.holds_grants {
                     selector.mark_rare();
                 }
@@ -300,6 +317,7 @@ impl Engine {
                     return RateLimitResponse::default();
                 }
             } else {
+                // This caller cannot wait, so no owner has ruled and local counts decide.
                 batch.apply(&|check| policy.exact_name(check.rule), &[]);
             }
         }
@@ -319,15 +337,17 @@ impl Engine {
             );
         }
         self.tally().requests(summary.denied).add(1);
-        if let (Some(open), true) = (open, policy.may_park) {
+        if policy.may_park
+            && let Some(open) = open
+        {
             let decided = Decided::of(&summary, now_ns);
             self.conclude(call, batch, open, decided, &mut response);
         }
         response
     }
 
-    /// Counts a finding, and shows it to logs, samples and events. The flag says that the request's
-    /// hits were withheld.
+    /// Counts a finding, and shows it to logs, samples and events. `withheld` says that the
+    /// request's hits were not charged.
     #[inline]
     fn record(
         &self,
@@ -347,25 +367,26 @@ impl Engine {
         }
     }
 
-    /// Follows a rule that selection skipped for the descriptor at position `at`. A resumed request
-    /// has counted it already.
+    /// Counts a rule that selection skipped for the descriptor at `position`, unless the request is
+    /// resumed, and warns if the reason suggests a mistake in Envoy's configuration.
     fn note_skipped(
         &self,
         call: Call<'_>,
         is_first: bool,
-        (at, rule): (usize, RuleIdx),
+        (position, rule): (usize, RuleIdx),
         why: Dropped,
     ) {
         if is_first {
             self.count_skipped(call.policy, rule, why);
         }
-        match (why, call.request.descriptors.get(at)) {
+        match (why, call.request.descriptors.get(position)) {
             (Dropped::Status, Some(descriptor)) => warn_if_unexpanded(descriptor),
             (Dropped::Phase, Some(descriptor)) => warn_if_stray_status(call, descriptor),
             _ => {}
         }
     }
 
+    /// Adds the client of a sampled request to the history of the busiest networks.
     #[cold]
     fn sample_client(&self, call: Call<'_>, checks: &[Check]) {
         let history = call.policy.ruleset.history();
@@ -382,7 +403,8 @@ impl Engine {
         too_large(policy, statuses)
     }
 
-    /// Counts that a rule was skipped.
+    /// Counts that a rule was skipped. A condition that could not be evaluated also counts as
+    /// failing open.
     // spec: pol-9
     fn count_skipped(&self, policy: &Policy, rule: RuleIdx, why: Dropped) {
         if why == Dropped::Unreadable {
@@ -395,6 +417,7 @@ impl Engine {
         }
     }
 
+    /// Adds a finding to the statistics of its rule, and of the engine if it failed open.
     fn count(&self, call: Call<'_>, finding: Finding<'_>, denied: bool, now_ns: u64) {
         let policy = call.policy;
         let check = finding.check;
@@ -437,6 +460,7 @@ impl Engine {
         }
     }
 
+    /// Passes a finding to the events that its rule has. The key is named only if an event is due.
     #[cold]
     fn notify(&self, call: Call<'_>, finding: Finding<'_>, now_ns: u64) {
         let check = finding.check;

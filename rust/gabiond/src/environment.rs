@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio_rustls::rustls::pki_types::ServerName;
 
+/// The value of a variable, unless it is unset or empty.
 pub(crate) fn text(name: &str) -> Option<String> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty())?;
     Some(value.to_string_lossy().into_owned())
@@ -15,6 +16,7 @@ pub(crate) fn invalid(name: &str, why: impl Display) -> String {
     format!("environment variable {name}: {why}")
 }
 
+/// Parses a variable if it is set. `expected` describes a valid value for the error message.
 pub(crate) fn parsed<T>(
     name: &str,
     expected: &str,
@@ -29,6 +31,7 @@ pub(crate) fn parsed<T>(
     }
 }
 
+/// A boolean in the spellings that Go programs accept.
 pub(crate) fn boolean(name: &str) -> Result<Option<bool>, String> {
     parsed(name, "a boolean", |word| {
         match word.to_ascii_lowercase().as_str() {
@@ -39,6 +42,7 @@ pub(crate) fn boolean(name: &str) -> Result<Option<bool>, String> {
     })
 }
 
+/// A duration. As in Go, `0` needs no unit.
 pub(crate) fn duration(name: &str) -> Result<Option<Duration>, String> {
     parsed(name, "a duration such as 1m30s", |text| {
         let ns = gabion::rule::parse_duration_ns("", if text == "0" { "0s" } else { text });

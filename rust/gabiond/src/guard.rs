@@ -1,4 +1,5 @@
-//! The admin port's access conditions, whose token a reload can replace.
+//! Holds what the admin API needs in order to authorise a request: how exposed its listener is, and
+//! the token. The listener is fixed at the start, while a reload can replace the token.
 
 use std::sync::Arc;
 
@@ -31,6 +32,7 @@ impl Guard {
         self.token.store(token.map(Arc::new));
     }
 
+    /// Calls `check` with the current conditions.
     pub(crate) fn with_access<T>(&self, check: impl FnOnce(&Access<'_>) -> T) -> T {
         let token = self.token.load();
         check(&Access {

@@ -28,6 +28,7 @@ pub(crate) fn accept<F: Future<Output = ()> + Send + 'static>(
                 accepted = gate.accept() => accepted,
                 () = &mut stopping => break,
             };
+            // Frees the tasks of connections that have ended.
             while open.try_join_next().is_some() {}
             open.spawn(serve(visitor, stop.clone()));
         }
@@ -36,11 +37,18 @@ pub(crate) fn accept<F: Future<Output = ()> + Send + 'static>(
     })
 }
 
+/// Completes when `stop` is set, or its sender is gone.
 pub(crate) async fn stopped(mut stop: watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// Counts and logs the calls of one port that get no verdict. Their callers usually admit.
+/// Counts and logs the calls of one port that get no verdict.
+///
+/// Callers usually admit a request whose call has failed, so a caller's mistake could switch a
+/// limit off unnoticed. Each such call is therefore counted exactly once, under its cause, and
+/// logged as a warning that is throttled for each cause. The warning quotes none of the call's
+/// values, which can be credentials.
+// defines: conf-5
 pub(crate) struct Refusals {
     member: Arc<Member>,
     /// The log's `event`.
@@ -61,7 +69,6 @@ impl Refusals {
     }
 
     /// Counts a call, and writes a throttled warning. `why` must quote nothing of the call.
-    // spec: conf-5
     #[cold]
     pub(crate) fn report(&self, cause: Cause, peer: Option<SocketAddr>, why: &str) {
         let tally = self.member.engine().tally();

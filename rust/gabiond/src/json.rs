@@ -2,6 +2,9 @@
 //!
 //! Messages use protobuf's JSON mapping. The status codes are those of envoyproxy/ratelimit: 200,
 //! 429 when over a limit, and 400 for an invalid request.
+//!
+//! A call is converted to the protobuf request and decided by the same service as a gRPC call.
+//! `request` reads the body, and `delivery` takes back a slot whose answer does not arrive.
 
 mod connection;
 mod delivery;
@@ -85,7 +88,7 @@ async fn wrong_method(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer) -> St
     StatusCode::METHOD_NOT_ALLOWED
 }
 
-/// Other methods are probes of load balancers, and no calls.
+/// Only a POST is reported. Other methods are probes of load balancers, and no calls.
 async fn wrong_path(
     Shared(endpoint): Shared<Arc<Endpoint>>,
     method: Method,
@@ -101,6 +104,7 @@ async fn health(Shared(endpoint): Shared<Arc<Endpoint>>) -> Response {
     health_of(&endpoint.member)
 }
 
+/// 200 if the member is ready, and otherwise 500.
 pub(crate) fn health_of(member: &Member) -> Response {
     match member.state() {
         State::Ready => "OK".into_response(),
@@ -157,6 +161,7 @@ async fn decide(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer, call: Reque
             return unreadable.response;
         }
     };
+    // The connection must not be closed as idle while the call waits.
     let _open = peer.as_ref().map(|peer| peer.calls.open());
     match service.decide_async(request, span).await {
         Ok(answer) => http_response(&answer).map(|body| match (&peer, lease_of(&answer)) {
@@ -209,6 +214,7 @@ fn message(name: &str) -> Option<MessageDescriptor> {
     pool()?.get_message_by_name(name)
 }
 
+/// The response in protobuf's JSON mapping, which only a dynamic message can produce.
 fn json_of(answer: &RateLimitResponse) -> Option<String> {
     let bytes = answer.encode_to_vec();
     let answer = DynamicMessage::decode(message(RESPONSE)?, bytes.as_slice()).ok()?;

@@ -254,9 +254,9 @@ fn bare_or_quoted(line: &mut String, text: &str) {
     }
 }
 
-/// `at` is the prefix of the names of the time and the message.
+/// `prefix` starts the names of the time and the message.
 fn json(
-    at: &str,
+    prefix: &str,
     time: &str,
     level: &str,
     target: &str,
@@ -264,7 +264,7 @@ fn json(
     suppressed: u64,
 ) -> String {
     let mut line = format!(
-        "{{\"{at}timestamp\":{},\"level\":\"{level}\",\"target\":{},\"{at}message\":{}",
+        "{{\"{prefix}timestamp\":{},\"level\":\"{level}\",\"target\":{},\"{prefix}message\":{}",
         Value::from(time),
         Value::from(target),
         Value::from(fields.message.as_str())

@@ -1,5 +1,10 @@
-//! One running member: translates a configuration for [`gabion::runtime`], and holds what only
-//! gabiond has.
+//! One running member of a cluster, without its listeners.
+//!
+//! [`gabion::runtime`] owns the counters, gossip and the state file, and carries counts across a
+//! reload. [`Member`] translates gabiond's configuration for it, at the start and at each reload.
+//! It also holds what only gabiond has: the engine for protobuf requests, the admin port's guard,
+//! and the bound addresses. The *driver* is the runtime's gossip thread, which also saves the state
+//! file.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -118,6 +123,7 @@ impl Member {
             memory,
         } = Prepared::new(full.config, process)?;
         let startup = startup_settings(&config, &full.state);
+        // A standalone member has gossip settings only for the sake of its state file.
         let shared = if full.state.standalone {
             None
         } else {
@@ -132,7 +138,8 @@ impl Member {
         }
         let exact_timeout = full.state.exact_timeout();
         let mut options = Options::default();
-        options.shared_hasher = shared.map(|own| cluster::hasher(&own.cluster, own.key_secret));
+        options.shared_hasher =
+            shared.map(|gossip| cluster::hasher(&gossip.cluster, gossip.key_secret));
         options.state_file = full.state.file;
         options.clock_ahead_ns = config.runtime.clock_ahead_ns;
         options.remedy = Some(engine::remedy);
@@ -206,12 +213,10 @@ impl Member {
         let mut next_peers = peers.clone();
         let gossip = if may_run { config.gossip } else { None };
         if let Some(mut gossip) = gossip {
-            match &*peers {
-                Some((bind, discovery)) if running => {
-                    gossip.bind = *bind;
-                    setup.keep_peers = *discovery == gossip.discovery;
-                }
-                _ => {}
+            // A running driver keeps its socket, and its peers unless their sources changed.
+            if running && let Some((bind, discovery)) = &*peers {
+                gossip.bind = *bind;
+                setup.keep_peers = *discovery == gossip.discovery;
             }
             // Without counters the driver is left alone.
             if !setup.specs.table.is_empty() {
@@ -377,11 +382,14 @@ impl Member {
     }
 }
 
+/// Whether the rules that readiness waits for have arrived. Only the reference service's
+/// environment can require any, as with xDS.
 fn is_configured(process: Option<&Process>, rules: &RuleTable) -> bool {
     process.is_none_or(|process| process.options.is_configured(rules.rules().len()))
 }
 
-/// Takes the notices out of `config`. The setup has no cluster yet.
+/// Splits a configuration into the runtime's setup, which has no cluster yet, and the policy's
+/// settings. It takes the notices out of `config`.
 fn translate(
     config: &mut Config,
     specs: TableSpecs,
@@ -410,7 +418,7 @@ fn cluster_of(gossip: Gossip, runtime: &config::Runtime, with_peers: bool) -> Cl
     }
 }
 
-/// A member serves even if it cannot send traces.
+/// Creates the observer. A member serves even if it cannot send traces.
 fn observer(observe: &Observe, traces: Option<&config::Traces>) -> Observer {
     let traces = Traces::start_if_enabled(traces).unwrap_or_else(|error| {
         tracing::error!(event = "traces_disabled", "no traces are sent: {error}");

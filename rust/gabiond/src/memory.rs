@@ -25,6 +25,8 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
+    /// Adds up the bounds for a table of `table_bytes`. `rules` are the counter sets of the rules
+    /// and of limit overrides, and `gossip` is `None` without a gossip thread.
     pub(crate) fn of(
         table_bytes: u64,
         table: &RuleTable,

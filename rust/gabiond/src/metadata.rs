@@ -52,19 +52,20 @@ pub(crate) fn from_json(text: &str) -> Option<Struct> {
 /// Adds the fields of `more` that `all` lacks, at every depth.
 pub(crate) fn merge(all: &mut Struct, more: &Struct) {
     for (name, value) in &more.fields {
-        let own = all
+        let existing = all
             .fields
             .entry(name.clone())
             .or_insert_with(|| value.clone());
-        if let (Some(Kind::StructValue(own)), Some(Kind::StructValue(more))) =
-            (&mut own.kind, &value.kind)
+        if let (Some(Kind::StructValue(existing)), Some(Kind::StructValue(more))) =
+            (&mut existing.kind, &value.kind)
         {
-            merge(own, more);
+            merge(existing, more);
         }
     }
 }
 
-/// Adds the metadata of the limits that `passed`. If `exact`, removes gabiond's own fields.
+/// Adds the `metadata` of the reference rules that the request `passed`. `exact` says that the
+/// process was called as `ratelimit`, and then only that service's fields are kept.
 pub(crate) fn finish_reference(all: &mut Struct, passed: Struct, exact: bool) {
     if exact && all.fields.contains_key("descriptors") {
         let shared = ["domain", "descriptors", "hitsAddend"];

@@ -1,4 +1,8 @@
 //! Server options that only the environment of envoyproxy/ratelimit can set.
+//!
+//! These have no counterpart in gabiond's configuration file: rules from an xDS server, a required
+//! name in client certificates, a grace period for old connections, and whether readiness needs
+//! rules. Variables that do have a counterpart are translated in `reference::process`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,6 +15,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::environment::{self, boolean, duration, host_name, parsed};
 
+/// The default of the reference service's `RUNTIME_ROOT`, below which its rules are.
 pub(crate) const DEFAULT_ROOT: &str = "/srv/runtime_data/current";
 
 /// The variable or directory, if any, that suggests rules meant for the reference service.
@@ -32,9 +37,11 @@ pub(crate) fn source_variable() -> Option<&'static str> {
 
 #[derive(Debug, Default)]
 pub(crate) struct Options {
+    /// Set if the rules come from an xDS server.
     pub(crate) xds: Option<XdsState>,
     /// The name that the certificates of gRPC clients must have.
     pub(crate) client_name: Option<ServerName<'static>>,
+    /// How long calls may keep a connection open past its maximum age.
     pub(crate) age_grace: Option<Duration>,
     /// Whether a member without rules is unready.
     requires_rules: bool,
@@ -60,6 +67,7 @@ impl Options {
     }
 }
 
+/// The resources of an xDS update, each as a file in the reference service's format.
 pub(crate) type Files = Arc<Vec<SourceFile>>;
 
 /// What the xDS client shares with configuration loading and readiness.

@@ -1,4 +1,8 @@
-//! The library's control commands, under the names of release 0.1.
+//! The library's control commands, which reset counters and set flags, under the names of release
+//! 0.1.
+//!
+//! That release called a command an *order*. [`Known`] is the registry of reset generations and
+//! flag overrides.
 
 use gabion::admin::commands::Controller;
 use gabion::driver::DriverHandle;

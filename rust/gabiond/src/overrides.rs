@@ -1,6 +1,10 @@
 //! The counters of limit overrides: limits that a request specifies in its descriptors.
 //!
 //! Each unit of time has one sub-table after those of the rules, in the same order on every member.
+//!
+//! An override has no rule, so its counters are laid out here. Three layers each need a description
+//! of them: the table that decisions charge, the *pump* that moves counts between the table and
+//! gossip, and gossip itself.
 
 use gabion::admit::Plan;
 use gabion::node::LimiterSpec;
@@ -26,11 +30,11 @@ pub fn cardinality(storage: &Storage) -> u32 {
 /// Limit overrides are exact if all the reference rules are, unless a global mode relaxes them.
 pub(crate) fn are_exact(rules: &RuleTable) -> bool {
     let all = (0..=RuleIdx::MAX).take(rules.rules().len());
-    let each = all.map(|at| rules.extensions(at)).filter_map(|rule| {
+    let exactness = all.map(|index| rules.extensions(index)).filter_map(|rule| {
         let entry = rule.reference?;
         Some(rule.exact && !entry.global_shadow && !entry.global_quota)
     });
-    each.reduce(|all, one| all && one).unwrap_or(false)
+    exactness.reduce(|all, one| all && one).unwrap_or(false)
 }
 
 /// The fixed window of a unit. A month has 30 days, unless months follow the `calendar`.
@@ -46,6 +50,7 @@ pub(crate) fn plan(unit: OverrideUnit, limit: u32, calendar: bool) -> Plan {
 pub(crate) fn append(mut specs: TableSpecs, keys: u32, calendar: bool) -> TableSpecs {
     for unit in OverrideUnit::ALL {
         let identity = unit.identity();
+        // The limit is known only to each request. See `table_specs` and `pump_specs`.
         let [table, pump] = [OPEN_LIMIT, 1].map(|limit| SubSpec {
             identity,
             plan: plan(unit, limit, calendar),

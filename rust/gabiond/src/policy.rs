@@ -1,4 +1,9 @@
 //! One configuration: the rules, and everything that gabiond derives from them.
+//!
+//! A [`Policy`] is built at the start and at each reload, and decisions only read it. It wraps the
+//! runtime's rule set, and adds precomputed response fields, statistics, and flags that let a
+//! decision skip features which no rule uses. Its arrays have an element for each rule, followed by
+//! one for each time unit of *limit overrides*, the limits that a request can state for itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +17,7 @@ use gabion::stats::RuleStats;
 
 use crate::Counters;
 use crate::config::{Answers, ForwardAuth, Storage};
-use crate::observe::{Counted, Values};
+use crate::observe::{Before, Counted, Values};
 use crate::overrides;
 use crate::reference::{Active, Process, Reference};
 use crate::shown::Shown;
@@ -58,9 +63,9 @@ pub(crate) struct Settings {
 pub struct Policy {
     pub(crate) ruleset: Ruleset,
     pub(crate) settings: Settings,
-    /// By rule, followed by the units of limit overrides.
+    /// The response fields of each rule, and then of each unit of limit overrides.
     pub(crate) shown: Box<[Shown]>,
-    /// In the order of `shown`.
+    /// The statistics, in the order of `shown`.
     pub(crate) tallies: Box<[Arc<RuleTally>]>,
     /// For rules whose metrics have a series for each value.
     pub(crate) values: Option<Values>,
@@ -70,11 +75,13 @@ pub struct Policy {
     pub(crate) any_overdraft: bool,
     /// Limit overrides follow the reference service when its configuration is served.
     pub(crate) override_overdraft: Overdraft,
+    /// Set if responses must look like those of envoyproxy/ratelimit.
     pub(crate) reference: Option<Reference>,
-    /// Whether anything has a [`Policy::exact_name`], or holds slots.
+    /// Whether a request may have to wait for other members, or may hold slots.
     pub(crate) may_park: bool,
     /// Whether an exact rule is charged after the response.
     pub(crate) holds_grants: bool,
+    /// Whether limit overrides ask the owners of their keys, as exact rules do.
     exact_overrides: bool,
 }
 
@@ -154,6 +161,7 @@ impl Policy {
         )
     }
 
+    /// Derives a policy from its rules. Statistics carry over from the policy `before`.
     pub(crate) fn of(ruleset: Ruleset, settings: Settings, before: Option<&Policy>) -> Self {
         let table = &*ruleset.rules;
         let rules = table.rules();
@@ -164,12 +172,15 @@ impl Policy {
         }
         let units = OverrideUnit::ALL.into_iter().map(Shown::of_unit);
         let values_before = before.and_then(|before| {
-            let values = before.values.as_ref()?;
-            Some((values, before.rules().rules(), &*before.tallies))
+            Some(Before {
+                values: before.values.as_ref()?,
+                rules: before.rules().rules(),
+                tallies: &before.tallies,
+            })
         });
         let mut overdrafts = (0..)
             .zip(rules)
-            .map(|(at, _)| table.extensions(at).overdraft);
+            .map(|(index, _)| table.extensions(index).overdraft);
         let exact_overrides = settings.overrides && overrides::are_exact(table);
         Self {
             may_park: table.may_park() || exact_overrides,
@@ -178,9 +189,9 @@ impl Policy {
             values: Values::new(settings.value_series, rules, &tallies, values_before),
             reference: Reference::new(table, settings.process),
             any_quota: rules.iter().any(|rule| rule.quota),
-            any_overdraft: overdrafts.clone().any(|each| each != Overdraft::Off),
+            any_overdraft: overdrafts.clone().any(|mode| mode != Overdraft::Off),
             override_overdraft: overdrafts
-                .find(|each| *each == Overdraft::Reference)
+                .find(|mode| *mode == Overdraft::Reference)
                 .unwrap_or_default(),
             tallies: tallies.into(),
             shown: rules.iter().map(Shown::new).chain(units).collect(),

@@ -1,4 +1,7 @@
 //! Requests to the thread that reloads the configuration.
+//!
+//! SIGHUP, the admin API and the xDS client all ask through a [`Reloads`] handle, so reloads run
+//! one at a time.
 
 use std::sync::mpsc;
 

@@ -2,6 +2,10 @@
 //!
 //! A listener that cannot be bound is an error before anything is served. On SIGTERM open calls may
 //! finish, but clients cannot delay the exit beyond `drain_timeout`.
+//!
+//! A stop has three phases. The member first reports that it is draining but keeps answering, so
+//! that callers move away (`lame_duck`). It then closes its ports and lets open calls finish.
+//! Finally it leaves the cluster. The admin port stays open until the end.
 
 mod lame_duck;
 mod readiness;
@@ -106,6 +110,11 @@ pub enum ServeError {
     },
 }
 
+/// Converts the system's error about a resource that could not be created.
+fn cannot_create(what: &'static str) -> impl FnOnce(io::Error) -> ServeError {
+    move |error| ServeError::System { what, error }
+}
+
 /// Runs a member until SIGTERM or SIGINT, then drains it.
 ///
 /// # Errors
@@ -120,10 +129,7 @@ pub fn run(config: Config, origin: Origin, ports_file: Option<&Path>) -> Result<
         .thread_name("gabiond")
         .enable_all()
         .build()
-        .map_err(|error| ServeError::System {
-            what: "event loop",
-            error,
-        })?;
+        .map_err(cannot_create("event loop"))?;
     let result = runtime.block_on(serve(config, origin, ports_file));
     // The drain is over, so remaining tasks are not awaited.
     runtime.shutdown_background();
@@ -149,6 +155,7 @@ fn allow_open_files() {
     }
 }
 
+/// Binds the ports, starts the member and its servers, and drains them after a signal.
 async fn serve(
     config: Config,
     origin: Origin,
@@ -261,10 +268,7 @@ fn start_reloads(
     origin: Origin,
     xds: Option<Subscription>,
 ) -> Result<Reloads, ServeError> {
-    let reloads = reload::start(member, origin).map_err(|error| ServeError::System {
-        what: "reload thread",
-        error,
-    })?;
+    let reloads = reload::start(member, origin).map_err(cannot_create("reload thread"))?;
     member.set_reloader(reloads.clone());
     if let Some(xds) = xds {
         tokio::spawn(xds.run(Arc::clone(member), reloads.clone()));
@@ -346,6 +350,7 @@ fn certificates(
         .map_err(|error| ServeError::Tls { section, error })
 }
 
+/// Binds one listener. `setting` names it in the error.
 fn gate(
     setting: &'static str,
     bind: &Bind,
@@ -495,10 +500,7 @@ struct Signals {
 }
 
 fn listen(kind: SignalKind) -> Result<tokio::signal::unix::Signal, ServeError> {
-    signal(kind).map_err(|error| ServeError::System {
-        what: "signal handlers",
-        error,
-    })
+    signal(kind).map_err(cannot_create("signal handlers"))
 }
 
 impl Signals {

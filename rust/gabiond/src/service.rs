@@ -1,4 +1,10 @@
-//! The gRPC service. It rejects invalid calls, and admits a request whose decision panics.
+//! The service behind all ports. It rejects invalid calls, and admits a request whose decision
+//! panics.
+//!
+//! The [`Engine`] is synchronous, and answers most calls at once. This module adds the waiting for
+//! the two kinds that it cannot: a *parked* request, which waits in a queue or for the owner of an
+//! exact key and is then decided again, and a request that releases a slot or refunds hits. Only
+//! those get a future. It also traces and times each call.
 
 use std::future::Future;
 use std::mem::take;
@@ -77,6 +83,7 @@ impl Service {
         }
     }
 
+    /// Decides a valid request, and waits if it is parked.
     async fn answer_async(
         &self,
         request: RateLimitRequest,
@@ -98,7 +105,8 @@ impl Service {
         answer
     }
 
-    /// Decides a request that has a release or a refund.
+    /// Decides a request that has a release or a refund. That must take effect even if the caller
+    /// leaves.
     #[cold]
     fn take_back(
         &self,
@@ -121,7 +129,7 @@ impl Service {
         })
     }
 
-    /// Finishes a decision even if the caller leaves.
+    /// Runs a decision in its own task, so that it finishes even if the caller leaves.
     fn detach(
         &self,
         descriptors: usize,
@@ -192,7 +200,7 @@ impl Service {
         ControlFlow::Continue(answer.map_err(Status::invalid_argument))
     }
 
-    /// Decides a request once its keys' owners have ruled.
+    /// Waits and decides a parked request again, until it is no longer parked.
     #[cold]
     fn park(
         &self,

@@ -25,6 +25,7 @@ fn port_json((name, view): &(&'static str, net::View)) -> (String, Value) {
     let mut port = Value::from_iter(view.events().counts());
     port["open"] = json!(view.open());
     port["open_max"] = json!(view.most());
+    // These three values have two documented names each.
     port["open_most"] = port["open_max"].clone();
     port["closed_idle"] = port["closed_silent"].clone();
     port["closed_write_timeout"] = port["closed_stuck"].clone();

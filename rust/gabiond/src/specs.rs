@@ -20,7 +20,9 @@ pub(crate) struct Prepared {
 }
 
 impl Prepared {
-    /// Without a setting, limit overrides are left out of a table that is too small for them.
+    /// Lays out the counters of a configuration, and estimates its memory. Unless
+    /// `storage.override_cardinality` is set, limit overrides are left out of a table that is too
+    /// small for them.
     pub(crate) fn new(mut config: Config, process: Option<&Process>) -> Result<Self, TableError> {
         let calendar = process.is_some_and(|process| process.calendar_months);
         let gossip = config.gossip.as_ref();

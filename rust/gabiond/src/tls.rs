@@ -183,19 +183,12 @@ fn certificates(
     bytes: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem(bytes)).collect();
-    match all {
-        Ok(all) if !all.is_empty() => Ok(all),
-        Ok(_) => Err(file_error(
-            file,
-            tls,
-            "no certificate found; use a PEM file",
-        )),
-        Err(error) => Err(file_error(
-            file,
-            tls,
-            format!("it is not a PEM file: {error}"),
-        )),
-    }
+    let why = match all {
+        Ok(all) if !all.is_empty() => return Ok(all),
+        Ok(_) => "no certificate found; use a PEM file".to_owned(),
+        Err(error) => format!("it is not a PEM file: {error}"),
+    };
+    Err(file_error(file, tls, why))
 }
 
 fn verifier(

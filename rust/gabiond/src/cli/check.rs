@@ -1,4 +1,8 @@
 //! `gabiond check`: validates a configuration without serving it, and prints its notes and rules.
+//!
+//! It loads and lays out the configuration as a start would, so it accepts the same files. With
+//! `--diff` it prints what a reload would change instead, and with `--expand` the rules as a native
+//! policy.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +13,9 @@ use gabion::rule::policy::{Policy, policy_to_yaml};
 use gabion::rule::{Mode, RuleIdx, RuleTable};
 
 use super::{ReferenceArgs, load, reference_process};
-use crate::config::{Bind, Config, ForwardAuth, FullConfig, WARNING, startup_settings};
+use crate::config::{
+    Bind, Config, ForwardAuth, FullConfig, WARNING, located_name, startup_settings,
+};
 use crate::reference::Alias;
 use crate::reload::changes;
 use crate::specs::Prepared;
@@ -47,11 +53,13 @@ impl Check {
         self.run_as(&None)
     }
 
+    /// As [`Check::run`]. `alias` is set if the program was called as `ratelimit`.
     pub(super) fn run_as(self, alias: &Alias) -> Result<String, String> {
         let file = self.config.as_deref();
         let directory = self.reference.as_deref();
         let process = reference_process(self.reference_env, alias)?;
         let FullConfig { config, state } = load(file, directory, process, &self.how)?;
+        // This only validates the xDS variables, and opens no connection.
         crate::xds::Subscription::from_env(process)?;
         let checked = file.or(directory).unwrap_or(Path::new("environment"));
         // Expanded rules are shown as written, without this member's defaults.
@@ -100,12 +108,8 @@ fn notes(config: &Config) -> Vec<String> {
         let Some(rule) = config.rules.rule(index) else {
             continue;
         };
-        let place = rule.place.as_ref().map(|place| format!("{place}: "));
-        let place = place.unwrap_or_default();
-        lines.push(format!(
-            "warning: {place}{}: never applies: {why}",
-            rule.name
-        ));
+        let name = located_name(rule);
+        lines.push(format!("warning: {name}: never applies: {why}"));
     }
     lines
 }
@@ -120,14 +124,13 @@ fn masked_labels(rules: &RuleTable, disclosure: Disclosure) -> Vec<String> {
         return lines;
     }
     let formatter = disclosure.formatter();
-    for rule in rules
-        .rules()
-        .iter()
-        .filter(|own| own.mode != Mode::Disabled)
-    {
-        let place = rule.place.as_ref().map(|place| format!("{place}: "));
-        let subject = format!("{}{}: metric_values", place.unwrap_or_default(), rule.name);
+    for rule in rules.rules() {
+        if rule.mode == Mode::Disabled {
+            continue;
+        }
+        let subject = format!("{}: metric_values", located_name(rule));
         for key in &rule.metric_values {
+            // The value `a` looks like no credential, so only the key's name can mask it.
             lines.push(match masked_value(&formatter, (key.as_bytes(), b"a")) {
                 Some(_) => format!(
                     "{WARNING}{subject}: {key} is named like a credential, so its values are \
@@ -143,15 +146,17 @@ fn masked_labels(rules: &RuleTable, disclosure: Disclosure) -> Vec<String> {
     lines
 }
 
+/// One line for each rule. Credentials in it are masked unless `observe.values` is `shown`.
 fn descriptions(rules: &RuleTable, disclosure: Disclosure) -> impl Iterator<Item = String> + '_ {
     let all = rules.rules().iter().zip(0..=RuleIdx::MAX);
-    all.map(move |(rule, at)| match disclosure {
-        Disclosure::Shown => rules.extensions(at).describe(rule),
-        Disclosure::Masked | Disclosure::Hashed => masked_rule(rule, rules.extensions(at)),
+    all.map(move |(rule, index)| match disclosure {
+        Disclosure::Shown => rules.extensions(index).describe(rule),
+        Disclosure::Masked | Disclosure::Hashed => masked_rule(rule, rules.extensions(index)),
     })
 }
 
-/// Only warnings: a member starts with a bad source, on its last good copy.
+/// Loads the lookups that are in files. A failure is only a warning, since a member starts with a
+/// bad source, on its last good copy.
 fn lookups(config: &Config) -> Vec<String> {
     let mut lines = Vec::new();
     for result in load_once(&config.rules, Sources::Files) {
@@ -166,7 +171,8 @@ fn lookups(config: &Config) -> Vec<String> {
     lines
 }
 
-/// Only warnings: a service manager may create a socket's directory when it starts gabiond.
+/// Names the missing directories of Unix sockets. These are only warnings, since a service manager
+/// may create a directory when it starts gabiond.
 fn missing_directories<'c>(
     config: &'c Config,
     auth: Option<&'c ForwardAuth>,

@@ -1,4 +1,9 @@
-//! A client for the admin API of gabiond or nginx, bounded in time and size.
+//! The client through which subcommands call the admin API of a running member, such as gabiond or
+//! nginx.
+//!
+//! `Member` holds the command-line options that say where the API is and how to authenticate. Each
+//! request is blocking, opens its own HTTP/1 connection, and is bounded in time and size. A query
+//! that names a key is sent in a header, because keys can be credentials and proxies log URLs.
 
 mod query;
 
@@ -83,6 +88,7 @@ impl FromStr for Url {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
+        // A colon ends a socket's path, as in `unix:/run/nginx.sock:/gabion`.
         let (address, prefix) = match rest.strip_prefix("unix:") {
             Some(path) if path.contains(":/") => rest.rsplit_once(":/"),
             Some(_) => None,
@@ -99,6 +105,7 @@ impl FromStr for Url {
             "https" => ":443",
             _ => return Err("the scheme must be http or https".to_owned()),
         };
+        // The colons of `[::1]` do not start a port.
         let has_port = address.contains(':') && !address.ends_with(']');
         let port = if has_port { "" } else { port };
         Ok(Self {
@@ -110,7 +117,8 @@ impl FromStr for Url {
     }
 }
 
-/// Unlike clap's own parser, it does not print a refused address that may have a password.
+/// Parses `--member`. Unlike clap's own parser, it does not print a refused address that may have a
+/// password.
 #[derive(Clone)]
 struct UrlParser;
 
@@ -135,6 +143,7 @@ impl clap::builder::TypedValueParser for UrlParser {
     }
 }
 
+/// The `Authorization` header for a percent-encoded `USER:PASSWORD`.
 fn login(user_and_password: &str) -> Result<HeaderValue, String> {
     let header = basic_authorization(&Vec::from_iter(percent_decode_str(user_and_password)));
     let mut header = HeaderValue::try_from(header).map_err(|error| error.to_string())?;
@@ -204,6 +213,7 @@ pub enum ClientError {
     },
 }
 
+/// A TCP, Unix or TLS connection.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
@@ -243,7 +253,13 @@ impl Member {
         Err(self.refused(response.status().as_u16(), response.body()))
     }
 
-    /// Sends a query, and keeps its keys out of the URL if the member allows that. spec: ban-23
+    /// Sends a query, and keeps its keys out of the URL if the member allows that.
+    ///
+    /// A private query travels in the `Gabion-Query` header, and the URL only says so. A member
+    /// refuses that URL without the header, so a proxy that drops the header cannot widen a
+    /// command. After a refusal the query is repeated in the URL, unless a credential could then
+    /// reach an access log.
+    // spec: ban-23
     fn ask(&self, method: Method, query: &Query) -> Result<Value, ClientError> {
         if query.is_private() {
             let path = format!("{}?{QUERY_IN_HEADER}", query.path);
@@ -316,7 +332,8 @@ impl Member {
         }
     }
 
-    /// The API's own message, or a hint if something else answered.
+    /// The error for an unsuccessful response: the API's own message, another server's plain text,
+    /// or else a hint that the address is wrong.
     fn refused(&self, status: u16, body: &str) -> ClientError {
         let json: Value = serde_json::from_str(body).unwrap_or_default();
         let failure = Failure::deserialize(&json).ok();
@@ -336,6 +353,7 @@ impl Member {
         }
     }
 
+    /// The first line of the token file, if one is given.
     fn token(&self) -> Result<Option<String>, ClientError> {
         let Some(path) = &self.token_file else {
             return Ok(None);
@@ -361,7 +379,7 @@ impl Member {
     ) -> Result<Response<String>, ClientError> {
         let uri = format!("{}{path}", self.url.prefix);
         let mut request = Request::builder().method(method).uri(uri);
-        // The operator has chosen this host name.
+        // Tells the member that the operator has chosen this host name.
         request = request.header(OWN_HOST_HEADER, "1");
         if let Some(query) = query_in_header {
             request = request.header(QUERY_HEADER, query);
@@ -370,6 +388,7 @@ impl Member {
             request = request.header("authorization", login);
         }
         request = match (self.token()?, &self.url.login) {
+            // The proxy's login occupies `Authorization`.
             (Some(token), Some(_)) => request.header(TOKEN_HEADER, token),
             // Earlier releases know only this header.
             (Some(token), None) => request.header("authorization", format!("Bearer {token}")),

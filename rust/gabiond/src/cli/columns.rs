@@ -1,6 +1,7 @@
 //! Formats cells, and prints rows in aligned columns.
 
 use gabion::sampling::text::is_unprintable;
+use jiff::Timestamp;
 
 /// Cells are never shortened, so that they can be pasted.
 pub(super) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
@@ -20,8 +21,8 @@ pub(super) fn table_of_used_columns<const N: usize>(
     mut header: [&str; N],
     rows: &[[String; N]],
 ) -> String {
-    for (at, name) in header.iter_mut().enumerate() {
-        if rows.iter().all(|row| row[at].is_empty()) {
+    for (column, name) in header.iter_mut().enumerate() {
+        if rows.iter().all(|row| row[column].is_empty()) {
             *name = "";
         }
     }
@@ -46,6 +47,12 @@ pub(super) fn duration(seconds: u64) -> String {
         0 => format!("{hours}:{minutes:02}:{rest:02}"),
         _ => format!("{days}d {hours}:{minutes:02}:{rest:02}"),
     }
+}
+
+/// Unix time in RFC 3339; `None` if it is out of range.
+pub(super) fn timestamp(unix_s: u64) -> Option<String> {
+    let time = Timestamp::from_second(unix_s.try_into().ok()?).ok()?;
+    Some(time.to_string())
 }
 
 /// A cell that may have no value.

@@ -1,5 +1,8 @@
-//! Gives a person at a terminal time to decline a command. Scripts run under terminals too, as with
+//! Asks a person at a terminal before a command with a wide effect, in one of two ways.
+//!
+//! `is_declined` only gives the person time to object. Scripts run under terminals too, as with
 //! `ssh -t`, so silence means consent. So does the end of input, which `script` passes on.
+//! `is_confirmed` requires an explicit yes.
 
 use std::io::{IsTerminal as _, Write as _, stderr, stdin};
 use std::time::{Duration, Instant};
@@ -46,6 +49,7 @@ fn is_answer_yes() -> bool {
     matches!(&*answer.trim().to_ascii_lowercase(), "y" | "yes")
 }
 
+/// How many bytes of standard input can be read without blocking.
 fn waiting_bytes() -> u64 {
     rustix::io::ioctl_fionread(stdin()).unwrap_or(0)
 }
@@ -54,6 +58,7 @@ fn waiting_bytes() -> u64 {
 /// process.
 fn is_in_background() -> bool {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // The program's name is in parentheses, and may itself contain spaces and parentheses.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     match Vec::from_iter(after_name.split_whitespace())[..] {
         [_state, _parent, group, _session, _terminal, foreground, ..] => {

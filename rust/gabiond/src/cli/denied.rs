@@ -1,4 +1,7 @@
 //! `gabiond denied`: the keys that the cluster has denied lately, or banned.
+//!
+//! It reads one page of the admin API, `/denied`, `/bans` or the last day's history, and prints it
+//! as tables or as JSON. `gabiond top` shows the same table of keys.
 
 mod day;
 

@@ -1,4 +1,8 @@
 //! `gabiond explain`: shows what each rule would do with a request, without charging it.
+//!
+//! The explanation is JSON, which comes from a running member's `/explain`, or from a member that
+//! is started in this process on a configuration file. The rest of this module renders that JSON as
+//! text.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -66,6 +70,7 @@ impl Explain {
         render(&json).map_err(|error| format!("the explanation is not understood: {error}"))
     }
 
+    /// Explains the request on a temporary member with empty counters.
     fn of_configuration(&self) -> Result<Value, String> {
         let file = self.config.as_deref();
         let directory = self.reference.as_deref();
@@ -75,6 +80,7 @@ impl Explain {
                 eprintln!("warning: {warning}");
             }
         }
+        // The temporary member must not join the cluster, whose size only enters the bound.
         let members = members_of(config.gossip.take().as_ref());
         let member = crate::member::Member::start(config).map_err(|e| e.to_string())?;
         let descriptors = self.descriptors.iter().map(|text| parse_descriptor(text));
@@ -139,6 +145,7 @@ fn over_admission(bound: &Value) -> serde_json::Result<Option<String>> {
     if bound.is_null() {
         return Ok(None);
     }
+    // A bound from a configuration has the field `members`, and a running member's does not.
     let text = match field::<Option<u64>>(bound, "members")? {
         Some(1) => return Ok(None),
         Some(members) => format!(
@@ -190,6 +197,7 @@ fn render_applied(text: &mut String, rule: &AppliedRule) -> serde_json::Result<(
     }
     if let Some(bound) = over_admission(rule.over_admission.as_ref().unwrap_or(&Value::Null))? {
         let is_exact = rule.exact.as_ref().is_some_and(|exact| exact.active);
+        // An exact rule over-admits only if the owner, named in the line above, does not answer.
         let condition = if is_exact { " if it does not" } else { "" };
         let _ = writeln!(text, "    over-admission{condition}: {bound}");
     }

@@ -1,4 +1,8 @@
 //! `gabiond keygen`: creates gossip keys in a directory, or in the Helm chart's Secret.
+//!
+//! There are two: the key that signs gossip, and the counter secret that hashes descriptors into
+//! keys. All members must share both, so existing keys are always kept and the command can be
+//! repeated.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -61,6 +65,7 @@ fn explain(error: &(dyn Error + 'static)) -> String {
 
 /// The setting, file name and random content of each key file.
 fn new_keys() -> Fallible<[(&'static str, &'static str, String); 2]> {
+    // 32 bytes for the signing key, whose id is 1, and 16 for the counter secret.
     let mut bytes = [0; 48];
     getrandom::fill(&mut bytes).map_err(|error| error.to_string())?;
     let hex = bytes.map(|byte| format!("{byte:02x}")).concat();
@@ -97,6 +102,9 @@ fn write_files(directory: &Path) -> Fallible<String> {
     Ok(report)
 }
 
+/// Creates the Secret in this pod's namespace, unless it exists. It is a copy of a peer namespace's
+/// if there is one. It is empty if members already run without keys, since members with keys could
+/// not gossip with them.
 async fn create_secret(name: &str, cluster: &str, peers: &[String]) -> Fallible<String> {
     let client = kube::Client::try_from(kube::Config::incluster()?)?;
     let own = client.default_namespace().to_owned();

@@ -1,15 +1,18 @@
-//! `gabiond ban` and `gabiond exempt`: decide about a client or a key by hand, or list those.
+//! `gabiond ban` and `gabiond exempt`: manual bans and exemptions, and their listings.
+//!
+//! The two commands take the same arguments, and a `Kind` holds what differs. The subject is either
+//! a *client*, which is an address or a network under all rules, or one key of one rule. The member
+//! that is called spreads the command to the cluster.
 
 use std::fmt::Write as _;
 
 use gabion::internal::admin::reply::{KeyList, ListedClient, ListedKey, ManualChange};
 use gabion::internal::admin::{CONFIRM_HINT, Route};
 use gabion::rule::network::Network;
-use jiff::Timestamp;
 
 use super::Member;
 use super::client::Query;
-use super::columns::{duration, or_dash, table, table_of_used_columns};
+use super::columns::{duration, or_dash, table, table_of_used_columns, timestamp};
 use super::confirm::is_confirmed;
 use super::denied::all_keys;
 
@@ -77,6 +80,7 @@ pub(super) const EXEMPT: Kind = Kind {
 };
 
 impl Manual {
+    /// The parameters that every command has. A term of 0 lifts a ban or an exemption.
     fn query(&self, kind: &Kind) -> Query {
         Query::new(kind.route)
             .with("for", [self.term.as_deref().unwrap_or("0")])
@@ -92,7 +96,10 @@ impl Manual {
         query.with("confirm", [is_confirmed])
     }
 
-    fn give_to_client(&self, kind: &Kind, usage: &str) -> Result<ManualChange, String> {
+    /// Bans or exempts an address or a network. The member refuses a risky command, such as a ban
+    /// of a very wide network or of a proxy, until it is confirmed. The person at the terminal is
+    /// then asked, and the command is sent again.
+    fn command_for_client(&self, kind: &Kind, usage: &str) -> Result<ManualChange, String> {
         let client = self.rule.as_deref().unwrap_or_default().parse::<Network>();
         let client = client.map_err(|error| format!("{error}; a rule needs a key\n{usage}"))?;
         if self.domain.is_some() {
@@ -105,6 +112,7 @@ impl Manual {
             Ok(reply) => return Ok(reply),
             Err(error) => error,
         };
+        // The admin API words an unknown parameter like this.
         if error.contains("` is not known") {
             return Err("this member runs an earlier release, which knows only keys".to_owned());
         }
@@ -138,7 +146,7 @@ impl Manual {
             "usage: gabiond {command} RULE KEY --for TIME, or gabiond {command} NETWORK --for TIME"
         );
         let reply: ManualChange = if self.key.is_none() && self.entries.is_empty() {
-            self.give_to_client(kind, &usage)?
+            self.command_for_client(kind, &usage)?
         } else {
             let entries = self.entries.iter().chain(&self.key);
             let query = self.of_rule(self.query(kind)).with("entry", entries);
@@ -182,27 +190,20 @@ fn listing(page: &KeyList, kind: &Kind) -> String {
     tables.join("\n")
 }
 
-fn time(unix_s: u64) -> Option<String> {
-    Some(
-        Timestamp::from_second(unix_s.try_into().ok()?)
-            .ok()?
-            .to_string(),
-    )
-}
-
+/// The table of banned or exempt networks; `None` if there are none.
 pub(super) fn client_table(clients: &[ListedClient]) -> Option<String> {
     let rows = Vec::from_iter(clients.iter().map(|client| {
         [
             client.client.clone(),
             duration(client.left_s),
-            or_dash(time(client.since_unix_s)),
+            or_dash(timestamp(client.since_unix_s)),
             client.reason.clone().unwrap_or_default(),
         ]
     }));
     (!rows.is_empty()).then(|| table(["CLIENT", "LEFT", "SINCE", "REASON"], &rows))
 }
 
-/// A column that no key has a value for is left out.
+/// The table of banned or exempt keys, without empty columns; `None` if there are no keys.
 fn key_table(page: &KeyList, kind: &Kind) -> Option<String> {
     let mut rows = Vec::new();
     for (rule, key) in all_keys(page) {
@@ -215,7 +216,7 @@ fn key_table(page: &KeyList, kind: &Kind) -> Option<String> {
             rule.domain.clone(),
             rule.rule.clone(),
             duration((kind.seconds_left)(key).unwrap_or(0)),
-            key.since_unix_s.and_then(time).unwrap_or_default(),
+            key.since_unix_s.and_then(timestamp).unwrap_or_default(),
             by.to_owned(),
             key.key.clone(),
             key.reason.clone().unwrap_or_default(),

@@ -142,6 +142,7 @@ fn load(
     process: Option<&Process>,
     how: &ReferenceArgs,
 ) -> Result<FullConfig, String> {
+    // Options become `GABION_*` variables, so they override the file and are validated like it.
     let mut variables = Variables::of_process();
     if let Some(directory) = directory {
         variables.set("GABION_REFERENCE_DIRECTORY", &directory.to_string_lossy());
@@ -215,6 +216,7 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// Prints the result of `gabiond usage`, whose exit status says whether an export is complete.
 fn print_usage(report: &usage::Report) -> ExitCode {
     let mut output = std::io::stdout();
     let written = output.write_all(report.text.as_bytes());
@@ -251,6 +253,7 @@ impl Serve {
     }
 }
 
+/// Runs the server until it is told to stop.
 fn serve(arguments: Serve, alias: &Alias) -> ExitCode {
     let (origin, config) = match arguments.origin(alias) {
         Ok(loaded) => loaded,

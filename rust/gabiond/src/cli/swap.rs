@@ -3,6 +3,9 @@
 //! That service ignores its arguments, and its containers start it in several ways: by the name
 //! `ratelimit`, with `/bin/ratelimit` as an argument to the image's entry point, or by the entry
 //! point alone, which in gabiond's image names an empty configuration.
+//!
+//! This module rewrites such a command line to `gabiond --reference-env` before clap parses it. It
+//! keeps gabiond's own options, and collects the other arguments for a notice.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -24,6 +27,7 @@ const IMAGE_DEFAULT: [&str; 3] = [
 /// The command line that gabiond should act on, and whether it acts as `ratelimit`.
 pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
     let second = words.get(1).map(Path::new);
+    // `gabiond /bin/ratelimit ...` is treated as `/bin/ratelimit ...`.
     if second.is_some_and(|word| is_alias(word) && !is_configuration(word)) {
         words.remove(0);
     }
@@ -34,6 +38,7 @@ pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
         .iter()
         .any(|word| word.as_encoded_bytes().starts_with(b"--reference"));
     let subcommand = words.get(1).and_then(|word| command.find_subcommand(word));
+    // A subcommand or a `--reference` option shows that the line was written for gabiond.
     if words.is_empty() || subcommand.is_some() || has_reference {
         return (words, is_named.then(Vec::new));
     }
@@ -43,14 +48,17 @@ pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
         .filter(|file| !is_image_default(Path::new(file)));
     let has_rules = ["GABION_RULES_FILE", "GABION_REFERENCE_DIRECTORY"].map(text) != [None, None];
     let has_config = config.is_some() || sorted.has_config_option;
+    // Under its own name, gabiond stands in only if it has no rules of its own, and the environment
+    // points to the reference service's.
     if !is_named && (has_config || has_rules || source_variable().is_none()) {
         return (words, None);
     }
     let start = [words[0].clone(), "--reference-env".into()];
-    let words = start.into_iter().chain(config).chain(sorted.own);
+    let words = start.into_iter().chain(config).chain(sorted.known);
     (words.collect(), Some(sorted.ignored))
 }
 
+/// Whether a path's last component is `ratelimit`.
 fn is_alias(word: &Path) -> bool {
     word.ends_with("ratelimit")
 }
@@ -67,8 +75,9 @@ fn is_option(option: &clap::Arg, name: &str) -> bool {
 struct Sorted {
     config: Option<OsString>,
     has_config_option: bool,
-    own: Vec<OsString>,
-    /// Without the values of options, which can be secrets.
+    /// gabiond's options, with their values.
+    known: Vec<OsString>,
+    /// The other arguments, without the values of options, which can be secrets.
     ignored: Vec<String>,
 }
 
@@ -87,13 +96,15 @@ impl Sorted {
                 continue;
             }
             let name = text.split(['=', ' ']).next().unwrap_or_default();
-            let own = command.get_arguments().find(|own| is_option(own, name));
-            let takes_value = name == text && own.is_none_or(|own| own.get_action().takes_values());
+            let known = command.get_arguments().find(|arg| is_option(arg, name));
+            // An unknown option is assumed to take the next word, unless that starts with a dash.
+            let takes_value =
+                name == text && known.is_none_or(|arg| arg.get_action().takes_values());
             let value =
                 words.next_if(|next| takes_value && !next.as_encoded_bytes().starts_with(b"-"));
             sorted.has_config_option |= name == "--config";
-            match own {
-                Some(_) => sorted.own.extend([word].into_iter().chain(value)),
+            match known {
+                Some(_) => sorted.known.extend([word].into_iter().chain(value)),
                 None => sorted.ignored.push(name.to_owned()),
             }
         }
@@ -113,6 +124,7 @@ fn is_configuration(path: &Path) -> bool {
     path.exists() && !path.is_dir() && std::env::current_exe().ok() != path.canonicalize().ok()
 }
 
+/// Whether a file is the empty configuration that gabiond's image ships, which counts as none.
 fn is_image_default(path: &Path) -> bool {
     // Reading a pipe would use it up.
     if !path.is_file() {

@@ -1,4 +1,8 @@
 //! `gabiond top`: a live view of a member, with rates computed from consecutive snapshots.
+//!
+//! After each delay it reads `/snapshot` and prints a page: request rates, the busiest rules and
+//! the peers. The cluster's busiest keys and networks and its denied keys follow, if the member can
+//! list them.
 
 mod networks;
 
@@ -76,6 +80,7 @@ impl Top {
             }
             before = now;
             left = left.map(|left| left - 1);
+            // On a terminal, move the cursor home and clear the screen.
             let start = if live { "\x1b[H\x1b[2J" } else { "" };
             let end = if left == Some(0) { "" } else { "\n" };
             let mut out = std::io::stdout();
@@ -94,15 +99,13 @@ impl Top {
 
     /// `None` if the request fails, as it does while key sampling is off.
     fn keys(&self, route: Route, most: usize) -> Result<Option<Keys>, String> {
-        match self
-            .member
-            .read::<Value>(Query::new(route).with("top", [most]))
-        {
-            Ok(json) => KeyList::deserialize(&json)
-                .map(|keys| Some((keys, NetworkList::deserialize(&json["networks"]).ok())))
-                .map_err(|error| self.member.malformed(&error)),
-            Err(_) => Ok(None),
-        }
+        let query = Query::new(route).with("top", [most]);
+        let Ok(json) = self.member.read::<Value>(query) else {
+            return Ok(None);
+        };
+        let keys = KeyList::deserialize(&json).map_err(|error| self.member.malformed(&error))?;
+        let networks = NetworkList::deserialize(&json["networks"]).ok();
+        Ok(Some((keys, networks)))
     }
 }
 
@@ -134,6 +137,7 @@ impl Snapshot {
         })
     }
 
+    /// The calls that failed open or were invalid.
     fn undecided(&self) -> u64 {
         self.status.fail_open.values().sum()
     }
@@ -159,6 +163,8 @@ fn rate(before: u64, now: u64, seconds: f64) -> f64 {
     now.checked_sub(before).unwrap_or(now) as f64 / seconds.max(0.001)
 }
 
+/// The rates of each rule, busiest first. Rules are paired by name, since a reload can reorder
+/// them.
 fn lines<'s>(before: &Snapshot, now: &'s Snapshot, seconds: f64) -> Vec<Line<'s>> {
     let before: HashMap<_, _> = before
         .rules

@@ -1,4 +1,10 @@
 //! `gabiond usage`: what one key, or every key of a lookup, has used.
+//!
+//! A *lookup* is a list of keys, such as all customers. Reading a whole lookup or a finished period
+//! is an *export*, which may be used for billing, so it must be complete or say what it lacks. The
+//! member serves it in pages, and lists *gaps*: reasons why counts may be missing. An export waits
+//! a while for a member that is still catching up, and starts again if the lookup or the period
+//! changes between pages.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -82,7 +88,7 @@ impl Usage {
         let mut last = None;
         for _ in 0..ATTEMPTS {
             last = self.read(deadline)?.or(last);
-            if last.as_ref().is_some_and(|own| !own.has_mixed_periods) {
+            if last.as_ref().is_some_and(|read| !read.has_mixed_periods) {
                 break;
             }
         }

@@ -1,4 +1,10 @@
-//! The addresses of the listeners, and warnings about those that are open only by default.
+//! The addresses of the four listeners, and warnings about those that are open only by default.
+//!
+//! Each of `envoy_bind`, `admin_bind`, `json_bind` and `forward_auth_bind` is a TCP address, a Unix
+//! socket or `off`. Only the first two have a default. The gRPC port is optional like the others:
+//! readiness, reloads and the drain work the same without it. Listeners are bound once, so a change
+//! takes effect at the next start.
+// defines: conf-2
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -38,7 +44,15 @@ pub(super) struct Binds {
 }
 
 impl Binds {
-    // spec: conf-2
+    /// Reads the four settings, and applies the defaults.
+    ///
+    /// An operator who restricts one listener may not know that another is open by default. So
+    /// there is a warning if a default has a wider [`Reach`] than every gRPC, JSON and forward-auth
+    /// listener that is set, or than `admin_bind` if none of those is set. For example, `json_bind:
+    /// 127.0.0.1:8080` alone leaves the gRPC port on every interface, and gets the warning.
+    /// `check`, the start and each reload all report it. An environment variable counts as setting
+    /// a listener, as the file does.
+    // defines: conf-3
     pub(super) fn read(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> Self {
         let mut binds = Self {
             envoy: listen::bind(map, "envoy_bind"),
@@ -46,6 +60,7 @@ impl Binds {
             json: listen::bind(map, "json_bind"),
             forward_auth: listen::bind(map, "forward_auth_bind"),
         };
+        // This precedes the defaults, so that it covers only the listeners that are set.
         let named_reach = binds.reach(map.node("json_tls").is_some());
         for (key, bind, default, risk) in [
             (
@@ -65,7 +80,6 @@ impl Binds {
                 continue;
             }
             let default = Bind::from(default);
-            // spec: conf-3
             if named_reach.is_some_and(|named| Reach::of(&default) > named) {
                 notices.push(format!(
                     "{WARNING}{key} is not set, and its default of {default} is wider than the \
@@ -97,8 +111,11 @@ impl Binds {
             .flatten()
     }
 
-    /// The widest reach of the listeners that decide, or else that of the admin port. An admin port
-    /// that is open to a metrics scraper does not say who may spend quota.
+    /// The widest reach of the listeners that decide requests, or else that of the admin port. An
+    /// admin port that is open to a metrics scraper does not say who may spend quota.
+    ///
+    /// A listener with `json_tls` or `trusted_proxies` is guarded, so it counts as narrower than an
+    /// open one even if it is on every interface.
     fn reach(&self, has_json_tls: bool) -> Option<Reach> {
         let mut widest = None;
         for (bind, is_guarded) in [

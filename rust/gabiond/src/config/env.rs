@@ -57,6 +57,9 @@ impl Variables {
     }
 
     /// Inserts the variables into the file's tree. Returns a notice for each ignored variable.
+    ///
+    /// A tree's nodes have only a line and a column, so each inserted node gets a placeholder
+    /// position that identifies its variable. `name_origins` translates it in any later error.
     pub(super) fn lay_over(&self, root: &mut Node) -> Result<Vec<String>, Vec<PolicyError>> {
         let mut notices = Vec::new();
         let mut errors = Vec::new();
@@ -110,6 +113,7 @@ fn setting_of(name: &str) -> Option<(&'static str, &'static str)> {
     settings().find(|(section, key)| variable(section, key) == name)
 }
 
+/// Sets one setting in the tree, and creates its section if need be.
 fn put(root: &mut Node, section: &str, key: &str, text: &str, pos: Pos) {
     let Some(top) = entries(root, pos) else {
         return;
@@ -128,14 +132,8 @@ fn put(root: &mut Node, section: &str, key: &str, text: &str, pos: Pos) {
             .split(',')
             .map(str::trim)
             .filter(|item| !item.is_empty());
-        Value::List(
-            items
-                .map(|item| Node {
-                    pos,
-                    value: Value::Text(item.to_owned()),
-                })
-                .collect(),
-        )
+        let values = items.map(|item| Value::Text(item.to_owned()));
+        Value::List(values.map(|value| Node { pos, value }).collect())
     } else {
         Value::Text(text.to_owned())
     };
@@ -156,6 +154,7 @@ fn entries(node: &mut Node, pos: Pos) -> Option<&mut Vec<Entry>> {
     }
 }
 
+/// The value of `key` in a mapping. A missing key is first added, with a null value.
 fn child<'m>(map: &'m mut Vec<Entry>, key: &str, pos: Pos) -> &'m mut Node {
     if let Some(at) = map.iter().position(|entry| entry.key == key) {
         return &mut map[at].value;

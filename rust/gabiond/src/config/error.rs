@@ -42,9 +42,6 @@ pub enum ConfigError {
 
 /// Formats errors one per line.
 pub(crate) fn lines(errors: impl IntoIterator<Item = impl ToString>) -> String {
-    errors
-        .into_iter()
-        .map(|error| error.to_string())
-        .collect::<Vec<_>>()
-        .join("\n")
+    let lines = errors.into_iter().map(|error| error.to_string());
+    Vec::from_iter(lines).join("\n")
 }

@@ -1,4 +1,9 @@
 //! The settings `forward_auth_bind`, `forward_auth_tls` and the section `forward_auth`.
+//!
+//! With forward auth, a proxy such as Traefik or Caddy describes each request in the headers of an
+//! HTTP call. gabiond never sees the response, and knows only the standard attributes and those
+//! that `forward_auth.headers` names. So besides reading the settings, this module warns about the
+//! rules that cannot work as they are written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +17,7 @@ use gabion::rule::policy::{MapReader, Problems};
 use gabion::rule::queue::Queue;
 use gabion::rule::{Mode, Rule, RuleTable};
 
-use super::{Bind, Tls, WARNING, listen};
+use super::{Bind, Tls, WARNING, listen, located_name};
 
 /// The statuses by which gabiond or a proxy says that there is no verdict.
 const NO_VERDICT: [u16; 5] = [403, 422, 500, 502, 504];
@@ -31,7 +36,8 @@ pub(crate) struct ForwardAuth {
     pub(crate) descriptors: Vec<Vec<Vec<u8>>>,
 }
 
-/// `None` if forward auth is off, or an error was reported.
+/// Reads the settings; `None` if forward auth is off, or an error was reported. `rules` is `None`
+/// if the rules had errors.
 pub(super) fn read(
     top: &mut MapReader<'_, '_>,
     bind: Option<Bind>,
@@ -79,6 +85,8 @@ pub(super) fn read(
     })
 }
 
+/// The callers that may use the port. A TCP port requires them, since a caller states the client's
+/// address. A Unix socket is protected by its file's mode.
 fn trusted_proxies(map: &mut MapReader<'_, '_>, bind: Option<&Bind>) -> Option<Networks> {
     const KEY: &str = "trusted_proxies";
     let entries = map.texts(KEY).unwrap_or_default();
@@ -96,6 +104,7 @@ fn trusted_proxies(map: &mut MapReader<'_, '_>, bind: Option<&Bind>) -> Option<N
     }
 }
 
+/// Reads `forward_auth.headers`, which maps attributes to the headers that hold them.
 fn headers(map: &mut MapReader<'_, '_>, problems: &Problems) -> BTreeMap<Bytes, HeaderName> {
     let node = map.map("headers").and(map.node("headers"));
     let mut headers = BTreeMap::new();
@@ -124,6 +133,7 @@ fn reject_status(map: &mut MapReader<'_, '_>) -> StatusCode {
     status.unwrap_or(StatusCode::TOO_MANY_REQUESTS)
 }
 
+/// The domain of all calls, which may be omitted if the rules have only one.
 fn domain(map: &mut MapReader<'_, '_>, rules: &[Rule]) -> String {
     let names = Vec::from_iter(BTreeSet::from_iter(rules.iter().map(|rule| &*rule.domain)));
     let written = map.text("domain");
@@ -158,10 +168,7 @@ fn unsupported<'r>(table: &'r RuleTable, rules: &'r [&Rule]) -> impl Iterator<It
         } else {
             return None;
         };
-        let place = rule.place.as_ref().map(|place| format!("{place}: "));
-        let place = place.unwrap_or_default();
-        let name = &rule.name;
-        Some(format!("{place}{name}: forward auth {what}"))
+        Some(format!("{}: forward auth {what}", located_name(rule)))
     })
 }
 
@@ -169,6 +176,10 @@ fn unsupported<'r>(table: &'r RuleTable, rules: &'r [&Rule]) -> impl Iterator<It
 const RECIPE_TIMEOUT_NS: u64 = 1_000_000_000;
 
 /// Warnings about the attributes that rules read and no call has.
+///
+/// A rule is skipped without an attribute that it needs. But if the attribute only says by what the
+/// waiters of a queue take turns, the rule still applies. The two cases are told apart by listing
+/// the attributes again with those turns removed.
 fn missing(table: &RuleTable, rules: &[&Rule], known: &BTreeMap<Bytes, HeaderName>) -> Vec<String> {
     let attributes = table.attributes().attributes();
     let mut without_turns = attributes.clone();
@@ -196,8 +207,9 @@ fn missing(table: &RuleTable, rules: &[&Rule], known: &BTreeMap<Bytes, HeaderNam
     warnings.collect()
 }
 
+/// The attributes that a request must supply for these rules.
 fn attributes_of(rules: &[&Rule], attributes: &Attributes) -> BTreeSet<String> {
     let rules = rules.iter().map(|rule| (*rule).clone()).collect();
     let table = RuleTable::with_attributes(rules, attributes).ok();
-    BTreeSet::from_iter(table.iter().flat_map(|own| Needs::of(own).attributes))
+    BTreeSet::from_iter(table.iter().flat_map(|table| Needs::of(table).attributes))
 }

@@ -112,8 +112,8 @@ impl Default for Server {
 
 /// Reports listeners that could not be bound together.
 pub(super) fn check_distinct(map: &MapReader<'_, '_>, binds: &[(&str, Option<&Bind>)]) {
-    for (at, (key, b)) in binds.iter().enumerate() {
-        for (other, a) in &binds[..at] {
+    for (index, (key, b)) in binds.iter().enumerate() {
+        for (other, a) in &binds[..index] {
             let (Some(a), Some(b)) = (a, b) else {
                 continue;
             };
@@ -145,12 +145,9 @@ pub(super) fn bind(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Bin
     }
     let parsed = match text.strip_prefix("unix:") {
         Some(path) => socket_path(path),
-        None => match parse_address(text) {
-            Some(addr) => Ok(Bind::Tcp(addr)),
-            None => Err(format!(
-                "`{text}` is {ADDRESS_ADVICE}, or unix:/path/of/socket, or off"
-            )),
-        },
+        None => parse_address(text).map(Bind::Tcp).ok_or_else(|| {
+            format!("`{text}` is {ADDRESS_ADVICE}, or unix:/path/of/socket, or off")
+        }),
     };
     match parsed {
         Ok(bind) => Some(bind),
@@ -202,35 +199,21 @@ pub(super) fn server(map: &mut MapReader<'_, '_>) -> Server {
         server.max_header_bytes = u32::try_from(n).unwrap_or(u32::MAX);
     }
     times(&mut map, &mut server);
-    if let Some(reflection) = map.bool("reflection") {
-        server.reflection = reflection;
-    }
-    if let Some(mode) = socket_mode(&mut map) {
-        server.socket_mode = mode;
-    }
+    server.reflection = map.bool("reflection").unwrap_or(server.reflection);
+    server.socket_mode = socket_mode(&mut map).unwrap_or(server.socket_mode);
     map.finish();
     server
 }
 
 fn times(map: &mut MapReader<'_, '_>, server: &mut Server) {
-    if let Some(interval) = time_or_off(map, "keepalive_interval") {
-        server.keepalive_interval = interval;
-    }
-    if let Some(time) = time(map, "keepalive_timeout") {
-        server.keepalive_timeout = time;
-    }
-    if let Some(time) = time(map, "handshake_timeout") {
-        server.handshake_timeout = time;
-    }
-    if let Some(idle) = time_or_off(map, "idle_timeout") {
-        server.idle_timeout = idle;
-    }
-    if let Some(time) = time(map, "write_timeout") {
-        server.write_timeout = time;
-    }
-    if let Some(age) = time_or_off(map, "max_connection_age") {
-        server.max_connection_age = age;
-    }
+    server.keepalive_interval =
+        time_or_off(map, "keepalive_interval").unwrap_or(server.keepalive_interval);
+    server.keepalive_timeout = time(map, "keepalive_timeout").unwrap_or(server.keepalive_timeout);
+    server.handshake_timeout = time(map, "handshake_timeout").unwrap_or(server.handshake_timeout);
+    server.idle_timeout = time_or_off(map, "idle_timeout").unwrap_or(server.idle_timeout);
+    server.write_timeout = time(map, "write_timeout").unwrap_or(server.write_timeout);
+    server.max_connection_age =
+        time_or_off(map, "max_connection_age").unwrap_or(server.max_connection_age);
     if let (Some(idle), Some(every)) = (server.idle_timeout, server.keepalive_interval)
         && idle < every
     {

@@ -6,11 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use gabion::rule::RuleTable;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::policy::FlagSpec;
 use gabion::rule::policy::yaml;
 use gabion::rule::policy::{MapReader, Problems};
+use gabion::rule::{Rule, RuleTable};
 
 use crate::limits;
 
@@ -49,6 +49,14 @@ pub(crate) use state::StateSettings;
 
 /// The prefix of those [`Config::notices`] that mean that a limit may not be enforced.
 pub(crate) const WARNING: &str = "warning: ";
+
+/// A rule's name for a notice, after its file and line if those are known.
+pub(crate) fn located_name(rule: &Rule) -> String {
+    match &rule.place {
+        Some(place) => format!("{place}: {}", rule.name),
+        None => rule.name.clone(),
+    }
+}
 
 /// gabiond's validated configuration.
 #[derive(Debug)]

@@ -18,12 +18,8 @@ fn log(map: &mut MapReader<'_, '_>, observe: &mut Observe) -> Log {
     let Some(mut map) = map.map("log") else {
         return log;
     };
-    if let Some(format) = map
-        .word("format", &LogFormat::WORDS)
-        .and_then(LogFormat::of)
-    {
-        log.format = format;
-    }
+    let format = map.word("format", &LogFormat::WORDS);
+    log.format = format.and_then(LogFormat::of).unwrap_or_default();
     if let Some(lines) = map.u64_in("denials", 0..=u64::from(limits::DENIALS_MAX)) {
         observe.denials_per_second = u16::try_from(lines).unwrap_or(limits::DENIALS_MAX);
     }
@@ -37,9 +33,7 @@ fn observe(map: &mut MapReader<'_, '_>) -> (Observe, Disclosure) {
     let Some(mut map) = map.map("observe") else {
         return (observe, Disclosure::default());
     };
-    if let Some(keys) = map.bool("keys") {
-        observe.keys = keys;
-    }
+    observe.keys = map.bool("keys").unwrap_or(observe.keys);
     if let Some(every) = map.u64_in("sample", 1..=u64::from(limits::SAMPLE_MAX)) {
         observe.sample = u32::try_from(every).unwrap_or(limits::SAMPLE_MAX);
     }

@@ -29,6 +29,10 @@ use crate::{limits, overrides};
 const MS_NS: u64 = 1_000_000;
 const HOUR_NS: u64 = 3_600_000 * MS_NS;
 
+/// Reads the whole file. The result is valid only if `problems` stays empty.
+///
+/// Relative paths of rules and of the state file start at `base`. `xds` has the resources that
+/// replace the directory of the section `reference`, if rules come from an xDS server.
 pub(super) fn config(
     mut map: MapReader<'_, '_>,
     base: &Path,
@@ -109,6 +113,7 @@ fn admin_token(
     file_of(map, "admin_token_file", files::admin_token)
 }
 
+/// Compiles the rules of all sources together; `None` if they conflict.
 fn rule_table(
     map: &MapReader<'_, '_>,
     rules: Vec<Rule>,
@@ -189,6 +194,7 @@ fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
+/// The section `storage`, whose settings go to the table, to gossip and to the state file.
 struct StorageRead {
     settings: Storage,
     tuning: Tuning,
@@ -196,7 +202,8 @@ struct StorageRead {
 }
 
 impl StorageRead {
-    /// The driver's settings. A state file needs a driver even without gossip.
+    /// The settings of the *driver*, the background thread that gossips and saves the state file. A
+    /// state file needs a driver even without gossip.
     fn driver(&self, gossip: Option<Gossip>, rules: &[Rule]) -> (Option<Gossip>, StateSettings) {
         let file = self.state_file.clone();
         let standalone = gossip.is_none() && file.is_some();
@@ -214,7 +221,7 @@ impl StorageRead {
         (sized, state)
     }
 
-    /// Sets the cell budget: `max_cells`, or the default for the table's size.
+    /// Sets how many counts gossip may hold: `max_cells`, or the default for the table's size.
     fn size(&self, mut gossip: Gossip, rules: &[Rule]) -> Gossip {
         let overrides = overrides::pump_specs(overrides::cardinality(&self.settings));
         let specs: Vec<SubSpec> = rules.iter().map(SubSpec::least).chain(overrides).collect();

@@ -58,12 +58,7 @@ pub fn read_directory(path: &Path, reading: Reading) -> Result<Directory, Config
 fn read(path: &Path, reading: Reading) -> Result<Directory, Vec<PolicyError>> {
     let mut walk = Walk {
         reading,
-        files: Vec::new(),
-        others: Vec::new(),
-        seen: BTreeSet::new(),
-        notices: Vec::new(),
-        watched: Vec::new(),
-        errors: Vec::new(),
+        ..Walk::default()
     };
     walk.directory(path, 0);
     walk.other_files();
@@ -136,7 +131,7 @@ pub(super) fn section(
     }
 }
 
-/// Gives every rule `pace: exact`. Only those that are enforced ask owners.
+/// Gives every rule `pace: exact`. Only the enforced rules then ask the owners of their keys.
 fn make_exact(policy: &mut Policy) {
     for rule in &policy.rules {
         let mut extensions = policy.attributes.extensions(rule).clone();
@@ -155,6 +150,7 @@ fn is_yaml(path: &Path) -> bool {
 /// Whether a file's name is that of a note, a backup, or a copy of one of the `yaml` files.
 fn is_leftover(path: &Path, yaml: &BTreeSet<String>) -> bool {
     let path = path.to_string_lossy();
+    // A copy's name starts with the original's, as in `rules.yaml.1`.
     let is_copy = path
         .char_indices()
         .any(|(end, _)| yaml.contains(&path[..end]));
@@ -179,6 +175,7 @@ fn error_at(path: &Path, message: String) -> PolicyError {
 }
 
 /// The state of a directory traversal.
+#[derive(Default)]
 struct Walk {
     reading: Reading,
     files: Vec<SourceFile>,
@@ -256,6 +253,8 @@ impl Walk {
         let yaml: BTreeSet<String> = self.files.iter().map(|file| file.name.clone()).collect();
         for path in std::mem::take(&mut self.others) {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
+            // Where no file is named as YAML, all ordinary names are taken for configuration.
+            // Otherwise a file must also look like configuration.
             let is_doubtful =
                 !yaml.is_empty() || name.starts_with('.') || name.starts_with("README");
             if is_doubtful && (is_leftover(&path, &yaml) || !is_configuration(&path)) {
@@ -284,8 +283,8 @@ impl Walk {
             }),
             Err(error) => {
                 let message = error.to_string();
-                let own = format!("{}: ", path.display());
-                let why = message.strip_prefix(&own).unwrap_or(&message).to_owned();
+                let prefix = format!("{}: ", path.display());
+                let why = message.strip_prefix(&prefix).unwrap_or(&message).to_owned();
                 self.errors.push(error_at(path, why));
             }
         }

@@ -1,5 +1,5 @@
-//! Warns where gabiond does less than a policy says. Those are no errors, since the modules may
-//! share the policy.
+//! Warns where gabiond does less than a policy says. These are not errors, since the nginx and
+//! Envoy modules may share the policy and can honour it.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +7,18 @@ use gabion::rule::in_flight::Transfer;
 use gabion::rule::price::{Kind, Price};
 use gabion::rule::{Mode, Rule, RuleTable};
 
-use super::WARNING;
+use super::{WARNING, located_name};
 
 pub(super) fn warnings(table: &RuleTable) -> Vec<String> {
     [ignored_delays(table), unreported_costs(table)].concat()
 }
 
 fn warning(rule: &Rule, text: &str) -> String {
-    let place = rule.place.as_ref().map(|place| format!("{place}: "));
-    let place = place.unwrap_or_default();
-    format!("{WARNING}{place}{}: {text}", rule.name)
+    format!("{WARNING}{}: {text}", located_name(rule))
 }
 
-/// spec: que-14
+/// gabiond never delays a request, so each rule with `delay` gets a warning.
+// spec: que-14
 fn ignored_delays(table: &RuleTable) -> Vec<String> {
     let text = "gabiond ignores delay, so it admits the whole burst at once; to make calls wait \
                 for their turn, lower burst and replace delay with queue";
@@ -32,7 +31,11 @@ fn ignored_delays(table: &RuleTable) -> Vec<String> {
     warnings
 }
 
-/// A release carries one cost for all rules of its domain, and a bounded number of others.
+/// Warns of a domain whose reserving rules have too many different prices.
+///
+/// The message that reports a request's real cost has one common cost, and at most
+/// `Transfer::PARTS_MAX` exceptions. The largest group of rules with one price can use the common
+/// cost, so only the other rules count against that bound.
 fn unreported_costs(table: &RuleTable) -> Vec<String> {
     let mut domains = BTreeMap::<&str, BTreeMap<Option<String>, Vec<&Rule>>>::new();
     for (index, rule) in (0..).zip(table.rules()) {

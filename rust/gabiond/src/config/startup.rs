@@ -6,7 +6,9 @@ use gabion::internal::member::StartupSettings;
 
 use crate::config::{Config, Runtime, StateSettings};
 
+/// Records each such setting as its debug text, which is enough to compare two configurations.
 pub(crate) fn startup_settings(config: &Config, state: &StateSettings) -> StartupSettings {
+    // A standalone member's `Config::gossip` only serves its state file, and was not configured.
     let gossip = if state.standalone {
         None
     } else {

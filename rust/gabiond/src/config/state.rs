@@ -1,6 +1,8 @@
-//! `storage.state_file`, `storage.state_interval`, the timeout of exact rules and forward auth.
+//! The settings that came after [`Config`] was released: the state file, the timeout of exact
+//! rules, the masking of values and forward auth.
 //!
-//! They are kept outside [`Config`], which callers build as a literal and so cannot gain a field.
+//! Callers build a `Config` as a literal, so it cannot gain a field. [`FullConfig`] pairs it with
+//! these settings.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -11,7 +13,8 @@ use gabion::internal::masking::Disclosure;
 
 use super::{Config, Discovery, ForwardAuth, Gossip};
 
-/// On a LAN, this lets a request that lapses be answered within Envoy's default timeout of 20 ms.
+/// The default of the shortest wait for the owner of an exact key. On a LAN, a request whose owner
+/// is silent can then be decided locally within Envoy's default timeout of 20 ms.
 pub(super) const EXACT_TIMEOUT_MIN_NS: u64 = 15_000_000;
 
 #[derive(Clone, Debug, Default)]
@@ -50,6 +53,7 @@ impl From<Config> for FullConfig {
 }
 
 impl FullConfig {
+    /// Reduces this to a [`Config`], with a notice for the settings that are lost.
     pub(crate) fn without_state(self) -> Config {
         let Self { mut config, state } = self;
         if state.standalone {
@@ -73,7 +77,8 @@ fn ignored(what: &str) -> String {
     format!("{what} is ignored; use FullConfig and Member::start_full")
 }
 
-/// Settings for a driver that has no peers and binds no socket.
+/// Settings for a gossip thread that only saves the state file. It has no peers and binds no
+/// socket.
 pub(super) fn standalone_driver() -> Gossip {
     Gossip {
         bind: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),

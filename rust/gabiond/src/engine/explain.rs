@@ -1,4 +1,7 @@
 //! Explains a protobuf request. Nothing is charged or counted.
+//!
+//! The explanation itself is built by code that all adapters share. `Preview` lets that code select
+//! rules, read counters and build a response as a real call to gabiond would.
 
 use gabion::internal::explain::{self, Answer, Previewed, Skip};
 use gabion::pipeline::{Batch, Descriptor, Summary};
@@ -65,6 +68,7 @@ impl Engine {
     }
 }
 
+/// A call that is evaluated without being charged.
 struct Preview<'a> {
     engine: &'a Engine,
     call: Call<'a>,
@@ -108,6 +112,7 @@ impl Previewed for Preview<'_> {
     }
 }
 
+/// Converts a descriptor of the admin API to a protobuf one.
 pub(crate) fn to_protocol(entries: gabion::admin::Descriptor) -> RateLimitDescriptor {
     let entries = entries.into_iter().map(|(key, value)| Entry {
         key: key.into(),

@@ -1,4 +1,8 @@
 //! Translates the descriptors of a protobuf request for [`gabion::pipeline`].
+//!
+//! A [`Call`] selects the rules of each descriptor. The pipeline keeps only a hashed key and the
+//! descriptor's position in each check, so it comes back through [`Store`] and [`Host`] when it
+//! needs counters or a descriptor's text, as for a ban or a queue.
 
 use gabion::driver::ClusterClock;
 use gabion::internal::overrides::Override;
@@ -39,6 +43,7 @@ impl Store for Call<'_> {
         self.policy.ruleset.counters.as_deref()
     }
 
+    /// The key that release 0.1 gives this check's counter, for a rolling upgrade.
     #[cold]
     fn legacy_key(&self, check: &Check) -> Option<Key> {
         let descriptor = self.request.descriptors.get(check.descriptor)?;
@@ -102,14 +107,16 @@ impl Host for Call<'_> {
 }
 
 impl<'c> Call<'c> {
-    /// The options of the pipeline for this request.
+    /// The reference service's way of deciding, if its rules are served, and the number of
+    /// descriptors.
     #[inline]
     pub(super) fn mode(self) -> (Option<&'c ReferenceMode>, usize) {
-        let mode = self.policy.reference.as_ref().map(|own| &own.mode);
+        let reference = self.policy.reference.as_ref();
+        let mode = reference.map(|reference| &reference.mode);
         (mode, self.request.descriptors.len())
     }
 
-    /// What it says about its client.
+    /// Tells `caller` which entries of the request may hold its client's address.
     pub(super) fn describe(self, checks: &[Check], caller: &mut Caller) {
         let rules = self.policy.rules();
         let checks = checks.iter();
@@ -121,7 +128,7 @@ impl<'c> Call<'c> {
         caller.read(rules, self.client_descriptors());
     }
 
-    /// The entries that may name the client.
+    /// The descriptors that may name the client.
     fn client_descriptors(
         self,
     ) -> impl Iterator<Item = SmallVec<[Entry<'c>; ENTRIES_MAX]>> + Clone {
@@ -134,7 +141,7 @@ impl<'c> Call<'c> {
         descriptors.take(count).map(keys_and_values)
     }
 
-    /// Fills a batch that is only looked at, and never charged.
+    /// Fills a batch that is only inspected, and never charged.
     pub(super) fn gather(
         self,
         warnings: &Warnings,
@@ -174,13 +181,41 @@ impl<'c> Call<'c> {
         }
     }
 
+    /// Selects the rules of a forward-auth request. Its first descriptor has all attributes, and is
+    /// for the rules with `match: request`. The other descriptors are for the rules that match a
+    /// descriptor as a whole.
+    #[inline(never)]
+    pub(super) fn select_forwarded(
+        self,
+        warnings: &Warnings,
+        selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
+    ) {
+        let request = self.request;
+        let mut descriptors = request.descriptors.iter().map(keys_and_values);
+        let attributes = descriptors.next().unwrap_or_default();
+        let mut matched = selector.request(&request.domain, None, Descriptor(&attributes));
+        for entries in descriptors {
+            selector.cost.descriptor += 1;
+            matched.any |= selector.whole(&request.domain, Descriptor(&entries)).any;
+        }
+        let seen = Unmatched {
+            sender: self.port.sender(),
+            domain: &request.domain,
+            entries: &attributes,
+        };
+        seen.report(matched, self.policy, warnings);
+    }
+
+    /// A descriptor's own `hits_addend`, which may be 0, or else the request's, where 0 is the
+    /// protobuf default and means 1.
     fn hits_of(self, descriptor: &RateLimitDescriptor) -> u64 {
         descriptor
             .hits_addend
             .unwrap_or_else(|| u64::from(self.request.hits_addend.max(1)))
     }
 
-    /// The counter of a descriptor's limit override; `None` if it has none, or it is ignored.
+    /// The counter of a descriptor's *limit override*, a limit that the caller sends in place of
+    /// the configured rules. `None` if the descriptor has none, or it is ignored.
     fn override_of(
         self,
         warnings: &Warnings,
@@ -216,6 +251,7 @@ impl<'c> Call<'c> {
         })
     }
 
+    /// Selects the limit override or the rules of one descriptor.
     fn gather_one(
         self,
         warnings: &Warnings,
@@ -236,6 +272,7 @@ impl<'c> Call<'c> {
             selector.add(applies.rule, Ok(applies));
             return;
         }
+        // A descriptor that releases a slot is no new request, so no rule applies to it.
         if released_by(descriptor).is_none() {
             let matched = selector.descriptor(domain, Descriptor(&entries));
             let request = Unmatched {
@@ -248,6 +285,7 @@ impl<'c> Call<'c> {
     }
 }
 
+/// A descriptor's entries as the pipeline takes them.
 #[inline]
 pub(super) fn keys_and_values(
     descriptor: &RateLimitDescriptor,
@@ -266,6 +304,7 @@ pub(super) fn counted_by<T>(
     Descriptor(&keys_and_values(descriptor)).with_key(policy.rules(), rule, show)
 }
 
+/// The total length of the keys and values, which the size limits apply to.
 pub(super) fn bytes_of(descriptors: &[RateLimitDescriptor]) -> u64 {
     let entries = descriptors
         .iter()

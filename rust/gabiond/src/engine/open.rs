@@ -1,4 +1,13 @@
-//! Takes a call through the life cycle: its wait for owners, and what it leaves in flight.
+//! The steps before and after the decision of a call that may wait, or may hold something.
+//!
+//! Under an exact rule, one member *owns* each key and must *grant* a request its quota. A queue or
+//! a slot can make a request wait too. [`Engine::begin`] parks such a call, and runs again when the
+//! caller resumes it. After the decision, [`Engine::conclude`] returns unused grants, and keeps the
+//! slots of an admitted request until the caller releases them.
+//!
+//! An exact rule that is charged after the response keeps its grant meanwhile. The call that
+//! reports the response carries no id, so its request is recognised by its descriptors without
+//! `status`.
 
 use std::mem::replace;
 
@@ -21,7 +30,9 @@ use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
 /// request may hold no grant, and its report would then end that of another.
 const MAYBE_NOT_ADMITTED: [&[u8]; 2] = [b"429", b"0"];
 
-/// Envoy's default timeout would otherwise switch a queue off unnoticed.
+/// Warns if a call timed out within nine tenths of its queue's timeout, which means that the
+/// caller's deadline ended the wait. Envoy's default timeout would otherwise switch a queue off
+/// unnoticed.
 fn warn_if_cut_short(queued: Queued, rules: &RuleTable) {
     static THROTTLE: Throttle = Throttle::new();
     let Some(queue) = Queue::of(rules.extensions(queued.rule)) else {
@@ -45,14 +56,15 @@ fn warn_if_cut_short(queued: Queued, rules: &RuleTable) {
     }
 }
 
-/// A call that can wait for other members.
+/// The state of a call that can be parked, which the caller keeps between attempts.
 #[derive(Default)]
 pub(crate) struct Open {
+    /// What the request waits for and what it holds.
     pub(crate) flight: Flight,
-    /// Set when it is parked, as is the next.
+    /// Whether the decision is sampled. Set when the call is first parked.
     pub(super) is_sampled: bool,
-    /// Whether it has a cost that is recorded whatever the verdict. A request in a queue has not
-    /// been served, so it has none yet.
+    /// Whether the parked call has a cost that is recorded whatever the verdict. A request in a
+    /// queue has not been served, so it has none yet.
     pub(crate) has_overdraft: bool,
 }
 
@@ -81,6 +93,7 @@ impl Engine {
             let mut checks = batch.checks.iter();
             open.has_overdraft = !open.flight.is_queued()
                 && checks.any(|check| check.overdraft.is_some() && check.hits > 0);
+            // The sample belongs to the attempt that decides the request, not to this one.
             open.is_sampled = replace(watch, Watch::new(false)).looks();
         }
     }

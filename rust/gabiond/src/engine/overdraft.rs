@@ -55,6 +55,7 @@ pub(super) fn observe(policy: &Policy, tally: &RuleTally, check: &Check, said: S
     }
 }
 
+/// Warns that an enforced rule looks like a budget, but lacks `overdraft`.
 #[cold]
 fn warn(policy: &Policy, tally: &RuleTally, check: &Check) {
     let rule = policy.rules().rule(check.rule);

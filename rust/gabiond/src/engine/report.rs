@@ -1,4 +1,22 @@
-//! Reads what the descriptors that release a slot say about the end of its request. spec: slt-13
+//! Turns the descriptors that release a slot into a [`Report`] of how the request ended.
+//!
+//! A rule with `reserve` holds an estimate while a request runs. The caller ends the request with a
+//! *release*: descriptors with the entry `gabion_slot`, which may also state a cost in
+//! `hits_addend`, attributes for a rule's price, `status` and `upstream`. One slot can cover a
+//! *batch* of several *items*, each with a descriptor of its own.
+//!
+//! The slot may be at another member, and only that member knows which rules and keys have
+//! reserved. The report therefore lists costs for whatever may have, and that member picks the most
+//! specific:
+//!
+//! 1. the cost of one key, or the sum of the items that share it (see [`named`]);
+//! 2. the cost under one rule, from its price or from the descriptors that match it;
+//! 3. the *common* cost, for all other rules.
+//!
+//! `Amount::Exactly` replaces the estimate. `Amount::AtLeast` is a lower bound, so `AtLeast(0)`
+//! leaves the estimate. A report is sent between members, and has room for only
+//! `Transfer::PARTS_MAX` costs besides the common one.
+// spec: slt-13
 
 mod named;
 
@@ -14,7 +32,7 @@ use gabion::runtime::Throttle;
 
 use super::returns::RELEASE_KEY;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
-use named::Named;
+use named::{Named, highest_hits};
 
 /// The value of a descriptor's first entry with `key`, without surrounding white space.
 fn value_of<'d>(descriptor: &'d RateLimitDescriptor, key: &str) -> Option<&'d [u8]> {
@@ -22,6 +40,7 @@ fn value_of<'d>(descriptor: &'d RateLimitDescriptor, key: &str) -> Option<&'d [u
     Some(entry.value.trim_ascii())
 }
 
+/// The cost that a descriptor states. A refund is no cost.
 fn hits_of(descriptor: &RateLimitDescriptor) -> Option<u64> {
     if descriptor.is_negative_hits {
         return None;
@@ -34,24 +53,27 @@ fn status_of(descriptor: &RateLimitDescriptor) -> Option<u16> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Whether it names an upstream. Envoy writes `-` for a value that it lacks.
+/// Whether the entry `upstream` names one; `None` without that entry. Envoy writes `-` for a value
+/// that it lacks.
 fn has_upstream(descriptor: &RateLimitDescriptor) -> Option<bool> {
-    value_of(descriptor, "upstream").map(|own| !matches!(own, b"" | b"-"))
+    value_of(descriptor, "upstream").map(|name| !matches!(name, b"" | b"-"))
 }
 
+/// Whether the request failed or was refused before any upstream received it. Such a request pays
+/// no estimate.
 fn is_unserved(descriptor: &RateLimitDescriptor) -> bool {
     // Envoy writes status 0 if there was no response.
     let is_refused = |code: u16| code == 0 || code >= UNSERVED_STATUS_MIN;
     has_upstream(descriptor) == Some(false) && status_of(descriptor).is_none_or(is_refused)
 }
 
-/// Whether they are items of a batch that have ended differently, and not one request.
+/// Whether the descriptors are items of a batch that have ended differently, and not one request.
 fn are_mixed(descriptors: &[&RateLimitDescriptor]) -> bool {
     let all = descriptors.iter().copied();
     let mut statuses = all.clone().filter_map(status_of);
     statuses
         .next()
-        .is_some_and(|first| statuses.any(|own| own != first))
+        .is_some_and(|first| statuses.any(|status| status != first))
         || (all.clone().any(is_unserved) && all.filter_map(has_upstream).any(|has| has))
 }
 
@@ -73,20 +95,23 @@ pub(super) fn of(
     descriptors: &[&RateLimitDescriptor],
 ) -> Report {
     let all = descriptors.iter().copied();
-    let mut report = Report::costing(all.clone().filter_map(hits_of).max());
+    let mut report = Report::costing(highest_hits(descriptors));
+    // One item's outcome must not decide for a mixed batch, whose items are priced one by one.
     if !are_mixed(descriptors) {
         report.status = all.clone().find_map(status_of);
         report.is_unserved = all.clone().any(is_unserved);
     }
-    // Envoy's calls have a `hits_addend` of 1 by default.
+    // Envoy's calls have a `hits_addend` of 1 by default, so only more states a cost.
     if report.cost.is_none() && call.hits_addend > 1 {
         report.cost = Some(call.hits_addend.into());
     }
+    // The cost under each rule.
     let named = Named::of(rules, &call.domain, descriptors);
-    let mut costs = named.highest_hits();
+    let mut costs = named.hits_by_rule();
     if price::any(rules.table()) && !report.is_unserved {
         add_prices(rules, &call.domain, descriptors, report.cost, &mut costs);
     }
+    // The costs of single keys.
     let of_keys = named.costs_of_keys(rules.table(), descriptors, report.is_unserved);
     costs.extend(of_keys.uniform);
     let likeliest = [of_keys.totals, of_keys.singles].concat();
@@ -95,10 +120,11 @@ pub(super) fn of(
         costs.extend(of_keys.rules.iter().map(|rule| (*rule, Amount::AtLeast(0))));
     }
     if costs.len() > Transfer::PARTS_MAX {
-        share_commonest(rules, &call.domain, &mut report, &mut costs);
+        make_most_frequent_common(rules, &call.domain, &mut report, &mut costs);
     }
+    // The list is filled in order of importance, since its end may be cut off.
     let common = common_of(&report);
-    for (rule, amount) in costs.into_iter().filter(|(_, own)| *own != common) {
+    for (rule, amount) in costs.into_iter().filter(|(_, amount)| *amount != common) {
         report
             .costs
             .extend(rules.table().counter_name(rule).map(|name| (name, amount)));
@@ -117,14 +143,17 @@ fn common_of(report: &Report) -> Amount {
     report.cost.map_or(Amount::AtLeast(0), Amount::Exactly)
 }
 
+/// The rules of a domain that reserve an estimate.
 fn reserving<'t>(table: &'t RuleTable, domain: &'t [u8]) -> impl Iterator<Item = RuleIdx> + 't {
     let all = table.rules().iter().zip(0..=RuleIdx::MAX);
-    all.filter(move |(rule, at)| rule.domain.as_bytes() == domain && table.extensions(*at).reserve)
-        .map(|(_, at)| at)
+    let in_domain = all.filter(move |(rule, _)| rule.domain.as_bytes() == domain);
+    let indices = in_domain.map(|(_, index)| index);
+    indices.filter(|index| table.extensions(*index).reserve)
 }
 
-/// Makes the most frequent cost the common one, if the other rules can then be listed.
-fn share_commonest(
+/// Makes room by taking the most frequent cost as the common one, if the other rules can then be
+/// listed. Rules that relied on the old common cost get an entry of their own.
+fn make_most_frequent_common(
     rules: &impl Rules,
     domain: &[u8],
     report: &mut Report,
@@ -168,7 +197,11 @@ fn warn_of_unknown_domain() {
     }
 }
 
-/// Only the member that has the slot knows its rules, so this prices all that could be among them.
+/// Adds the cost under each rule that has a *price*, a formula over the release's attributes. Only
+/// the member that has the slot knows its rules, so this prices all that could be among them.
+///
+/// A price that has all its attributes overrides `hits_addend`. A price that lacks some is only a
+/// lower bound, and yields to the hits of descriptors that match its rule.
 fn add_prices(
     rules: &impl Rules,
     domain: &[u8],
@@ -177,14 +210,14 @@ fn add_prices(
     costs: &mut BTreeMap<RuleIdx, Amount>,
 ) {
     let table = rules.table();
-    let entries = Vec::from_iter(descriptors.iter().flat_map(|own| attributes_of(own)));
-    // Callers release a request that never began like this.
+    let entries = Vec::from_iter(descriptors.iter().copied().flat_map(attributes_of));
+    // Callers release a request that never began like this, and it is free.
     if entries.is_empty() && common == Some(0) {
         return;
     }
     let mut all = table.rules().iter().zip(0..=RuleIdx::MAX);
     if !entries.is_empty()
-        && !all.any(|(rule, at)| rule.domain.as_bytes() == domain && table.holds(at))
+        && !all.any(|(rule, index)| rule.domain.as_bytes() == domain && table.holds(index))
     {
         warn_of_unknown_domain();
     }
@@ -201,15 +234,18 @@ fn add_prices(
                     let hits = hits.max(common.unwrap_or(0));
                     costs.entry(index).or_insert(Amount::AtLeast(hits));
                 }
-                Some(whole) => {
-                    costs.insert(index, whole);
+                Some(exact) => {
+                    costs.insert(index, exact);
                 }
                 None => {}
             }
         }
     });
-    // If the attributes fit one rule, those that lack theirs may not apply to the request.
-    let fits_any = costs.values().any(|own| matches!(own, Amount::Exactly(_)));
+    // If the attributes fit one rule, a rule that lacks its own may not apply to the request. It is
+    // then reported only if the attribute was sent and is invalid.
+    let fits_any = costs
+        .values()
+        .any(|cost| matches!(cost, Amount::Exactly(_)));
     for (rule, name) in lacking {
         if !fits_any || entries.iter().any(|(key, _)| *key == name.as_bytes()) {
             rules.report_invalid_price(rule, &name);

@@ -1,5 +1,13 @@
 //! Gives callers the ids of their slots, and takes back slots and refunded hits.
-//! spec: slt-9, bud-5
+//!
+//! gabiond does not see a request end. So whatever an admitted request holds, a concurrency slot or
+//! a reserved estimate, is kept under a *lease* whose id goes into the response's metadata. The
+//! caller *releases* it with a later call that has the id in the entry `gabion_slot`. A lease that
+//! is never released expires.
+//!
+//! A *refund* is a descriptor with `is_negative_hits`. It is cut to what this member sees as used,
+//! so it first waits briefly for gossip to bring hits that a peer may have admitted.
+// spec: slt-9, bud-5
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -30,7 +38,7 @@ pub(super) fn released_by(descriptor: &RateLimitDescriptor) -> Option<&[u8]> {
 #[inline]
 pub(crate) fn gives_back(request: &RateLimitRequest) -> bool {
     let mut descriptors = request.descriptors.iter();
-    descriptors.any(|each| each.is_negative_hits || released_by(each).is_some())
+    descriptors.any(|descriptor| descriptor.is_negative_hits || released_by(descriptor).is_some())
 }
 
 /// The slot that a response hands out.
@@ -57,10 +65,12 @@ impl Engine {
         held: Held,
         response: &mut RateLimitResponse,
     ) {
+        // A forward-auth proxy never sends a release.
         if self.port == Port::ForwardAuth {
             self.core.release(held, None);
             return;
         }
+        // One lease covers all rules, so it lasts for the longest of their expiries.
         let life_ns = batch
             .checks
             .iter()
@@ -74,7 +84,7 @@ impl Engine {
         }
     }
 
-    /// Takes back a slot whose id never reached the caller.
+    /// Takes back a slot whose id never reached the caller, at no cost.
     pub(crate) fn revoke(&self, id: LeaseId) {
         self.core.end_own_lease(id, Some(0));
     }
@@ -116,13 +126,14 @@ impl Engine {
         unknown
     }
 
+    /// Whether the request refunds more hits than this member has seen, while it has peers.
     fn refunds_unseen_hits(&self, request: &RateLimitRequest) -> bool {
         let policy = &*self.policy();
         let descriptors = &request.descriptors;
         let has_peers = policy
             .counters()
             .is_some_and(|table| table.crowd().members > 1);
-        let has_refund = descriptors.iter().any(|each| each.is_negative_hits);
+        let has_refund = descriptors.iter().any(|sent| sent.is_negative_hits);
         if !has_peers || !has_refund || descriptors.len() > DESCRIPTORS_MAX as usize {
             return false;
         }

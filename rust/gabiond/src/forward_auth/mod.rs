@@ -1,5 +1,10 @@
 //! The forward-auth endpoint: a proxy describes a request in headers, and gets 200 or a rejection.
 //!
+//! Proxies such as Traefik and Caddy make this call before they forward a request, and return a
+//! rejection to their client. `request` translates the headers into a protobuf request, which the
+//! same service decides as for gRPC. A call that is refused here gets 403, 422 or 500.
+//! `reject_status` cannot be one of those, so a proxy can tell a failure from a rejection.
+//!
 //! A call's own method, path and body are ignored, since proxies let clients influence them.
 
 mod connection;
@@ -42,6 +47,7 @@ impl Endpoint {
     /// Answers one call. A `peer` on a Unix socket has no address; the file's mode admits it.
     async fn answer(&self, peer: Option<SocketAddr>, call: Request<()>) -> Response {
         let headers = call.headers();
+        // A client could choose this path, but its call would then have a forwarded address.
         if call.uri().path() == "/healthcheck" && !headers.contains_key(request::FORWARDED_FOR) {
             return json::health_of(&self.member);
         }
@@ -92,6 +98,7 @@ impl Endpoint {
     }
 }
 
+/// 200 or the configured rejection, with the headers and the body of the protobuf response.
 fn response(settings: &ForwardAuth, answer: RateLimitResponse) -> Response {
     let mut headers = axum::http::HeaderMap::from_iter(json::headers_of(&answer));
     if answer.overall_code() != Code::OverLimit {

@@ -15,8 +15,11 @@ pub(super) const FORWARDED_FOR: &str = "x-forwarded-for";
 const HINTS_MAX: usize = 4;
 const HINT_BYTES_MAX: usize = 96;
 
-/// The first descriptor has every attribute, for rules with `match: request`. The others are for
-/// the rules that match whole descriptors.
+/// Builds the request. The first descriptor has every attribute, for rules with `match: request`.
+/// The others are for the rules that match whole descriptors.
+///
+/// An attribute in `forward_auth.headers` replaces a standard one of the same name, and empty
+/// attributes are left out. The error says which header the proxy must send.
 pub(super) fn translate(
     settings: &ForwardAuth,
     headers: &HeaderMap,
@@ -50,8 +53,10 @@ pub(super) fn translate(
     })
 }
 
-/// The other headers in which a proxy names its client, which show that a ban misses it. A colon
-/// keeps their names apart from those of attributes. spec: ban-21
+/// The other headers in which a proxy names its client, such as `X-Real-IP`. No rule reads them.
+/// They reveal that the supposed client is itself a proxy, whose ban then needs a confirmation. A
+/// colon keeps their names apart from those of attributes.
+// spec: ban-21
 fn hints(headers: &HeaderMap) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
     let all = headers.iter().filter(|(name, value)| {
         let name = name.as_str();

@@ -1,4 +1,7 @@
 //! Runs a tonic service on an h2 stream.
+//!
+//! gabiond serves `ShouldRateLimit` directly on h2. Health checks and reflection are rare, so they
+//! use tonic's services, and this module adapts their request and response bodies.
 
 use std::future::{Future, poll_fn};
 
@@ -15,12 +18,14 @@ use tonic::{Code, Status};
 use super::Client;
 use crate::net::Failure;
 
+/// Serves one call, until its response ends or the client resets the stream.
 pub(super) async fn serve(
     mut routes: Routes,
     client: &Client,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
 ) -> Result<(), h2::Error> {
+    // The client chooses the path, which may be logged.
     let method: String = request.uri().path().chars().take(200).collect();
     let mut request = request.map(|mut stream| {
         StreamBody::new(futures_util::stream::poll_fn(move |cx| {
@@ -53,6 +58,7 @@ pub(super) async fn serve(
     stream.send_data(Bytes::new(), true)
 }
 
+/// Awaits `work`, but fails as soon as the client resets the stream.
 async fn unless_reset<T>(
     stream: &mut SendStream<Bytes>,
     work: impl Future<Output = T>,
@@ -63,7 +69,8 @@ async fn unless_reset<T>(
     }
 }
 
-/// Waits for flow control first, so that messages for a client that does not read cannot pile up.
+/// Sends one message. It waits for flow control first, so that messages for a client that does not
+/// read cannot pile up.
 async fn send(stream: &mut SendStream<Bytes>, data: Bytes) -> Result<(), h2::Error> {
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {

@@ -1,4 +1,9 @@
 //! One `ShouldRateLimit` call: gRPC framing, compression, the size limit and the response.
+//!
+//! A [`Call`] is polled by its connection. It reads the request to its end, decodes the first
+//! message and has the service decide it. Usually all that happens in the first poll. A call is
+//! polled again only if its message is still arriving, or if it is *parked* to wait for other
+//! members.
 
 use std::io::Read;
 use std::mem::take;
@@ -37,9 +42,11 @@ enum Unread {
     UnknownEncoding,
 }
 
+/// One HTTP/2 stream, from its headers to its response.
 pub(super) struct Call {
     metadata: MetadataMap,
     body: RecvStream,
+    /// The message so far, with its prefix.
     received: Bytes,
     respond: SendResponse<Bytes>,
     /// Set while the request is parked.
@@ -74,6 +81,7 @@ impl Call {
         Poll::Ready(())
     }
 
+    /// Advances the call as far as it can go. An error means that the stream is gone.
     fn answer(
         &mut self,
         server: &Server,
@@ -101,6 +109,7 @@ impl Call {
             let window = self.body.flow_control();
             window.release_capacity(window.used_capacity())?;
         };
+        // A slot whose id does not reach the caller would stay in use until its expiry.
         let slot = result.as_ref().ok().and_then(lease_of);
         let sent = self.reply(result);
         if let Some(id) = slot {
@@ -125,6 +134,7 @@ impl Call {
                 kept.insert(HeaderName::from_static(name), value.clone());
             }
         }
+        // The answer to a message that is too large depends on who calls, so keep that fact.
         if !Service::is_envoy(&self.metadata) {
             kept.insert(USER_AGENT, HeaderValue::from_static("other"));
         }
@@ -168,6 +178,7 @@ impl Call {
         }
     }
 
+    /// Decodes the received message, of at most `limit` bytes both before and after decompression.
     fn decode(&mut self, limit: usize) -> Result<RateLimitRequest, Unread> {
         let Some(length) = self.complete_length().filter(|&length| length <= limit) else {
             return Err(match self.length() {
@@ -204,6 +215,7 @@ impl Call {
         }
     }
 
+    /// Answers a call whose message was not read. Envoy gets a denial for one that is too large.
     #[cold]
     fn refuse(
         &self,
@@ -231,6 +243,7 @@ impl Call {
         Err(status)
     }
 
+    /// Queues the headers, the uncompressed message and the trailers, or only an error status.
     fn reply(&mut self, result: Result<RateLimitResponse, Status>) -> Result<(), h2::Error> {
         let message = match result {
             Ok(message) => message,

@@ -1,4 +1,8 @@
 //! One HTTP/2 connection: routing, keepalive, maximum age and graceful shutdown.
+//!
+//! Each poll is one *round*: it accepts the calls that have arrived, answers them as a batch, and
+//! then polls the timers and the calls that are still waiting. The next poll flushes all responses
+//! together.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +26,7 @@ use crate::net::Visitor;
 /// The receive window of a connection and of each stream.
 const WINDOW_BYTES: u32 = 1 << 20;
 
+/// What a timer or a waiting call yields when it ends.
 enum Event {
     CallEnded,
     /// Send GOAWAY, and close once the open calls have ended.
@@ -34,6 +39,7 @@ struct Connection<'s> {
     client: &'s Client,
     http2: h2::server::Connection<Metered<'s>, Bytes>,
     meter: &'s Meter,
+    /// The calls of this round. It is a field only to reuse its allocation.
     batch: Vec<Call>,
     /// Timers, and calls that wait for the client or for owners.
     events: FuturesUnordered<BoxFuture<'s, Event>>,
@@ -41,6 +47,7 @@ struct Connection<'s> {
     active: &'s AtomicBool,
 }
 
+/// Serves a connection until either side closes it.
 pub(super) async fn serve(
     server: &Server,
     client: &Client,

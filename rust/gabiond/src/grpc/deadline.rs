@@ -1,4 +1,8 @@
-//! The time by which a caller needs its verdict. spec: exa-17
+//! The time by which a caller needs its verdict, from the header `grpc-timeout`.
+//!
+//! A call that waits in a queue or for the owner of an exact key must be answered before its caller
+//! gives up, since Envoy then admits the request by default.
+// spec: exa-17
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +11,8 @@ use tonic::metadata::MetadataMap;
 
 pub(super) const TIMEOUT: &str = "grpc-timeout";
 
-/// When to stop waiting for other members, if the call has a timeout. The rest of that is
-/// left for the network and the decision.
+/// When to stop waiting for other members, if the call has a timeout. A margin is left for the
+/// network and the decision.
 pub(crate) fn deadline(metadata: &MetadataMap) -> Option<Instant> {
     let timeout = parse(metadata.get(TIMEOUT)?.to_str().ok()?)?;
     Instant::now().checked_add(with_margin(timeout))

@@ -11,7 +11,8 @@ use gabion::in_flight::LeaseId;
 use crate::limits::REVOCABLE_SLOTS;
 use crate::service::Service;
 
-/// The latest slots that one connection was sent, with their streams.
+/// The ids of the latest slots that one connection was sent, newest first, each with its HTTP/2
+/// stream.
 pub(super) struct SentLeases {
     service: Service,
     slots: Mutex<VecDeque<(u32, LeaseId)>>,
@@ -33,9 +34,14 @@ impl SentLeases {
         slots.push_front((stream, id));
     }
 
+    /// Takes back the slot that was sent on a stream which the client has reset, if there was one.
     #[cold]
     pub(super) fn cancel(&self, stream: u32) {
-        let found = self.slots().iter().copied().find(|(own, _)| *own == stream);
+        let found = self
+            .slots()
+            .iter()
+            .copied()
+            .find(|(sent, _)| *sent == stream);
         if let Some((_, id)) = found {
             self.service.revoke(id);
         }

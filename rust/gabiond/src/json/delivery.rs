@@ -1,7 +1,16 @@
-//! Takes back the slots of answers that their caller never gets. spec: slt-9
+//! Takes back the slots of `/json` answers that their caller never gets.
 //!
-//! A caller that has timed out has closed its connection, but its call may still be read. One that
-//! has closed only its sending half looks the same, except that it accepts the answer.
+//! An answer can carry the id of a *lease*, a slot that stays in use until the caller releases it
+//! or it expires. The lease is followed through three stages, and revoked if it is lost in any:
+//!
+//! 1. [`LeasedBody`] has it until the HTTP server reads the answer's body.
+//! 2. [`Unsent`] has it until the connection, a [`Delivery`], next writes.
+//! 3. If the caller had closed before that write, a task waits for the TCP reset.
+//!
+//! The last stage exists because a caller that has timed out has closed its connection, but its
+//! call may still be read. A caller that has closed only its sending half looks the same, except
+//! that it accepts the answer instead of resetting the connection.
+// spec: slt-9
 
 use std::future::Future as _;
 use std::io;
@@ -111,6 +120,7 @@ impl Delivery {
     }
 }
 
+/// Revokes the leases if the caller's host refuses the answer that was just written.
 async fn revoke_if_reset(socket: TcpStream, leases: Vec<LeaseId>, service: Service) {
     let reset = tokio::time::timeout(RESET_WAIT, socket.ready(Interest::ERROR)).await;
     if matches!(reset, Ok(Ok(_))) {
@@ -152,7 +162,8 @@ impl AsyncWrite for Delivery {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        // Afterwards, a caller may have closed because it has its answer.
+        // This is checked before the write. Afterwards, a caller may have closed because it has its
+        // answer.
         let closed = if self.unsent.leases().is_empty() {
             None
         } else {

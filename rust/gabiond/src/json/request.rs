@@ -1,6 +1,9 @@
 //! Reads the body of `POST /json`.
 //!
 //! Beyond protobuf's JSON mapping, an entry's value may be a number, a boolean or null.
+//!
+//! The body is therefore parsed twice. The first pass only locates the values. Numbers and booleans
+//! are then quoted in place, and the second pass reads the result as standard protobuf JSON.
 
 use std::borrow::Cow;
 
@@ -41,12 +44,21 @@ impl WrittenEntry<'_> {
     }
 }
 
+/// Keeps a null as a raw value, which serde would otherwise read as `None`.
 fn even_null<'b, D: Deserializer<'b>>(from: D) -> Result<Option<&'b RawValue>, D::Error> {
     Deserialize::deserialize(from).map(Some)
 }
 
-/// Leaves out the entries that are null, unless only an empty value in their place lets their
-/// descriptor fit a rule. `fits_rule` gets the domain and a descriptor. spec: conf-4
+/// Parses a call's body. `fits_rule` says whether a descriptor of a domain matches a rule or has a
+/// limit override.
+///
+/// A number or a boolean stands for its text as written: `42` is `"42"`, and `42.0` is another key.
+///
+/// An entry whose value is null is removed from its descriptor. But a rule that matches whole
+/// descriptors may need that entry, and its removal would let the request escape the limit. So if
+/// entries remain that fit no rule, and the descriptor does fit one with all its nulls as empty
+/// values, it keeps those empty values.
+// defines: conf-4
 pub(super) fn read(
     body: &[u8],
     fits_rule: impl Fn(&[u8], &RateLimitDescriptor) -> bool,

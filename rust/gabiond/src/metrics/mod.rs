@@ -1,4 +1,6 @@
 //! The metric families that only gabiond has.
+//!
+//! They follow the shared metrics on the admin port's `/metrics` page.
 
 mod ports;
 mod process;
@@ -12,11 +14,14 @@ use gabion::stats::Cause;
 use crate::member::Member;
 use crate::net::Failure;
 
+/// Appends the families to a page.
 pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     ports::write(member.ports(), page)?;
     values::write(member, page)?;
     process::write(page, member.started_at())?;
     let tally = member.engine().tally();
+    // gRPC statuses are not counted as such, but follow from other counts. A call whose decision
+    // panicked is answered OK.
     let refused = tally.of_cause(Cause::NoDomain) + tally.of_cause(Cause::NoDescriptors);
     let served = tally.allowed.get() + tally.denied.get() + tally.of_cause(Cause::Internal);
     let malformed = ports::failures(member.ports(), Failure::Malformed);

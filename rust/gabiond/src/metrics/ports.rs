@@ -1,10 +1,11 @@
-//! Metrics of the two servers' ports: connections and certificates.
+//! Metrics of the listening ports: connections, gRPC streams that were reset, and certificates.
 
 use std::fmt;
 
 use crate::net::{Failure, View};
 use gabion::metrics::Page;
 
+/// The failures of one kind, on all ports together.
 pub(super) fn failures(ports: &[(&'static str, View)], kind: Failure) -> u64 {
     let events = ports.iter().map(|(_, view)| view.events());
     events.map(|events| events.failures.count(kind)).sum()

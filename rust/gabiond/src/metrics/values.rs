@@ -15,6 +15,7 @@ use crate::tally::RuleCounts;
 /// Domain, rule and values.
 type Labels = (String, String, String);
 
+/// The counts of each series. Rules beyond the first `series_max` share a single series.
 fn gather(policy: &Policy, series_max: usize) -> BTreeMap<Labels, RuleCounts> {
     let mut all = BTreeMap::<Labels, RuleCounts>::new();
     for (index, counted) in policy.counts_by_value() {

@@ -5,6 +5,9 @@
 //! is overwritten with tildes as it is received. Frame lengths and HPACK indices do not change,
 //! and h2 still validates everything else. The formats are in RFC 9113, section 6.2, and
 //! RFC 7541, sections 5 and 6.
+//!
+//! Two state machines follow the input. [`AuthorityMask`] divides it into frames and finds their
+//! header blocks. [`Fields`] walks the HPACK fields in those blocks.
 
 const PREFACE_BYTES: usize = 24;
 const HEADER_BYTES: usize = 9;
@@ -16,7 +19,9 @@ const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
 const NAME: &[u8] = b":authority";
+/// [`NAME`] in HPACK's Huffman code.
 const NAME_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+/// The index of `:authority` in HPACK's static table.
 const STATIC_INDEX: usize = 1;
 const FIRST_DYNAMIC_INDEX: usize = 62;
 
@@ -72,9 +77,11 @@ impl AuthorityMask {
                 block,
                 after,
             } = &mut self.left;
+            // The rest of the current frame comes first, and then the next frame's header.
             split(&mut bytes, before);
             self.fields.apply(split(&mut bytes, block));
             split(&mut bytes, after);
+            // After a complete header, one more byte is taken as the pad length.
             let part = split(&mut bytes, &mut (HEADER_BYTES - self.filled).max(1));
             self.header[self.filled..][..part.len()].copy_from_slice(part);
             self.filled += part.len();
@@ -142,6 +149,7 @@ struct Fields {
     string_left: usize,
     huffman: bool,
     is_authority: bool,
+    /// Whether the current field is added to the dynamic table.
     is_inserted: bool,
     /// Which entries of the dynamic table are authorities, newest first. It holds at most 128.
     dynamic: u128,
@@ -164,6 +172,9 @@ impl Fields {
         }
     }
 
+    /// Reads one byte of an integer. Its first byte also says what kind of field starts, and how
+    /// many of its bits belong to the integer. If those are all ones, more bytes follow with seven
+    /// bits each.
     fn integer_byte(&mut self, byte: u8) {
         if let Some(shift) = self.shift {
             // h2 closes the connection on an integer that is long enough to wrap.
@@ -186,9 +197,11 @@ impl Fields {
         self.shift = (byte & mask == mask).then_some(0);
     }
 
+    /// Acts on a complete integer: the index of a name, or the length of a string.
     fn end_integer(&mut self) {
         match (self.part, self.integer) {
             (Part::Start, _) => {}
+            // A literal name follows. It counts as `:authority` until a byte differs.
             (Part::NameIndex, 0) => {
                 self.part = Part::Name;
                 self.is_authority = true;
@@ -204,6 +217,8 @@ impl Fields {
         }
     }
 
+    /// Compares a piece of a name, or overwrites a piece of an authority. `offset` is the piece's
+    /// position in its string.
     fn string(&mut self, chunk: &mut [u8], offset: usize) {
         let length = self.integer;
         if self.part == Part::Name {

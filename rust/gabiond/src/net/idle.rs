@@ -1,4 +1,7 @@
 //! Closes connections that are silent, unless their client waits for an answer.
+//!
+//! A call can wait for a long time in a queue, while its client has nothing to send. The servers
+//! therefore register such calls in [`OpenCalls`], which [`ReadTimeout`] treats as activity.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -51,6 +54,8 @@ impl ReadTimeout {
         }
     }
 
+    /// Whether a whole period has passed without input or open calls. Otherwise the task is woken
+    /// at the period's end.
     pub(super) fn has_expired(&mut self, cx: &mut Context<'_>) -> bool {
         while let Some(sleep) = &mut self.sleep {
             if sleep.as_mut().poll(cx).is_pending() {

@@ -113,6 +113,7 @@ fn in_use(why: &str) -> io::Error {
 #[derive(Debug)]
 pub struct SocketFile {
     path: PathBuf,
+    /// The file's device and inode.
     identity: (u64, u64),
 }
 

@@ -2,6 +2,10 @@
 //!
 //! At the limit, new connections wait in the listen backlog. Idle and stalled connections are
 //! closed, a slow handshake delays only its own connection, and a failed `accept` is retried.
+//!
+//! A [`Gate`] is a listener, a [`Visitor`] is one of its connections, and a [`View`] reads its
+//! statistics. On HTTP/2 connections the visitor also inspects the bytes that pass: `authority`
+//! rewrites the input, and `resets` finds failed calls in the output.
 
 use std::future::Future;
 use std::io;
@@ -72,7 +76,9 @@ impl From<&config::Server> for Bounds {
 pub struct Events {
     accepted: AtomicU64,
     accept_errors: AtomicU64,
+    /// Connections that were closed by the handshake or idle timeout.
     silent: AtomicU64,
+    /// Connections that were closed by the write timeout.
     stuck: AtomicU64,
     handshakes_failed: AtomicU64,
     open: AtomicU64,
@@ -229,11 +235,11 @@ impl Gate {
         };
         Visitor {
             transport,
-            peer: address.map_or_else(|| "a local process".to_owned(), |at| at.to_string()),
+            peer: address.map_or_else(|| "a local process".to_owned(), |peer| peer.to_string()),
             address,
             frames: None,
             idle: ReadTimeout::new(&self.bounds),
-            stuck: WriteTimeout {
+            write_timeout: WriteTimeout {
                 limit: self.bounds.stuck,
                 sleep: None,
             },
@@ -287,10 +293,10 @@ pub struct Visitor {
     transport: Transport,
     peer: String,
     address: Option<SocketAddr>,
-    /// Set on HTTP/2 connections.
+    /// The scanners of the input and the output, on HTTP/2 connections.
     frames: Option<(AuthorityMask, FrameScanner)>,
     idle: ReadTimeout,
-    stuck: WriteTimeout,
+    write_timeout: WriteTimeout,
     slot: Slot,
 }
 
@@ -366,7 +372,7 @@ impl Visitor {
         }
     }
 
-    /// While any of these is open, the client may stay silent.
+    /// The connection's open calls. While there are any, the client may stay silent.
     pub(crate) fn calls(&self) -> OpenCalls {
         self.idle.calls.clone()
     }
@@ -401,7 +407,7 @@ impl Visitor {
         cx: &mut Context<'_>,
         written: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if self.stuck.has_expired(cx, written.is_pending()) {
+        if self.write_timeout.has_expired(cx, written.is_pending()) {
             count(&self.slot.events.stuck);
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

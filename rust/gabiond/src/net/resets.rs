@@ -38,6 +38,7 @@ impl FrameScanner {
             let skipped = self.payload_left.min(bytes.len());
             self.payload_left -= skipped;
             bytes = &bytes[skipped..];
+            // Collects a frame's header, and then a reset's error code byte by byte.
             let wanted = HEADER_BYTES.saturating_sub(self.filled).max(1);
             let (part, rest) = bytes.split_at(wanted.min(bytes.len()));
             if part.is_empty() {

@@ -1,4 +1,9 @@
 //! Observes decisions for sampling, the denial log and traces, without locking or allocating.
+//!
+//! A decision calls [`Observer::begin`], then [`Observer::saw`] for each verdict that is sampled,
+//! denied or logged, and then [`Observer::end`]. One decision in `observe.sample` is sampled, which
+//! feeds the latency histogram and the list of the busiest keys. Denials are queued, and written to
+//! the log later by [`Observer::drain`].
 
 mod denials;
 mod traces;
@@ -22,6 +27,7 @@ pub use traces::{Call, Traces};
 use crate::config::Observe;
 use crate::protocol::RateLimitDescriptor;
 use denials::Denials;
+pub(crate) use values::Before;
 pub use values::{Counted, Values, Verdict};
 
 /// How often to call [`Observer::drain`].

@@ -2,6 +2,9 @@
 //!
 //! The counters are in a fixed-size, lock-free hash table, so a decision neither blocks nor
 //! allocates. Values that find no slot share one overflow counter per rule.
+//!
+//! The table uses linear probing, and a slot is claimed once and never freed. A reload builds a new
+//! table, which shares the counters of unchanged rules with the old one.
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +26,7 @@ const PROBES: usize = 16;
 pub struct Values {
     /// At least twice as many as may be used, to keep probe sequences short.
     slots: Box<[Slot]>,
+    /// How many more slots may be claimed.
     left: AtomicUsize,
     hasher: RandomState,
     /// The overflow counter of each rule, in order; `None` for rules without `metric_values`.
@@ -52,7 +56,12 @@ struct Labels {
 }
 
 /// The counters from before a reload, with the rules and tallies that they belong to.
-pub(crate) type Before<'b> = (&'b Values, &'b [Rule], &'b [Arc<RuleTally>]);
+#[derive(Clone, Copy)]
+pub(crate) struct Before<'b> {
+    pub(crate) values: &'b Values,
+    pub(crate) rules: &'b [Rule],
+    pub(crate) tallies: &'b [Arc<RuleTally>],
+}
 
 /// A rule's counts for one set of values, or its overflow counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +83,16 @@ pub struct Verdict {
     pub hits: u32,
 }
 
+impl Before<'_> {
+    /// The overflow counter of the old rule at `index`, if `rule` has the same `metric_values`.
+    fn overflow_for(self, rule: &Rule, index: usize) -> Option<Arc<RuleTally>> {
+        if self.rules.get(index)?.metric_values != rule.metric_values {
+            return None;
+        }
+        self.values.overflow.get(index)?.clone()
+    }
+}
+
 impl Values {
     /// Creates counters for at most `most` sets of values; `None` if no rule has `metric_values`.
     /// `tallies` is parallel to `rules`. A rule keeps its counters from `before` if it has the same
@@ -87,7 +106,7 @@ impl Values {
         if rules.iter().all(|rule| rule.metric_values.is_empty()) {
             return None;
         }
-        let old_tallies = before.into_iter().flat_map(|(.., tallies)| tallies);
+        let old_tallies = before.into_iter().flat_map(|before| before.tallies);
         let positions: BTreeMap<_, usize> = old_tallies.map(Arc::as_ptr).zip(0..).collect();
         let mut overflow = Vec::new();
         let mut kept = BTreeSet::new();
@@ -97,7 +116,7 @@ impl Values {
                 continue;
             }
             let inherited = match (before, positions.get(&Arc::as_ptr(tally))) {
-                (Some((values, rules, _)), Some(&at)) => values.overflow_for(rule, rules, at),
+                (Some(before), Some(&index)) => before.overflow_for(rule, index),
                 _ => None,
             };
             if inherited.is_some() {
@@ -109,21 +128,13 @@ impl Values {
         let values = Self {
             slots: (0..slots).map(|_| Slot::default()).collect(),
             left: AtomicUsize::new(most),
-            hasher: before.map_or_else(RandomState::new, |(before, ..)| before.hasher.clone()),
+            hasher: before.map_or_else(RandomState::new, |before| before.values.hasher.clone()),
             overflow: overflow.into(),
         };
         Some(match before {
-            Some((before, ..)) => values.inherit(before, &kept),
+            Some(before) => values.inherit(before.values, &kept),
             None => values,
         })
-    }
-
-    /// The overflow counter of `own_rules[at]`, if `rule` has the same `metric_values`.
-    fn overflow_for(&self, rule: &Rule, own_rules: &[Rule], at: usize) -> Option<Arc<RuleTally>> {
-        if own_rules.get(at)?.metric_values != rule.metric_values {
-            return None;
-        }
-        self.overflow.get(at)?.clone()
     }
 
     /// Takes over the counters of the rules in `kept`.
@@ -135,14 +146,9 @@ impl Values {
             if !stays || *self.left.get_mut() == 0 {
                 continue;
             }
-            let free = self.probe(tag).find(|at| {
-                let tag = self
-                    .slots
-                    .get(*at)
-                    .map(|slot| slot.tag.load(Ordering::Relaxed));
-                tag == Some(0)
-            });
-            if let Some(target) = free.and_then(|at| self.slots.get_mut(at)) {
+            let mut probe = self.probe(tag);
+            if let Some(free) = probe.find(|&index| *self.slots[index].tag.get_mut() == 0) {
+                let target = &mut self.slots[free];
                 *target.tag.get_mut() = tag;
                 target.cell = Arc::clone(&slot.cell);
                 *self.left.get_mut() -= 1;
@@ -153,6 +159,7 @@ impl Values {
 
     fn probe(&self, tag: u64) -> impl Iterator<Item = usize> + use<> {
         let mask = self.slots.len() - 1;
+        // The lowest bit of a tag is always set.
         let start = (tag >> 1) as usize;
         (0..PROBES).map(move |step| start.wrapping_add(step) & mask)
     }
@@ -178,6 +185,7 @@ impl Values {
             hasher.write_usize(value.len());
             hasher.write(value);
         }
+        // The set bit keeps a tag from being 0, which marks a free slot.
         let cell = self.cell(hasher.finish() | 1, || {
             let (text, hash) = masking::label(formatter, named(rule, entries));
             Labels {
@@ -190,9 +198,10 @@ impl Values {
         tally.add(verdict.said, verdict.near, verdict.hits);
     }
 
+    /// Finds the counters of `tag`, or claims a slot for them; `None` if there is no room.
     fn cell(&self, tag: u64, labels: impl FnOnce() -> Labels) -> Option<&Cell> {
-        for at in self.probe(tag) {
-            let slot = self.slots.get(at)?;
+        for index in self.probe(tag) {
+            let slot = self.slots.get(index)?;
             let mut found = slot.tag.load(Ordering::Acquire);
             if found == 0 {
                 let relaxed = Ordering::Relaxed; // the budget synchronises nothing
@@ -330,7 +339,12 @@ mod tests {
         let before = Values::new(10, &before_rules, &tallies, None).expect("values");
         count(&before, &before_rules[0], &tallies[0], &users(3));
         let reloaded = |rules: &[Rule], tallies: &[Arc<RuleTally>]| {
-            let before = Some((&before, &before_rules[..], &[Arc::clone(&tallies[0])][..]));
+            let old_tallies = [Arc::clone(&tallies[0])];
+            let before = Some(Before {
+                values: &before,
+                rules: &before_rules,
+                tallies: &old_tallies,
+            });
             Values::new(10, rules, tallies, before).expect("values")
         };
         let after = reloaded(&before_rules, &tallies);

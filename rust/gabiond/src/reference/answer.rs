@@ -1,4 +1,13 @@
 //! Turns a native response into the reference service's, and counts it in that service's terms.
+//!
+//! The reference service is envoyproxy/ratelimit, whose configuration gabiond can serve. The
+//! pipeline has already given the verdict. This module changes what is reported: each descriptor's
+//! status, the headers and the metadata.
+//!
+//! That service's rules form a tree, in which each *level* matches one entry of a descriptor. Its
+//! statistics are named after the path, as `domain.key_value.key`, where each part is a level's
+//! *composite key*. Most names follow from the configuration, and are looked up once. A name that
+//! includes values from the request is *dynamic*, and the number of those is bounded.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -41,6 +50,8 @@ struct Outcome {
     hits: u64,
     is_refund: bool,
     limit: u32,
+    /// The counter as it would be had the descriptors been charged one by one, as that service
+    /// does.
     found: InOrder,
 }
 
@@ -61,12 +72,13 @@ impl Outcome {
 #[derive(Debug)]
 pub(crate) struct Reference {
     pub(crate) mode: ReferenceMode,
-    /// In the order of [`ReferenceMode::rules`].
+    /// One for each rule and unit of limit overrides; `None` for a native rule.
     limits: Vec<Option<Limit>>,
     /// The configured domains, unless there are native rules, which leave the set open.
     domains: Option<BTreeSet<Box<[u8]>>>,
 }
 
+/// What is precomputed for one reference rule, or for one unit of limit overrides.
 #[derive(Debug)]
 struct Limit {
     rule: ReferenceRule,
@@ -74,6 +86,7 @@ struct Limit {
     plan: Option<Plan>,
     name: Bytes,
     metadata: Option<Struct>,
+    /// The statistics under the configured name, once they have been used.
     series: OnceLock<Arc<Series>>,
 }
 
@@ -83,8 +96,8 @@ impl Reference {
         let mode = ReferenceMode::new(table, process.is_some())?;
         let calendar_months = process.is_some_and(|process| process.calendar_months);
         let mut limits = Vec::new();
-        for (own, index) in mode.rules().iter().zip(0..=RuleIdx::MAX) {
-            limits.push(own.map(|own| Limit::new(own, table, index, calendar_months)));
+        for (rule, index) in mode.rules().iter().zip(0..=RuleIdx::MAX) {
+            limits.push(rule.map(|rule| Limit::new(rule, table, index, calendar_months)));
         }
         let domains = table.rules().iter().map(|r| r.domain.as_bytes().into());
         let is_closed = limits.iter().all(Option::is_some);
@@ -154,6 +167,7 @@ impl Reference {
         );
         let process = policy.process;
         let stats = process.and_then(|process| process.stats.as_ref());
+        // The last descriptor that is over its limit, and the metadata of the limits that are not.
         let mut denying = None;
         let mut passed = Struct::default();
         for group in outcomes.chunk_by(|a, b| a.descriptor == b.descriptor) {
@@ -177,8 +191,10 @@ impl Reference {
                 if !limit.rule.is_quota() {
                     denying = Some(outcome.descriptor);
                 }
-            } else if let (Some(own), Some(_)) = (&limit.metadata, &response.dynamic_metadata) {
-                metadata::merge(&mut passed, own);
+            } else if let Some(fields) = &limit.metadata
+                && response.dynamic_metadata.is_some()
+            {
+                metadata::merge(&mut passed, fields);
             }
         }
         if let Some(fields) = &mut response.dynamic_metadata {
@@ -204,11 +220,16 @@ impl Reference {
 
 impl Limit {
     /// The limit of the rule at `index`. The units of limit overrides follow the rules.
-    fn new(own: ReferenceRule, table: &RuleTable, index: RuleIdx, calendar_months: bool) -> Self {
+    fn new(
+        source: ReferenceRule,
+        table: &RuleTable,
+        index: RuleIdx,
+        calendar_months: bool,
+    ) -> Self {
         let mut name = Bytes::new();
         let mut fields = None;
         let plan = if let Some(rule) = table.rule(index) {
-            if own.entry.named {
+            if source.entry.named {
                 name = rule.limiter.clone().into();
             }
             fields = table.extensions(index).metadata.as_deref();
@@ -218,14 +239,15 @@ impl Limit {
             crate::overrides::plan(unit, 1, calendar_months)
         };
         Self {
-            rule: own,
-            plan: own.is_limited.then_some(plan),
+            rule: source,
+            plan: source.is_limited.then_some(plan),
             name,
             metadata: fields.and_then(metadata::from_json),
             series: OnceLock::new(),
         }
     }
 
+    /// Rewrites a descriptor's native status as the reference service would report it.
     fn correct(
         &self,
         status: &mut DescriptorStatus,
@@ -288,6 +310,8 @@ impl Limit {
         );
     }
 
+    /// The statistics for this outcome: under a dynamic name if it has one and there is room, and
+    /// otherwise under the configured name.
     fn series(
         &self,
         stats: &Stats,
@@ -316,16 +340,16 @@ impl Limit {
 /// Whether the name of a rule's statistics takes nothing from the descriptor.
 fn has_static_name(rule: &Rule, entry: Entry, descriptor: &RateLimitDescriptor) -> bool {
     let mut levels = rule.descriptors.iter().zip(&descriptor.entries);
-    !entry.detailed && entry.measured == 0 && levels.all(|(a, b)| a.key == b.key)
+    !entry.detailed && entry.measured == 0 && levels.all(|(level, sent)| level.key == sent.key)
 }
 
 /// The domain and the composite keys of a rule, joined with dots.
 fn full_key(policy: Active<'_>, rule: &Rule, entry: Entry, formatter: &Formatter) -> Name {
     let mut name = Name::from_slice(rule.domain.as_bytes());
-    for (at, level) in rule.descriptors.iter().enumerate() {
+    for (depth, level) in rule.descriptors.iter().enumerate() {
         let start = name.len() + 1;
         append(&mut name, &[b".", &level.key]);
-        append_configured(&mut name, entry.composite(level, at), level, formatter);
+        append_configured(&mut name, entry.composite(level, depth), level, formatter);
         replace_dots(policy, &mut name[start..]);
     }
     name
@@ -364,25 +388,28 @@ fn stat_name(
 ) -> Name {
     let mut name = Name::from_slice(domain);
     let any_shared = rule.is_some_and(|rule| rule.descriptors.iter().any(|level| level.shared));
-    for (at, own) in descriptor.entries.iter().enumerate() {
+    for (depth, sent) in descriptor.entries.iter().enumerate() {
         let start = name.len() + 1;
-        let level = rule.and_then(|rule| rule.descriptors.get(at));
-        // Unless the level's values are measured, the name has the configured one.
-        let configured = level
-            .filter(|level| level.shared || !(entry.detailed || (entry.measured >> at) & 1 == 1));
-        append(&mut name, &[b".", &own.key]);
+        let level = rule.and_then(|rule| rule.descriptors.get(depth));
+        // `detailed_metric` puts the request's value into the name at every level, and
+        // `value_to_metric` at the levels in the bit set `measured`. A level whose values share a
+        // counter always keeps its configured value.
+        let configured = level.filter(|level| {
+            level.shared || !(entry.detailed || (entry.measured >> depth) & 1 == 1)
+        });
+        append(&mut name, &[b".", &sent.key]);
         match configured {
-            Some(level) if level.key == own.key => {
-                append_configured(&mut name, entry.composite(level, at), level, formatter);
+            Some(level) if level.key == sent.key => {
+                append_configured(&mut name, entry.composite(level, depth), level, formatter);
             }
             Some(level) if level.key.contains(&b'*') => {
                 append(&mut name, &[b"_", &level.key]);
-                append_configured(&mut name, entry.composite(level, at), level, formatter);
+                append_configured(&mut name, entry.composite(level, depth), level, formatter);
             }
-            _ if own.value.is_empty() && (any_shared || !entry.detailed) => {}
-            _ => match masked_value(formatter, (&own.key, &own.value)) {
+            _ if sent.value.is_empty() && (any_shared || !entry.detailed) => {}
+            _ => match masked_value(formatter, (&sent.key, &sent.value)) {
                 Some(masked) => append(&mut name, &[b"_", masked.as_bytes()]),
-                None => append(&mut name, &[b"_", &own.value]),
+                None => append(&mut name, &[b"_", &sent.value]),
             },
         }
         replace_dots(policy, &mut name[start..]);

@@ -1,4 +1,8 @@
 //! Reads environment variables in Go's syntax and remembers which ones were used.
+//!
+//! envoyproxy/ratelimit has many variables that mean nothing to gabiond, such as those for Redis.
+//! Each read removes a name from [`Env`], so the start can tell the operator which variables had no
+//! effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs as _};

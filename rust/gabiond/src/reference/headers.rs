@@ -1,4 +1,6 @@
 //! The headers that the reference service's `LIMIT_*` variables turn on.
+//!
+//! They are derived from the finished statuses of a response, as envoyproxy/ratelimit derives them.
 
 use bytes::Bytes;
 
@@ -35,6 +37,7 @@ fn describe(
     };
     let reset = status.duration_until_reset.map_or(0, |reset| reset.seconds);
     let values = [limit(status), status.limit_remaining.into(), reset];
+    // These replace native headers of the same names.
     headers.retain(|header| {
         !names
             .iter()
@@ -64,18 +67,14 @@ fn per_unit(statuses: &[DescriptorStatus], headers: &mut Vec<HeaderValue>) {
         });
         if let Some(status) = nearest(of_unit) {
             let remaining = status.limit_remaining.into();
-            headers.push(header(
-                format!("RateLimit-Limit-{word}").into(),
-                limit(status),
-            ));
-            headers.push(header(
-                format!("RateLimit-Remaining-{word}").into(),
-                remaining,
-            ));
+            for (name, value) in [("Limit", limit(status)), ("Remaining", remaining)] {
+                headers.push(header(format!("RateLimit-{name}-{word}").into(), value));
+            }
         }
     }
 }
 
+/// The first status with the least remaining, among those that have a limit.
 fn nearest<'s>(all: impl Iterator<Item = &'s DescriptorStatus>) -> Option<&'s DescriptorStatus> {
     let limited = all.filter(|s| s.current_limit.is_some() && s.limit_remaining < u32::MAX);
     limited.min_by_key(|status| status.limit_remaining)

@@ -1,4 +1,7 @@
 //! Starts the reference service's debug port, Prometheus port and statsd client.
+//!
+//! A gabiond that replaces envoyproxy/ratelimit offers these under that service's variables and
+//! names, so that existing dashboards keep working. They are separate from the admin port.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
@@ -100,16 +103,13 @@ fn debug_page(member: &Member, stats: Option<&Stats>, path: &str) -> Option<Stri
             let dump = policy
                 .reference
                 .as_ref()
-                .map(|own| own.dump(policy.active(), formatter));
+                .map(|reference| reference.dump(policy.active(), formatter));
             Some(dump.unwrap_or_default())
         }
         "/stats" => {
             let counters = stats.into_iter().flat_map(|stats| totals(stats, member));
-            Some(
-                counters
-                    .map(|(name, count)| format!("{name}: {count}\n"))
-                    .collect(),
-            )
+            let lines = counters.map(|(name, count)| format!("{name}: {count}\n"));
+            Some(lines.collect())
         }
         _ => None,
     }

@@ -1,4 +1,12 @@
 //! Maps dotted statistic names to names with labels, as statsd_exporter's `mappings` do.
+//!
+//! envoyproxy/ratelimit derives its Prometheus metrics and DogStatsD tags in this way. With the
+//! default mappings, for example:
+//!
+//! ```text
+//! ratelimit.service.rate_limit.edge.user.over_limit
+//! ratelimit_service_rate_limit_over_limit{domain="edge",key1="user"}
+//! ```
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -9,15 +17,18 @@ use regex::{Captures, Regex};
 
 pub(super) type Labels = BTreeMap<String, String>;
 
+/// A pattern, and the name and labels of the statistics that match it.
 #[derive(Clone, Debug)]
 pub(super) struct Mapping {
     pattern: Regex,
     is_glob: bool,
-    /// Whether it matches only counters, or only timers.
+    /// `Some(true)` matches only counters, `Some(false)` only timers, and `None` both.
     counters: Option<bool>,
     name: String,
     labels: Labels,
+    /// Whether matching statistics are left out.
     pub(super) drop: bool,
+    /// The factor for each value.
     pub(super) scale: f64,
     /// The upper bounds of a timer's histogram; empty for the default ones.
     pub(super) buckets: Vec<f64>,
@@ -149,6 +160,7 @@ fn number(map: &MapReader<'_, '_>, key: &str, node: &Node) -> Option<f64> {
     number
 }
 
+/// Reads one item of `mappings`; `None` if it is invalid or is for gauges, of which there are none.
 fn read_one(mut map: MapReader<'_, '_>, node: &Node, defaults: Option<&Node>) -> Option<Mapping> {
     let match_type = map.word("match_type", &["glob", "regex"]);
     let is_glob = match_type.or_else(|| defaults?.get("match_type")?.as_text()) != Some("regex");
@@ -178,6 +190,7 @@ fn read_one(mut map: MapReader<'_, '_>, node: &Node, defaults: Option<&Node>) ->
     if let Some(scale) = node.get("scale") {
         mapping.scale = number(&map, "scale", scale)?;
     }
+    // The buckets are the mapping's own or the file's default, under `histogram_options` or not.
     let mut homes = [node].into_iter().chain(defaults);
     let buckets = homes.find_map(|home| {
         home.get("histogram_options")

@@ -1,4 +1,9 @@
 //! What the reference service's environment variables mean for this process.
+//!
+//! gabiond can replace envoyproxy/ratelimit in a deployment that configures it through the
+//! environment. A variable that has a native counterpart is translated into a *derived* `GABION_*`
+//! variable, and so is validated like any setting. The rest, such as header names and statistics,
+//! become fields of [`Process`].
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -18,7 +23,8 @@ use crate::options::{DEFAULT_ROOT, Options};
 #[derive(Debug, Default)]
 pub(crate) struct Process {
     pub(crate) options: Options,
-    /// Called as `ratelimit`: use that service's defaults, and add nothing to its responses.
+    /// Whether the program was called as `ratelimit`. It then uses that service's defaults, and
+    /// adds nothing to its responses. This is unrelated to exact limits.
     pub(super) exact: bool,
     settings: Vec<Derived>,
     /// Names the variables that have no effect.
@@ -35,6 +41,7 @@ pub(crate) struct Process {
     pub(super) per_unit_headers: bool,
     /// Whether statistics replace the dots in keys and values.
     pub(super) replaces_dots: bool,
+    /// The address of the debug port, if it is served.
     pub(super) debug: Option<SocketAddr>,
     pub(crate) stats: Option<Stats>,
     pub(super) prometheus: Option<Prometheus>,
@@ -116,13 +123,8 @@ impl Process {
     }
 
     fn read_rules(&mut self, env: &mut Env) -> Result<(), String> {
-        let is_xds = env.parse("CONFIG_TYPE", "FILE or GRPC_XDS_SOTW", |word| match word {
-            "FILE" => Some(false),
-            "GRPC_XDS_SOTW" => Some(true),
-            _ => None,
-        })?;
         let mut directory = PathBuf::from(DEFAULT_ROOT);
-        if is_xds == Some(true) {
+        if self.options.xds.is_some() {
             env.delegate(&["CONFIG_GRPC_XDS_", "XDS_CLIENT_MAX_", "FORCE_START_"]);
             env.delegate(&[
                 "XDS_CLIENT_BACKOFF_INITIAL_",
@@ -177,6 +179,7 @@ impl Process {
                 ("TLS_KEY_FILE", "GRPC_SERVER_TLS_KEY"),
                 ("TLS_CLIENT_CA_FILE", "GRPC_CLIENT_TLS_CACERT"),
             ] {
+                // The server's certificate and key are required, and the clients' CA is optional.
                 if name.starts_with("GRPC_SERVER") || env.has(&[name]) {
                     let path = env.required(name, "GRPC_SERVER_USE_TLS")?;
                     std::fs::metadata(&path)
@@ -206,6 +209,7 @@ impl Process {
         const HEADERS: &str = "LIMIT_RESPONSE_HEADERS_ENABLED";
         const METADATA: &str = "RESPONSE_DYNAMIC_METADATA";
         let headers = env.flag(HEADERS)?;
+        // gabiond's own headers are added too, unless it must answer exactly as that service does.
         let native = if headers && !self.exact {
             "always"
         } else {
@@ -282,9 +286,9 @@ impl Process {
             .settings
             .iter()
             .filter_map(|setting| setting.value.parse::<SocketAddr>().ok());
-        let prometheus = self.prometheus.as_ref().map(|own| own.address);
-        let mut own = listeners.chain(self.debug).chain(prometheus);
-        let is_own = own.any(|address| address.port() == admin.port());
+        let prometheus = self.prometheus.as_ref().map(|exporter| exporter.address);
+        let mut in_use = listeners.chain(self.debug).chain(prometheus);
+        let is_own = in_use.any(|address| address.port() == admin.port());
         if is_own || (self.exact && std::net::TcpListener::bind(admin).is_err()) {
             self.set("ADMIN_BIND", "off", "GABION_ADMIN_BIND");
             let why = format!("{admin} is taken, so the admin API is off; set another address");

@@ -1,6 +1,9 @@
 //! The reference service's Prometheus page.
 //!
 //! It uses the classic text format: OpenMetrics would add `_total` to the names of its counters.
+//!
+//! The page is built at each scrape, by mapping the dotted statistics to names with labels.
+//! Statistics that map to the same series are added up.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,6 +13,7 @@ use super::env::{Env, error, resolve};
 use super::mapper::{self, Labels, Mapping};
 use super::stats::{RESPONSE_TIME, Stats, Totals};
 
+/// Prometheus's default histogram buckets.
 const BUCKETS: &[f64] = &[
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
@@ -73,6 +77,7 @@ impl Prometheus {
         page
     }
 
+    /// Appends the histogram of response times, from the number of calls for each millisecond.
     fn histogram(&self, times: &BTreeMap<u32, u64>, page: &mut String) {
         let (name, mut labels, mapping) = mapper::map(&self.mappings, RESPONSE_TIME, false);
         if mapping.is_some_and(|mapping| mapping.drop) {
@@ -86,7 +91,7 @@ impl Prometheus {
             .map(|(ms, count)| (f64::from(*ms) * scale, *count));
         let buckets = mapping
             .map(|mapping| &*mapping.buckets)
-            .filter(|own| !own.is_empty());
+            .filter(|bounds| !bounds.is_empty());
         let _ = writeln!(page, "# TYPE {name} histogram");
         for bound in buckets.unwrap_or(BUCKETS).iter().chain(&[f64::INFINITY]) {
             labels.insert("le".to_owned(), bound.to_string().replace("inf", "+Inf"));
@@ -103,12 +108,14 @@ impl Prometheus {
     }
 }
 
+/// A valid Prometheus name for any text.
 fn identifier(name: &str) -> String {
     let needs_prefix = name.chars().next().is_none_or(|c| c.is_ascii_digit());
     let prefix = if needs_prefix { "_" } else { "" };
     prefix.to_owned() + &name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
 }
 
+/// Labels as `{name="value"}`, without those that are empty.
 fn braces(labels: &Labels) -> String {
     let mut pairs = Vec::new();
     for (name, value) in labels.iter().filter(|(_, value)| !value.is_empty()) {

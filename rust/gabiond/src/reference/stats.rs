@@ -1,4 +1,8 @@
 //! The reference service's statistics, under its dotted names.
+//!
+//! Each limit has a [`Series`] of counters, such as `ratelimit.service.rate_limit.NAME.over_limit`.
+//! They only grow. The debug port, the Prometheus page and the statsd client all read them through
+//! [`Stats::counters`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -47,9 +51,11 @@ pub(super) struct Series {
 
 #[derive(Debug)]
 pub(crate) struct Stats {
+    /// The share of a limit above which hits count as near it.
     near_ratio: f32,
     /// A limit keeps its own series, so decisions come here only for names with values in them.
     series: RwLock<HashMap<Arc<[u8]>, Arc<Series>>>,
+    /// How many series have been requested for names from requests.
     dynamic: AtomicUsize,
     pub(super) global_shadow_mode: Count,
     /// gRPC calls by their duration in whole milliseconds, which is the service's resolution.
@@ -112,6 +118,10 @@ impl Stats {
     }
 
     /// Counts `hits` that brought a counter to `used`.
+    ///
+    /// The hits are divided by where they fall. With a limit of 10 and a ratio of 0.8, five hits
+    /// that take a counter from 7 to 12 are two near the limit (the ninth and tenth) and two over
+    /// it. None counts as within the limit, since the call as a whole was not.
     pub(super) fn count(&self, series: &Series, hits: u64, used: u64, limit: u32, shadow: bool) {
         // The service rounds this way.
         #[allow(
@@ -147,6 +157,7 @@ impl Stats {
 
     /// Every counter's total since the start.
     pub(super) fn counters(&self, tally: &Tally, reloads: &ReloadRecord) -> Totals {
+        // The load at the start counts as a successful one, beside the reloads.
         let invalid = tally.of_cause(Cause::NoDomain) + tally.of_cause(Cause::NoDescriptors);
         let mut all = BTreeMap::from(
             [

@@ -1,4 +1,9 @@
 //! Sends the reference service's statistics to statsd or DogStatsD.
+//!
+//! A blocking task wakes at each interval, and sends how much each counter has grown since the last
+//! flush. Response times are kept as a histogram, from which a bounded number of timer lines is
+//! drawn. Plain statsd has tags only as suffixes of a name. For DogStatsD, *mogrifiers* are
+//! patterns that move parts of a name into tags.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -13,6 +18,7 @@ use super::mapper::{self, Labels, Mapping};
 use super::stats::{RESPONSE_TIME, Stats, Totals};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// The largest datagram, which fits an Ethernet frame.
 const PACKET_BYTES: usize = 1_432;
 /// Timer lines in one flush; more calls are sampled.
 const TIMINGS_MAX: u64 = 2_048;
@@ -35,6 +41,8 @@ struct Sent {
 }
 
 impl Statsd {
+    /// Reads the variables; `None` if statsd is off. With `by_default`, it is on unless
+    /// `USE_STATSD` is false.
     pub(super) fn read(env: &mut Env, by_default: bool) -> Result<Option<Self>, String> {
         let is_dog = env.flag("USE_DOG_STATSD")?;
         let implied = by_default || env.has(&["STATSD_HOST"]);
@@ -80,18 +88,17 @@ impl Statsd {
                 .filter(is_open)
                 .map_or_else(|| self.connect(), Ok);
             let result = open.and_then(|open| send(open, self.lines(stats, totals(), &mut sent)));
-            match &result {
-                Err(error) if !failing => {
-                    let (host, port) = &self.address;
-                    tracing::warn!(
-                        event = "statsd_unreachable",
-                        %error,
-                        host,
-                        port,
-                        "statsd is unreachable"
-                    );
-                }
-                _ => {}
+            if let Err(error) = &result
+                && !failing
+            {
+                let (host, port) = &self.address;
+                tracing::warn!(
+                    event = "statsd_unreachable",
+                    %error,
+                    host,
+                    port,
+                    "statsd is unreachable"
+                );
             }
             failing = result.is_err();
             // A UDP socket cannot tell that its server moved, so the name is resolved again.
@@ -121,6 +128,7 @@ impl Statsd {
         Ok(socket)
     }
 
+    /// The lines for everything that is not in `sent`, which is updated.
     fn lines(&self, stats: &Stats, totals: Totals, sent: &mut Sent) -> Vec<String> {
         let mut lines = Vec::new();
         for (name, total) in totals {
@@ -163,6 +171,9 @@ impl Statsd {
 
 /// Evenly spaced timings out of sorted `(milliseconds, calls)`. They all have one sample rate,
 /// because statsd ignores it for the mean and the percentiles.
+///
+/// For example, 5,000 calls need every third to stay within 2,048 lines. That is rounded up to
+/// every fourth, which gives 1,250 lines with the rate `@0.25`.
 fn sample(histogram: &[(u32, u64)]) -> Vec<String> {
     let calls: u64 = histogram.iter().map(|(_, calls)| calls).sum();
     // The reciprocal of a power of two is exact.
@@ -172,6 +183,7 @@ fn sample(histogram: &[(u32, u64)]) -> Vec<String> {
         _ => format!("|@{}", 1.0 / every as f64),
     };
     let mut timings = Vec::new();
+    // Starting at a half takes the middle call of each group.
     let mut pending = every / 2;
     for (ms, calls) in histogram {
         pending += calls;

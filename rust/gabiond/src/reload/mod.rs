@@ -116,6 +116,7 @@ impl Reloader {
                     let before = cpu_time();
                     let is_due = self.origin.watch.is_due();
                     let spent = cpu_time().saturating_sub(before);
+                    // Polling many files takes time, so the pause grows with it.
                     pause = self.origin.watch.pause().max(spent * WATCH_TIME_PART);
                     if is_due {
                         self.reload("a watched file changed", false);

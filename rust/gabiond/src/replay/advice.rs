@@ -1,6 +1,9 @@
-//! Writes a suggested rule as configuration for each adapter, in a dry run.
+//! Writes the rule that `replay --suggest` has found as configuration for each adapter, ready to
+//! paste. The rule is a dry run, so pasting it denies nothing.
 //!
-//! Adapters have other names for one attribute, and most need to be told which header holds it.
+//! The rule's key was named after a log's fields. Adapters have other names for the same attribute,
+//! and most need to be told which header holds it. A [`Key`] is the best guess of those names, and
+//! the configuration has a comment wherever it should be checked.
 
 use serde::Serialize;
 
@@ -41,6 +44,8 @@ struct Key {
 }
 
 impl Key {
+    /// Translates one attribute of `--key`. The address, path, method and host have standard names,
+    /// and anything else is taken for a header.
     fn new(key: &str, rule: &OneRule<'_>) -> Self {
         let variable = nginx_variable(key, rule.bindings).to_lowercase();
         let standard = match &*variable {
@@ -61,6 +66,7 @@ impl Key {
         // The names of headers in nginx's, Caddy's and Traefik's logs.
         let prefixes = ["$http_", "$request_headers_", "$request_x_", "$x_"];
         let prefix = prefixes.into_iter().find(|p| variable.starts_with(p));
+        // The prefix is removed, except for an `x_` that belongs to the header's name.
         let header = match prefix {
             Some(prefix) => variable[prefix.trim_end_matches("x_").len()..].to_owned(),
             None => format!("x_{}", name.to_lowercase()),
@@ -83,6 +89,7 @@ impl Key {
         self.header.as_deref().filter(|name| !name.starts_with(':'))
     }
 
+    /// The route action that makes Envoy send this attribute to gabiond.
     fn envoy_action(&self) -> String {
         match &self.header {
             None => "{remote_address: {}}".to_owned(),
@@ -95,6 +102,7 @@ impl Key {
     }
 }
 
+/// Renders one rule for each adapter.
 struct Advice<'r> {
     rule: &'r OneRule<'r>,
     keys: Vec<Key>,

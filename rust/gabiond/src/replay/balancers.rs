@@ -1,4 +1,8 @@
 //! Notices that the addresses which a rule counts are those of proxies, from a sample of requests.
+//!
+//! A limit by address is meaningless if the log shows only load balancers. There are two signs:
+//! most requests name another address in `X-Forwarded-For`, or many requests come from very few
+//! addresses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,16 +17,18 @@ const PRIVATE_REQUESTS: u64 = 100;
 /// Public addresses are more often real clients, so they need more.
 const PUBLIC_REQUESTS: u64 = 1_000;
 
+/// The evidence so far.
 pub(super) struct Balancers {
     /// The position in a record of the address that a rule counts, if any does.
     address_at: Option<usize>,
+    /// The position in a record of `X-Forwarded-For`, if it is read.
     forwarded_at: Option<usize>,
     requests: u64,
     /// The sampled requests that have an address.
     sampled: u64,
-    /// Those of them that were forwarded for other addresses.
+    /// The sampled requests that were forwarded for other addresses.
     relayed: u64,
-    /// At most one more than [`BALANCERS`].
+    /// The distinct addresses, up to one more than [`BALANCERS`].
     addresses: BTreeSet<IpAddr>,
 }
 
@@ -34,6 +40,7 @@ fn parsed(text: &[u8]) -> Option<IpAddr> {
 fn is_private(address: &IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => {
+            // 100.64.0.0/10, the shared address space of RFC 6598.
             let is_shared = matches!(v4.octets(), [100, 64..128, ..]);
             v4.is_private() || v4.is_loopback() || v4.is_link_local() || is_shared
         }
@@ -57,6 +64,7 @@ impl Balancers {
         }
     }
 
+    /// Samples one request, given as its record of attributes.
     pub(super) fn add(&mut self, record: &[u8]) {
         self.requests += 1;
         if self.requests > SAMPLED_FIRST_REQUESTS && self.requests % SAMPLED_ONE_IN != 0 {

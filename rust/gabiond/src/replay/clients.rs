@@ -1,5 +1,8 @@
 //! Exact totals for each client of each rule. Clients that do not fit in memory move to temporary
 //! files, and are added up at the end.
+//!
+//! The files are partitioned by key, so all parts of one client are in one file, in time order, and
+//! each file can be added up alone.
 
 use std::collections::HashMap;
 
@@ -10,7 +13,7 @@ use super::limits::RESIDENT_CLIENTS;
 use super::show::Time;
 use super::spool::{Spool, partition};
 
-/// One counter of a rule.
+/// The totals of one client, which is one counter of a rule.
 #[derive(Default, Serialize)]
 pub(super) struct Client {
     /// The values of its key. Empty until it is denied.
@@ -27,6 +30,7 @@ pub(super) struct Client {
 }
 
 impl Client {
+    /// Adds later totals of the same client. Its name is only built at its first denial.
     fn add(&mut self, later: &Client, name: impl FnOnce() -> String) {
         if later.denied > 0 {
             if self.denied == 0 {
@@ -48,9 +52,11 @@ impl Client {
     }
 }
 
+/// The totals of all clients.
 #[derive(Default)]
 pub(super) struct Clients {
     resident: HashMap<(RuleIdx, Key), Client>,
+    /// Empty until memory first fills up. A record has the ten numbers that `spill` lists.
     spools: Vec<Spool<10>>,
 }
 
@@ -69,6 +75,7 @@ impl Clients {
         Ok(())
     }
 
+    /// Moves all resident clients to the files.
     fn spill(&mut self) -> Result<(), String> {
         if self.spools.is_empty() {
             self.spools = Spool::partitions()?;

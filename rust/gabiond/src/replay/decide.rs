@@ -2,6 +2,10 @@
 //!
 //! A second table counts every request without a limit. Its readings are the clients' demand: the
 //! limit or burst that would have admitted them.
+//!
+//! A log line has both a request and its response, so it is decided in two steps: first without its
+//! `status`, as a live request is, and then with it, for the rules that charge by status. A
+//! *record* is a request's attributes, packed in the order of `Policy::attributes`.
 
 use gabion::admit::{GcraPlan, Plan};
 use gabion::pipeline::bans::{Ban, BanState};
@@ -31,6 +35,7 @@ pub(super) fn bottomless(rate: Rate, epoch_ns: u64) -> GcraPlan {
     GcraPlan::new(rate.hits, rate.per_ns, u32::MAX, epoch_ns)
 }
 
+/// The counters of a rule for the demand table, which never deny.
 fn without_limit(rule: &Rule, spec: &SubSpec) -> SubSpec {
     let plan = Plan::new(&rule.algorithm).map_window(|window| window.with_limit(OPEN_LIMIT));
     let plan = plan.map_bucket(|bucket| bottomless(rule.rate, bucket.epoch_ns()));
@@ -54,18 +59,19 @@ fn descriptor<'r>(keys: &[Vec<u8>], request: &[Entry<'r>]) -> Option<Entries<'r>
         .collect()
 }
 
-/// Selects the rules for a request. Descriptor 0 is its attributes, and the `own` ones follow.
+/// Selects the rules for a request. Descriptor 0 is all its attributes, for the rules with `match:
+/// request`. One descriptor follows for each of the `key_lists`, for the other rules.
 fn select(
     policy: &Policy,
     batch: &mut Batch,
     request: &[Entry<'_>],
-    own: &[Vec<Vec<u8>>],
+    key_lists: &[Vec<Vec<u8>>],
     skipped: impl FnMut(usize, RuleIdx, Dropped),
 ) {
     let domain = policy.written[0].domain.as_bytes();
     batch.select(policy, skipped, |selector| {
         selector.request(domain, None, Descriptor(request));
-        for keys in own {
+        for keys in key_lists {
             selector.cost.descriptor += 1;
             if let Some(entries) = descriptor(keys, request) {
                 selector.whole(domain, Descriptor(&entries));
@@ -88,10 +94,10 @@ pub(super) fn key_of(policy: &Policy, batch: &mut Batch, record: &[u8]) -> Optio
 
 /// The values that a check counts by.
 fn client_name(policy: &Policy, check: &Check, request: &[Entry<'_>]) -> String {
-    let own = check.descriptor.checked_sub(1);
-    let own = own.and_then(|at| descriptor(&policy.descriptors[at], request));
+    let index = check.descriptor.checked_sub(1);
+    let entries = index.and_then(|index| descriptor(&policy.descriptors[index], request));
     let parts = &policy.written[usize::from(check.rule)].descriptors;
-    Descriptor(own.as_deref().unwrap_or(request)).with_key(&policy.table, check.rule, |key| {
+    Descriptor(entries.as_deref().unwrap_or(request)).with_key(&policy.table, check.rule, |key| {
         let mut values = Vec::new();
         for (name, value) in key {
             if !parts.iter().any(|part| part.key == *name && part.shared) {
@@ -127,10 +133,13 @@ impl Store for Counts<'_> {
     }
 }
 
+/// A single limiter on the logs' clock, with the report so far.
 pub(super) struct Decider<'p> {
     policy: &'p Policy,
     batch: Batch,
+    /// The counters that decide.
     table: GrowingTable,
+    /// The same counters without limits.
     demand: GrowingTable,
     clients: Clients,
     report: Report,
@@ -146,7 +155,8 @@ impl<'p> Decider<'p> {
         let demand = GrowingTable::new(unlimited.collect())?;
         let table = GrowingTable::new(specs)?;
         let rules = policy.written.iter().zip(0..=RuleIdx::MAX);
-        let reports = rules.map(|(rule, at)| RuleReport::new(rule, policy.table.extensions(at)));
+        let reports =
+            rules.map(|(rule, index)| RuleReport::new(rule, policy.table.extensions(index)));
         let bans = DeniedKeys::private().map_err(|error| error.to_string())?;
         table.counters.set_denied_keys(bans.into());
         Ok(Self {
@@ -160,7 +170,7 @@ impl<'p> Decider<'p> {
         })
     }
 
-    /// Times must not decrease.
+    /// Decides one logged request. Times must not decrease.
     pub(super) fn decide(&mut self, now_ns: u64, record: &[u8]) -> Result<(), String> {
         for (is_present, value) in self.is_present.iter_mut().zip(unpack(record)) {
             *is_present |= !value.is_empty();
@@ -188,12 +198,14 @@ impl<'p> Decider<'p> {
         self.report.count(Time(now_ns / SECOND_NS), is_denied);
         if has_status {
             select(policy, &mut self.batch, &all, &[], |_, _, _| {});
+            // A denied request would have had no response to charge, but it is still demand.
             self.charge(request, now_ns, !is_denied)?;
         }
         Ok(())
     }
 
-    /// Decides the selected checks. Unless `is_real`, they only add to the demand.
+    /// Decides the selected checks, and returns whether the request is denied. Unless `is_real`,
+    /// they only add to the demand.
     fn charge(
         &mut self,
         request: &[Entry<'_>],
@@ -228,6 +240,7 @@ impl<'p> Decider<'p> {
                 client.peak = charges[0].verdict.reading.used;
                 client.limit = finding.limit();
             }
+            // The second step is no further request.
             if check.counted != Counted::Late {
                 rule.count(now, is_denied, self.report.interval_s);
                 rule.uncounted +=
@@ -252,8 +265,8 @@ impl<'p> Decider<'p> {
         let mut report = self.report;
         self.clients
             .drain(|rule, client| report.rules[usize::from(rule)].add(client, top))?;
-        for (rule, at) in report.rules.iter_mut().zip(0..=RuleIdx::MAX) {
-            rule.notes = self.policy.caveats(at, &self.is_present);
+        for (rule, index) in report.rules.iter_mut().zip(0..=RuleIdx::MAX) {
+            rule.notes = self.policy.caveats(index, &self.is_present);
             let counts = [
                 (rule.requests_without_key, "skipped for lack of a key"),
                 (rule.uncounted, "allowed without being counted"),

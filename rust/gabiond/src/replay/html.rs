@@ -1,4 +1,7 @@
-//! The report as one page with inline plots. It has no scripts and loads nothing.
+//! Renders a replay's report as one HTML page. It has no scripts and loads nothing.
+//!
+//! Each rule gets two inline SVG bar charts, of its denials over time and of its clients' peaks,
+//! and a table of the most denied clients.
 
 use super::report::{Report, RuleReport};
 use super::show::{Time, count, number, share};
@@ -57,7 +60,8 @@ fn figure(class: &str, caption: &str, marks: &str) -> String {
     format!(r#"<figure class="{class}">{caption}{plot}</figure>"#)
 }
 
-/// Positions here and below are shares of the plotted area, from its bottom left corner.
+/// A bar with a tooltip. Positions here and below are shares of the plotted area, from its bottom
+/// left corner.
 fn bar(class: &str, from: f64, to: f64, top: f64, title: &str) -> String {
     let x = LEFT + from * WIDTH;
     let width = ((to - from) * WIDTH).max(0.5);
@@ -68,31 +72,29 @@ fn bar(class: &str, from: f64, to: f64, top: f64, title: &str) -> String {
     format!(r#"<rect class="{class}" {area} shape-rendering="crispEdges">{title}</rect>"#)
 }
 
-fn y_tick(class: &str, at: f64, label: &str) -> String {
-    let y = BOTTOM - at * HEIGHT;
+fn y_tick(class: &str, position: f64, label: &str) -> String {
+    let y = BOTTOM - position * HEIGHT;
     let right = LEFT + WIDTH;
     let x = LEFT - 8.0;
     format!(r#"<line class="{class}" x1="{LEFT}" x2="{right}" y1="{y:.2}" y2="{y:.2}"/>"#)
         + &format!(r#"<text x="{x}" y="{y:.2}" dy="4" text-anchor="end">{label}</text>"#)
 }
 
-fn x_tick(at: f64, anchor: &str, label: &str) -> String {
-    let x = LEFT + at * WIDTH;
+fn x_tick(position: f64, anchor: &str, label: &str) -> String {
+    let x = LEFT + position * WIDTH;
     let y = BOTTOM + 20.0;
     format!(r#"<text x="{x:.2}" y="{y}" text-anchor="{anchor}">{label}</text>"#)
 }
 
+/// The chart of denied requests in each interval.
 fn denials(report: &Report, rule: &RuleReport) -> String {
     let step_s = report.interval_s;
     let from_s = report.from.0 / step_s * step_s;
     let to_s = (report.to.0 + step_s) / step_s * step_s;
     let x = |at_s: u64| (at_s - from_s) as f64 / (to_s - from_s) as f64;
-    let most = rule
-        .timeline
-        .iter()
-        .map(|one| one.denied)
-        .max()
-        .unwrap_or(0);
+    let denials = rule.timeline.iter().map(|interval| interval.denied);
+    let most = denials.max().unwrap_or(0);
+    // The axis ends at a round number whose half is round too: 37 gives 40, and 130 gives 140.
     let top = most
         .max(1)
         .next_multiple_of(2 * 10u64.pow((most / 2).max(1).ilog10()));
@@ -107,15 +109,21 @@ fn denials(report: &Report, rule: &RuleReport) -> String {
     ] {
         marks += &x_tick(x(at_s), anchor, &Time(at_s).to_string());
     }
-    for one in rule.timeline.iter().filter(|one| one.denied > 0) {
+    for interval in rule.timeline.iter().filter(|interval| interval.denied > 0) {
         let title = format!(
             "{}: {}",
-            one.start,
-            share(one.denied, one.requests, "request")
+            interval.start,
+            share(interval.denied, interval.requests, "request")
         );
-        let from = x(one.start.0);
-        let to = x(one.start.0 + step_s);
-        marks += &bar("denied", from, to, one.denied as f64 / top as f64, &title);
+        let from = x(interval.start.0);
+        let to = x(interval.start.0 + step_s);
+        marks += &bar(
+            "denied",
+            from,
+            to,
+            interval.denied as f64 / top as f64,
+            &title,
+        );
     }
     let caption = format!("Requests denied in each {}", report.interval());
     figure("denials", &caption, &marks)
@@ -127,6 +135,7 @@ fn peaks(rule: &RuleReport) -> String {
     let Some(highest) = peaks.keys().next_back() else {
         return String::new();
     };
+    // The axis counts powers of ten of a percentage, and always includes the limit, at 100%.
     let decades = highest.ilog10().max(2) + 1;
     let clients: u64 = peaks.values().sum();
     let x = |rank: u64| (rank as f64).ln() / (clients as f64 + 1.0).ln();

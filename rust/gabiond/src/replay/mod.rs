@@ -1,5 +1,10 @@
 //! `gabiond replay`: runs access logs through the decision pipeline, on the logs' own clock, and
 //! reports what one limiter with these rules would have denied.
+//!
+//! `policy` loads the rules, and `log` turns the logs into *records* of the attributes that they
+//! read, in time order. `decide` runs each record through the pipeline and fills a `report`, which
+//! `text` or `html` renders. With `--suggest`, `suggest` first searches for a rate and a burst.
+//! Data that grows with the logs goes to temporary files.
 
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
@@ -173,11 +178,13 @@ impl Replay {
         Ok(report.text())
     }
 
+    /// Loads the rules, opens the logs and replays them.
     fn report(&self, progress: &mut Progress) -> Result<Report, String> {
         let rule = OneRule {
             keys: &self.key,
             bindings: &self.bind,
             has_nginx_names: self.log_format.as_ref().is_some_and(|f| !is_built_in(f)),
+            // With `--suggest`, the defaults are placeholders that let the keys be computed.
             rate: self.rate.as_deref().unwrap_or("1r/s").replace(' ', ""),
             burst: self.burst.or(self.suggest.then_some(1)),
         };
@@ -229,6 +236,7 @@ impl Replay {
     ) -> Result<Report, String> {
         let mut balancers = Balancers::new(policy);
         let mut arrivals = Arrivals::new(self.spare.unwrap_or(99.9))?;
+        // The logs may be a pipe, so the records are kept for the replay after the search.
         let mut requests = Spool::new()?;
         let input = logs.read(self.reorder, progress, |now_ns, record| {
             balancers.add(record);

@@ -1,4 +1,9 @@
 //! The rules of a replay, the attributes that they read, and what a log cannot show about them.
+//!
+//! A [`Policy`] comes from a configuration file, or from a [`OneRule`] that options such as
+//! `--rate` describe. The latter is written as YAML and parsed, so it is validated like any rule. A
+//! *raw* attribute is read from the log, while a *derived* one is computed from others by the
+//! policy.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -168,6 +173,7 @@ impl OneRule<'_> {
 }
 
 impl Policy {
+    /// Loads the rules of one domain from a configuration, with their lookups.
     pub(super) fn load(path: &Path, domain: Option<&str>) -> Result<Self, String> {
         let mut variables = Variables::of_process();
         // Rules with `pace: strict` do not load without an ordinal.
@@ -198,6 +204,8 @@ impl Policy {
         Ok(policy)
     }
 
+    /// Compiles the rules for a single limiter that counts every key: without pacing or a
+    /// cardinality.
     fn new(written: Vec<Rule>, derived: &Attributes) -> Result<Self, String> {
         let mut rules = written.clone();
         for rule in &mut rules {
@@ -230,6 +238,7 @@ impl Policy {
         self.attributes.iter().position(|name| name == attribute)
     }
 
+    /// Who finds the client behind proxies: the policy if it trusts any, and otherwise the log.
     pub(super) fn client_from(&self) -> ClientFrom {
         for attribute in self.table.attributes().attributes().iter() {
             if let Derivation::ClientAddress {
@@ -260,6 +269,7 @@ impl Policy {
         self.raw_inputs(rule, names.collect())
     }
 
+    /// Follows the attributes in `open` through their derivations, down to the raw ones.
     fn raw_inputs(&self, rule: &Rule, mut open: Vec<String>) -> BTreeSet<String> {
         let mut visited = BTreeSet::new();
         let mut raw = BTreeSet::new();
@@ -268,11 +278,13 @@ impl Policy {
                 continue;
             }
             let mut all = self.table.attributes().attributes().iter();
-            let derived = all.find(|one| one.name == name && rule.matching == Matching::Request);
+            let derived =
+                all.find(|known| known.name == name && rule.matching == Matching::Request);
             match derived.map(|attribute| &attribute.derivation) {
                 None => {
                     raw.insert(name);
                 }
+                // Without trusted proxies, the forwarded header is never read.
                 Some(Derivation::ClientAddress {
                     peer,
                     trusted_proxies,

@@ -1,4 +1,7 @@
 //! The results of a replay, in the form that `--json` prints.
+//!
+//! The report is filled as requests are decided. The span of the logs is not known in advance, so
+//! timelines start with intervals of a second, which are merged whenever there would be too many.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -138,6 +141,7 @@ impl RuleReport {
         self.clients_banned += u64::from(client.bans > 0);
         if client.peak > 0 {
             let percent = (client.peak * 100).div_ceil(client.limit.max(1));
+            // Three significant digits bound the size of the histogram: 12,345% counts as 12,400%.
             let unit = 10u64.pow(percent.ilog10().saturating_sub(2));
             let clients = self
                 .clients_by_peak_percent

@@ -10,6 +10,7 @@ use super::limits::PARTITIONS;
 /// A sequence of records, each of `N` numbers and some bytes.
 pub(super) struct Spool<const N: usize>(BufWriter<File>);
 
+/// The message for an error of a temporary file.
 pub(super) fn failed(error: io::Error) -> String {
     let directory = std::env::temp_dir();
     let directory = directory.display();
@@ -26,6 +27,8 @@ impl<const N: usize> Spool<N> {
         Ok(Self(BufWriter::new(tempfile::tempfile().map_err(failed)?)))
     }
 
+    /// A set of files among which records are divided by key, so that the keys of one file fit in
+    /// memory.
     pub(super) fn partitions() -> Result<Vec<Self>, String> {
         (0..PARTITIONS).map(|_| Self::new()).collect()
     }

@@ -3,6 +3,10 @@
 //! Any rate will do with a large enough burst. So the burst is the smallest that suffices at the
 //! lowest rate that refills it in [`SUGGESTED_BURST_S`], and the rate is the lowest that suffices
 //! with this burst. Neither can then be lowered without raising the other.
+//!
+//! Candidate rates are numbered by *steps*, and searched by bisection. Each trial reads all
+//! arrivals again, and runs a bucket without a limit for every client. The most that such a bucket
+//! ever owes is the burst that its client needs.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -65,14 +69,15 @@ struct Candidate {
     burst: u64,
 }
 
-/// One client's token bucket, in ticks.
+/// One client's token bucket, in ticks of the plan's clock. Each hit adds debt, which time pays
+/// off.
 struct Bucket {
     updated: u64,
     debt: u64,
     peak_debt: u64,
 }
 
-/// The time and key of every request, divided by key.
+/// The time and key of every request, in temporary files that are partitioned by key.
 pub(super) struct Arrivals {
     spools: Vec<Spool<3>>,
     batch: Batch,
@@ -138,7 +143,8 @@ impl Arrivals {
         Ok(1)
     }
 
-    /// The lowest step whose burst is at most `allowed(step)`, and that burst.
+    /// The lowest step whose burst is at most `allowed(step)`, and that burst. The step doubles
+    /// until one suffices, and is then bisected.
     fn lowest(
         &mut self,
         allowed: impl Fn(u64) -> u64,

@@ -2,6 +2,9 @@
 //!
 //! When it is half full, the unexpired rows move to a fresh table, a larger one if need be. Rows
 //! that were never used are much cheaper to claim than rows that a scrub has freed.
+//!
+//! A *scrub* is the sweep that frees expired rows. Rows store their time in a few bits that wrap,
+//! so a table must be scrubbed regularly even when it has room.
 
 use std::sync::Arc;
 
@@ -23,7 +26,9 @@ pub(super) struct GrowingTable {
     scrub_every_ns: u64,
 }
 
-/// How often rows must be scrubbed so that their clock cannot wrap. spec: adm-22
+/// How often rows must be scrubbed so that their clock cannot wrap: that of a window's epochs, or
+/// of a token bucket's ticks.
+// spec: adm-22
 fn scrub_period_ns(plan: &Plan) -> u64 {
     let epochs_ns = plan
         .epoch_ns()
@@ -52,6 +57,7 @@ impl GrowingTable {
 
     /// Prepares for a decision with this many charges.
     pub(super) fn prepare(&mut self, charges: usize, now_ns: u64) -> Result<(), String> {
+        // A gap in the logs gets every scrub that is due, until no row is left.
         while now_ns - self.scrubbed_ns > self.scrub_every_ns {
             match self.live() {
                 0 => self.scrubbed_ns = now_ns,
@@ -59,6 +65,8 @@ impl GrowingTable {
             }
         }
         let charges = charges as u64;
+        // Each charge takes at most one row, so the rows are counted only when `room` runs out. A
+        // renewed table is at most a quarter full, which keeps renewals rare.
         if self.room < charges {
             if (self.live() + charges) * 2 > self.rows() {
                 self.renew(now_ns)?;
@@ -85,6 +93,7 @@ impl GrowingTable {
         rows.min().unwrap_or(u64::MAX)
     }
 
+    /// Moves the unexpired rows and the bans to a fresh table of `self.bytes`.
     fn renew(&mut self, now_ns: u64) -> Result<(), String> {
         let mut fresh = allocate(self.bytes, &self.specs)?;
         let specs = &self.specs[..];

@@ -78,7 +78,10 @@ impl Report {
         let requests = share(rule.denied, rule.requests, "request");
         let clients = share(rule.clients_denied, rule.clients, "client");
         let mut lines = vec![format!("Denied {requests} and {clients}")];
-        let worst = rule.timeline.iter().min_by_key(|one| Reverse(one.denied));
+        let worst = rule
+            .timeline
+            .iter()
+            .min_by_key(|interval| Reverse(interval.denied));
         if let (Some(first), Some(last), Some(worst)) = (rule.first_denial, rule.last_denial, worst)
         {
             let most = number(worst.denied);

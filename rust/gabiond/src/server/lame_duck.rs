@@ -70,6 +70,7 @@ async fn wait_for_callers(
     let mut quiet_since = Instant::now();
     while port.open() > 0 && Instant::now() < deadline && quiet_since.elapsed() < quiet {
         tokio::time::sleep(POLL_INTERVAL).await;
+        // The quiet period starts only once a health check has come, and again after each call.
         if calls(tally) != calls_seen || checks.count() == checks_before {
             calls_seen = calls(tally);
             quiet_since = Instant::now();

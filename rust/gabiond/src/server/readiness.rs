@@ -51,6 +51,7 @@ impl<'m> Readiness<'m> {
     /// Reports every change. A ready member reverts to starting when its first rules start gossip.
     pub(super) async fn follow(&mut self) -> Infallible {
         loop {
+            // The state is polled, and most often while callers are waiting for it to change.
             let pause_ms = match self.reported {
                 Some(State::Ready) if self.member.has_gossip() => 1_000,
                 Some(State::Ready) => 250,

@@ -2,6 +2,9 @@
 //!
 //! The resources stand in for the reference directory, and each update is an ordinary reload:
 //! it applies whole or not at all, and keeps the counters. Its outcome is the ACK or NACK.
+//!
+//! The subscription is one gRPC stream, on which every response has all resources. After a failure
+//! it reconnects with a backoff, and the active rules stay meanwhile.
 
 mod protocol;
 mod settings;
@@ -72,6 +75,7 @@ impl Subscription {
     }
 }
 
+/// The state of the subscription, which outlasts each stream.
 struct Client<'s> {
     subscription: &'s Subscription,
     member: Arc<Member>,
@@ -85,6 +89,7 @@ struct Client<'s> {
 }
 
 impl Client<'_> {
+    /// Subscribes, and answers each update until the stream fails.
     async fn stream(&mut self) -> Result<Infallible, Box<dyn Error + Send + Sync>> {
         let settings = &self.subscription.settings;
         let mut grpc = tonic::client::Grpc::new(settings.channel()?)
@@ -135,6 +140,8 @@ impl Client<'_> {
         self.member.runtime.record_reload(Some(error));
     }
 
+    /// Applies an update. One that was just rejected is rejected again after a pause, without a
+    /// reload.
     async fn apply(&mut self, files: Result<Files, String>) -> Result<(), String> {
         let update = files.clone().ok();
         // A reload that has succeeded since may have changed the settings that caused the error.
@@ -157,6 +164,8 @@ impl Client<'_> {
         result
     }
 
+    /// Publishes the resources for the reload thread, and restores the previous ones if it refuses
+    /// them.
     async fn reload(&self, files: Files) -> Result<(), String> {
         let previous = self.subscription.state.files.swap(Some(files));
         let outcome = self.reloads.ask_and_wait("an xDS update arrived").await;
@@ -167,6 +176,7 @@ impl Client<'_> {
         outcome.map(drop)
     }
 
+    /// The first request of a stream, an ACK, or with an `error` a NACK.
     fn request(&self, response_nonce: String, error: Option<String>) -> DiscoveryRequest {
         let code = tonic::Code::InvalidArgument.into();
         DiscoveryRequest {

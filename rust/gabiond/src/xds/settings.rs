@@ -65,6 +65,7 @@ impl Settings {
             .max(MIN_BACKOFF)
             .saturating_mul(2u32.saturating_pow(failures));
         let delay = delay.min(self.max_backoff.max(MIN_BACKOFF));
+        // A random byte, so up to 255/512 of the delay is taken off.
         let random = gabion::driver::random_incarnation().to_le_bytes()[1];
         delay - delay / 512 * u32::from(if self.jitter { random } else { 0 })
     }

@@ -1,4 +1,7 @@
 //! Builds the query of an admin request, and notes whether it must stay out of the URL.
+//!
+//! A counter's key can be a credential, such as an API key, and proxies log URLs. The client
+//! therefore sends a *private* query in a header.
 
 use gabion::internal::admin::Route;
 use gabion::internal::masking::has_unmasked_credential;

@@ -1,19 +1,21 @@
-//! `gabiond denied --day`: the history of the cluster as tables.
+//! `gabiond denied --day`: prints the cluster's history of the last day as up to three tables.
+//!
+//! The first has *spells*, each a period in which one rule denied, delayed or banned one key. The
+//! second has events, such as reloads and manual bans. The third has *gaps*, which name the members
+//! whose history is incomplete, and why.
 
 use std::fmt::Write as _;
 
 use gabion::internal::admin::reply::{Past, PastGap, Spell};
-use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::cli::columns::{or_dash, table};
+use crate::cli::columns::{or_dash, table, timestamp};
 
 fn time(unix_s: u64) -> String {
-    let time = unix_s.try_into().ok().map(Timestamp::from_second);
-    or_dash(time.and_then(Result::ok))
+    or_dash(timestamp(unix_s))
 }
 
-fn spell(spell: &Spell) -> [String; 8] {
+fn spell_row(spell: &Spell) -> [String; 8] {
     let reason = spell.ban.as_ref().and_then(|ban| ban["reason"].as_str());
     let mut what = spell.what.clone();
     if let Some(network) = &spell.network {
@@ -36,7 +38,9 @@ fn spell(spell: &Spell) -> [String; 8] {
     ]
 }
 
-fn event(event: &Value) -> [String; 6] {
+fn event_row(event: &Value) -> [String; 6] {
+    // Each type of event has its own fields, so a column shows the first of several that is
+    // present.
     let first_of = |fields: &[&str]| or_dash(fields.iter().find_map(|name| event[name].as_str()));
     [
         time(event["unix_s"].as_u64().unwrap_or(0)),
@@ -48,7 +52,7 @@ fn event(event: &Value) -> [String; 6] {
     ]
 }
 
-fn gap(gap: &PastGap) -> [String; 4] {
+fn gap_row(gap: &PastGap) -> [String; 4] {
     [
         gap.member.clone(),
         gap.reason.replace('_', " "),
@@ -64,16 +68,16 @@ pub(super) fn text(past: &Past) -> String {
         let header = [
             "FIRST", "LAST", "REQUESTS", "LIMIT", "DOMAIN", "RULE", "WHAT", "KEY",
         ];
-        table(header, &Vec::from_iter(past.keys.iter().map(spell)))
+        table(header, &Vec::from_iter(past.keys.iter().map(spell_row)))
     };
     if !past.events.is_empty() {
         let header = ["TIME", "MEMBER", "EVENT", "OF", "KEY", "NOTE"];
-        let rows = Vec::from_iter(past.events.iter().map(event));
+        let rows = Vec::from_iter(past.events.iter().map(event_row));
         let _ = write!(text, "\n{}", table(header, &rows));
     }
     if !past.gaps.is_empty() {
         let header = ["INCOMPLETE AT", "WHY", "RULE", "WHOLE SINCE"];
-        let rows = Vec::from_iter(past.gaps.iter().map(gap));
+        let rows = Vec::from_iter(past.gaps.iter().map(gap_row));
         let _ = write!(text, "\n{}", table(header, &rows));
     }
     text

@@ -1,4 +1,5 @@
-//! The busiest networks, each with its ban or the command that bans it.
+//! The part of `gabiond top` that lists the busiest networks, each with its ban or the command that
+//! bans it.
 
 use std::fmt::Write as _;
 
@@ -19,9 +20,11 @@ fn ban_of<'b>(network: &str, banned: &'b [ListedClient]) -> Option<&'b ListedCli
     covering.max_by_key(|ban| ban.left_s)
 }
 
+/// Renders the table, and names the members whose samples are missing from it.
 pub(super) fn part(list: &NetworkList, banned: &[ListedClient]) -> String {
     let mut rows = Vec::new();
     for busy in list.busiest.iter().take(SHOWN) {
+        // The count is an estimate that can be too high by its error, so the lower bound is shown.
         let least = busy.requests.saturating_sub(busy.requests_error);
         rows.push([
             busy.network.clone(),

@@ -1,4 +1,18 @@
-//! Finds the counters that the descriptors of a release name by their keys.
+//! Prices the release of a batch key by key, so that each key pays for its own items.
+//!
+//! A release's descriptors go through rule selection again, which shows the counters that they
+//! *name*. For example, a batch reserves for Ann twice and for Bob once, and its release has three
+//! descriptors:
+//!
+//! ```text
+//! user=ann hits=10, user=ann hits=30   a total of 40, if Ann's key has two reservations
+//!                                      30, the highest, for any other number of them
+//! user=bob hits=5                      5 for Bob's key
+//! ```
+//!
+//! Ann's key gets two entries because her descriptors may be two items, or two descriptions of one.
+//! Only the member that has the slot knows how many items have reserved. A total's name includes
+//! its number of items, so that member finds only the total that fits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,16 +26,19 @@ use super::{are_mixed, attributes_of, hits_of, is_unserved, status_of};
 use crate::protocol::RateLimitDescriptor;
 
 type Descriptors<'d> = Vec<&'d RateLimitDescriptor>;
+/// The descriptors that name each key of one rule.
 type Keys<'d> = BTreeMap<Key, Descriptors<'d>>;
 
-/// The descriptors that have a key of a rule that reserves.
+/// For each rule that reserves, the keys that a release names.
 pub(super) struct Named<'d>(BTreeMap<RuleIdx, Keys<'d>>);
 
-fn highest(descriptors: &[&RateLimitDescriptor]) -> Option<u64> {
+/// The highest cost that any of the descriptors states.
+pub(super) fn highest_hits(descriptors: &[&RateLimitDescriptor]) -> Option<u64> {
     descriptors.iter().copied().filter_map(hits_of).max()
 }
 
 impl<'d> Named<'d> {
+    /// Groups the descriptors of one release by rule and key.
     pub(super) fn of(
         rules: &impl Rules,
         domain: &[u8],
@@ -30,6 +47,8 @@ impl<'d> Named<'d> {
         let mut named = Named(BTreeMap::new());
         for descriptor in descriptors {
             let entries = attributes_of(descriptor);
+            // Nothing is learnt from a descriptor without attributes, or from a lone one without
+            // hits.
             if entries.is_empty() || descriptors.len() == 1 && hits_of(descriptor).is_none() {
                 continue;
             }
@@ -51,15 +70,16 @@ impl<'d> Named<'d> {
     }
 
     /// For each rule, the most hits that any of its descriptors has.
-    pub(super) fn highest_hits(&self) -> BTreeMap<RuleIdx, Amount> {
+    pub(super) fn hits_by_rule(&self) -> BTreeMap<RuleIdx, Amount> {
         let costs = self.0.iter().filter_map(|(rule, keys)| {
-            let hits = keys.values().filter_map(|own| highest(own)).max()?;
-            Some((*rule, Amount::Exactly(hits)))
+            let hits = keys.values().filter_map(|items| highest_hits(items));
+            Some((*rule, Amount::Exactly(hits.max()?)))
         });
         costs.collect()
     }
 
-    /// The costs of single counters. A descriptor without a key of a rule is about each of them.
+    /// The costs of single keys, among `all` descriptors of the release. A descriptor that names no
+    /// key of a rule applies to each of that rule's keys.
     pub(super) fn costs_of_keys(
         &self,
         table: &RuleTable,
@@ -67,6 +87,7 @@ impl<'d> Named<'d> {
         is_unserved: bool,
     ) -> KeyCosts {
         let mut costs = KeyCosts::default();
+        // With one descriptor, the cost under each rule says everything.
         if all.len() == 1 {
             return costs;
         }
@@ -75,13 +96,13 @@ impl<'d> Named<'d> {
                 continue;
             };
             let mut shared = all.to_vec();
-            shared.retain(|descriptor| !keys.values().any(|own| own.contains(descriptor)));
+            shared.retain(|descriptor| !keys.values().any(|items| items.contains(descriptor)));
             let pricing = Pricing {
                 table,
                 rule,
                 shared,
                 is_unserved,
-                has_hits: highest(all).is_some(),
+                has_hits: highest_hits(all).is_some(),
                 is_mixed: are_mixed(all),
             };
             match pricing.uniform_cost(keys) {
@@ -98,35 +119,38 @@ impl<'d> Named<'d> {
 pub(super) struct KeyCosts {
     /// The rules whose keys all cost the same, and so take one entry.
     pub(super) uniform: Vec<(RuleIdx, Amount)>,
-    /// The rules that have any of the following.
+    /// The rules that have an entry in `totals` or `singles`.
     pub(super) rules: BTreeSet<RuleIdx>,
-    /// One for each key that items share, which takes each descriptor for an item.
+    /// The sum for each key that several descriptors name, if each descriptor is an item.
     pub(super) totals: Vec<(u64, Amount)>,
-    /// One for each other key.
+    /// The cost of each other key.
     pub(super) singles: Vec<(u64, Amount)>,
-    /// Those that apply if fewer items have reserved.
+    /// The alternatives that apply if fewer items have reserved. They are the first to be left out
+    /// of a full report.
     pub(super) others: Vec<(u64, Amount)>,
 }
 
 impl KeyCosts {
+    /// Adds the costs of one rule's keys. `name` identifies the rule's counters between members.
     fn add(&mut self, pricing: &Pricing<'_>, name: u64, keys: &Keys<'_>) {
-        for (&key, own) in keys {
-            // Only the member that has the slot knows how many items have reserved.
-            let mut readings = Vec::from_iter(pricing.total(name, key, own));
-            let likeliest = if readings.is_empty() {
+        for (&key, items) in keys {
+            // The likeliest reading comes first: every descriptor is an item. Then only the
+            // narrowest descriptors are items, and finally all describe one item.
+            let mut candidates = Vec::from_iter(pricing.total(name, key, items));
+            let likeliest = if candidates.is_empty() {
                 &mut self.singles
             } else {
                 &mut self.totals
             };
-            let narrowest = narrowest(own);
-            if narrowest.len() < own.len() {
-                readings.extend(pricing.total(name, key, &narrowest));
+            let narrowest = narrowest(items);
+            if narrowest.len() < items.len() {
+                candidates.extend(pricing.total(name, key, &narrowest));
             }
             if keys.len() > 1 || pricing.is_mixed {
-                let cost = pricing.cost(own);
-                readings.extend(cost.map(|cost| (Report::name_of(name, key), cost)));
+                let cost = pricing.cost(items);
+                candidates.extend(cost.map(|cost| (Report::name_of(name, key), cost)));
             }
-            if let [first, rest @ ..] = &readings[..] {
+            if let [first, rest @ ..] = &candidates[..] {
                 self.rules.insert(pricing.rule);
                 likeliest.push(*first);
                 self.others.extend(rest);
@@ -137,9 +161,9 @@ impl KeyCosts {
 
 /// The descriptors with the fewest entries. The others may be meant for rules with longer keys.
 fn narrowest<'d>(descriptors: &[&'d RateLimitDescriptor]) -> Descriptors<'d> {
-    let fewest = descriptors.iter().map(|own| own.entries.len()).min();
+    let fewest = descriptors.iter().map(|item| item.entries.len()).min();
     let all = descriptors.iter().copied();
-    all.filter(|own| Some(own.entries.len()) == fewest)
+    all.filter(|item| Some(item.entries.len()) == fewest)
         .collect()
 }
 
@@ -147,18 +171,21 @@ fn narrowest<'d>(descriptors: &[&'d RateLimitDescriptor]) -> Descriptors<'d> {
 struct Pricing<'d> {
     table: &'d RuleTable,
     rule: RuleIdx,
-    /// Those that have none of its keys.
+    /// The descriptors that name none of the rule's keys, and so apply to all of them.
     shared: Descriptors<'d>,
     is_unserved: bool,
     /// Whether any descriptor has hits, which replace those of the call.
     has_hits: bool,
-    /// Whether the items have ended differently. Otherwise the slot's member judges that.
+    /// Whether the items have ended differently. Otherwise the report has one status, which the
+    /// slot's member judges.
     is_mixed: bool,
 }
 
 impl Pricing<'_> {
-    /// Whether each of these items has a status that the rule does not charge. spec: slt-8
-    fn is_waived(&self, own: &[&RateLimitDescriptor]) -> bool {
+    /// Whether each of these items of a mixed batch has a status that the rule does not charge. A
+    /// hang-up, status 0 or 499, is always charged.
+    // spec: slt-8
+    fn is_waived(&self, items: &[&RateLimitDescriptor]) -> bool {
         let Some(charge) = self
             .table
             .rule(self.rule)
@@ -169,23 +196,29 @@ impl Pricing<'_> {
         let is_free = |status: u16| {
             ![0, CLIENT_CLOSED].contains(&status) && !charge.fits(status.to_string().as_bytes())
         };
-        self.is_mixed && own.iter().all(|item| status_of(item).is_some_and(is_free))
+        let mut statuses = items.iter().copied().map(status_of);
+        self.is_mixed && statuses.all(|status| status.is_some_and(is_free))
     }
 
-    /// `None` if the call's own hits apply.
-    fn cost(&self, own: &[&RateLimitDescriptor]) -> Option<Amount> {
-        if self.is_waived(own) {
+    /// The cost of one item, which these descriptors describe; `None` if the call's own hits apply.
+    fn cost(&self, items: &[&RateLimitDescriptor]) -> Option<Amount> {
+        if self.is_waived(items) {
             return Some(Amount::Exactly(0));
         }
-        if self.is_mixed && own.iter().copied().all(is_unserved) {
-            return Some(Amount::Exactly(highest(own).unwrap_or(0)));
+        // An item that no upstream received pays only what it states.
+        if self.is_mixed && items.iter().copied().all(is_unserved) {
+            return Some(Amount::Exactly(highest_hits(items).unwrap_or(0)));
         }
         let price = if self.is_unserved {
             None
         } else {
-            price_of(self.table, self.rule, &[own, &self.shared].concat())
+            price_of(self.table, self.rule, &[items, &self.shared].concat())
         };
-        Some(match (price, highest(own), highest(&self.shared)) {
+        // A complete price comes first, then the item's own hits, then the shared hits. An
+        // incomplete price is a lower bound. Without any of these, the item pays its estimate if
+        // other descriptors state hits.
+        let shared_hits = highest_hits(&self.shared);
+        Some(match (price, highest_hits(items), shared_hits) {
             (Some(Amount::Exactly(hits)), ..) | (_, Some(hits), _) | (None, _, Some(hits)) => {
                 Amount::Exactly(hits)
             }
@@ -199,15 +232,16 @@ impl Pricing<'_> {
 
     /// The cost of each of several keys, if each has one item and they do not differ.
     fn uniform_cost(&self, keys: &Keys<'_>) -> Option<Amount> {
-        if keys.len() < 2 || keys.values().any(|own| own.len() > 1) {
+        if keys.len() < 2 || keys.values().any(|items| items.len() > 1) {
             return None;
         }
-        let mut costs = keys.values().map(|own| self.cost(own));
+        let mut costs = keys.values().map(|items| self.cost(items));
         let first = costs.next()??;
-        costs.all(|own| own == Some(first)).then_some(first)
+        costs.all(|cost| cost == Some(first)).then_some(first)
     }
 
-    /// The sum of several items that share a key, unless none has a cost.
+    /// The entry for the sum of several items that share a key, unless none has a cost. Its name
+    /// also says how many items are *unreported*, which pay their part of the estimate.
     fn total(&self, name: u64, key: Key, items: &[&RateLimitDescriptor]) -> Option<(u64, Amount)> {
         if items.len() < 2 {
             return None;
@@ -228,6 +262,7 @@ impl Pricing<'_> {
     }
 }
 
+/// The rule's price, on the attributes of all these descriptors together.
 fn price_of(
     table: &RuleTable,
     rule: RuleIdx,

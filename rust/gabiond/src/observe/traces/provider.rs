@@ -41,6 +41,9 @@ fn otlp(suffix: &str) -> String {
     format!("OTEL_EXPORTER_OTLP_{suffix}")
 }
 
+/// Whether traces are exported. The OpenTelemetry variables can switch them off in any case.
+/// Otherwise the first of these decides: the section `traces`, `TRACING_ENABLED`,
+/// `OTEL_TRACES_EXPORTER`, and the presence of an endpoint variable.
 pub(super) fn is_enabled(settings: Option<&Settings>) -> Result<bool, String> {
     let exporter = parsed("OTEL_TRACES_EXPORTER", "otlp or none", |word| {
         match word.to_ascii_lowercase().as_str() {
@@ -59,6 +62,7 @@ pub(super) fn is_enabled(settings: Option<&Settings>) -> Result<bool, String> {
             .unwrap_or(has_endpoint))
 }
 
+/// Builds the provider. gabiond's defaults apply only where no `OTEL_*` variable is set.
 pub(super) fn build(settings: Option<&Settings>) -> Result<SdkTracerProvider, String> {
     let mut batches = BatchConfigBuilder::default();
     if text("OTEL_BSP_SCHEDULE_DELAY").is_none() {
@@ -71,14 +75,16 @@ pub(super) fn build(settings: Option<&Settings>) -> Result<SdkTracerProvider, St
     let processor =
         BatchSpanProcessor::builder(exporter(settings)?).with_batch_config(batches.build());
     let mut provider = SdkTracerProvider::builder().with_span_processor(processor.build());
-    if let (Some(ratio), None) = (ratio, text("OTEL_TRACES_SAMPLER")) {
+    if let Some(ratio) = ratio
+        && text("OTEL_TRACES_SAMPLER").is_none()
+    {
         let root = Box::new(Sampler::TraceIdRatioBased(ratio));
         provider = provider.with_sampler(Sampler::ParentBased(root));
     }
     Ok(provider.with_resource(resource()).build())
 }
 
-/// Later attributes override earlier ones.
+/// The attributes that describe this process. Later ones override earlier ones.
 fn resource() -> Resource {
     let variables = [
         ("service.name", "OTEL_SERVICE_NAME"),
@@ -120,6 +126,7 @@ fn collector_in_env() -> Result<(String, bool), String> {
         .unwrap_or(looks_like_http);
     let port = if http { HTTP_PORT } else { GRPC_PORT };
     let mut url = uri.map_or(format!("http://localhost:{port}"), |uri| uri.to_string());
+    // OTLP takes the variable for traces as a complete URL, and the general one as a base.
     if http && !name.contains("TRACES") {
         url = format!("{}/v1/traces", url.trim_end_matches('/'));
     }

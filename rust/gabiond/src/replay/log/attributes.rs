@@ -2,6 +2,14 @@
 //!
 //! Fields have the names of nginx's variables, or of JSON keys. Names are compared without case and
 //! punctuation, so `remote_addr` is also `remoteAddr`, and `client_ip` is also `client.ip`.
+//!
+//! A *field* is a value as a log has it, and an *attribute* is one that rules read. Each attribute
+//! has a list of candidate fields, and takes the first that a line fills. The work has three steps:
+//!
+//! 1. [`Attributes::new`] gives every candidate field a *slot*, an index into an array.
+//! 2. A parser fills the slots from one line.
+//! 3. [`Attributes::pack`] extracts each attribute, such as the path of a request line, and appends
+//!    it to the *record*, which later stages read with [`unpack`].
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -101,6 +109,7 @@ pub(in crate::replay) fn last_hop(header: &[u8]) -> Cow<'_, [u8]> {
     Part::LastHop.of(header)
 }
 
+/// Whether a field is `X-Forwarded-For`, under any of its names.
 pub(in crate::replay) fn is_forwarded(field: &str) -> bool {
     let mut names = FORWARDED.split(' ').chain(["forwarded"]);
     names.any(|name| significant(name).eq(significant(field)))
@@ -126,7 +135,8 @@ fn each_of(fields: &str, part: Part) -> impl Iterator<Item = Candidate<'_>> {
         .map(move |field| Candidate { field, part })
 }
 
-/// The fields that may hold an attribute, best first.
+/// The fields that may hold an attribute, best first. `bindings` are the `--bind` options, of which
+/// the last for a name wins.
 fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<Candidate<'n>> {
     let binding = bindings.iter().rfind(|(bound, _)| bound == name);
     match (binding, kind_of(name)) {
@@ -218,7 +228,11 @@ impl Attributes {
         fields.dedup();
         let sources = all
             .iter()
-            .map(|each| each.iter().map(|one| Source::new(one, &fields)).collect())
+            .map(|list| {
+                list.iter()
+                    .map(|field| Source::new(field, &fields))
+                    .collect()
+            })
             .collect();
         Self { fields, sources }
     }
@@ -232,6 +246,7 @@ impl Attributes {
         self.fields.binary_search_by(|f| f[..].cmp(name)).ok()
     }
 
+    /// The text of a line's timestamp.
     pub(super) fn time<'l>(&self, fields: &[&'l [u8]]) -> Option<&'l [u8]> {
         let (time, _) = first(&self.sources[0], fields)?;
         Some(time)
@@ -271,6 +286,7 @@ pub(in crate::replay) fn unpack(mut record: &[u8]) -> impl Iterator<Item = &[u8]
     })
 }
 
+/// The first of the fields that has a value. Logs write `-` for none.
 fn first<'l>(sources: &[Source], fields: &[&'l [u8]]) -> Option<(&'l [u8], Part)> {
     let mut values = sources
         .iter()
@@ -279,6 +295,7 @@ fn first<'l>(sources: &[Source], fields: &[&'l [u8]]) -> Option<(&'l [u8], Part)
 }
 
 impl Part {
+    /// Extracts this part of a field.
     fn of(self, field: &[u8]) -> Cow<'_, [u8]> {
         let mut words = field.split(|byte| *byte == b' ');
         match self {
@@ -348,8 +365,8 @@ fn escape_at(text: &[u8]) -> Option<(Vec<u8>, usize)> {
         [b'\\', b'u', ..] => [6, 12].into_iter().find_map(|length| {
             // A character beyond 16 bits takes two escapes.
             let quoted = [b"\"", text.get(..length)?, b"\""].concat();
-            let own: char = serde_json::from_slice(&quoted).ok()?;
-            Some((own.to_string().into(), length))
+            let character: char = serde_json::from_slice(&quoted).ok()?;
+            Some((character.to_string().into(), length))
         }),
         [b'\\', byte @ (b'"' | b'\\' | b'/'), ..] => Some((vec![*byte], 2)),
         [b'\\', b't', ..] => Some((vec![b'\t'], 2)),

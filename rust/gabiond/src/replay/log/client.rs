@@ -69,6 +69,7 @@ impl LoggedClient {
             traefik_peer,
             hops,
         ] = self.slots;
+        // A list in the place of the address is Traefik's `X-Forwarded-For`.
         if fields[address].contains(&b',') {
             fields[hops] = fields[address];
             let last = fields[hops].rsplit(|byte| *byte == b',').next();

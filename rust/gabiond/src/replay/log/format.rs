@@ -1,4 +1,9 @@
 //! Splits a log line into fields, by a given `log_format` or by the built-in format that fits it.
+//!
+//! The format is chosen for each line, so logs can be mixed. A line is JSON if it starts with a
+//! brace, or follows the columns of an earlier W3C header. Otherwise its first words select one of
+//! the templates below, which are written as nginx's `log_format`. The last resort is Caddy's
+//! console format.
 
 use std::net::IpAddr;
 
@@ -41,6 +46,7 @@ pub(super) const ENVOY_NAME: &str = "Envoy's default";
 /// Names for `--log-format` of formats that are recognised anyway.
 const BUILT_IN: [&str; 5] = ["common", "combined", "vhost_combined", "envoy", "json"];
 
+/// The values of one line, by the slots of [`Attributes`].
 type Fields<'l> = SmallVec<[&'l [u8]; 64]>;
 
 /// The slot of each column that a W3C header names, if it is wanted.
@@ -61,7 +67,7 @@ impl Columns {
     }
 }
 
-/// Whether a cloud service wrote this request.
+/// Whether a cloud service wrote this request. Such logs can be far out of order.
 pub(super) fn is_from_cloud(format: &str, line: &[u8]) -> bool {
     let keys = [
         "httpRequest",
@@ -129,6 +135,7 @@ fn caddy_console(line: &[u8]) -> Option<(&str, &str)> {
 pub(super) struct Parser {
     attributes: Attributes,
     client: LoggedClient,
+    /// The template of `--log-format`, which replaces all others.
     given: Option<Template>,
     common: Template,
     virtual_host: Template,

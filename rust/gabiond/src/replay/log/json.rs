@@ -26,7 +26,8 @@ pub(super) fn split<'l>(
     (attributes.has_any(fields) || !is_message(&object)).then_some(())
 }
 
-/// Caddy and Traefik write their own messages to the same stream as requests.
+/// Whether an object is a program's own message, which Caddy and Traefik write to the same stream
+/// as requests.
 fn is_message(object: &Object<'_>) -> bool {
     let of_requests = ["request", "RequestMethod", "method", "status", "path"];
     object.contains_key("level")
@@ -39,6 +40,7 @@ fn repeats_requests(logger: &str) -> bool {
     logger.starts_with("http.log.error") || logger.starts_with("http.handlers.")
 }
 
+/// Fills the slots from an object and those nested in it. `name` is the name of the object itself.
 fn fill<'l>(
     object: &Object<'l>,
     name: &mut Vec<u8>,

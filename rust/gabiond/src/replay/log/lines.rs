@@ -1,5 +1,8 @@
 //! Reads the lines of one log, where a line's meaning can depend on those before it: the pieces of
 //! a long line, and the columns that a W3C header names.
+//!
+//! A *wrapper* is what a container runtime, journald or syslog puts around a program's line.
+//! Wrappers can be nested, and a runtime splits a long line into pieces that must be joined again.
 
 use super::format::{Columns, Parser};
 use super::wrapper;
@@ -15,6 +18,7 @@ pub(super) enum Line {
     Unrecognised,
 }
 
+/// What the earlier lines of a log mean for the next.
 pub(super) struct Lines {
     /// Whether the last request had a wrapper. The next is first read in the same way, so a plain
     /// log never pays for wrappers.
@@ -60,6 +64,7 @@ impl Lines {
         Line::Unrecognised
     }
 
+    /// Reads a line that has no wrapper.
     fn plain(&mut self, parser: &mut Parser, line: &[u8], record: &mut Vec<u8>) -> Line {
         let line = line.trim_ascii();
         if let Some((time_ns, format)) = parser.parse(line, self.columns.as_ref(), record) {

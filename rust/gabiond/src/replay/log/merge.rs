@@ -33,10 +33,11 @@ pub(in crate::replay) struct Input {
     pub(in crate::replay) notes: Vec<String>,
 }
 
+/// What is known about one log.
 #[derive(Default, Serialize)]
 pub(in crate::replay) struct File {
     pub(in crate::replay) name: String,
-    /// That of its first request.
+    /// The format of its first request.
     pub(in crate::replay) format: Option<&'static str>,
     pub(in crate::replay) requests: u64,
     /// Whether any timestamp has a fraction of a second.
@@ -46,6 +47,7 @@ pub(in crate::replay) struct File {
     /// The location and text of its first line.
     #[serde(skip)]
     pub(in crate::replay) first_line: Option<String>,
+    /// The time of its first request.
     #[serde(skip)]
     first_ns: u64,
     /// The lines that were read.
@@ -85,6 +87,7 @@ struct Open {
     has_ended: bool,
 }
 
+/// All logs of a replay, as one sequence of requests in time order.
 pub(in crate::replay) struct Logs {
     parser: Parser,
     paths: Vec<PathBuf>,
@@ -93,7 +96,7 @@ pub(in crate::replay) struct Logs {
     total_bytes: Option<u64>,
     input: Input,
     pending: Pending,
-    /// Every earlier second has been passed on.
+    /// Every earlier second has been passed on, so a request from one is skipped as late.
     open_from_s: u64,
     /// The latest time that all unfinished logs have reached together.
     furthest_ns: u64,
@@ -128,6 +131,7 @@ impl Logs {
             input.notes.push(note);
         }
         for path in &listing.logs {
+            // A file that is named twice, as through a link, is read once.
             let identity = path.metadata().map(|file| (file.dev(), file.ino()));
             if known.insert(identity.map_err(|_| path)) {
                 let name = source::name_of(path);
@@ -167,6 +171,7 @@ impl Logs {
         self.finish()
     }
 
+    /// Always reads from the log that is furthest behind, so that few requests are pending.
     fn read_side_by_side(
         &mut self,
         reorder_ns: u64,
@@ -195,7 +200,8 @@ impl Logs {
         Ok(())
     }
 
-    /// No request is late here, since none is passed on before all are read.
+    /// Sorts all requests in a temporary file. No request is late here, since none is passed on
+    /// before all are read.
     fn read_one_by_one(&mut self, progress: &mut Progress, take: Take<'_>) -> Result<(), String> {
         let mut runs = Runs::new()?;
         for log in 0..self.paths.len() {
@@ -312,7 +318,8 @@ impl Logs {
         Ok(())
     }
 
-    /// Requests with equal times keep the order of their log, and an older log comes first.
+    /// Sorts the requests of one second, after spreading those of whole-second logs if that is
+    /// wanted. Requests with equal times keep the order of their log, and an older log comes first.
     fn sort(&self, second: &mut Second) {
         let requests = &mut second.requests;
         let files = &self.input.files;
@@ -323,14 +330,15 @@ impl Logs {
                     continue;
                 }
                 let count = of_log.len() as u64;
-                for (request, at) in of_log.iter_mut().zip(0..) {
-                    request.time_ns += at * SECOND_NS / count;
+                for (request, position) in of_log.iter_mut().zip(0..) {
+                    request.time_ns += position * SECOND_NS / count;
                 }
             }
         }
         requests.sort_by_key(|request| (request.time_ns, files[request.log].first_ns, request.log));
     }
 
+    /// Adds the notes on how the logs were read. Fails if they held no request.
     fn finish(self) -> Result<Input, String> {
         let mut input = self.input;
         for file in &input.files {
@@ -350,7 +358,9 @@ impl Logs {
         }
         let mut unread = Vec::new();
         for file in &input.files {
-            if let (None, Some(line)) = (file.format, &file.first_line) {
+            if file.format.is_none()
+                && let Some(line) = &file.first_line
+            {
                 input.skipped.add_log(line, file.lines);
                 unread.push(line);
             }

@@ -1,4 +1,9 @@
 //! Reads access logs, and merges their requests in time order.
+//!
+//! A line passes through these modules in turn: `source` reads and decompresses it, `lines` and
+//! `wrapper` unwrap it, `format` splits it with `template` or `json`, and `attributes` packs what
+//! the rules read into a record. `merge` and `pending` put the records in order, and `skipped`
+//! accounts for the other lines.
 
 mod attributes;
 mod client;

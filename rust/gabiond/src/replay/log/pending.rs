@@ -1,5 +1,9 @@
 //! Requests that wait to be put in time order, grouped by second: in memory, or in sorted runs in
 //! one temporary file.
+//!
+//! The file is an external merge sort. Whenever memory fills up, its seconds are appended in order
+//! as one *run*, with a *block* for each second. A heap of the runs' next blocks then yields the
+//! seconds in order. Requests within a second are sorted later, by the caller.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -45,16 +49,11 @@ impl Second {
     /// Each request's time, log, length and record.
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.bytes());
-        for Request {
-            time_ns,
-            log,
-            record,
-        } in &self.requests
-        {
-            bytes.extend(time_ns.to_ne_bytes());
-            bytes.extend(log.to_ne_bytes());
-            bytes.extend(record.len().to_ne_bytes());
-            bytes.extend_from_slice(&self.records[record.clone()]);
+        for request in &self.requests {
+            bytes.extend(request.time_ns.to_ne_bytes());
+            bytes.extend(request.log.to_ne_bytes());
+            bytes.extend(request.record.len().to_ne_bytes());
+            bytes.extend_from_slice(&self.records[request.record.clone()]);
         }
         bytes
     }

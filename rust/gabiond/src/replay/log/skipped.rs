@@ -1,4 +1,8 @@
 //! Counts the lines that were skipped, and judges whether the rest can stand for the logs.
+//!
+//! A limit that is chosen from part of the traffic may be too low. So the report warns, and
+//! `--suggest` refuses, if more than [`DROPPED_PERCENT`] of the requests were lost. Lines that are
+//! clearly no requests, such as nginx's error log, do not count.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +15,7 @@ use crate::replay::show::{count, share};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Cause {
+    /// Its second had already been replayed.
     Late,
     Oversize,
     Unrecognised,
@@ -116,6 +121,7 @@ impl Skipped {
     }
 }
 
+/// The lost share as text, if it is above [`DROPPED_PERCENT`].
 fn real_share(lost: u64, read: u64, noun: &str) -> Option<String> {
     (lost * 100 > (lost + read) * DROPPED_PERCENT).then(|| share(lost, lost + read, noun))
 }

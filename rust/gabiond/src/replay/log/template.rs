@@ -1,4 +1,8 @@
 //! Splits a line into fields by an nginx `log_format`.
+//!
+//! A format is variables with literal text between them, as in `$remote_addr [$time_local]`. Each
+//! variable's value runs up to the next occurrence of the text that follows it. There is no
+//! backtracking.
 
 use std::sync::LazyLock;
 
@@ -6,6 +10,7 @@ use regex::Regex;
 
 use super::attributes::{Attributes, significant};
 
+/// `$name` or `${name}`. A following `$is_args$args` counts as part of the same variable.
 static VARIABLE: LazyLock<Result<Regex, regex::Error>> =
     LazyLock::new(|| Regex::new(r"\$(\{\w+\}|\w+)(\$is_args\$\w+)?"));
 
@@ -22,9 +27,9 @@ struct Variable {
     slot: Option<usize>,
     /// The text up to the next variable.
     after: Vec<u8>,
-    /// How often that text occurs inside a value.
+    /// How often that text occurs inside a value, as the spaces of an unquoted request line do.
     inside: usize,
-    /// It ends at the first quote, since other text than the next variable may follow.
+    /// Whether it ends at the first quote, since other text than the next variable may follow.
     ends_at_quote: bool,
 }
 
@@ -119,6 +124,8 @@ fn separators<'l>(line: &'l [u8], text: &'l [u8]) -> impl Iterator<Item = usize>
     starts.filter(move |at| line[*at..].starts_with(text) && !is_inside_value(text, &line[..*at]))
 }
 
+/// Whether a separator after this text belongs to a value: a quote after an odd number of
+/// backslashes, or a space after a comma.
 fn is_inside_value(separator: &[u8], before: &[u8]) -> bool {
     match separator {
         [b'"', ..] => before.iter().rev().take_while(|b| **b == b'\\').count() % 2 == 1,

@@ -21,19 +21,24 @@ impl Times {
     }
 }
 
+/// Tells the formats apart by their first characters. A time without a zone is UTC.
 fn parse(text: &str) -> Option<u64> {
     let text = text.trim_matches(['[', ']']);
     let timestamp = match text.as_bytes() {
+        // 01/Mar/2026:12:00:08 +0000
         [_, _, b'/', ..] => {
             common_log_time(text).or_else(|| common_log_time(&format!("{text} +0000")))
         }
+        // 2026-03-01T12:00:08Z
         [_, _, _, _, b'-', ..] => text.parse().ok().or_else(|| {
             let Ok(without_zone) = text.parse::<civil::DateTime>() else {
                 return with_spaced_zone(text);
             };
             Offset::UTC.to_timestamp(without_zone).ok()
         }),
+        // 2026/03/01 12:00:08
         [_, _, _, _, b'/', ..] => return parse(&text.replace('/', "-")),
+        // 1.772366408e+09
         [_, b'.', .., b'e', b'+', b'0', b'9'] => {
             return unix(&format!("{:.6}", text.parse::<f64>().ok()?));
         }
