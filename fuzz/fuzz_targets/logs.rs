@@ -7,13 +7,11 @@
 // What the files import from the library.
 extern crate self as gabion;
 
-#[path = "../../rust/gabion/src/internal/http/path.rs"]
+#[path = "../../rust/gabion/src/http_request/path.rs"]
 mod path;
 
-mod internal {
-    pub(crate) mod http {
-        pub(crate) use crate::path::normalized as normalized_path;
-    }
+mod http_request {
+    pub(crate) use crate::path::normalized as normalized_path;
 }
 
 #[path = "../../rust/gabiond/src/replay"]

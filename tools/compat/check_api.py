@@ -4,8 +4,9 @@ Each API is reduced to named facts. A string, such as a signature, must stay the
 what users have to supply or handle, such as bounds or an exhaustive enum's variants, and must not
 grow. Not compared: lifetimes other than 'static, auto traits other than Send and Sync, the auto
 traits of returned futures and `impl Trait` types, type inference, and third-party versions.
-Whatever can be reached only through a module named `internal`, or through an item that is marked
-unstable, is skipped. So to mark an item that was released without the mark is to remove it.
+Whatever can be reached only through a module named `internal`, or through an item or a crate that
+is marked unstable, is skipped. So to mark an item that was released without the mark is to remove
+it.
 """
 
 import gc
@@ -57,7 +58,8 @@ class Api:
             for number, entry in doc["paths"].items()
             if entry["crate_id"] == 0 and number in doc["index"]
         }
-        roots = [(crate, (crate, doc["root"])) for crate, doc in self.crates.items()]
+        root_items = [(crate, doc["root"]) for crate, doc in self.crates.items()]
+        roots = [(root[0] + mark(self.get(root)), root) for root in root_items]
         found = roots + [x for crate, root in roots for x in self.walk(crate, (root,))]
         found.sort(key=lambda x: (x[0].split("::")[0] != x[1][0], x[0].count(":"), x[0]))
         found.sort(key=lambda x: bool(INTERNAL.search(x[0])))

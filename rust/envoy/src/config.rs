@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use gabion::config::{When, address, file_of, response_headers, unknown};
-use gabion::internal::RuleFiles;
-use gabion::internal::http::Field;
+use gabion::config::{RuleFiles, When, address, file_of, response_headers, unknown};
+use gabion::http_request::Field;
 use gabion::rule::on_off::is_off;
 use gabion::rule::policy::yaml::{self, Node, Value};
 use gabion::rule::policy::{MapReader, PolicyError, Problems};

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion::driver::monotonic_ns;
-use gabion::internal::cost;
-use gabion::internal::masking::masked_message;
-use gabion::rule::Rule;
-use gabion::rule::amounts;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
+use gabion::rule::{Rule, amounts};
 use gabion::runtime::Throttle;
+use gabion_observe::cost;
+use gabion_observe::masking::masked_message;
 
 use crate::ffi::HostStream;
 use crate::source::{Purpose, Source};

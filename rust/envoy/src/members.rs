@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use gabion::internal::watch::Watch;
 use gabion::proxy::Member;
 use gabion::stats::Cause;
+use gabion_support::watch::Watch;
 
 use crate::admin::Admin;
 use crate::background::Task;

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use gabion::internal::http::{Figures, is_grpc};
-use gabion::proxy::Member;
+use gabion::http_request::is_grpc;
+use gabion::proxy::{Figures, Member};
 use gabion::{Decision, Families};
 
 use crate::ffi::{Headers, HostStream};

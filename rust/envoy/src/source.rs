@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use gabion::internal::http::{Field, Router, without_port};
+use gabion::http_request::{Field, Router, without_port};
 use gabion::rule::on_off::is_off;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use gabion::config::{FAMILIES, When};
 use gabion::driver::monotonic_ns;
-use gabion::internal::http::{CLIENT_CLOSED, UNSERVED_STATUS_MIN, outcome, outcome_in_trailers};
+use gabion::http_request::{CLIENT_CLOSED, UNSERVED_STATUS_MIN, outcome, outcome_in_trailers};
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
 use gabion::stats::Cause;

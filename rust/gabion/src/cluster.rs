@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use gabion_admin::control::Registry;
 use gabion_discovery::{
     DnsPeers, FilePeers, ListedPeers, MergedPeers, PeerAddress, PeerDiscovery, PeerSet,
 };
@@ -14,10 +15,9 @@ use gabion_driver::{
 use gabion_node::Tunables;
 use gabion_pump::Counters;
 use gabion_rule::KeyHasher;
+use gabion_support::files;
 use gabion_wire::KeyRing;
 
-use crate::control::Registry;
-use crate::files;
 use crate::specs::TableSpecs;
 
 /// The address of a driver that only keeps a state file. It is never bound.

@@ -4,14 +4,13 @@
 
 #[cfg(feature = "exact")]
 pub(crate) mod parked;
-pub mod report;
-mod snapshot;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+pub use gabion_admin::exact as report;
 pub use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling, Timeout};
 use gabion_driver::{ExactLink, monotonic_ns};
 pub use gabion_pipeline::exact::{Names, Waited, ending, endings};
@@ -19,11 +18,15 @@ use gabion_pipeline::lifecycle::Ended;
 use gabion_pump::internal::Instruction;
 use gabion_pump::{Command, InFlight};
 use gabion_rule::{RuleIdx, RuleTable};
+use gabion_support::throttle::Throttle;
 use gabion_table::in_flight::Slot;
 use serde_json::Value;
 
 use crate::pipeline::{Batch, Store, Summary};
-use crate::throttle::Throttle;
+/// Unstable.
+#[doc(hidden)]
+#[cfg(feature = "exact")]
+pub use parked::{acquire, with_margin};
 
 /// The wire names of the exact rules.
 pub fn names(rules: &RuleTable) -> BTreeSet<u64> {
@@ -165,7 +168,7 @@ impl Owners {
         match self.link.get() {
             Some(link) if self.is_asking() => {
                 let timeout_ns = self.timeout.load().for_claims(1, link.round_trip_ns());
-                snapshot::json(&link.status(), waited, timeout_ns)
+                report::json(&link.status(), waited, timeout_ns)
             }
             _ => Value::Null,
         }

@@ -9,20 +9,21 @@ pub(crate) mod leases;
 #[cfg(feature = "exact")]
 pub(crate) mod saved;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+pub use gabion_admin::slots::{LEASE_RESULTS, Usage};
 use gabion_pipeline::lifecycle::Lifecycle;
-use gabion_rule::{Holds, Key, RuleIdx, RuleTable};
+use gabion_rule::RuleTable;
 use gabion_table::RawMem;
-use gabion_table::in_flight::{SlotTable, Slots as _};
-#[cfg(feature = "exact")]
-pub use leases::LeaseId;
-use serde_json::{Value, json};
+use gabion_table::in_flight::SlotTable;
 
-use self::flight::Flight;
 use crate::exact::Permit;
 use crate::pipeline::Batch;
+/// Unstable.
+#[doc(hidden)]
+pub use flight::Flight;
+#[cfg(feature = "exact")]
+pub use leases::LeaseId;
 
 /// The least memory for slots, which has rows for 170,000 keys.
 const BYTES_MIN: usize = 4 << 20;
@@ -111,49 +112,5 @@ impl Held {
     /// Whether there is nothing to release.
     pub fn is_empty(&self) -> bool {
         self.0.is_over()
-    }
-}
-
-/// How leases have ended, in the order of [`Usage::leases`].
-pub const LEASE_RESULTS: [&str; 3] = ["released", "expired", "unknown"];
-
-/// The slots of one member, for metrics and status.
-#[derive(Debug)]
-pub struct Usage {
-    pub(crate) table: Arc<SlotTable>,
-    totals: OnceLock<BTreeMap<u64, u64>>,
-    /// How many leases have ended in each way; `None` unless the adapter gives out leases.
-    pub(crate) leases: Option<[u64; LEASE_RESULTS.len()]>,
-}
-
-impl Usage {
-    /// Reads a table.
-    pub fn of(table: &Arc<SlotTable>) -> Self {
-        Self {
-            table: Arc::clone(table),
-            totals: OnceLock::new(),
-            leases: None,
-        }
-    }
-
-    /// The slots of a rule, or the hits that it has reserved; `None` if it holds neither.
-    pub(crate) fn of_rule(&self, rules: &RuleTable, rule: RuleIdx) -> Option<u64> {
-        let meter = rules.meter(rule).filter(|m| m.holds != Holds::Nothing)?;
-        let totals = self.totals.get_or_init(|| self.table.totals());
-        Some(totals.get(&meter.name).unwrap_or(&0) * u64::from(meter.unit))
-    }
-
-    /// The weight of a key's slots in the cluster, or here if its rule is local.
-    pub(crate) fn of_key(&self, key: Key) -> u64 {
-        let shared = self.table.read(key.slot_id());
-        let local = self.table.read(!key.slot_id());
-        shared.own + shared.remote + local.own
-    }
-
-    pub(crate) fn json(&self) -> Value {
-        let leases = self
-            .leases
-            .map(|all| Value::from_iter(LEASE_RESULTS.into_iter().zip(all)));
-        json!({"capacity_keys": self.table.capacity(), "leases": leases})
     }
 }

@@ -21,15 +21,15 @@ use smallvec::SmallVec;
 use tower_layer::Layer;
 use tower_service::Service;
 
+pub use crate::http_request::peer_ip;
 pub use admin::AdminService;
-pub use attributes::peer_ip;
 use body::FromString;
 pub use body::ResponseBody;
 use headers::insert;
 pub use request::QueueTime;
 use request::{Passed, Settings};
 
-use crate::internal::http::is_grpc;
+use crate::http_request::is_grpc;
 use crate::limiter::{Decision, Limiter};
 use crate::pipeline::Entry;
 

@@ -38,19 +38,10 @@
 
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
-pub mod internal;
-mod key_id;
 #[cfg(feature = "tower")]
 mod layer;
 mod limiter;
-mod prose;
-mod queues;
-mod sync;
-mod throttle;
 
-#[doc(inline)]
-pub use cluster::{Cluster, Peers};
 pub use gabion_admit::headers::Families;
 #[cfg(feature = "kubernetes")]
 pub use gabion_discovery::KubernetesPeers;
@@ -60,6 +51,9 @@ pub use gabion_node::Tunables;
 pub use gabion_pipeline::stats::RuleCounts;
 pub use gabion_rule::Denial;
 pub use gabion_wire::KeyRing;
+
+#[doc(inline)]
+pub use cluster::{Cluster, Peers};
 #[cfg(feature = "tower")]
 pub use layer::{AdminService, QueueTime, RateLimit, RateLimitLayer, ResponseBody, peer_ip};
 #[cfg(feature = "exact")]
@@ -71,38 +65,32 @@ pub use runtime::Error;
 // What follows is for adapters: the two modules and gabiond. Start at `runtime` and `pipeline`,
 // or for a new proxy at `proxy`, which needs only the feature `exact`.
 #[doc(hidden)]
-pub mod admin;
-#[doc(hidden)]
 pub mod cluster;
 #[doc(hidden)]
 pub mod config;
+/// Unstable.
 #[doc(hidden)]
-pub mod control;
-#[doc(hidden)]
-pub mod denied;
+pub mod deferrable;
 #[doc(hidden)]
 pub mod exact;
+/// Unstable.
 #[doc(hidden)]
-pub mod explain;
-#[doc(hidden)]
-pub mod files;
+pub mod http_request;
 #[doc(hidden)]
 pub mod in_flight;
 #[doc(hidden)]
-pub mod instance;
-#[doc(hidden)]
-pub mod metrics;
-#[doc(hidden)]
 pub mod runtime;
-#[doc(hidden)]
-pub mod sampling;
 #[doc(hidden)]
 pub mod settings;
 #[doc(hidden)]
 pub mod specs;
-#[doc(hidden)]
-pub mod status;
 
+#[doc(hidden)]
+pub use gabion_admin::{api as admin, control, explain, instance, metrics, status};
+#[doc(hidden)]
+pub use gabion_observe::{denied, sampling};
+#[doc(hidden)]
+pub use gabion_support::files;
 #[cfg(feature = "exact")]
 #[doc(hidden)]
 pub use limiter::proxy;

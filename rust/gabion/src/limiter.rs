@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gabion_admin::instance::State;
 use smallvec::SmallVec;
 
-use crate::instance::State;
 use crate::pipeline::Entry;
 use crate::runtime::{Error, Policy as _};
 use crate::stats::RuleCounts;
@@ -40,7 +40,7 @@ mod workers;
 pub use admission::{Admission, Guard};
 pub(crate) use attributes::{All, Attributes};
 pub use builder::Builder;
-pub use decision::{Decision, Figures};
+pub use decision::Decision;
 pub(crate) use inner::Inner;
 #[cfg(feature = "tower")]
 pub(crate) use run::{Open, Stay};

@@ -3,12 +3,11 @@
 mod retained;
 
 use gabion_node::LimiterSpec;
+use gabion_observe::masking::masked_rule;
 use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
 use gabion_rule::queue::Queue;
 use gabion_rule::{Extensions, Mode, Rule, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
-
-use crate::internal::masking::masked_rule;
 
 pub use retained::{Retained, counter_name};
 

@@ -14,10 +14,9 @@ use axum::routing::any;
 use axum::serve::IncomingStream;
 use gabion::admin::{Descriptor, Response};
 use gabion::instance::{self, Instance};
-use gabion::internal::admin::serve_checked;
 use gabion::metrics::Scrape;
 use gabion::rule::Rule;
-use gabion::runtime::{Adapter, Runtime};
+use gabion::runtime::{Adapter, Runtime, serve_checked};
 use gabion::sampling::Samples;
 use serde_json::Value;
 

@@ -16,12 +16,13 @@
 use std::sync::Arc;
 
 use gabion::driver::{ClusterClock, HitWeight, monotonic_ns};
-use gabion::internal::unmatched::{Sender, note_absent};
 use gabion::pipeline::lifecycle::Decided;
 use gabion::pipeline::run::Progress;
 use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
 use gabion::rule::{Dropped, Mode, RuleIdx};
-use gabion::runtime::{self, Throttle, Warnings};
+use gabion::runtime::{self, Throttle, Warnings, note_absent};
+use gabion_observe::recorder::DenialRecorder as _;
+use gabion_observe::unmatched::Sender;
 
 use crate::answer::too_large;
 use crate::limits::DESCRIPTORS_MAX;
@@ -521,7 +522,9 @@ impl Engine {
                 let samples = self.observer.samples();
                 let denial = (finding, Some(identity.short()));
                 let client = check.banned_client(&call, now_ns);
-                samples.record_denial_of(client, &policy.ruleset, denial, entries, now_ns);
+                policy
+                    .ruleset
+                    .record_denial(samples, client, denial, entries, now_ns);
             }
         });
     }

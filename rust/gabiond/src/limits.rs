@@ -181,9 +181,9 @@ pub const SECRET_BYTES: u64 = gabion::files::SECRET_BYTES;
 pub const TOKEN_BYTES_MIN: usize = gabion::files::TOKEN_BYTES_MIN;
 
 /// How often configuration files are polled for changes.
-pub const WATCH_EVERY: Duration = gabion::internal::watch::EVERY;
+pub const WATCH_EVERY: Duration = gabion_support::watch::EVERY;
 /// Extra polls to wait for a file that was emptied or removed, in case it is being rewritten.
-pub const WATCH_EMPTY_LOOKS: u32 = gabion::internal::watch::EMPTY_POLLS;
+pub const WATCH_EMPTY_LOOKS: u32 = gabion_support::watch::EMPTY_POLLS;
 /// Polling slows down so that it uses at most one part in this many of a core.
 pub(crate) const WATCH_TIME_PART: u32 = 20;
 /// Not enforced: every file is watched. Kept for source compatibility.

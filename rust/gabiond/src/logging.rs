@@ -10,6 +10,10 @@ use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use gabion::runtime::{CUSTOM_FIELDS, DECISIONS_TARGET, DENIALS_TARGET};
+use gabion::sampling::text::is_unprintable;
+use gabion_observe::events;
+use serde_json::Value;
 use tracing::callsite::Identifier;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
@@ -18,11 +22,6 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer};
-
-use gabion::internal::events;
-use gabion::runtime::{CUSTOM_FIELDS, DECISIONS_TARGET, DENIALS_TARGET};
-use gabion::sampling::text::is_unprintable;
-use serde_json::Value;
 
 use crate::config::LogFormat;
 use crate::limits::{LOG_KINDS, LOG_MESSAGES_PER_WINDOW, LOG_WINDOW};

@@ -1,7 +1,7 @@
 //! The `gabiond` binary; see `gabion_server::cli`.
 #![forbid(unsafe_code)]
 
-use gabion::internal::heap;
+use gabion_support::heap;
 
 fn main() -> std::process::ExitCode {
     heap::fix_thresholds();

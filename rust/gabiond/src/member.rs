@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use gabion::cluster::{self, Cluster};
+use gabion::config::member::StartupSettings;
 use gabion::driver::{DriverError, DriverSnapshot};
 pub use gabion::instance::{ReloadRecord, State};
-use gabion::internal::member::StartupSettings;
 use gabion::node::Reach;
 use gabion::rule::{RuleTable, Share};
 use gabion::runtime::{Applied, Options, Ruleset, Runtime, Setup};

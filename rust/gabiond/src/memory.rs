@@ -3,10 +3,10 @@
 use std::fmt;
 
 use gabion::in_flight::SlotMemory;
-use gabion::internal::events;
 use gabion::node::Tunables;
 use gabion::rule::RuleTable;
 use gabion::table::SubSpec;
+use gabion_observe::events;
 use serde::Serialize;
 
 use crate::limits::{PROCESS_BYTES, RULE_BYTES};

@@ -2,14 +2,13 @@
 //!
 //! `docs/reference/responses.md` lists the fields.
 
-use gabion::internal::masking::masked_limiter;
+use gabion::admit::headers::Shown;
+use gabion::admit::retry_after_seconds;
 use gabion::rule::Rule;
+use gabion_observe::masking::masked_limiter;
 use prost_types::value::Kind;
 use prost_types::{ListValue, Struct, Value};
 use serde_json::Value as Json;
-
-use gabion::admit::headers::Shown;
-use gabion::admit::retry_after_seconds;
 
 use crate::protocol::RateLimitRequest;
 

@@ -13,16 +13,15 @@ use std::task::{Context, Poll, Waker};
 
 use gabion::admin::commands::{Controller, Store};
 use gabion::admin::{self, Admin, Descriptor, Request, Response};
+use gabion::deferrable::deferrable;
 use gabion::driver::{DriverHandle, monotonic_ns};
-use gabion::internal::admin::KeyForm;
-use gabion::internal::billing;
-use gabion::internal::deferrable::deferrable;
-use gabion::internal::events::Events;
-use gabion::internal::masking::has_credential_variable;
 use gabion::metrics::Scrape;
 use gabion::rule::network::Network;
 use gabion::rule::{KeyHasher, Order, RuleIdx};
 use gabion::table::{Mem, RawMem};
+use gabion_admin::adapter::KeyForm;
+use gabion_observe::events::Events;
+use gabion_observe::masking::has_credential_variable;
 use serde_json::{Value, json};
 
 use crate::catalog::{Bound, Catalog};
@@ -183,7 +182,7 @@ impl Site {
                     if let (Some(hasher), Some(events)) = (&self.hasher, EVENTS.get().cloned()) {
                         let hides_values = !self.settings.formatter.shows_values();
                         let rules = &self.catalog.table;
-                        driver.set_billing(billing::exchange(rules, hasher, hides_values, events));
+                        driver.set_billing(events.billing(rules, hasher, hides_values));
                     }
                 }
                 while let Some((ticket, text)) = mailbox.receive(monotonic_ns()) {

@@ -8,18 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion::admit::headers::RuleText;
-use gabion::internal::masking::masked_rule;
 use gabion::node::LimiterSpec;
 use gabion::rule::policy::declared;
 use gabion::rule::policy::yaml::nearest;
-use gabion::rule::price;
-use gabion::rule::queue;
 use gabion::rule::{
     CounterIdentity, Extensions, KeyHasher, Matching, Mode, Pace, Rule, RuleTable, Switch,
-    ValuePattern,
+    ValuePattern, price, queue,
 };
 use gabion::specs::TableSpecs;
 use gabion::table::SubSpec;
+use gabion_observe::masking::masked_rule;
 
 use crate::error::{ConfError, did_you_mean, joined};
 use crate::limits::RULES_MAX;

@@ -5,9 +5,8 @@
 //! as `reserve=0`. This file parses the options, and refuses combinations that would read a
 //! variable before it has a value.
 
-use gabion::internal::cost;
-use gabion::rule::amounts;
-use gabion::rule::{Holds, Meter, Rule};
+use gabion::rule::{Holds, Meter, Rule, amounts};
+use gabion_observe::cost;
 
 use crate::error::ConfError;
 use crate::words::variables;

@@ -18,7 +18,6 @@ use std::hint::cold_path;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use gabion::internal::cost;
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::clients::Client;
 use gabion::pipeline::lifecycle::{self, Catalog as _};
@@ -31,6 +30,7 @@ use gabion::stats::{Cause, Counter};
 use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
 use gabion::table::{RawMem, Table};
+use gabion_observe::cost;
 
 use crate::answer::{Answer, InHeaders};
 use crate::catalog::{Bound, Catalog};
@@ -255,7 +255,7 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
     }
 
     fn report_invalid_limit(&self, rule: RuleIdx, error: &gabion::rule::RuleError) {
-        gabion::internal::lookups::report_invalid_limit(self.table(), rule, error);
+        gabion_lists::report_invalid_limit(self.table(), rule, error);
     }
 
     fn report_invalid_price(&self, rule: RuleIdx, attribute: &str) {

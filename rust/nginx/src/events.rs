@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 
 use gabion::driver::DriverHandle;
-use gabion::internal::events::Events;
+use gabion_observe::events::Events;
 
 pub(crate) static EVENTS: OnceLock<Arc<Events>> = OnceLock::new();
 

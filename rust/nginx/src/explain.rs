@@ -9,7 +9,6 @@ use std::convert::Infallible;
 use gabion::admin;
 use gabion::admit::headers::{Families, full_headers};
 use gabion::instance::Instance as _;
-use gabion::internal::explain::{self, Answer, Previewed, Skip};
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::clients::{Client, counts_by_address};
 use gabion::pipeline::{Batch, Check, Descriptor, Entry, Rules, Store, Summary};
@@ -17,6 +16,8 @@ use gabion::rule::{Context, FlagIdx, FlagStates, Key, KeyHasher, RuleIdx, RuleTa
 use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
 use gabion::table::{Mem, Table};
+use gabion_admin::preview as explain;
+use gabion_admin::preview::{Answer, Previewed, Skip};
 use serde_json::Value;
 
 use crate::report::{Member, View};

@@ -7,12 +7,12 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use arrayvec::{ArrayString, ArrayVec};
-use gabion::internal::admin::KeyForm;
 use gabion::pipeline::Entry;
 use gabion::rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion::rule::network::Prefixes;
 use gabion::sampling::text::{Formatter, Text, unescape};
 use gabion::table::Mem;
+use gabion_admin::adapter::KeyForm;
 
 use crate::addresses::sole_variable;
 use crate::catalog::Catalog;

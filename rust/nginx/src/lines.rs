@@ -4,8 +4,8 @@
 use std::fmt::{self, Write as _};
 
 use arrayvec::ArrayString;
-use gabion::internal::masking::masked_value;
 use gabion::sampling::text::Formatter;
+use gabion_observe::masking::masked_value;
 
 use crate::limits::{LOGGED_TEXT_BYTES_MAX, LOGGED_VALUE_BYTES_MAX};
 

@@ -17,7 +17,6 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::{Arc, OnceLock};
 
 use gabion::driver::monotonic_ns;
-use gabion::internal::events::Decided;
 use gabion::pipeline::lifecycle::Catalog as _;
 use gabion::pipeline::{Batch, Check, Rules, Store};
 use gabion::rule::in_flight::Part;
@@ -25,6 +24,7 @@ use gabion::rule::own_limits::Plan;
 use gabion::rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion::table::in_flight::{SlotTable, Slots};
 use gabion::table::{RawMem, Table};
+use gabion_observe::events::Decided;
 use rustix::io::ioctl_fionbio;
 
 use crate::catalog::Catalog;

@@ -19,13 +19,13 @@ use std::sync::OnceLock;
 use gabion::discovery::PeerAddress;
 use gabion::driver::{ClusterId, StateFile};
 use gabion::files::{self, AdminToken};
-use gabion::internal::masking::Disclosure;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::policy::FlagSpec;
 use gabion::rule::{KeyHasher, Place, Rule, policy};
 use gabion::sampling::text::Formatter;
 use gabion::settings::{Missing, SETTINGS, Syntax, Tuning};
 use gabion::wire::KeyRing;
+use gabion_observe::masking::Disclosure;
 
 use crate::addresses::Addresses;
 use crate::error::{ConfError, joined};
@@ -33,7 +33,6 @@ use crate::limits::{
     DESCRIPTOR_BYTES_DEFAULT, DESCRIPTOR_BYTES_MAX, KEY_BYTES_DEFAULT, RULES_FILE_BYTES_MAX,
 };
 use crate::words::RuleWords;
-
 pub(crate) use exact::Exact;
 pub use kubernetes::Kubernetes;
 use kubernetes::is_kubernetes;
@@ -373,7 +372,7 @@ impl Settings {
     fn read_rules_file(&mut self, path: &str) -> Result<(), String> {
         let text = files::text(path, RULES_FILE_BYTES_MAX)?;
         let read = policy::parse_file(path, &text).map_err(|errors| joined(errors.iter()))?;
-        let errors = gabion::internal::lookups::check_paths(&read.attributes);
+        let errors = gabion_lists::check_paths(&read.attributes);
         if !errors.is_empty() {
             return Err(joined(errors.iter()));
         }

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use gabion::driver::DriverHandle;
-use gabion::internal::admin;
-use gabion::internal::survey::{self, Asked, Question};
+use gabion_admin::survey::{Asked, Question};
+use gabion_admin::{adapter as admin, survey};
 
 use crate::admin::Site;
 use crate::mailbox::Mailbox;
@@ -68,8 +68,10 @@ mod asking {
 
     use gabion::admin::{Request, Response};
     use gabion::driver::monotonic_ns;
-    use gabion::internal::admin::{self, Reader};
-    use gabion::internal::survey::{self, Asked, Survey};
+    use gabion_admin::adapter as admin;
+    use gabion_admin::adapter::Reader;
+    use gabion_admin::survey;
+    use gabion_admin::survey::{Asked, Survey};
 
     use super::{Mailbox, Message, Site};
 

@@ -277,6 +277,10 @@ fn every_line_of_the_runbook_is_one_that_the_code_writes() {
     let sources = sources(&[
         "rust/nginx/src",
         "rust/gabion/src",
+        "rust/admin/src",
+        "rust/lists/src",
+        "rust/observe/src",
+        "rust/support/src",
         "rust/driver/src",
         "rust/node/src",
         "rust/table/src",

@@ -10,8 +10,9 @@ mod unchanged;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use gabion::internal::{Footprint, RuleFiles};
+use gabion::config::RuleFiles;
 use gabion::proxy;
+use gabion::proxy::Footprint;
 use gabion::rule::limits::MAX_DOCUMENT_BYTES;
 
 use super::Entry;

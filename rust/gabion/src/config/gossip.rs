@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use gabion_driver::ClusterId;
 use gabion_rule::policy::MapReader;
+use gabion_support::files;
 use gabion_wire::KeyRing;
 
 use super::discovery::peers;
 use super::{Discovery, address, file_of};
 use crate::cluster::{Cluster, Peers, STANDALONE};
-use crate::files;
 use crate::settings::{Missing, SETTINGS, Syntax, Tuning};
 
 /// Gossip settings.

@@ -5,10 +5,14 @@
 mod discovery;
 mod gossip;
 mod headers;
+/// Unstable.
+#[doc(hidden)]
+pub mod member;
 mod rules_file;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub use discovery::{Discovery, Kubernetes, discovery};
 use gabion_driver::StateFile;
@@ -23,6 +27,12 @@ pub(crate) use rules_file::{is_same_flag, policy_with};
 
 use crate::exact::Timeout;
 use crate::settings::parse_address;
+
+/// The text of each `rules_file`, by path.
+///
+/// Unstable.
+#[doc(hidden)]
+pub type RuleFiles = BTreeMap<PathBuf, Vec<u8>>;
 
 /// The default of `storage.table_bytes`.
 pub const TABLE_BYTES_DEFAULT: u64 = 64 << 20;

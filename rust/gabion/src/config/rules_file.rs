@@ -5,15 +5,16 @@
 
 use std::path::{Path, PathBuf};
 
+use gabion_lists::check_paths;
 use gabion_rule::Place;
 use gabion_rule::limits::MAX_DOCUMENT_BYTES;
-use gabion_rule::policy::{FlagSpec, MapReader, Policy, PolicyError, Problems};
-use gabion_rule::policy::{parse_file, read_limits};
+use gabion_rule::policy::{
+    FlagSpec, MapReader, Policy, PolicyError, Problems, parse_file, read_limits,
+};
 use gabion_rule::receiver::Receiver;
+use gabion_support::files::{self, FileError};
 
-use crate::files::{self, FileError};
-use crate::internal::RuleFiles;
-use crate::internal::lookups::check_paths;
+use crate::config::RuleFiles;
 
 /// Reads the inline rules and `rules_file`, which is one path or a list. Relative paths start at
 /// `base`. Also returns every listed file, whether readable or not.

@@ -5,14 +5,14 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
+use gabion_admin::slots::LEASE_RESULTS;
 use gabion_driver::monotonic_ns;
 use gabion_pipeline::leases::LeaseBook;
 use gabion_rule::in_flight::Report;
+use gabion_support::sync::lock;
+use gabion_support::throttle::Throttle;
 
-use super::LEASE_RESULTS;
 use super::leased::Leased;
-use crate::sync::lock;
-use crate::throttle::Throttle;
 
 /// The most open leases of a member. Further requests are admitted, and hold nothing.
 const LEASES_MAX: usize = 1 << 20;

@@ -4,12 +4,12 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use gabion_admin::api::{Access, Exposure};
+use gabion_support::files::{self, AdminToken};
 use tower_service::Service;
 
 use super::BoxFuture;
-use crate::admin::{Access, Exposure};
-use crate::files::{self, AdminToken};
-use crate::runtime::serve::serve_checked;
+use crate::runtime::serve_checked;
 use crate::{Error, Limiter};
 
 /// Serves the admin API that gabiond has: probes, metrics, status, `explain`, resets, flags and

@@ -1,14 +1,13 @@
 //! The attributes that every request has.
 
 use std::borrow::Cow;
-use std::net::{IpAddr, SocketAddr};
 
 use gabion_rule::network::AddressText;
 use http::header::{HOST, HeaderName};
 use http::request::Parts;
 use http::uri::{Authority, Uri};
 
-use crate::internal::http::{Field, Router};
+use crate::http_request::{Field, Router, peer_ip};
 use crate::pipeline::Entry;
 
 /// The fields that the layer supplies, in the order of its attributes.
@@ -21,22 +20,6 @@ pub(super) const FIELDS: [Field; 5] = [
 ];
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-
-/// The client's address, from axum's `ConnectInfo`, tonic's connection, or a `SocketAddr` in the
-/// request's extensions. Forwarded headers are not read.
-pub fn peer_ip(parts: &Parts) -> Option<IpAddr> {
-    let peer = parts.extensions.get::<SocketAddr>().copied();
-    #[cfg(feature = "axum")]
-    let peer = peer.or_else(|| Some(parts.extensions.get::<axum::extract::ConnectInfo<_>>()?.0));
-    #[cfg(feature = "tonic-server")]
-    let peer = peer.or_else(|| {
-        let connection = parts
-            .extensions
-            .get::<tonic::transport::server::TcpConnectInfo>();
-        connection?.remote_addr
-    });
-    peer.map(|peer| peer.ip().to_canonical())
-}
 
 /// Some fields of a request. They borrow from it where its spelling is that of the attribute.
 #[derive(Default)]

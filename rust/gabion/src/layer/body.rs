@@ -10,7 +10,7 @@ use http_body::Frame;
 use http_body_util::combinators::{BoxBody, MapErr, MapFrame, UnsyncBoxBody};
 use http_body_util::{BodyExt, Either, Empty, Full, Limited, StreamBody};
 
-use crate::internal::http::outcome_in_trailers;
+use crate::http_request::outcome_in_trailers;
 use crate::limiter::Guard;
 
 /// The body of a wrapped service's responses. It is implemented for every type that has

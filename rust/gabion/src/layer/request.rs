@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use super::attributes::{FIELDS, Standard};
 use super::headers::HeaderList;
 use super::{Handler, ResponseBody};
-use crate::internal::http::outcome;
+use crate::http_request::outcome;
 use crate::limiter::admission::{OwnedRequest, owned_descriptor};
 use crate::limiter::{Admission, All, Attributes, Guard, Limiter, Open, Stay};
 use crate::pipeline::Entry;

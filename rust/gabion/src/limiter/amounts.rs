@@ -2,8 +2,7 @@
 
 use gabion_driver::monotonic_ns;
 use gabion_rule::RuleTable;
-
-use crate::throttle::Throttle;
+use gabion_support::throttle::Throttle;
 
 /// Rule names, each with a number of hits.
 pub(super) type Amounts<'a> = &'a [(&'a str, u64)];

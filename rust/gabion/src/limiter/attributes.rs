@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
+use gabion_observe::unmatched::{Sender, Unmatched};
 use gabion_pipeline::caller::Caller;
 use gabion_rule::{KeyEntries, RuleIdx};
 
-use crate::internal::unmatched::{Sender, Unmatched};
 use crate::pipeline::Entry;
 
 #[derive(Clone, Copy)]

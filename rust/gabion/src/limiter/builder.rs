@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion_driver::{DriverError, StateFile};
+use gabion_observe::masking::Disclosure;
+use gabion_observe::sampling::{EVERY_DEFAULT, Samples};
+use gabion_observe::unmatched::Sender;
+use gabion_support::watch::Watch;
 
 use super::Limiter;
 use super::inner::Inner;
 use super::settings::{Settings, Source};
 use crate::cluster::{Cluster, STANDALONE};
 use crate::exact::Timeout;
-use crate::internal::masking::Disclosure;
-use crate::internal::unmatched::Sender;
-use crate::internal::watch::Watch;
 use crate::runtime::{Error, Options};
-use crate::sampling::{EVERY_DEFAULT, Samples};
 
 /// The configuration of a [`Limiter`].
 #[must_use]

@@ -7,7 +7,7 @@ use gabion_rule::Key;
 use super::decision::{Decision, Earlier};
 use super::request::Request;
 use super::run::Open;
-use crate::internal::Flight;
+use crate::in_flight::Flight;
 use crate::pipeline::Batch;
 
 /// A request whose rules with `delay` are decided first.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use gabion_rule::RuleTable;
 use gabion_rule::program::Program;
 
-use crate::internal::http::{Field, Needs};
+use crate::http_request::{Field, Needs};
 
 #[cfg_attr(not(feature = "exact"), allow(dead_code))]
 pub(super) struct Domain {

@@ -4,8 +4,9 @@ use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 
+use gabion_support::watch::Watch;
+
 use super::inner::{Inner, ReloadRequest};
-use crate::internal::watch::Watch;
 
 impl Inner {
     /// Starts to reload whenever the files of the policy differ from what `watch` has seen. The

@@ -5,7 +5,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
+use gabion_admin::api::{Descriptor, Response};
+use gabion_admin::instance::Instance;
+use gabion_admin::metrics::Scrape;
+use gabion_observe::events::Event;
+use gabion_observe::sampling::{Samples, is_due};
+use gabion_observe::unmatched::Sender;
 use gabion_rule::Rule;
+use gabion_support::sync::lock;
 use serde_json::Value;
 
 use super::attributes::Attributes;
@@ -16,16 +23,9 @@ use super::request::{Listed, Reporter, Request};
 use super::run::{Open, Stay};
 use super::settings::{Loaded, Loader, Settings, Source};
 use super::workers::{Turn, Workers};
-use crate::admin::{Descriptor, Response};
-use crate::instance::Instance;
-use crate::internal::events::Event;
-use crate::internal::unmatched::Sender;
-use crate::metrics::Scrape;
 use crate::pipeline::Entry;
 use crate::runtime::{Adapter, Applied, Error, Options, Runtime, Throttle, blocking};
-use crate::sampling::{Samples, is_due};
 use crate::stats::Cause;
-use crate::sync::lock;
 
 /// The most rules, and the most peers, that get metric series of their own.
 const SERIES_MAX: usize = 512;

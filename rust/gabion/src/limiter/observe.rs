@@ -1,13 +1,13 @@
 //! A limiter's metrics and status.
 
+use gabion_admin::instance::{Instance, RuleState, Summary};
+use gabion_admin::metrics::Format;
+use gabion_observe::events::Events;
 use gabion_rule::RuleTable;
 use gabion_table::RawMem;
 
 use super::Limiter;
 use super::policy::Policy;
-use crate::instance::{Instance, RuleState, Summary};
-use crate::internal::events::Events;
-use crate::metrics::Format;
 use crate::runtime::{Adapter as _, View, rule_state};
 
 impl Limiter {

@@ -11,7 +11,7 @@ use gabion_rule::{Denial, Rule, RuleIdx, RuleTable};
 
 use super::domain::Domain;
 use super::workers::WORKERS;
-use crate::internal::http::{Field, Needs};
+use crate::http_request::{Field, Needs};
 use crate::runtime::{self, Gate, Resources, Ruleset};
 use crate::stats::{RuleCounts, RuleStats};
 

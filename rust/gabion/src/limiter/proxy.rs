@@ -7,7 +7,7 @@ mod client;
 mod config;
 mod descriptors;
 mod follows;
-pub(crate) mod footprint;
+mod footprint;
 mod frame;
 
 use std::borrow::Cow;
@@ -15,22 +15,27 @@ use std::hint::cold_path;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
-pub use config::Config;
-use config::Started;
+use gabion_lists::PROXY_PATIENCE;
+use gabion_observe::sampling::{EVERY_DEFAULT, Samples};
+use gabion_observe::unmatched::Sender;
+use gabion_support::sync::lock;
 
-use super::decision::Figures;
+/// Unstable.
+#[doc(hidden)]
+pub use super::decision::Figures;
 use super::domain::Domain;
 use super::inner::Inner;
 use super::run::Open;
 use super::settings::{Loader, Settings};
 use super::{Admission, Limiter};
 use crate::Families;
-use crate::internal::lookups::PROXY_PATIENCE;
-use crate::internal::unmatched::Sender;
 use crate::runtime::{Error, Options, Policy as _, Warnings};
-use crate::sampling::{EVERY_DEFAULT, Samples};
 use crate::stats::{Cause, RuleCounts};
-use crate::sync::lock;
+pub use config::Config;
+use config::Started;
+/// Unstable.
+#[doc(hidden)]
+pub use footprint::Footprint;
 
 /// Reads a member's configuration, again for each reload.
 pub type Source = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;

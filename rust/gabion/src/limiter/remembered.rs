@@ -1,12 +1,12 @@
 //! Tells the history of a request's client and of its delay.
 
+use gabion_observe::history::Occasion;
+use gabion_observe::sampling::Samples;
 use gabion_pipeline::caller::Caller;
 use gabion_rule::Mode;
 
 use super::request::Request;
-use crate::internal::history::Occasion;
 use crate::pipeline::{Check, Summary};
-use crate::sampling::Samples;
 
 impl Request<'_> {
     #[inline(never)]

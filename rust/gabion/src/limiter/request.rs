@@ -2,7 +2,11 @@
 
 use std::time::Instant;
 
+use gabion_admin::preview::{Answer, Previewed, Skip, explain};
 use gabion_admit::headers::Families;
+use gabion_observe::recorder::DenialRecorder as _;
+use gabion_observe::sampling::Samples;
+use gabion_observe::unmatched::Sender;
 use gabion_pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::queue::Tenant;
@@ -17,14 +21,11 @@ use super::clock::CpuCounter;
 use super::decision::Decision;
 use super::policy::{Labels, Policy};
 use super::run::SelectOne;
-use crate::internal::explain::{Answer, Previewed, Skip, explain};
-use crate::internal::unmatched::Sender;
 use crate::pipeline::bans::Ban;
 use crate::pipeline::{
     Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Selector, Store, Summary,
 };
 use crate::runtime::{Counters, OwnWords, Ruleset, Take, Throttle, VerdictLine};
-use crate::sampling::Samples;
 use crate::stats::Said;
 
 /// The most lines per second that a rule with `log` writes.
@@ -199,7 +200,7 @@ impl Request<'_> {
                 return;
             }
             let client = check.banned_client(self, now_ns);
-            samples.record_denial_of(client, ruleset, (finding, None), key, now_ns);
+            ruleset.record_denial(samples, client, (finding, None), key, now_ns);
             let Some(line) = &rule.log else {
                 return;
             };

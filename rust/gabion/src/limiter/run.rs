@@ -3,6 +3,7 @@
 use std::hint::cold_path;
 
 use gabion_driver::HitWeight;
+use gabion_observe::zero_hits::warn_if_slot_is_skipped;
 use gabion_pipeline::lifecycle::{Decided, End, Estimate};
 use gabion_pipeline::run::{Charged, Progress};
 use gabion_rule::{Dropped, Pace, RuleIdx};
@@ -13,11 +14,9 @@ use super::delayed::Delayed;
 use super::policy::Policy;
 use super::request::{Reporter, Request};
 use super::workers::{OwnStats, Turn};
-use crate::internal::Flight;
-use crate::internal::unmatched::note_absent;
-use crate::internal::zero_hits::warn_if_slot_is_skipped;
+use crate::in_flight::Flight;
 use crate::pipeline::{Batch, Check, Finding, Matched, Selector, Store, Summary};
-use crate::runtime::{Engine, Ruleset};
+use crate::runtime::{Engine, Ruleset, note_absent};
 use crate::stats::Counter;
 
 /// What a request keeps after its decision, or while it waits for one.
@@ -300,7 +299,9 @@ impl Request<'_> {
         if descriptor.own.is_some() {
             let domain = descriptor.domain.unwrap_or(self.policy.domain.as_bytes());
             let unmatched = descriptor.unmatched(by.sender, domain);
-            unmatched.report(matched, self.policy, &engine.warnings);
+            engine
+                .warnings
+                .report_request(unmatched, matched, self.policy);
         }
     }
 

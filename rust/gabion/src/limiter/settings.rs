@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use gabion_driver::size_tunables;
+use gabion_lists as lookups;
 use gabion_node::Tunables;
 use gabion_rule::policy::{Policy, parse_file};
 use gabion_rule::{Rule, RuleTable};
+use gabion_support::files;
 
 use super::policy::Rules;
 use crate::cluster::Cluster;
 use crate::exact::Timeout;
-use crate::files;
-use crate::internal::lookups;
 use crate::runtime::{Error, Setup};
 use crate::specs::TableSpecs;
 

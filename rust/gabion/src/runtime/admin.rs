@@ -5,21 +5,21 @@ use std::future::Future;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
+use gabion_admin::api::inquiry::respond;
+use gabion_admin::api::{Admin, Descriptor, Response};
+use gabion_admin::instance::{Instance, RuleState, State, Summary};
+use gabion_admin::metrics::Scrape;
+use gabion_admin::slots::Usage;
 use gabion_driver::DriverSnapshot;
 use gabion_driver::internal::Responder;
+use gabion_observe::events::Events;
+use gabion_observe::sampling::Samples;
 use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion_table::RawMem;
 use serde_json::{Value, json};
 
 use super::{Policy, Runtime};
-use crate::admin::inquiry::respond;
-use crate::admin::{Admin, Descriptor, Response};
-use crate::in_flight::Usage;
-use crate::instance::{Instance, RuleState, State, Summary};
-use crate::internal::events::Events;
-use crate::metrics::Scrape;
 use crate::pipeline::Rules as _;
-use crate::sampling::Samples;
 
 /// What an adapter adds to the admin API of its runtime.
 pub trait Adapter: Sized + Send + Sync + 'static {
@@ -219,7 +219,7 @@ impl<A: Adapter> Admin for View<Arc<A>> {
     }
 
     fn explain(&self, domain: &str, descriptors: &[Descriptor], hits: u32) -> Value {
-        let bound = |index, _: &Rule| crate::status::bound(self, index);
+        let bound = |index, _: &Rule| gabion_admin::status::bound(self, index);
         self.adapter.explain(domain, descriptors, hits, &bound)
     }
 

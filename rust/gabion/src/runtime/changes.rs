@@ -4,12 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use gabion_observe::masking::masked_description;
 use gabion_rule::dependencies::Comparison;
 use gabion_rule::options::differences;
 use gabion_rule::{Rule, RuleTable};
-
-use crate::internal::masking::masked_description;
-use crate::prose::listed;
+use gabion_support::prose::listed;
 
 /// The change to one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,15 +4,15 @@ use std::fmt::{self, Write as _};
 
 use arrayvec::{ArrayString, ArrayVec};
 use gabion_admit::Reading;
+use gabion_observe::key_id::Id;
+use gabion_observe::masking::{logged_key, masked_value};
+use gabion_observe::sampling::text::{Formatter, TEXT_BYTES, Text, name};
 use gabion_rule::limits::{MAX_LOG_FIELDS, MAX_LOG_MESSAGE_BYTES, MAX_LOG_NAME_BYTES};
 use gabion_rule::{Key, LogLine};
+use gabion_support::throttle::DENIALS_TARGET;
 
-use crate::internal::masking::{logged_key, masked_value};
-use crate::key_id::Id;
 use crate::pipeline::Entry;
-use crate::sampling::text::{Formatter, TEXT_BYTES, Text, name};
 use crate::stats::Said;
-use crate::throttle::DENIALS_TARGET;
 
 /// The `tracing` target of the log of all decisions, whose level is `debug`.
 pub const DECISIONS_TARGET: &str = "gabion::decisions";

@@ -4,7 +4,7 @@
 //! and decides through the [`Engine`]. A gossip error never stops decisions.
 
 mod admin;
-pub(crate) mod changes;
+mod changes;
 mod denials;
 mod engine;
 mod flights;
@@ -16,7 +16,7 @@ mod policy;
 mod reload;
 mod samples;
 #[cfg(feature = "tower")]
-pub(crate) mod serve;
+mod serve;
 mod start;
 mod warnings;
 
@@ -26,14 +26,29 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use gabion_admin::api::commands::Controller;
+use gabion_admin::control::Registry;
+use gabion_admin::instance::{FlagState, ReloadRecord, State};
+use gabion_admin::survey;
 use gabion_driver::internal::{Reporter, Responder};
 use gabion_driver::{DriverHandle, Persistence, Replacer};
+use gabion_lists as lookups;
+use gabion_lists::Followers;
 use gabion_node::Tunables;
+use gabion_observe::events::Events;
+use gabion_observe::masking::masked_message;
+use gabion_observe::sampling::Samples;
 use gabion_rule::{KeyHasher, flag_name};
+use gabion_support::sync::lock;
+pub use gabion_support::throttle::{DENIALS_TARGET, Gate, LOG_WINDOW, Throttle};
 use gabion_wire::KeyRing;
 
+use crate::specs::{Retained, TableSpecs};
 pub use admin::{Adapter, View};
 pub(crate) use admin::{blocking, rule_state};
+/// Unstable.
+#[doc(hidden)]
+pub use changes::losses as reload_losses;
 pub use changes::{Change, What, changes};
 pub use denials::{CUSTOM_FIELDS, DECISIONS_TARGET};
 pub use denials::{OwnWords, Take, VerdictLine};
@@ -43,22 +58,15 @@ pub use policy::{Counters, Policy, Resources, Ruleset};
 pub use reload::{Applied, Counts, GOSSIP_PAUSE};
 #[cfg(feature = "tower")]
 pub use serve::serve;
+/// Unstable.
+#[doc(hidden)]
+#[cfg(feature = "tower")]
+pub use serve::serve_checked;
 pub use start::{Error, Options, Setup};
 pub use warnings::Warnings;
-pub(crate) use warnings::describe as describe_cause;
-
-pub use crate::throttle::{DENIALS_TARGET, Gate, LOG_WINDOW, Throttle};
-
-use crate::admin::commands::Controller;
-use crate::control::Registry;
-use crate::instance::{FlagState, ReloadRecord, State};
-use crate::internal::events::Events;
-use crate::internal::lookups::{self, Followers};
-use crate::internal::masking::masked_message;
-use crate::internal::survey;
-use crate::sampling::Samples;
-use crate::specs::{Retained, TableSpecs};
-use crate::sync::lock;
+/// Unstable.
+#[doc(hidden)]
+pub use warnings::note_absent;
 
 /// A running member: its policy, counters, clock and gossip.
 pub struct Runtime<P> {

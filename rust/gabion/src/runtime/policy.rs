@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use gabion_admin::control::{Registry, Switches};
+use gabion_lists::report_invalid_limit;
+use gabion_observe::events::Events;
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::queue::Tenant;
@@ -11,10 +14,7 @@ use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use gabion_table::{RawMem, Table};
 
-use crate::control::{Registry, Switches};
 use crate::in_flight::SlotMemory;
-use crate::internal::events::Events;
-use crate::internal::lookups::report_invalid_limit;
 use crate::pipeline::{Check, Rules, Store};
 use crate::stats::{RuleCounts, RuleStats};
 
@@ -155,7 +155,7 @@ impl Rules for Ruleset {
     }
 
     fn report_invalid_price(&self, rule: RuleIdx, attribute: &str) {
-        crate::internal::cost::report_invalid_price(&self.rules, rule, attribute);
+        gabion_observe::cost::report_invalid_price(&self.rules, rule, attribute);
     }
 }
 

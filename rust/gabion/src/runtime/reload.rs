@@ -10,15 +10,16 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use gabion_driver::{Next, monotonic_ns};
+use gabion_lists as lookups;
+use gabion_lists::{Followers, Occasion};
+use gabion_support::sync::lock;
 use gabion_table::{Carried, Mem as _, SubSpec, Table, TableError};
 
 use super::changes::{changes, losses};
 use super::{Change, Counters, Error, Installed, Link, Policy};
 use super::{Resources, Runtime, Setup};
 use crate::cluster::Cluster;
-use crate::internal::lookups::{self, Followers, Occasion};
 use crate::specs::{Retained, TableSpecs};
-use crate::sync::lock;
 
 /// The longest wait of a reload for the gossip thread to take the new rules.
 pub const GOSSIP_PAUSE: Duration = Duration::from_secs(5);

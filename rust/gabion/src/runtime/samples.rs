@@ -1,65 +1,40 @@
 //! Records the denied keys of a ruleset, and the thresholds that its keys reach.
 
+use gabion_observe::denied::Denial;
+use gabion_observe::events::Decided;
+use gabion_observe::history::History;
+use gabion_observe::masking::Name;
+use gabion_observe::recorder::DenialRecorder;
+use gabion_observe::sampling::Samples;
+
 use super::policy::Ruleset;
-use crate::denied::Denial;
-use crate::internal::events::{Decided, Name};
-use crate::internal::history::History;
 use crate::pipeline::bans::BanState;
 use crate::pipeline::clients::Client;
 use crate::pipeline::{Entry, Finding};
-use crate::sampling::Samples;
 
-impl Samples {
-    /// Records a denial if keys are tracked or its rule bans them. A limit override has a name.
-    pub fn record_denial(
+impl DenialRecorder for Ruleset {
+    fn record_denial(
         &self,
-        ruleset: &Ruleset,
-        (finding, override_name): (Finding<'_>, Option<u64>),
-        entries: &[Entry<'_>],
-        now_ns: u64,
-    ) {
-        self.record_denial_of(None, ruleset, (finding, override_name), entries, now_ns);
-    }
-
-    /// The same for a request whose client may be banned.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn record_denial_of(
-        &self,
+        samples: &Samples,
         banned_client: Option<Client>,
-        ruleset: &Ruleset,
         (finding, override_name): (Finding<'_>, Option<u64>),
         entries: &[Entry<'_>],
         now_ns: u64,
     ) {
-        if self.keys.is_none() && finding.check.ban == BanState::Off {
+        if samples.keys.is_none() && finding.check.ban == BanState::Off {
             return;
         }
-        if let Some(keys) = &ruleset.denied_keys {
+        if let Some(keys) = &self.denied_keys {
             let denial = Denial {
                 finding,
                 override_name,
                 is_shared: true,
                 now_ns,
             };
-            let events = Some(&*ruleset.events);
-            denial.record_with(keys, ruleset, events, banned_client, &|| {
-                Some(self.name(entries))
+            let events = Some(&*self.events);
+            denial.record_with(keys, self, events, banned_client, &|| {
+                Some(samples.name(entries))
             });
-        }
-    }
-
-    /// The name of a key in events.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn name(&self, entries: &[Entry<'_>]) -> Name {
-        let (text, _) = self.formatter.entries(entries.iter().copied());
-        Name {
-            text,
-            disclosure: self.formatter.disclosure,
-            is_secret: false,
         }
     }
 }

@@ -3,25 +3,14 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use gabion_admin::api as admin;
+use gabion_admin::api::routes::Route;
+use gabion_admin::api::{Access, Request, Response};
+use gabion_admin::reader::{OWN_HOST_HEADER, Reader, is_private_host};
+use gabion_admin::survey::{Survey, unanswered};
 use serde_json::json;
 
 use super::admin::{Adapter, View, blocking};
-use crate::admin::reader::{OWN_HOST_HEADER, Reader, is_private_host};
-use crate::admin::routes::Route;
-use crate::admin::{self, Access, Request, Response};
-use crate::internal::survey::{Survey, unanswered};
-
-impl Request {
-    /// The request with this head.
-    pub fn from_http(head: &http::request::Parts) -> Self {
-        Request::new(
-            head.method.as_str().as_bytes(),
-            &Vec::from_iter(percent_encoding::percent_decode_str(head.uri.path())),
-            head.uri.query().unwrap_or_default().as_bytes(),
-            |name| Some(head.headers.get(name)?.as_bytes()),
-        )
-    }
-}
 
 /// Answers a request over HTTP, unless [`admin::Access`] gave a `refusal`. Credentials are masked,
 /// as for a reader without the token.
@@ -40,7 +29,7 @@ pub fn serve_checked<A: Adapter>(
     access: &Access<'_>,
 ) -> impl Future<Output = http::Response<String>> + use<A> {
     let mut request = Request::from_http(head);
-    if let Some(address) = crate::layer::peer_ip(head) {
+    if let Some(address) = crate::http_request::peer_ip(head) {
         request.note_operator(address);
     }
     // HTTP/2 has no `Host` header.

@@ -6,10 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use gabion_admin::control::Registry;
 use gabion_driver::internal::Hosting;
 use gabion_driver::{ClusterClock, DriverError, KeySecret, Persistence, StateFile, StateStatus};
+use gabion_lists as lookups;
+use gabion_lists::{Followers, Occasion};
+use gabion_observe::billing::Sweeper;
+use gabion_observe::events::Reader;
 use gabion_pump::{InFlight, Leases};
 use gabion_rule::KeyHasher;
+use gabion_support::sync::lock;
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Table, TableError};
 
@@ -18,15 +24,10 @@ use super::lessor::Lessor;
 use super::warnings::Remedy;
 use super::{Counters, Engine, Installed, Link, Policy, Resources, Runtime, Warnings};
 use crate::cluster::{Cluster, Host, STANDALONE, key_secret};
-use crate::control::Registry;
+use crate::deferrable::deferrable;
 use crate::exact::{Timeout, holds_grants};
 use crate::in_flight::SlotMemory;
-use crate::internal::billing::{self, Sweeper};
-use crate::internal::deferrable::deferrable;
-use crate::internal::events::Reader;
-use crate::internal::lookups::{self, Followers, Occasion};
 use crate::specs::TableSpecs;
-use crate::sync::lock;
 
 /// Why a limiter could not be built or reloaded.
 #[derive(thiserror::Error)]
@@ -189,7 +190,7 @@ impl<P: Policy> Runtime<P> {
         let policy = self.engine.policy();
         let slots = policy.ruleset().slot_memory.table();
         let has_leases = P::HAS_LEASES && slots.is_some();
-        let mut queues = crate::queues::names(&policy.ruleset().rules);
+        let mut queues = gabion_admin::queues::names(&policy.ruleset().rules);
         let counts_in_flight = has_leases || holds_grants(&policy.ruleset().rules);
         let is_needed = !self.is_alone || counts_in_flight || !queues.is_empty();
         if is_needed
@@ -208,14 +209,10 @@ impl<P: Policy> Runtime<P> {
         let Some(driver) = self.driver() else {
             return;
         };
-        driver.set_deferrable(deferrable(&policy.ruleset().rules));
-        driver.set_attributes(policy.ruleset().rules.attributes().attributes().clone());
-        driver.set_billing(billing::exchange(
-            &policy.ruleset().rules,
-            &self.hasher,
-            self.hides_values,
-            Arc::clone(&policy.ruleset().events),
-        ));
+        let (rules, events) = (&policy.ruleset().rules, &policy.ruleset().events);
+        driver.set_deferrable(deferrable(rules));
+        driver.set_attributes(rules.attributes().attributes().clone());
+        driver.set_billing(events.billing(rules, &self.hasher, self.hides_values));
         let mut names = BTreeSet::new();
         let mut in_flight = None;
         if is_needed {

@@ -5,47 +5,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use gabion_driver::monotonic_ns;
+use gabion_observe::causes::describe;
+use gabion_observe::history::History;
+use gabion_observe::unmatched::{Seen, Unmatched, never_matched};
+use gabion_pipeline::activity::UNMATCHED_MIN;
+use gabion_rule::RuleIdx;
+use gabion_support::sync::lock;
+use gabion_support::throttle::Throttle;
 use gabion_table::TableStats;
 
 use super::policy::{Counters, Policy};
-use crate::internal::unmatched::{Seen, Unmatched};
 use crate::pipeline::Matched;
 use crate::stats::{Cause, Tally};
-use crate::sync::lock;
-use crate::throttle::Throttle;
-
-/// What happened to a request, without the adapter's [`Remedy`].
-pub(crate) fn describe(cause: Cause) -> &'static str {
-    match cause {
-        Cause::TableFull | Cause::Doorkeeper => {
-            "a new key was admitted uncounted because the counter table is full"
-        }
-        Cause::UnknownRule | Cause::TooManyRules | Cause::Internal => {
-            "a request was admitted uncounted because of an internal error; please report it"
-        }
-        Cause::BadClock => "a request was admitted uncounted; check this host's clock",
-        Cause::TooManyDescriptors => "some descriptors of a request were not counted",
-        Cause::TooManyEntries => {
-            "a descriptor has more than 32 entries and matched no rule; send fewer, or select \
-             entries with match: request"
-        }
-        Cause::KeyTooLong => "a descriptor is too long and was not counted",
-        Cause::NegativeHits => {
-            "a refund (is_negative_hits) was cut short: it exceeds what the key has used, or its \
-             rule is paced or strict"
-        }
-        Cause::OverrideIgnored => "a request brings its own limit, and it is ignored",
-        Cause::PredicateFailed => {
-            "a rule was skipped because an attribute could not be read; \
-             gabion_rule_left_out_total names the rule"
-        }
-        Cause::UntrustedForwarded => "forwarded headers from an untrusted peer were ignored",
-        Cause::ReloadRace => "a decision overlapped a reload, so its hits may be missing",
-        Cause::TooLarge => "a request was refused for its size",
-        Cause::NoDomain => "a call without a domain was refused; set the filter's domain",
-        Cause::NoDescriptors => "a call without descriptors was refused; send at least one",
-    }
-}
 
 /// An adapter's advice for a cause: which of its settings to change.
 pub(super) type Remedy = fn(Cause) -> Option<&'static str>;
@@ -161,17 +132,39 @@ impl Warnings {
         let remedy = self.remedy.and_then(|remedy| remedy(cause));
         remedy.map_or_else(String::new, |remedy| format!("; {remedy}"))
     }
+
+    /// As [`Warnings::report_match`], and logs this request if its names fit no rule.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn report_request(&self, request: Unmatched<'_>, matched: Matched, policy: &impl Policy) {
+        let is_unmatched = self.report_match(matched);
+        if is_unmatched && self.remedy.is_some() {
+            let rules = &policy.ruleset().rules;
+            let total = self.tally.unmatched.get();
+            self.unmatched
+                .report(request, rules, &|rule| policy.stats(rule), total);
+        }
+    }
 }
 
-impl Unmatched<'_> {
-    /// As [`Warnings::report_match`], and logs this request if its names fit no rule.
-    #[inline]
-    pub fn report(self, matched: Matched, policy: &impl Policy, warnings: &Warnings) {
-        let is_unmatched = warnings.report_match(matched);
-        if is_unmatched && warnings.remedy.is_some() {
-            warnings
-                .unmatched
-                .report(policy, self, warnings.tally.unmatched.get());
-        }
+/// Counts that a request lacked a rule's key, and warns if all have.
+pub fn note_absent(policy: &impl Policy, index: RuleIdx) {
+    let Some(stats) = policy.stats(index.into()) else {
+        return;
+    };
+    let ruleset = policy.ruleset();
+    let count = stats.note_absent();
+    if count.is_multiple_of(History::ABSENT_STEP) {
+        let history = ruleset.events.history();
+        history.note_absent(&ruleset.rules, index, stats.last_match_s());
+    }
+    if count == UNMATCHED_MIN
+        && stats.last_match_s().is_none()
+        && let Some(rule) = ruleset.rules.rule(index)
+    {
+        let text = never_matched(rule);
+        tracing::warn!(event = "never_matched", rule = rule.name, "{text}");
     }
 }

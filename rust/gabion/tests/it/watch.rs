@@ -1,7 +1,7 @@
 //! The file watcher that every adapter uses, and a limiter that follows its file.
 
 use gabion::Builder;
-use gabion::internal::watch::{EMPTY_POLLS, Watch};
+use gabion_support::watch::{EMPTY_POLLS, Watch};
 use gabion_testkit::{Scratch, wait};
 
 /// Polls until a change is reported, and returns the number of polls.

@@ -6,11 +6,11 @@
 
 use std::path::{Path, PathBuf};
 
-use gabion::internal::events::receiver_problem;
-use gabion::internal::lookups::{Loaded, Sources, load_once};
-use gabion::internal::masking::{Disclosure, masked_rule, masked_value};
 use gabion::rule::policy::{Policy, policy_to_yaml};
 use gabion::rule::{Mode, RuleIdx, RuleTable};
+use gabion_lists::{Loaded, Sources, load_once};
+use gabion_observe::events::receiver_problem;
+use gabion_observe::masking::{Disclosure, masked_rule, masked_value};
 
 use super::{ReferenceArgs, load, reference_process};
 use crate::config::{

@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use gabion::internal::admin::reply::Failure;
-use gabion::internal::admin::{
+use gabion_admin::adapter::reply::Failure;
+use gabion_admin::adapter::{
     OWN_HOST_HEADER, QUERY_HEADER, QUERY_IN_HEADER, TOKEN_HEADER, basic_authorization,
 };
 use http_body_util::{BodyExt as _, Empty, Limited};

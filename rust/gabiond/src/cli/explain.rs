@@ -7,12 +7,12 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use gabion::internal::admin::Route;
-use gabion::internal::admin::reply::{
+use gabion::rule::Rule;
+use gabion_admin::adapter::Route;
+use gabion_admin::adapter::reply::{
     AppliedRule, Bound, Exactness, Explained, ExplainedRule, HeldClient, Owner, field,
 };
-use gabion::internal::lookups::{Sources, load_once};
-use gabion::rule::Rule;
+use gabion_lists::{Sources, load_once};
 use serde::Deserialize as _;
 use serde_json::Value;
 

@@ -6,9 +6,9 @@
 
 use std::fmt::Write as _;
 
-use gabion::internal::admin::reply::{KeyList, ListedClient, ListedKey, ManualChange};
-use gabion::internal::admin::{CONFIRM_HINT, Route};
 use gabion::rule::network::Network;
+use gabion_admin::adapter::reply::{KeyList, ListedClient, ListedKey, ManualChange};
+use gabion_admin::adapter::{CONFIRM_HINT, Route};
 
 use super::Member;
 use super::client::Query;

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use gabion::internal::admin::Route;
-use gabion::internal::admin::reply::{KeyReset, LimiterReset};
+use gabion_admin::adapter::Route;
+use gabion_admin::adapter::reply::{KeyReset, LimiterReset};
 
 use super::client::Query;
 use super::{Member, confirm};

@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use gabion::internal::admin::Route;
-use gabion::internal::admin::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
-use gabion::internal::usage_csv;
+use gabion_admin::adapter::Route;
+use gabion_admin::adapter::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
+use gabion_admin::usage_csv;
 use serde_json::{Value, json};
 
 use super::Member;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::http::{HeaderName, StatusCode};
 use bytes::Bytes;
 use gabion::config::unknown;
-use gabion::internal::http::{Field, Needs, descriptors};
+use gabion::http_request::{Field, Needs, descriptors};
 use gabion::rule::attributes::{Attributes, Networks};
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};

@@ -1,7 +1,7 @@
 //! The sections `log`, `observe` and `traces`.
 
-use gabion::internal::masking::Disclosure;
 use gabion::rule::policy::MapReader;
+use gabion_observe::masking::Disclosure;
 
 use super::{Log, LogFormat, Observe, Traces};
 use crate::limits;

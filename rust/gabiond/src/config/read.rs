@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use gabion::config::{check_ordinal, discovery, file_of, gossip, ordinal};
+use gabion::config::{check_ordinal, discovery, file_of, gossip, member, ordinal};
 use gabion::files;
-use gabion::internal::masking::{Disclosure, mask_generated_names};
-use gabion::internal::member;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::policy::{MapReader, Policy, Problems};
 use gabion::rule::{Mode, Rule, RuleTable};
 use gabion::settings::Tuning;
 use gabion::table::SubSpec;
+use gabion_observe::masking::{Disclosure, mask_generated_names};
 
 use super::answers::answers;
 use super::binds::Binds;

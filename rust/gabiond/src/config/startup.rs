@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use gabion::internal::member::StartupSettings;
+use gabion::config::member::StartupSettings;
 
 use crate::config::{Config, Runtime, StateSettings};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use gabion::driver::{ClusterId, StateFile};
 use gabion::exact::Timeout;
-use gabion::internal::masking::Disclosure;
+use gabion_observe::masking::Disclosure;
 
 use super::{Config, Discovery, ForwardAuth, Gossip};
 

@@ -3,9 +3,10 @@
 //! The explanation itself is built by code that all adapters share. `Preview` lets that code select
 //! rules, read counters and build a response as a real call to gabiond would.
 
-use gabion::internal::explain::{self, Answer, Previewed, Skip};
 use gabion::pipeline::{Batch, Descriptor, Summary};
 use gabion::rule::{Rule, RuleIdx, RuleTable, Scan};
+use gabion_admin::preview as explain;
+use gabion_admin::preview::{Answer, Previewed, Skip};
 use serde_json::Value;
 
 use super::Engine;

@@ -5,8 +5,6 @@
 //! needs counters or a descriptor's text, as for a ban or a queue.
 
 use gabion::driver::ClusterClock;
-use gabion::internal::overrides::Override;
-use gabion::internal::unmatched::Unmatched;
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::caller::Caller;
 use gabion::pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
@@ -18,6 +16,8 @@ use gabion::runtime::{Ruleset, Warnings};
 use gabion::table::RawMem;
 use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
+use gabion_observe::overrides::Override;
+use gabion_observe::unmatched::Unmatched;
 use smallvec::SmallVec;
 
 use super::returns::released_by;
@@ -203,7 +203,7 @@ impl<'c> Call<'c> {
             domain: &request.domain,
             entries: &attributes,
         };
-        seen.report(matched, self.policy, warnings);
+        warnings.report_request(seen, matched, self.policy);
     }
 
     /// A descriptor's own `hits_addend`, which may be 0, or else the request's, where 0 is the
@@ -280,7 +280,7 @@ impl<'c> Call<'c> {
                 domain,
                 entries: &entries,
             };
-            request.report(matched, policy, warnings);
+            warnings.report_request(request, matched, policy);
         }
     }
 }

@@ -23,7 +23,7 @@ mod named;
 use std::collections::BTreeMap;
 
 use gabion::driver::monotonic_ns;
-use gabion::internal::http::UNSERVED_STATUS_MIN;
+use gabion::http_request::UNSERVED_STATUS_MIN;
 use gabion::pipeline::{Descriptor, Entry, Rules};
 use gabion::rule::in_flight::{Report, Transfer};
 use gabion::rule::price::{self, Amount, Kind};

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
-use gabion::internal::http::{Field, Router};
+use gabion::http_request::{Field, Router};
 use gabion::pipeline::clients::is_forwarded;
 
 use crate::config::ForwardAuth;

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use gabion::internal::with_margin;
+use gabion::exact::with_margin;
 use tonic::metadata::MetadataMap;
 
 pub(super) const TIMEOUT: &str = "grpc-timeout";

@@ -13,20 +13,19 @@ use std::time::{Duration, Instant};
 
 use gabion::admit::Reading;
 use gabion::driver::monotonic_ns;
-use gabion::internal::masking::Disclosure;
 use gabion::rule::{CounterIdentity, Key};
 use gabion::runtime::{DECISIONS_TARGET, VerdictLine};
+pub use gabion::runtime::{Gate, OwnWords, Take};
 use gabion::sampling::text::Formatter;
+pub use gabion::sampling::{BOUNDS_NS, HALF_LIFE_S, KeyUse, Latency, TopKeys};
 use gabion::sampling::{KeySample, KeySketches, Samples, is_due};
 use gabion::stats::Said;
-
-pub use gabion::runtime::{Gate, OwnWords, Take};
-pub use gabion::sampling::{BOUNDS_NS, HALF_LIFE_S, KeyUse, Latency, TopKeys};
-pub use traces::{Call, Traces};
+use gabion_observe::masking::Disclosure;
 
 use crate::config::Observe;
 use crate::protocol::RateLimitDescriptor;
 use denials::Denials;
+pub use traces::{Call, Traces};
 pub(crate) use values::Before;
 pub use values::{Counted, Values, Verdict};
 

@@ -12,11 +12,11 @@ use std::hash::{BuildHasher as _, Hasher as _};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use gabion::internal::masking;
 use gabion::rule::Rule;
+use gabion::sampling::text::{Formatter, Text};
+use gabion_observe::masking;
 
 use crate::tally::{RuleCounts, RuleTally, Said};
-use gabion::sampling::text::{Formatter, Text};
 
 /// The longest probe sequence. Values that find no slot within it use the overflow counter.
 const PROBES: usize = 16;

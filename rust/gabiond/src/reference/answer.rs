@@ -15,11 +15,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use gabion::admit::Plan;
-use gabion::internal::masking::{masked_value, random_literal};
 use gabion::pipeline::{Finding, InOrder, ReferenceMode, ReferenceRule, Summary};
 use gabion::rule::reference::Entry;
 use gabion::rule::{DescriptorPattern, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion::sampling::text::Formatter;
+use gabion_observe::masking::{masked_value, random_literal};
 use prost_types::Struct;
 use smallvec::SmallVec;
 

@@ -8,14 +8,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak, mpsc};
 use std::time::Instant;
 
-use gabion::internal::heap;
-use gabion::internal::watch::Watch;
-pub use gabion::runtime::{Applied, Counts};
-pub use gabion::runtime::{Change, What, changes};
-
-pub use crate::reload_queue::{Outcome, Reloads};
-
-use gabion::internal::events::Event;
+pub use gabion::runtime::{Applied, Change, Counts, What, changes};
+use gabion_observe::events::Event;
+use gabion_support::heap;
+use gabion_support::watch::Watch;
 
 use crate::config::{Config, FullConfig, StateSettings};
 use crate::limits::{CHANGES_LOGGED, WATCH_EVERY, WATCH_TIME_PART};
@@ -23,6 +19,7 @@ use crate::logging::RELOAD_TARGET;
 use crate::member::Member;
 use crate::reference::Process;
 use crate::reload_queue::ReloadRequest;
+pub use crate::reload_queue::{Outcome, Reloads};
 use crate::systemd;
 
 /// Reads the configuration from the same sources as at start-up. An error lists every problem.

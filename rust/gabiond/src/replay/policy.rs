@@ -8,14 +8,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use gabion::internal::lookups::{Sources, load_once};
 use gabion::pipeline::Rules;
 use gabion::rule::attributes::{Attributes, Derivation};
-use gabion::rule::own_limits;
 use gabion::rule::policy::parse_limits;
 use gabion::rule::price::{Kind, Price};
-use gabion::rule::queue;
-use gabion::rule::{FlagIdx, KeyHasher, Matching, Mode, Pace, Rule, RuleIdx, RuleTable, Share};
+use gabion::rule::{
+    FlagIdx, KeyHasher, Matching, Mode, Pace, Rule, RuleIdx, RuleTable, Share, own_limits, queue,
+};
+use gabion_lists::{Sources, load_once};
 use serde_json::json;
 
 use super::log::{ClientFrom, is_address, is_forwarded, nginx_variable};
@@ -214,7 +214,7 @@ impl Policy {
         }
         let table = RuleTable::with_attributes(rules, derived).map_err(lines)?;
         let mut names = BTreeSet::from_iter(table.sources().iter());
-        let descriptors = gabion::internal::http::descriptors(written.iter());
+        let descriptors = gabion::http_request::descriptors(written.iter());
         names.extend(descriptors.iter().flatten().map(|key| &key[..]));
         names.remove(&b"status"[..]);
         let names = names.into_iter().map(String::from_utf8_lossy);

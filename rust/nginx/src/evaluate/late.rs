@@ -4,12 +4,12 @@
 //! usually one variable. If internal redirects have led the request through several upstreams,
 //! their costs are added up, as [`crate::reported`] describes.
 
-use gabion::internal::cost;
 use gabion::pipeline::lifecycle::{Charging, Lifecycle};
 use gabion::pipeline::{Check, Finding, Rules as _};
 use gabion::rule::RuleIdx;
 use gabion::rule::price::{self, Amount, Kind};
 use gabion::stats::Counter;
+use gabion_observe::cost;
 
 use super::{Evaluator, RequestContext, Variable};
 use crate::reported::{Reported, Upstream};

@@ -10,9 +10,6 @@ use std::time::Instant;
 
 use gabion::denied::Denial;
 use gabion::driver::monotonic_ns;
-use gabion::internal::events::{Decided, Name};
-use gabion::internal::history::{History, Occasion};
-use gabion::internal::masking::Disclosure;
 use gabion::pipeline::activity::UNMATCHED_MIN;
 use gabion::pipeline::bans::BanState;
 use gabion::pipeline::{Finding, Rules as _, Summary};
@@ -21,6 +18,9 @@ use gabion::sampling::text::Text;
 use gabion::sampling::{KeySample, is_due};
 use gabion::stats::Said;
 use gabion::table::RawMem;
+use gabion_observe::events::Decided;
+use gabion_observe::history::{History, Occasion};
+use gabion_observe::masking::{Disclosure, Name};
 
 use super::{Delay, Evaluator, RequestContext, Warning};
 use crate::admin::has_secret_key;

@@ -18,8 +18,7 @@ use std::time::Duration;
 
 use gabion::admit::queue::Queueing;
 use gabion::driver::{DriverHandle, monotonic_ns};
-use gabion::exact::{Claim, Ending, Lapse, Owners, Permit, Waited};
-use gabion::internal::acquire;
+use gabion::exact::{Claim, Ending, Lapse, Owners, Permit, Waited, acquire};
 use gabion::pump::InFlight;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};

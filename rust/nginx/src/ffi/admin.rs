@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use gabion::admin::{self, Access, Exposure, Response};
 use gabion::files::{self, AdminToken};
-use gabion::internal::admin::{OWN_HOST_HEADER, Reader, headers, is_private_host, is_slow};
+use gabion_admin::adapter::{OWN_HOST_HEADER, Reader, headers, is_private_host, is_slow};
 use ngx::ffi::{ngx_http_server_name_t, ngx_int_t};
 use ngx::http::{HttpModuleServerConf as _, NgxHttpCoreModule};
 

@@ -11,10 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use gabion::driver::monotonic_ns;
-use gabion::internal::events::receiver_problem;
-use gabion::rule::blocked_proxies;
 use gabion::rule::price::{Kind, Price};
-use gabion::rule::queue;
+use gabion::rule::{blocked_proxies, queue};
+use gabion_observe::events::receiver_problem;
 
 use super::body::Body;
 use super::conf::{Compiled, Draft, PerBlock, Plan, Ready};

@@ -13,13 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion::driver::monotonic_ns;
-use gabion::internal::billing::{Sweeper, is_billed};
-use gabion::internal::events::{Event, Events, MEMORY_BYTES, Reader};
-use gabion::internal::history::{HISTORY_BYTES, History};
-use gabion::internal::reload_losses;
 use gabion::rule::RuleTable;
 use gabion::rule::receiver::Receiver;
-use gabion::runtime::changes;
+use gabion::runtime::{changes, reload_losses};
+use gabion_observe::billing::{Sweeper, is_billed};
+use gabion_observe::events::{Event, Events, MEMORY_BYTES, Reader};
+use gabion_observe::history::{HISTORY_BYTES, History};
 
 use super::conf::Ready;
 use super::cycle::Process;

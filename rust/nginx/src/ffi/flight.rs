@@ -17,12 +17,11 @@ use std::cell::{Cell, RefCell};
 use std::iter;
 
 use gabion::exact::{self, Claim, Ending, Lapse, Ruling, Waited};
-use gabion::internal::cost;
 use gabion::pipeline::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
 use gabion::pipeline::{Batch, Check};
-use gabion::rule::Counted;
-use gabion::rule::price;
+use gabion::rule::{Counted, price};
 use gabion::table::in_flight::{Slot, Slots};
+use gabion_observe::cost;
 use ngx::ffi::ngx_event_t;
 
 use super::context::Context;

@@ -15,8 +15,8 @@
 use std::fmt::Write as _;
 
 use arrayvec::ArrayString;
-use gabion::internal::cost;
-use gabion::internal::http::{CLIENT_CLOSED, outcome, outcome_in_trailers};
+use gabion::http_request::{CLIENT_CLOSED, outcome, outcome_in_trailers};
+use gabion_observe::cost;
 use ngx::ffi::ngx_int_t;
 
 use super::code;

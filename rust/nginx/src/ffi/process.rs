@@ -100,7 +100,7 @@ pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
         log::use_log(cycle);
         // Not in the cache's helpers, which have number 0 as well.
         if Process::now().is_worker {
-            gabion::internal::heap::allow_trimming();
+            gabion_support::heap::allow_trimming();
             Role::Running.take();
             Role::Serving.take();
             if let Some(ready) = cycle.ready() {

@@ -10,11 +10,11 @@ use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
 use gabion::driver::{ClusterClock, new_incarnation, random_incarnation, random_node_id};
-use gabion::internal::masking::Disclosure;
 use gabion::rule::{CounterIdentity, Key, KeyHasher};
 use gabion::table::denied::DeniedKeys;
 use gabion::table::internal::BYTES_WITH_CLIENTS;
 use gabion::table::{RawMem, Table};
+use gabion_observe::masking::Disclosure;
 use ngx::ffi::{
     ngx_int_t, ngx_pagesize, ngx_shared_memory_add, ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
 };

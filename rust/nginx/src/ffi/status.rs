@@ -1,6 +1,6 @@
 //! `gabion_status`: a location that answers with the module's state.
 
-use gabion::internal::admin::Route;
+use gabion_admin::adapter::Route;
 use ngx::ffi::ngx_int_t;
 
 use super::parser::Conf;

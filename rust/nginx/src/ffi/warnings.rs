@@ -7,9 +7,9 @@
 use std::fmt::Arguments;
 
 use gabion::driver::monotonic_ns;
-use gabion::internal::masking::masked_message;
-use gabion::internal::unmatched::never_matched;
 use gabion::stats::Cause;
+use gabion_observe::masking::masked_message;
+use gabion_observe::unmatched::never_matched;
 use ngx::ffi::ngx_uint_t;
 
 use super::conf::SharedZone;

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::internal::cost;
+use gabion_observe::cost;
 
 use super::outline::Directive;
 use super::{Definitions, flatten};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use gabion::internal::RuleFiles;
+use gabion::config::RuleFiles;
 use gabion::proxy::{Config, Source};
 
 use super::{Selection, conflicts};

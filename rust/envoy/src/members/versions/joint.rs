@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion::internal::Footprint;
+use gabion::proxy::Footprint;
 
 use crate::members::Entry;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::internal::RuleFiles;
+use gabion::config::RuleFiles;
 
 use super::Selection;
 use crate::members::Entry;

@@ -3,8 +3,8 @@
 use gabion_pipeline::prices::late_cost;
 use gabion_rule::price::{Kind, Price};
 
-use crate::internal::Flight;
-use crate::internal::http::CLIENT_CLOSED;
+use crate::http_request::CLIENT_CLOSED;
+use crate::in_flight::Flight;
 use crate::limiter::attributes::{All, Attributes};
 use crate::limiter::policy::Policy;
 use crate::limiter::request::Request;

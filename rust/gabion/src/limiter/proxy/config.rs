@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use gabion_driver::StateFile;
+use gabion_lists as lookups;
+use gabion_observe::masking::Disclosure;
 use gabion_rule::policy::{MapReader, Policy, Problems};
 use gabion_rule::price::Price;
 use gabion_rule::{Rule, RuleTable};
 
 use super::footprint::Footprint;
 use crate::cluster::{Cluster, STANDALONE};
-use crate::config::{self, Discovery, Gossip};
+use crate::config::member::{StartupSettings, Storage, is_of_gossip};
+use crate::config::{self, Discovery, Gossip, RuleFiles};
 use crate::exact::Timeout;
-use crate::internal::http::Needs;
-use crate::internal::masking::Disclosure;
-use crate::internal::member::{StartupSettings, Storage, is_of_gossip};
-use crate::internal::{RuleFiles, lookups};
+use crate::http_request::Needs;
 use crate::limiter::settings::{Loaded, Settings};
 use crate::runtime::{Counters, Error};
 use crate::settings::Tuning;

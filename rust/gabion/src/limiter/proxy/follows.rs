@@ -2,8 +2,9 @@
 
 use std::sync::mpsc;
 
+use gabion_support::watch::Watch;
+
 use super::{Member, Source, loader};
-use crate::internal::watch::Watch;
 use crate::limiter::inner::ReloadRequest;
 
 impl Member {

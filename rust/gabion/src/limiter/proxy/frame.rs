@@ -9,7 +9,7 @@ use gabion_rule::attributes::{Found, Resolver, Source};
 use gabion_rule::{KeyEntries, RuleIdx, without_query};
 
 use super::client;
-use crate::internal::http::Field;
+use crate::http_request::Field;
 use crate::limiter::attributes::Frame;
 use crate::limiter::domain::Domain;
 use crate::limiter::policy::Policy;

@@ -3,8 +3,8 @@
 //! A counter's key can be a credential, such as an API key, and proxies log URLs. The client
 //! therefore sends a *private* query in a header.
 
-use gabion::internal::admin::Route;
-use gabion::internal::masking::has_unmasked_credential;
+use gabion_admin::adapter::Route;
+use gabion_observe::masking::has_unmasked_credential;
 
 use super::escaped;
 

@@ -3,8 +3,8 @@
 
 use std::fmt::Write as _;
 
-use gabion::internal::admin::reply::{ListedClient, NetworkList};
 use gabion::rule::network::Network;
+use gabion_admin::adapter::reply::{ListedClient, NetworkList};
 
 use crate::cli::columns::{duration, table};
 

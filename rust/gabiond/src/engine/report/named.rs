@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::internal::http::CLIENT_CLOSED;
+use gabion::http_request::CLIENT_CLOSED;
 use gabion::pipeline::{Batch, Descriptor, Rules};
 use gabion::rule::in_flight::Report;
 use gabion::rule::price::{self, Amount, Kind};

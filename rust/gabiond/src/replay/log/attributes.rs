@@ -14,7 +14,7 @@
 use std::borrow::Cow;
 use std::net::SocketAddr;
 
-use gabion::internal::http::normalized_path as path;
+use gabion::http_request::normalized_path as path;
 
 use super::client;
 

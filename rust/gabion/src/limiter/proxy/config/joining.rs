@@ -7,7 +7,7 @@ use gabion_rule::attributes::given::{Part, join};
 use gabion_rule::policy::Policy;
 
 use super::{Config, NO_RULES};
-use crate::internal::http::Needs;
+use crate::http_request::Needs;
 
 /// The domains that have been taken so far.
 struct Joined {

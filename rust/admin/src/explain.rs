@@ -1,0 +1,189 @@
+//! Describes a previewed request as JSON: what each rule would do, and why.
+
+use std::collections::HashMap;
+
+use gabion_pipeline::bans::BanState;
+use gabion_pipeline::stats::Said;
+use gabion_pipeline::{Descriptor, Entry, Finding, Summary, standing_of};
+use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
+use gabion_rule::{Counted, Dropped, Matching, Miss, Mode, Rule, RuleIdx, RuleTable};
+use serde_json::{Value, json};
+
+use crate::reply::{Answer, AppliedRule, ExplainedDescriptor, ExplainedRule, SkippedRule};
+
+/// The most rules that are listed as not applying to one descriptor.
+pub const MISSES_MAX: usize = 1_000;
+
+/// A request after [`gabion_pipeline::Batch::preview`].
+pub struct Explanation<'a> {
+    /// The active rules.
+    pub rules: &'a RuleTable,
+    /// The request's domain.
+    pub domain: &'a [u8],
+    /// Why selection skipped a rule, by descriptor and rule.
+    pub skipped: &'a HashMap<(usize, RuleIdx), Dropped>,
+    /// The result of the preview.
+    pub summary: &'a Summary<'a>,
+    /// A rule's over-admission bound.
+    pub bound: &'a dyn Fn(usize, &Rule) -> Value,
+}
+
+/// `key=value,key=value`.
+pub fn text(entries: &[Entry<'_>]) -> String {
+    let parts = Vec::from_iter(entries.iter().map(|&(key, value)| [key, value].join(&b'=')));
+    String::from_utf8_lossy(&parts.join(&b',')).into_owned()
+}
+
+fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+impl Explanation<'_> {
+    /// The whole explanation, from each [`Explanation::descriptor`] and the adapter's response.
+    pub fn json<'h>(
+        &self,
+        descriptors: impl Iterator<Item = Value>,
+        denied: bool,
+        headers: impl Iterator<Item = Entry<'h>>,
+    ) -> Value {
+        let answer = Answer {
+            code: if denied { "OVER_LIMIT" } else { "OK" }.to_owned(),
+            headers: headers
+                .map(|(name, value)| vec![lossy(name), lossy(value)])
+                .collect(),
+        };
+        json!({
+            "domain": lossy(self.domain),
+            "descriptors": descriptors.collect::<Value>(),
+            "answer": answer,
+        })
+    }
+
+    /// Each rule of the domain against the descriptor at position `at`. `otherwise` is the reason
+    /// given for a rule that matches and was not selected.
+    pub fn descriptor(&self, at: usize, entries: &[Entry<'_>], otherwise: &str) -> Value {
+        let mut rules = Vec::new();
+        let mut missed = 0_usize;
+        let misses = self.rules.explain(self.domain, entries);
+        for ((rule, miss), index) in self.rules.rules().iter().zip(misses).zip(0..) {
+            if rule.domain.as_bytes() != self.domain {
+                continue;
+            }
+            let mut findings = self.summary.findings();
+            let own = findings.find(|own| own.check.descriptor == at && own.check.rule == index);
+            if let Some(finding) = own {
+                let applied = self.applies(rule, Descriptor(entries), finding);
+                rules.push(ExplainedRule::Applied(Box::new(applied)));
+                continue;
+            }
+            missed += 1;
+            if missed > MISSES_MAX {
+                continue;
+            }
+            let why = match self.skipped.get(&(at, index)) {
+                Some(why) => Some(self.why_skipped(rule, index, *why, Descriptor(entries))),
+                None => why_unmatched(rule, miss, entries),
+            };
+            rules.push(ExplainedRule::Skipped(SkippedRule {
+                rule: rule.name.clone(),
+                why: why.unwrap_or_else(|| otherwise.to_owned()),
+                unknown: None,
+            }));
+        }
+        let explained = ExplainedDescriptor {
+            descriptor: text(entries),
+            rules,
+            rules_omitted: missed.saturating_sub(MISSES_MAX) as u64,
+        };
+        json!(explained)
+    }
+
+    fn why_skipped(
+        &self,
+        rule: &Rule,
+        index: RuleIdx,
+        why: Dropped,
+        descriptor: Descriptor<'_>,
+    ) -> String {
+        let table = self.rules;
+        if rule.matching == Matching::Request {
+            descriptor.with_attributes(table, |values| table.why_dropped(index, why, values))
+        } else {
+            table.why_dropped(index, why, &descriptor.entries())
+        }
+    }
+
+    pub(crate) fn applies(
+        &self,
+        rule: &Rule,
+        descriptor: Descriptor<'_>,
+        finding: Finding<'_>,
+    ) -> AppliedRule {
+        let check = finding.check;
+        let charge = finding.charge;
+        let reading = &charge.verdict.reading;
+        let over = finding.said() != Said::Allowed;
+        let on_share = finding.shown().is_on_share() && check.mode.counts();
+        let overdraft = check.overdraft.is_some() && check.mode.counts();
+        let standing = standing_of(check).map(|why| match (over, check.mode) {
+            (false, _) => format!("allows: {why}"),
+            (true, Mode::DryRun) => format!("would deny: {why}, in a dry run"),
+            (true, _) => format!("denies: {why}"),
+        });
+        let verdict = match (check.mode, over) {
+            (Mode::Unlimited, _) => "allows: unlimited",
+            (Mode::DryRun, _) if check.ban == BanState::Banned => {
+                "would deny: banned, in a dry run"
+            }
+            _ if check.ban == BanState::Banned => "denies: banned",
+            (Mode::DryRun, true) if rule.quota && self.summary.denied_by_quotas => {
+                "denies: every quota is used up"
+            }
+            (Mode::DryRun, true) if on_share => "would deny on this member's share: dry run",
+            (Mode::DryRun, true) => "would deny: dry run",
+            (_, true) if on_share => "denies on this member's share; the limit has room",
+            (_, true) if overdraft && check.hits == 0 => "denies: the budget is spent",
+            (_, true) if overdraft && charge.hits > 0 => "denies, and records the hits: overdraft",
+            (_, true) if check.reserves() => "denies: the estimate does not fit",
+            (_, true) if check.holds() => "denies: every slot is in use",
+            (_, true) => "denies",
+            (_, false) if check.reserves() => "allows, and reserves the hits until it is settled",
+            (_, false) if check.holds() => "allows, and holds a slot until it ends",
+            (_, false) if check.counted == Counted::Late => "charged: the response is known",
+            (_, false) if check.counted == Counted::Read => {
+                "allows; charged when the response is known"
+            }
+            (_, false) => "allows",
+        };
+        AppliedRule {
+            rule: rule.name.clone(),
+            r#as: self.rules.extensions(check.rule).describe(rule),
+            key: crate::api::known::id(check.key),
+            counts_by: descriptor.with_key(self.rules, check.rule, text),
+            hits: check.hits,
+            limit: finding.limit(),
+            used: reading.used,
+            remaining: finding.shown().remaining_of(finding.limit()),
+            reset_seconds: reading.reset_ns.div_ceil(1_000_000_000),
+            verdict: standing.unwrap_or_else(|| verdict.to_owned()),
+            tier_by: Some(rule.tiers.as_ref().map(|tiers| lossy(tiers.by()))),
+            on_share: Some(on_share),
+            overdraft: Some(overdraft),
+            over_admission: Some((self.bound)(usize::from(check.rule), rule)),
+            exact: None,
+        }
+    }
+}
+
+/// Why a rule does not match a descriptor; `None` if it does.
+fn why_unmatched(rule: &Rule, miss: Option<Miss>, entries: &[Entry<'_>]) -> Option<String> {
+    if entries.len() > MAX_DESCRIPTOR_ENTRIES {
+        Some("the descriptor has too many entries to match".to_owned())
+    } else if rule.mode == Mode::Disabled {
+        Some(Miss::Disabled.to_string())
+    } else if rule.matching == Matching::Request {
+        None
+    } else {
+        miss.map(|miss| miss.to_string())
+    }
+}

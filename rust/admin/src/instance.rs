@@ -1,0 +1,326 @@
+//! The read-only view of a running limiter that metrics, status and the admin API are built on.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gabion_driver::StateStatus;
+use gabion_node::RuleBound;
+use gabion_observe::events::Events;
+pub use gabion_observe::overrides::OVERRIDE_DOMAIN;
+use gabion_observe::sampling::Samples;
+use gabion_pipeline::prices::Settlements;
+use gabion_pipeline::stats::{RuleCounts, Tally};
+use gabion_rule::denied::Scope;
+use gabion_rule::policy::FlagSpec;
+use gabion_rule::{
+    CounterIdentity, Mode, OverrideUnit, Pace, Rule, RuleIdx, RuleTable, Share, own_limits,
+};
+use gabion_table::denied::DeniedKeys;
+use gabion_table::{Mem, Table, TableStats};
+use serde::ser::{Serialize, SerializeStruct, Serializer};
+use serde_json::Value;
+
+use crate::slots::Usage;
+
+/// The maximum number of table rows that one request scans to count live keys.
+pub const ROWS_PER_PAGE: u64 = 2 << 20;
+/// The name under which the limit overrides of one unit are reported.
+pub fn override_name(unit: OverrideUnit) -> String {
+    format!("override:{}", unit.word())
+}
+
+/// A running limiter, seen under one loaded configuration.
+pub trait Instance {
+    /// The memory of its counter tables.
+    type Mem: Mem;
+
+    /// Whether `gabion_gossip_events_total` repeats the counters that have their own family.
+    const REPEATS_GOSSIP_EVENTS: bool = false;
+
+    /// The active rules.
+    fn rules(&self) -> &RuleTable;
+
+    /// The state of a rule. The indices after the last rule are those of [`Instance::overrides`].
+    fn rule_state(&self, index: usize) -> RuleState<'_, Self::Mem>;
+
+    /// When a rule last matched a request at this member, in seconds since 1970.
+    #[doc(hidden)]
+    fn last_match_s(&self, _index: usize) -> Option<u64> {
+        None
+    }
+
+    /// The units of the limit overrides that requests may carry.
+    fn overrides(&self) -> &[OverrideUnit] {
+        &[]
+    }
+
+    /// Cluster time, in nanoseconds since 1970.
+    fn now_ns(&self) -> u64;
+
+    /// The state that is not specific to one rule.
+    fn summary(&self) -> Summary;
+
+    /// Samples of its decisions, if it takes any.
+    fn samples(&self) -> Option<&Samples> {
+        None
+    }
+
+    /// Its slots in use, if any rule has needed them.
+    fn slots(&self) -> Option<Usage> {
+        None
+    }
+
+    /// [`crate::exact::json`]; null unless it asks owners.
+    fn exact(&self) -> &Value {
+        &Value::Null
+    }
+
+    /// Its events.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn events(&self) -> Option<&Events> {
+        None
+    }
+}
+
+/// The state of one rule.
+#[derive(Debug)]
+pub struct RuleState<'a, M: Mem> {
+    /// The table that holds its counters, and its index there.
+    pub table: Option<(&'a Table<M>, RuleIdx)>,
+    /// Its reset generation.
+    pub generation: u32,
+    /// Its decisions so far.
+    pub counts: RuleCounts,
+    /// The over-admission bound that gossip reports.
+    pub bound: Option<RuleBound>,
+}
+
+/// The state of a limiter as a whole.
+#[derive(Default)]
+pub struct Summary {
+    /// Whether it is ready for traffic.
+    pub state: State,
+    /// The time since it started.
+    pub uptime: Duration,
+    /// Its configuration reloads.
+    pub reloads: ReloadRecord,
+    /// Warnings about the configuration, for the operator.
+    pub notices: Vec<String>,
+    /// Its decisions so far.
+    pub tally: Arc<Tally>,
+    /// The declared flags.
+    pub flags: Vec<FlagState>,
+    /// Each counter table, with its zone's name if it has one.
+    pub tables: Vec<(Option<String>, TableStats)>,
+    /// Statistics of the state file; all zeros without one.
+    pub state_file: StateStatus,
+    /// [`gabion_driver::DriverSnapshot::json`], which can come from another process; null without
+    /// gossip.
+    pub gossip: Value,
+}
+
+/// A member's lifecycle phase.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum State {
+    /// Still initializing, or waiting for first contact with its peers.
+    #[default]
+    Starting,
+    /// Serving.
+    Ready,
+    /// Shutting down, and finishing requests in flight.
+    Draining,
+}
+
+impl State {
+    /// Its name in snapshots and metrics.
+    pub fn word(self) -> &'static str {
+        match self {
+            State::Starting => "starting",
+            State::Ready => "ready",
+            State::Draining => "draining",
+        }
+    }
+}
+
+/// The outcomes of a process's configuration reloads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReloadRecord {
+    /// Configurations that were applied after the first.
+    pub done: u64,
+    /// Configurations that were rejected.
+    pub refused: u64,
+    /// Why the last one was rejected; `None` when the last one is active.
+    pub last_refusal: Option<String>,
+}
+
+impl Serialize for ReloadRecord {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut record = serializer.serialize_struct("ReloadRecord", 3)?;
+        record.serialize_field("done", &self.done)?;
+        record.serialize_field("refused", &self.refused)?;
+        record.serialize_field("last_refusal", &self.last_refusal)?;
+        record.end()
+    }
+}
+
+/// A declared feature flag and its current setting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FlagState {
+    /// Its name.
+    pub name: String,
+    /// The default from its declaration.
+    pub default: Share,
+    /// The request attribute whose value decides whether a partial rollout applies.
+    pub by: Option<String>,
+    /// The override set at run time, if any.
+    pub set: Option<Share>,
+}
+
+impl FlagState {
+    /// A declared flag with its override.
+    pub fn new(declared: &FlagSpec, set: Option<Share>) -> Self {
+        Self {
+            name: declared.name.clone(),
+            default: declared.default,
+            by: declared.by.clone(),
+            set,
+        }
+    }
+
+    /// The active value.
+    pub fn share(&self) -> Share {
+        self.set.unwrap_or(self.default)
+    }
+}
+
+/// The bound of a token bucket that counts parts, for a key at the rule's own rate.
+fn in_hits(bound: RuleBound, scale: u64) -> RuleBound {
+    RuleBound {
+        bound_hits: bound.bound_hits.div_ceil(scale),
+        held_back_hits: bound.held_back_hits / scale,
+        under_way_hits: bound.under_way_hits.div_ceil(scale),
+        unreachable_hits: bound.unreachable_hits / scale,
+        ..bound
+    }
+}
+
+/// A rule or a unit of limit overrides, with its state.
+pub(crate) struct Limit<'a, M: Mem> {
+    pub(crate) index: usize,
+    pub(crate) name: Cow<'a, str>,
+    pub(crate) domain: &'a str,
+    pub(crate) identity: CounterIdentity,
+    /// The name of its counters on the wire.
+    pub(crate) counter_name: u64,
+    pub(crate) rule: Option<&'a Rule>,
+    pub(crate) state: RuleState<'a, M>,
+}
+
+impl<'a, M: Mem> Limit<'a, M> {
+    pub(crate) fn at(instance: &'a impl Instance<Mem = M>, index: usize) -> Option<Self> {
+        let rules = instance.rules();
+        let rule = rules.rules().get(index);
+        let (name, domain, identity) = match rule {
+            Some(rule) => (
+                Cow::from(&rule.name),
+                &*rule.domain,
+                rules.identities()[index],
+            ),
+            None => {
+                let unit = instance.overrides().get(index - rules.rules().len())?;
+                (
+                    override_name(*unit).into(),
+                    OVERRIDE_DOMAIN,
+                    unit.identity(),
+                )
+            }
+        };
+        let mut state = instance.rule_state(index);
+        if rule.is_some_and(|rule| matches!(rule.pace, Pace::Strict { .. })) {
+            state.bound = state.bound.map(|bound| bound.strict());
+        }
+        if let Some(scale @ 2..) = rule.map(own_limits::default_scale) {
+            state.bound = state.bound.map(|bound| in_hits(bound, scale.into()));
+        }
+        Some(Self {
+            index,
+            name,
+            domain,
+            identity,
+            counter_name: RuleIdx::try_from(index)
+                .ok()
+                .and_then(|index| rules.counter_name(index))
+                .unwrap_or(identity.short()),
+            rule,
+            state,
+        })
+    }
+
+    /// The name of its counters in samples and surveys.
+    pub(crate) fn counters(&self) -> u64 {
+        self.identity.short().max(1)
+    }
+
+    /// Where its denials and bans are recorded.
+    pub(crate) fn scope(&self) -> Scope {
+        Scope::new(self.counter_name, self.state.generation)
+    }
+
+    pub(crate) fn denied_keys(&self) -> Option<&'a DeniedKeys> {
+        let (table, _) = self.state.table?;
+        Some(table.denied_keys()?)
+    }
+
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.rule.is_some_and(|rule| rule.mode == Mode::DryRun)
+    }
+
+    pub(crate) fn may_ban(&self, rules: &RuleTable) -> bool {
+        let index = RuleIdx::try_from(self.index);
+        index.is_ok_and(|index| rules.extensions(index).ban_seconds.is_some())
+    }
+
+    /// The rules in configuration order, then the overrides.
+    pub(crate) fn all(instance: &'a impl Instance<Mem = M>) -> impl Iterator<Item = Self> + Clone {
+        (0..).map_while(move |index| Self::at(instance, index))
+    }
+
+    pub(crate) fn capacity(&self) -> u64 {
+        self.state.table.map_or(0, |(table, at)| table.capacity(at))
+    }
+
+    /// Whether counting its keys requires a table scan. An idle rule needs none.
+    pub(crate) fn needs_scan(&self, now_ns: u64) -> bool {
+        let table = self.state.table;
+        table.is_some_and(|(table, at)| table.occupancy(at, now_ns, 0).looked_at < self.capacity())
+    }
+
+    /// How many rows each of `limits` may scan for one request.
+    pub(crate) fn scan_budget(limits: impl Iterator<Item = Self>, now_ns: u64) -> u64 {
+        let busy = limits.filter(|limit| limit.needs_scan(now_ns));
+        ROWS_PER_PAGE / (busy.count() as u64).max(1)
+    }
+
+    pub(crate) fn live_keys(&self, now_ns: u64, rows_max: u64) -> u64 {
+        let table = self.state.table;
+        table.map_or(0, |(table, at)| table.live_keys(at, now_ns, rows_max))
+    }
+}
+
+/// How a rule's reservations were charged at this member; `None` unless it reserves.
+pub(crate) fn settlements<I: Instance>(
+    instance: &I,
+    limit: &Limit<'_, I::Mem>,
+) -> Option<Settlements> {
+    if !instance
+        .rules()
+        .extensions(limit.index.try_into().ok()?)
+        .reserve
+    {
+        return None;
+    }
+    Some(Settlements::read(limit.denied_keys()?, limit.counter_name))
+}

@@ -1,0 +1,284 @@
+//! Prometheus metrics, collected on each scrape. The number of series is bounded.
+
+mod events;
+mod gossip;
+mod label;
+mod lookups;
+mod page;
+mod queues;
+mod rules;
+
+use std::fmt;
+
+use gabion_observe::sampling::{BOUNDS_NS, Samples};
+use gabion_pipeline::stats::Cause;
+use gabion_table::TableStats;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+
+use crate::instance::{Instance, Limit, State, Summary};
+pub use label::{LABEL_BYTES, label, values_label};
+pub use page::Page;
+pub use rules::{RULE_COUNTERS, RuleCounter};
+
+/// The label value of the series shared by all rules that lack their own.
+pub const OTHERS: &str = "(others)";
+
+/// An exposition format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// The Prometheus text format 0.0.4.
+    Prometheus,
+    /// OpenMetrics 1.0.0.
+    OpenMetrics,
+}
+
+impl Format {
+    /// The format that an `Accept` header asks for.
+    pub fn accepted_by(header: &str) -> Self {
+        if header.contains("application/openmetrics-text") {
+            Format::OpenMetrics
+        } else {
+            Format::Prometheus
+        }
+    }
+
+    /// Its media type.
+    pub fn content_type(self) -> &'static str {
+        match self {
+            Format::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
+            Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+        }
+    }
+}
+
+type Section = Box<dyn Fn(&mut Page<'_, '_>) -> fmt::Result + Send + Sync>;
+
+/// A snapshot of the metrics, ready to render.
+pub struct Scrape(Vec<Section>);
+
+impl Scrape {
+    /// Reads a limiter, giving up to `rules_max` rules and `peers_max` peers their own series.
+    /// Scans table rows, which can take some milliseconds.
+    pub fn of<I: Instance>(instance: &I, rules_max: usize, peers_max: usize) -> Self {
+        let summary = instance.summary();
+        let rows = summary.tables.iter().map(|(_, stats)| stats.rows).sum();
+        let slots = instance.slots();
+        let series = rules::gather(instance, slots.as_ref(), &summary.gossip, rules_max, rows);
+        let keys = Limit::all(instance).find_map(|limit| limit.denied_keys());
+        let dropped = keys.map_or(0, |keys| keys.bans_dropped());
+        let count = instance.rules().rules().len();
+        let repeat = I::REPEATS_GOSSIP_EVENTS;
+        let exact = instance.exact().clone();
+        let lookups = gabion_lists::json(instance.rules(), &summary.gossip);
+        let totals = instance.events().map(events::Totals::of);
+        let totals = totals.unwrap_or_default();
+        Self(vec![samples(instance.samples())]).with(move |page| {
+            lifecycle(&summary, page)?;
+            requests(&summary, rules_max, page)?;
+            rules::write(&series, count, page)?;
+            if let Some(slots) = &slots {
+                rules::write_slots(&series, slots, page)?;
+            }
+            rules::write_settlements(&series, page)?;
+            queues::write(&rules::queues(&series), page)?;
+            rules::write_bans(&series, dropped, page)?;
+            rules::write_exact(&series, &exact, page)?;
+            lookups::write(&lookups, page)?;
+            totals.write(page)?;
+            tables(&summary.tables, page)?;
+            state_file(&summary, page)?;
+            gossip::write(&summary.gossip, peers_max, page)?;
+            gossip::events(&summary.gossip, repeat, page)
+        })
+    }
+
+    /// Adds an adapter's own families.
+    pub fn with(
+        mut self,
+        write: impl Fn(&mut Page<'_, '_>) -> fmt::Result + Send + Sync + 'static,
+    ) -> Self {
+        self.0.push(Box::new(write));
+        self
+    }
+
+    /// Renders the metrics as text.
+    pub fn render(self, format: Format) -> String {
+        let mut out = String::with_capacity(64 << 10);
+        // Writing into a string cannot fail.
+        let _ = page::encode(self, format, &mut out);
+        out
+    }
+}
+
+impl fmt::Debug for Scrape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Scrape")
+    }
+}
+
+impl Collector for Scrape {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let encoder = &mut encoder;
+        let mut page = Page { encoder };
+        self.0.iter().try_for_each(|section| section(&mut page))
+    }
+}
+
+fn seconds(ns: u64) -> f64 {
+    ns as f64 / 1e9
+}
+
+fn lifecycle(summary: &Summary, page: &mut Page<'_, '_>) -> fmt::Result {
+    let profile = if cfg!(debug_assertions) {
+        "debug"
+    } else {
+        "release"
+    };
+    let build = [
+        ("version", env!("CARGO_PKG_VERSION")),
+        ("profile", profile),
+        ("arch", std::env::consts::ARCH),
+    ];
+    page.gauges(
+        "gabion_build_info",
+        "Always 1; the labels identify the build",
+        [(build, 1u64)],
+    )?;
+    let state = summary.state;
+    let states = [State::Starting, State::Ready, State::Draining]
+        .map(|each| ([("state", each.word())], u64::from(each == state)));
+    page.gauges("gabion_state", "1 for the state this member is in", states)?;
+    let reloads = &summary.reloads;
+    page.counters(
+        "gabion_config_reloads",
+        "Configuration reloads by result",
+        [
+            ([("result", "done")], reloads.done),
+            ([("result", "refused")], reloads.refused),
+        ],
+    )?;
+    page.gauge(
+        "gabion_config_last_reload_successful",
+        "1 if the last configuration reload succeeded",
+        u64::from(reloads.last_refusal.is_none()),
+    )
+}
+
+fn state_file(summary: &Summary, page: &mut Page<'_, '_>) -> fmt::Result {
+    for metric in summary.state_file.metrics() {
+        match (metric.name.strip_suffix("_total"), &metric.series[..]) {
+            (None, [(None, value)]) => page.gauge(metric.name, metric.help, *value)?,
+            (Some(name), [(None, value)]) => page.counter(name, metric.help, *value)?,
+            (name, series) => {
+                let series = series
+                    .iter()
+                    .filter_map(|&(cause, n)| Some(([("cause", cause?)], n)));
+                page.counters(name.unwrap_or(metric.name), metric.help, series)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn requests(summary: &Summary, flags_max: usize, page: &mut Page<'_, '_>) -> fmt::Result {
+    let tally = &summary.tally;
+    let decisions = [("allowed", &tally.allowed), ("denied", &tally.denied)];
+    let decisions = decisions.map(|(name, count)| ([("decision", name)], count.get()));
+    page.counters("gabion_requests", "Requests by decision", decisions)?;
+    page.counters(
+        "gabion_fail_open",
+        "Requests admitted uncounted, or answered without a decision, by cause",
+        Cause::ALL.map(|cause| ([("cause", cause.name())], tally.of_cause(cause))),
+    )?;
+    page.counter(
+        "gabion_untrusted_forwarded_requests",
+        "Requests with forwarded addresses from a private peer that is not trusted",
+        tally.of_cause(Cause::UntrustedForwarded),
+    )?;
+    let flags = summary.flags.iter().take(flags_max);
+    let flags =
+        Vec::from_iter(flags.map(|flag| (label(&flag.name), u32::from(flag.share().get()))));
+    let percent = flags.iter().map(|(name, n)| ([("flag", &**name)], *n));
+    let ratio = percent.clone().map(|(l, n)| (l, f64::from(n) / 100.0));
+    page.gauges(
+        "gabion_flag_ratio",
+        "Fraction of keys a flag is on for",
+        ratio,
+    )?;
+    page.gauges(
+        "gabion_flag_percent",
+        "Percentage of keys a flag is on for",
+        percent,
+    )
+}
+
+fn samples(samples: Option<&Samples>) -> Section {
+    let (counts, sum_ns) = samples.map(|s| s.latency.read()).unwrap_or_default();
+    let bounds = BOUNDS_NS.into_iter().map(seconds).chain([f64::INFINITY]);
+    let buckets: Vec<(f64, u64)> = bounds.zip(counts).collect();
+    let every = samples.map_or(0, |samples| samples.every);
+    let keys = samples.and_then(|samples| samples.keys.as_ref());
+    let now_ns = gabion_driver::monotonic_ns();
+    let (dropped, held) = keys.map_or((0, 0), |keys| (keys.dropped(), keys.held(now_ns) as u64));
+    Box::new(move |page| {
+        page.histogram(
+            "gabion_decision_duration_seconds",
+            "Time from a parsed request to its verdict, sampled",
+            seconds(sum_ns),
+            &buckets,
+        )?;
+        let help = "One decision in this many is sampled";
+        page.gauge("gabion_decision_sample_every", help, every)?;
+        page.counter("gabion_key_samples_dropped", "Key samples dropped", dropped)?;
+        page.gauge("gabion_keys_held", "Keys tracked for /keys", held)
+    })
+}
+
+fn tables(tables: &[(Option<String>, TableStats)], page: &mut Page<'_, '_>) -> fmt::Result {
+    let none = [(None, TableStats::default())];
+    let tables = if tables.is_empty() { &none } else { tables };
+    let all = tables.iter().map(|(zone, stats)| {
+        (
+            Vec::from_iter(zone.as_deref().map(|zone| ("zone", zone))),
+            stats,
+        )
+    });
+    let rows = all.clone().map(|(zone, stats)| (zone, stats.rows));
+    page.gauges("gabion_table_rows", "Row slots of the counter table", rows)?;
+    let live = all.clone().map(|(zone, stats)| (zone, stats.live));
+    page.gauges("gabion_table_live_rows", "Rows that hold a key", live)?;
+    for (at, (name, help, _)) in table_counters(&TableStats::default())
+        .into_iter()
+        .enumerate()
+    {
+        let series = all.clone().map(|(zone, stats)| {
+            let (_, _, count) = table_counters(stats)[at];
+            (zone, count)
+        });
+        page.counters(&format!("gabion_table_{name}"), help, series)?;
+    }
+    Ok(())
+}
+
+/// Name, help and value of each counter of a table.
+#[rustfmt::skip]
+pub(crate) fn table_counters(stats: &TableStats) -> [(&'static str, &'static str, u64); 15] {
+    [
+        ("claims", "Rows allocated to a key", stats.claims),
+        ("full_admits", "Hits admitted uncounted: no row", stats.full_admits),
+        ("doorkeeper_hits", "Hits admitted uncounted: new to a full table", stats.doorkeeper_hits),
+        ("evicted_rows", "Rows evicted while their hits still counted", stats.evicted_rows),
+        ("evicted_hits", "Local hits lost with evicted rows", stats.evicted_hits),
+        ("evicted_exhausted", "Evicted rows whose key was at its limit", stats.evicted_exhausted),
+        ("phantom_hits", "Hits that stayed counted on a denied request", stats.phantom_hits),
+        ("takeovers", "Abandoned claims that were taken over", stats.takeovers),
+        ("withdrawals", "Claims withdrawn because another row had the key", stats.withdrawals),
+        ("void_epochs", "Counts ignored because their time is in the future", stats.void_epochs),
+        ("unknown_rules", "Charges for a rule the table does not have", stats.unknown_rules),
+        ("bad_clock", "Charges with an implausible timestamp", stats.bad_clock),
+        ("scrubbed", "Expired rows freed by the scrub", stats.scrubbed),
+        ("remarked", "Dirty marks repaired by the scrub", stats.remarked),
+        ("share_denials", "Denials on a member's share of a paced rule", stats.share_denials),
+    ]
+}

@@ -1,0 +1,344 @@
+//! Metrics per rule. The first rules have their own series; the rest share one.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::fmt;
+
+use gabion_observe::overrides::OVERRIDE_DOMAIN;
+use gabion_pipeline::exact::Waited;
+use gabion_pipeline::prices::Settlements;
+use gabion_pipeline::stats::{LEFT_OUT, RuleCounts};
+use gabion_rule::{Rate, Rule};
+use gabion_table::Mem;
+use serde_json::Value;
+
+use super::queues::Queues;
+use super::{OTHERS, Page, label, seconds};
+use crate::api::known::Listed;
+use crate::exact::Exactness;
+use crate::instance::{Instance, Limit, override_name};
+use crate::slots::{LEASE_RESULTS, Usage};
+
+/// A counter's name, help text and accessor.
+pub type RuleCounter = (&'static str, &'static str, fn(&RuleCounts) -> u64);
+
+/// The counters of a rule's decisions.
+#[rustfmt::skip]
+pub const RULE_COUNTERS: [RuleCounter; 5] = [
+    ("allowed", "Requests the rule allowed", |c| c.allowed),
+    ("denied", "Requests the rule denied", |c| c.denied),
+    ("near_limit", "Requests allowed with 80 % or more of the limit used", |c| c.near_limit),
+    ("dry_run_denied", "Requests the rule would have denied if enforced", |c| c.would_deny),
+    ("hits", "Hits the rule charged", |c| c.hits),
+];
+
+/// The values of one rule, or of all that share a series.
+#[derive(Default)]
+pub(super) struct Series {
+    domain: String,
+    rule: String,
+    counts: RuleCounts,
+    capacity: u64,
+    live: u64,
+    bound_hits: u64,
+    staleness_ns: u64,
+    conditional: bool,
+    /// Whether all its rules that ask owners are exact at present.
+    is_exact: Option<bool>,
+    /// The slots or reserved hits of its rules, if any holds them.
+    in_flight: Option<u64>,
+    /// Set if any of its rules has a queue.
+    queues: Option<Queues>,
+    /// Set if any of its rules reserves.
+    settlements: Option<Settlements>,
+    /// Set if any of its rules has `ban`.
+    bans: Option<Bans>,
+    /// Set only for a rule with its own series.
+    settings: Option<Settings>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Bans {
+    /// The keys that are banned now.
+    keys: u64,
+    /// The bans that this member has started.
+    started: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Settings {
+    limit: u64,
+    /// The limit that the bound is for, if keys have their own.
+    largest_limit: Option<u64>,
+    error_budget: f64,
+    /// `None` unless the rule is a token bucket.
+    refill_per_second: Option<f64>,
+}
+
+impl Settings {
+    /// `largest` is the largest limit of a key that gossip has seen, as the table counts it.
+    fn of(rule: &Rule, largest: Option<u64>) -> Self {
+        let Rate { hits, per_ns, .. } = rule.rate;
+        let is_bucket = rule.algorithm.burst().is_some();
+        // The bound of a bucket is for a key at the rule's own rate.
+        let has_larger = rule.tiers.is_some() && !is_bucket;
+        Settings {
+            limit: rule.full_limit(),
+            largest_limit: has_larger.then(|| rule.full_limit().max(largest.unwrap_or(0))),
+            error_budget: f64::from(rule.error_budget_ppm) / 1e6,
+            refill_per_second: is_bucket.then(|| hits as f64 / seconds(per_ns.max(1))),
+        }
+    }
+}
+
+impl Series {
+    fn named(domain: String, rule: String) -> Self {
+        Self {
+            domain,
+            rule,
+            ..Self::default()
+        }
+    }
+
+    fn add_totals(&mut self, limit: &Limit<'_, impl Mem>) {
+        let bound = limit.state.bound.unwrap_or_default();
+        self.counts.add(limit.state.counts);
+        self.capacity += limit.capacity();
+        self.bound_hits = self.bound_hits.max(bound.bound_hits);
+        self.staleness_ns = self.staleness_ns.max(bound.staleness_ns);
+    }
+
+    fn labels(&self) -> [(&'static str, &str); 2] {
+        [("domain", &self.domain), ("rule", &self.rule)]
+    }
+
+    /// Adds a rule's reservations and its queue.
+    fn add_flights<I: Instance>(&mut self, instance: &I, limit: &Limit<'_, I::Mem>) {
+        if let Some(own) = crate::instance::settlements(instance, limit) {
+            let sum = self.settlements.get_or_insert_default();
+            sum.by_cost += own.by_cost;
+            sum.by_estimate += own.by_estimate;
+        }
+        if let Some(queue) = crate::queues::State::of(instance, limit) {
+            self.queues.get_or_insert_default().add(&queue);
+        }
+    }
+}
+
+pub(super) fn gather(
+    instance: &impl Instance,
+    slots: Option<&Usage>,
+    gossip: &Value,
+    series_max: usize,
+    table_rows: u64,
+) -> Vec<Series> {
+    let rules = instance.rules();
+    let now_ns = instance.now_ns();
+    let rows_max = Limit::scan_budget(Limit::all(instance), now_ns);
+    // Prometheus rejects a page that repeats a set of labels.
+    let mut taken = BTreeSet::from([(OTHERS.to_owned(), OTHERS.to_owned())]);
+    let units = instance.overrides().iter();
+    taken.extend(units.map(|unit| (OVERRIDE_DOMAIN.to_owned(), override_name(*unit))));
+    let mut all = Vec::new();
+    let mut shared = None;
+    let listed = OnceCell::new();
+    for (limit, index) in Limit::all(instance).zip(0..=u16::MAX) {
+        let domain = label(limit.domain);
+        let name = label(&limit.name);
+        let next = all.len();
+        let has_own_series = if limit.rule.is_none() {
+            true
+        } else if next < series_max {
+            taken.insert((domain.clone(), name.clone()))
+        } else {
+            false
+        };
+        let series = if has_own_series {
+            all.push(Series::named(domain, name));
+            let largest = &gossip["largest_limits"][format!("{:016x}", limit.identity.short())];
+            all[next].settings = limit.rule.map(|rule| Settings::of(rule, largest.as_u64()));
+            &mut all[next]
+        } else {
+            shared.get_or_insert_with(|| Series::named(OTHERS.to_owned(), OTHERS.to_owned()))
+        };
+        series.add_totals(&limit);
+        series.live += limit.live_keys(now_ns, rows_max);
+        if let Some(exact) = Exactness::of(instance, limit.index) {
+            series.is_exact = Some(series.is_exact != Some(false) && exact.reason().is_none());
+        }
+        if let Some(held) = slots.and_then(|slots| slots.of_rule(rules, index)) {
+            *series.in_flight.get_or_insert(0) += held;
+        }
+        series.add_flights(instance, &limit);
+        if limit.may_ban(rules)
+            && let Some(keys) = limit.denied_keys()
+        {
+            let bans = series.bans.get_or_insert_default();
+            bans.keys += listed
+                .get_or_init(|| Listed::of(instance))
+                .banned(limit.scope());
+            bans.started += keys.bans_started(limit.counter_name);
+        }
+        series.conditional |= limit.rule.is_some_and(|rule| {
+            rule.matching == gabion_rule::Matching::Request
+                || !rules.is_plain(index)
+                || rules.any_aside()
+                || limit.state.counts.left_out != [0; LEFT_OUT.len()]
+        });
+    }
+    if let Some(mut shared) = shared {
+        // Rules draw on one pool, so their capacities overlap.
+        shared.capacity = shared.capacity.min(table_rows);
+        all.push(shared);
+    }
+    all
+}
+
+pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fmt::Result {
+    let settings = all.iter().filter_map(|s| Some((s.labels(), s.settings?)));
+    page.gauge(
+        "gabion_rules",
+        "Rules in the active configuration",
+        rules as u64,
+    )?;
+    page.gauge(
+        "gabion_rules_sharing_a_series",
+        "Rules that are summed into one series",
+        (rules - settings.clone().count()) as u64,
+    )?;
+    for (name, help, value) in RULE_COUNTERS {
+        let series = all.iter().map(|s| (s.labels(), value(&s.counts)));
+        page.counters(&format!("gabion_rule_{name}"), help, series)?;
+    }
+    let skipped = all.iter().filter(|s| s.conditional).flat_map(|series| {
+        let [domain, rule] = series.labels();
+        let labels = LEFT_OUT.map(|why| [domain, rule, ("why", why)]);
+        labels.into_iter().zip(series.counts.left_out)
+    });
+    page.counters("gabion_rule_left_out", "Requests the rule skipped", skipped)?;
+    page.gauges(
+        "gabion_rule_capacity_keys",
+        "Maximum keys the rule can hold; rules share the table",
+        all.iter().map(|s| (s.labels(), s.capacity)),
+    )?;
+    page.gauges(
+        "gabion_rule_live_keys",
+        "Keys with unexpired hits; estimated when the table is large",
+        all.iter().map(|s| (s.labels(), s.live)),
+    )?;
+    page.gauges(
+        "gabion_rule_over_admission_bound_hits",
+        "Hits that the cluster may currently admit beyond one key's limit",
+        all.iter().map(|s| (s.labels(), s.bound_hits)),
+    )?;
+    page.gauges(
+        "gabion_rule_staleness_seconds",
+        "Age of the oldest hit that a reachable member may lack",
+        all.iter().map(|s| (s.labels(), seconds(s.staleness_ns))),
+    )?;
+    page.gauges(
+        "gabion_rule_limit_hits",
+        "The rule's limit in its window, or its burst",
+        settings.clone().map(|(labels, own)| (labels, own.limit)),
+    )?;
+    page.gauges(
+        "gabion_rule_largest_limit_hits",
+        "The largest limit under which a key was charged, which the bound is for",
+        (settings.clone()).filter_map(|(labels, own)| Some((labels, own.largest_limit?))),
+    )?;
+    page.gauges(
+        "gabion_rule_error_budget_ratio",
+        "Fraction of the limit by which members' counts may differ",
+        settings
+            .clone()
+            .map(|(labels, own)| (labels, own.error_budget)),
+    )?;
+    page.gauges(
+        "gabion_rule_refill_hits_per_second",
+        "Refill rate of the rule's token bucket",
+        settings.filter_map(|(labels, own)| Some((labels, own.refill_per_second?))),
+    )
+}
+
+/// Writes the families of slots and reservations.
+pub(super) fn write_slots(all: &[Series], slots: &Usage, page: &mut Page<'_, '_>) -> fmt::Result {
+    let rules = all.iter().filter_map(|s| Some((s.labels(), s.in_flight?)));
+    let help = "Slots, or reserved hits, that this member's requests hold";
+    page.gauges("gabion_rule_in_flight", help, rules)?;
+    let help = "Maximum keys with slots in use, here and at peers";
+    page.gauge("gabion_slots_capacity_keys", help, slots.table.capacity())?;
+    let Some(ended) = slots.leases else {
+        return Ok(());
+    };
+    let results = LEASE_RESULTS
+        .map(|name| [("result", name)])
+        .into_iter()
+        .zip(ended);
+    let help = "Slot ids that were released or expired, and releases of an unknown id";
+    page.counters("gabion_slot_ends", help, results)
+}
+
+/// Writes nothing unless a rule reserves.
+pub(super) fn write_settlements(all: &[Series], page: &mut Page<'_, '_>) -> fmt::Result {
+    let mut values = Vec::new();
+    for series in all {
+        if let Some(own) = series.settlements {
+            let [domain, rule] = series.labels();
+            values.push(([domain, rule, ("by", "cost")], own.by_cost));
+            values.push(([domain, rule, ("by", "estimate")], own.by_estimate));
+        }
+    }
+    if values.is_empty() {
+        return Ok(());
+    }
+    let help = "Reservations that were charged, by their real cost or by their estimate";
+    page.counters("gabion_rule_settled", help, values)
+}
+
+/// The series that have a queue, with their labels.
+pub(super) fn queues(all: &[Series]) -> Vec<([(&'static str, &str); 2], &Queues)> {
+    let all = all.iter();
+    Vec::from_iter(all.filter_map(|s| Some((s.labels(), s.queues.as_ref()?))))
+}
+
+/// Writes the families of `ban`, if any rule has it.
+pub(super) fn write_bans(all: &[Series], dropped: u64, page: &mut Page<'_, '_>) -> fmt::Result {
+    let rules = all.iter().filter_map(|s| Some((s.labels(), s.bans?)));
+    if rules.clone().next().is_none() {
+        return Ok(());
+    }
+    let help = "Keys that any member has banned under the rule, dry runs included";
+    let keys = rules.clone().map(|(labels, bans)| (labels, bans.keys));
+    page.gauges("gabion_rule_banned_keys", help, keys)?;
+    let started = rules.map(|(labels, bans)| (labels, bans.started));
+    page.counters("gabion_rule_bans", "Bans that this member started", started)?;
+    let help = "Bans that were not stored because too many keys are banned";
+    page.counter("gabion_bans_dropped", help, dropped)
+}
+
+/// Writes the families of `pace: exact`, if any rule asks owners.
+pub(super) fn write_exact(all: &[Series], exact: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
+    let rules = all
+        .iter()
+        .filter_map(|s| Some((s.labels(), u64::from(s.is_exact?))));
+    if rules.clone().next().is_some() {
+        let help = "1 if the rule is exact at present; the snapshot says why not";
+        page.gauges("gabion_rule_exact", help, rules)?;
+    } else if exact.is_null() {
+        return Ok(());
+    }
+    let results = Waited::ALL.map(|(_, name)| {
+        let count = exact["decisions"][name].as_u64().unwrap_or(0);
+        ([("result", name)], count)
+    });
+    let help = "Requests that waited for owners; all but granted and denied were decided locally";
+    page.counters("gabion_exact_decisions", help, results)?;
+    let timeouts = exact["peer_timeouts"].as_u64().unwrap_or(0);
+    let help = "Times that a peer fell silent, so that its keys may have had two owners";
+    page.counter("gabion_exact_peer_timeouts", help, timeouts)?;
+    let owners = exact["owners"].as_array().map_or(1, Vec::len) as u64;
+    page.gauge("gabion_exact_owners", "Members that own keys", owners)?;
+    let timeout = exact["timeout_ms"].as_f64().unwrap_or(0.0) / 1e3;
+    let help = "How long a request now waits for one owner";
+    page.gauge("gabion_exact_timeout_seconds", help, timeout)
+}

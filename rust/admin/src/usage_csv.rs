@@ -1,0 +1,104 @@
+//! Writes the `usage` page as CSV in which text stays text in a spreadsheet.
+
+use crate::reply::KeyUsage;
+
+const COLUMNS: [&str; 10] = [
+    "key",
+    "value",
+    "domain",
+    "rule",
+    "used",
+    "limit",
+    "remaining",
+    "reset_s",
+    "reset_unix_s",
+    "state",
+];
+/// A period that has ended has no reset, which names the current one.
+const PREVIOUS_COLUMNS: &str = ",counter,period_start,period_end";
+const MONTHS: [&str; 12] = [
+    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
+];
+
+/// The first line.
+pub fn header(is_previous: bool) -> String {
+    let more = if is_previous { PREVIOUS_COLUMNS } else { "" };
+    COLUMNS.join(",") + more + "\r\n"
+}
+
+/// The lines of one page.
+pub fn rows(usage: &[KeyUsage], is_previous: bool) -> String {
+    usage.iter().map(|row| line(row, is_previous)).collect()
+}
+
+fn line(row: &KeyUsage, is_previous: bool) -> String {
+    let limit = match row.limit {
+        None if row.unlimited => "unlimited".to_owned(),
+        limit => number(limit),
+    };
+    let cells: [String; COLUMNS.len()] = [
+        cell(&row.key),
+        row.value.as_deref().map(cell).unwrap_or_default(),
+        cell(&row.domain),
+        cell(&row.rule),
+        row.used.to_string(),
+        limit,
+        number(row.remaining),
+        number(row.reset_s),
+        number(row.reset_unix_s),
+        row.state.as_deref().map(cell).unwrap_or_default(),
+    ];
+    let mut cells = Vec::from(cells);
+    if is_previous {
+        cells.push(row.counter.as_deref().map(cell).unwrap_or_default());
+        cells.push(time(row.period_start.as_deref()));
+        cells.push(time(row.period_end.as_deref()));
+    }
+    cells.join(",") + "\r\n"
+}
+
+fn number(number: Option<u64>) -> String {
+    number.map(|number| number.to_string()).unwrap_or_default()
+}
+
+/// A time is meant to be read as one. Anything else that a member sends stays text.
+fn time(text: Option<&str>) -> String {
+    match text {
+        None => String::new(),
+        Some(text) if text.parse::<jiff::Timestamp>().is_ok() => text.to_owned(),
+        Some(text) => cell(text),
+    }
+}
+
+/// Whether a spreadsheet would take a word for a date or a truth value.
+fn is_converted(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let is_date = MONTHS.iter().any(|month| text.starts_with(month))
+        && text.ends_with(|c: char| c.is_ascii_digit());
+    is_date || text == "true" || text == "false"
+}
+
+/// Puts an apostrophe before what could become a formula, a number or a date.
+fn cell(text: &str) -> String {
+    let is_text = text.starts_with(char::is_alphabetic) && !is_converted(text);
+    let mark = if is_text || text.is_empty() { "" } else { "'" };
+    format!("\"{mark}{}\"", text.replace('"', "\"\""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_words_go_without_an_apostrophe() {
+        for text in [
+            "=1+1", "+1", "-1", "@a", "\t=a", " =a", "007", "1e5", "'a", "TRUE", "Mar-1",
+        ] {
+            assert_eq!(cell(text), format!("\"'{text}\""));
+        }
+        for text in ["", "ann", "cus_1", "mary", "trueman", "a,=b", "éa"] {
+            assert_eq!(cell(text), format!("\"{text}\""));
+        }
+        assert_eq!(cell("a\",=b"), "\"a\"\",=b\"");
+    }
+}

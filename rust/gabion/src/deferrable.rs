@@ -1,0 +1,64 @@
+//! Chooses the rules whose updates may wait beyond the heartbeat under heavy load. spec: rep-27
+
+use std::collections::BTreeSet;
+
+use gabion_observe::billing::billed_rules;
+use gabion_observe::history::rule_id;
+use gabion_rule::own_limits::is_deferred;
+use gabion_rule::{Pace, RuleIdx, RuleTable, notify};
+
+/// Their digests. Owners, shares, settlements, changes of plan, thresholds and exports all expect
+/// a hit to have arrived after a heartbeat, so rules with any of those are left out.
+pub fn deferrable(rules: &RuleTable) -> BTreeSet<u64> {
+    let billed = billed_rules(rules);
+    let mut patient = BTreeSet::new();
+    let mut prompt = BTreeSet::new();
+    for (index, rule) in (0..=RuleIdx::MAX).zip(rules.rules()) {
+        let only_counts = rule.pace == Pace::Fast
+            && rules.exact_name(index).is_none()
+            && rules.meter(index).is_none()
+            && rule.tiers.is_none()
+            && !is_deferred(rules, index)
+            && !notify::is_set(rules.extensions(index))
+            && !billed.contains(&rule_id(rules, index));
+        let digest = rules.digests()[usize::from(index)].0;
+        if only_counts {
+            patient.insert(digest);
+        } else {
+            prompt.insert(digest);
+        }
+    }
+    &patient - &prompt
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_rules_that_just_count_are_deferrable() {
+        for (key, options, count) in [
+            ("ip", "rate: 99r/h", 1),
+            ("ip", "rate: 99r/h, burst: 99", 1),
+            ("user", "rate: 99r/d", 0),
+            ("ip", "rate: 99r/h, pace: exact", 0),
+            ("ip", "rate: 99r/h, pace: paced", 0),
+            ("ip", "rate: 99r/h, notify: [10%]", 0),
+            ("ip", "rate: 99r/h, queue: {size: 5, timeout: 9s}", 0),
+            (
+                "ip",
+                "rate: 99r/h, tiers: {by: plan, rates: {pro: 999r/h}}",
+                0,
+            ),
+            ("ip", "concurrency: 99", 0),
+        ] {
+            let yaml = format!(
+                "attributes: {{plan: {{lookup: {{from: user, values: {{ann: pro}}}}}}}}
+limits: [{{name: a, domain: d, match: request, descriptors: [{{key: {key}}}], {options}}}]"
+            );
+            let policy = gabion_rule::policy::parse_limits("test", &yaml).unwrap();
+            let rules = RuleTable::with_attributes(policy.rules, &policy.attributes).unwrap();
+            assert_eq!(deferrable(&rules).len(), count, "{options}");
+        }
+    }
+}

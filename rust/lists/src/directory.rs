@@ -1,0 +1,197 @@
+//! The directory in which the processes of one user share sources and entries. spec: lkp-2
+//!
+//! Its files are only replaced by a rename, and only by the holder of their lock.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::hash::Hasher as _;
+use std::io::{self, BufReader, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use gabion_support::watch::fingerprint;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use siphasher::sip::SipHasher13;
+
+/// Names a file after what it depends on, in the same way in every release.
+pub(super) fn hash<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> u64 {
+    let mut hasher = SipHasher13::new();
+    for part in parts {
+        hasher.write(&(part.len() as u64).to_le_bytes());
+        hasher.write(part);
+    }
+    hasher.finish()
+}
+
+/// A path as a part of a [`hash`].
+pub(super) fn absolute(path: Option<&Path>) -> Vec<u8> {
+    let Some(path) = path else {
+        return Vec::new();
+    };
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    path.as_os_str().as_bytes().to_vec()
+}
+
+fn user() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.write(true).create(true).mode(0o600).open(path)
+}
+
+/// The outcome of [`Directory::lock`].
+pub(super) enum Lock {
+    /// Closing the file releases it.
+    Acquired(File),
+    /// Another process has it.
+    Busy,
+    /// The directory is unusable, so each process works alone.
+    Unavailable(io::Error),
+}
+
+#[derive(Debug)]
+pub(super) struct Directory(PathBuf);
+
+impl Directory {
+    /// By default the one that systemd provides, or else one that outlasts a reboot.
+    pub(super) fn new(copy_dir: Option<&Path>) -> Self {
+        // A volume that is mounted for all users can then hold a private directory.
+        let private = format!("gabion-lookups-{}", user());
+        let state = std::env::var_os("STATE_DIRECTORY");
+        let state = state.and_then(|all| std::env::split_paths(&all).next());
+        Directory(match (copy_dir, state) {
+            (Some(parent), _) => parent.join(private),
+            (None, Some(state)) => state.join("lookups"),
+            (None, None) => Path::new("/var/tmp").join(private),
+        })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub(super) fn file(&self, stem: &str, extension: &str) -> Watched {
+        Watched {
+            path: self.0.join(stem).with_extension(extension),
+            seen: None,
+        }
+    }
+
+    /// Whoever can write there decides limits, so it must be this user's.
+    pub(super) fn check_owner(&self) -> io::Result<()> {
+        let found = fs::symlink_metadata(&self.0)?;
+        if !found.is_dir() || found.uid() != user() || found.mode() & 0o002 != 0 {
+            return Err(io::Error::other("another user can write there"));
+        }
+        Ok(())
+    }
+
+    fn open_lock(&self, stem: &str) -> io::Result<File> {
+        let mut builder = DirBuilder::new();
+        builder.recursive(true).mode(0o700).create(&self.0)?;
+        self.check_owner()?;
+        create(&self.0.join(stem).with_extension("lock"))
+    }
+
+    /// Makes the directory, and tries to take the lock of the files with this stem.
+    pub(super) fn lock(&self, stem: &str) -> Lock {
+        let file = match self.open_lock(stem) {
+            Ok(file) => file,
+            Err(error) => return Lock::Unavailable(error),
+        };
+        match file.try_lock() {
+            Ok(()) => Lock::Acquired(file),
+            Err(TryLockError::WouldBlock) => Lock::Busy,
+            Err(TryLockError::Error(error)) => Lock::Unavailable(error),
+        }
+    }
+
+    /// The stems that have a record.
+    pub(super) fn stems(&self) -> Vec<String> {
+        let mut stems = Vec::new();
+        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            let stem = name.to_str().and_then(|name| name.strip_suffix(".json"));
+            stems.extend(stem.map(str::to_owned));
+        }
+        stems
+    }
+
+    /// Removes the files of each such stem whose record has not been written for `age`.
+    pub(super) fn sweep(&self, age: Duration, is_candidate: impl Fn(&str) -> bool) {
+        for stem in self.stems() {
+            let path = self.0.join(&stem);
+            let written = fs::metadata(path.with_extension("json")).and_then(|own| own.modified());
+            let is_old = written.is_ok_and(|at| at.elapsed().is_ok_and(|since| since > age));
+            if is_old && is_candidate(&stem) {
+                for extension in ["list", "body", "lock", "json"] {
+                    let _ = fs::remove_file(path.with_extension(extension));
+                }
+            }
+        }
+    }
+}
+
+/// A file, and its fingerprint when it was last read.
+#[derive(Debug)]
+pub(super) struct Watched {
+    path: PathBuf,
+    seen: Option<[u64; 6]>,
+}
+
+impl Watched {
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn has_changed(&self) -> bool {
+        fs::metadata(&self.path).is_ok_and(|found| Some(fingerprint(&found)) != self.seen)
+    }
+
+    /// Opens it if it has changed.
+    pub(super) fn open_if_new(&mut self) -> Option<File> {
+        let current = fingerprint(&fs::metadata(&self.path).ok()?);
+        if self.seen == Some(current) {
+            return None;
+        }
+        self.seen = Some(current);
+        File::open(&self.path).ok()
+    }
+
+    /// Reads it if it has changed, and is whole.
+    pub(super) fn record_if_new<T: DeserializeOwned>(&mut self) -> Option<T> {
+        serde_json::from_reader(BufReader::new(self.open_if_new()?)).ok()
+    }
+
+    pub(super) fn save_record(&self, record: &impl Serialize) -> io::Result<()> {
+        self.replace(&serde_json::to_vec(record)?, false)
+    }
+
+    /// Makes the bytes durable before they replace the file.
+    pub(super) fn save(&self, bytes: &[u8]) -> io::Result<()> {
+        self.replace(bytes, true)
+    }
+
+    fn replace(&self, bytes: &[u8], is_durable: bool) -> io::Result<()> {
+        let temporary = self.path.with_added_extension("new");
+        let written = self.write_through(&temporary, bytes, is_durable);
+        if written.is_err() {
+            let _ = fs::remove_file(&temporary);
+        }
+        written
+    }
+
+    fn write_through(&self, temporary: &Path, bytes: &[u8], is_durable: bool) -> io::Result<()> {
+        let mut file = create(temporary)?;
+        file.set_len(0)?;
+        file.write_all(bytes)?;
+        if is_durable {
+            file.sync_all()?;
+        }
+        fs::rename(temporary, &self.path)
+    }
+}

@@ -1,0 +1,116 @@
+//! Loads lookups for a command that ends, and keeps no copy.
+
+use gabion_observe::masking::masked_message;
+use gabion_rule::RuleTable;
+use gabion_rule::blocked_proxies::BlockList;
+use gabion_rule::lists::{Followed, Location, Status, followed};
+
+use super::feed::unpack;
+use super::file::read_file;
+use super::poller::{self, Poller};
+use super::reader::{Reader, Reading};
+
+/// Which sources [`load_once`] reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Sources {
+    /// Files, and the bodies that this user's members have downloaded.
+    Files,
+    /// Files and URLs.
+    All,
+}
+
+/// How a lookup was read. Each line names it.
+#[derive(Debug, Default)]
+pub struct Loaded {
+    /// Its number of keys, its format and its first rows.
+    pub notes: Vec<String>,
+    /// What may have been misread.
+    pub warnings: Vec<String>,
+}
+
+/// Loads each lookup that follows a source, and describes the result.
+pub fn load_once(rules: &RuleTable, sources: Sources) -> Vec<Result<Loaded, String>> {
+    let mut results = Vec::new();
+    for lookup in followed(rules.attributes().attributes()) {
+        let result = load(&Reader::new(rules, lookup), lookup, sources);
+        results.push(result.map_err(|why| format!("lookup {}: {why}", lookup.name)));
+    }
+    // This can depend on any of the lists, so it comes last.
+    for lookup in rules.attributes().attributes().iter() {
+        if let Some(warning) = BlockList::of(rules, lookup).and_then(|list| list.warning()) {
+            results.push(Ok(Loaded {
+                notes: Vec::new(),
+                warnings: vec![format!("lookup {}: {warning}", lookup.name)],
+            }));
+        }
+    }
+    results
+}
+
+/// The warnings and errors of [`load_once`], for a check that downloads nothing.
+pub fn problems(rules: &RuleTable) -> Vec<String> {
+    let mut problems = Vec::new();
+    for result in load_once(rules, Sources::Files) {
+        match result {
+            Ok(loaded) => problems.extend(loaded.warnings),
+            Err(why) => problems.push(why),
+        }
+    }
+    problems
+}
+
+/// `None` for a URL that is not to be fetched.
+fn text_of(lookup: Followed<'_>, sources: Sources) -> Result<Option<Vec<u8>>, String> {
+    let max_bytes = lookup.source.max_bytes;
+    let bytes = match (&lookup.source.location, sources) {
+        (Location::File(path), _) => Some(read_file(path, max_bytes)?),
+        (Location::Url(remote), Sources::Files) => {
+            let mut poller = Poller::new(lookup.source, remote);
+            poller.adopt();
+            poller.body()
+        }
+        (Location::Url(remote), Sources::All) => {
+            let download = poller::get(remote, None, max_bytes);
+            download.map_err(|failure| failure.why)?.map(|own| own.body)
+        }
+    };
+    bytes.map(|bytes| unpack(bytes, max_bytes)).transpose()
+}
+
+fn load(reader: &Reader, lookup: Followed<'_>, sources: Sources) -> Result<Loaded, String> {
+    let name = lookup.name;
+    let source = masked_message(&lookup.source.shown());
+    let text = text_of(lookup, sources).map_err(|why| reader.about_source(&why))?;
+    let Some(text) = text else {
+        return Ok(Loaded {
+            notes: vec![format!(
+                "lookup {name}: {source} has not been downloaded, so it is not checked"
+            )],
+            warnings: Vec::new(),
+        });
+    };
+    let Reading { entries, account } = reader.read(&text).map_err(|refusal| refusal.why)?;
+    let mut loaded = Loaded::default();
+    loaded.notes.push(format!(
+        "lookup {name}: {source} has {} keys",
+        entries.count()
+    ));
+    for note in [&account.layout]
+        .into_iter()
+        .chain(&account.first_rows)
+        .chain(&account.notes)
+    {
+        loaded.notes.push(format!("lookup {name}: {note}"));
+    }
+    for warning in &account.warnings {
+        loaded
+            .warnings
+            .push(format!("lookup {name}: {source}: {warning}"));
+    }
+    lookup.list.replace(entries.into());
+    lookup.list.set_status(Status {
+        is_final: true,
+        ..Status::default()
+    });
+    Ok(loaded)
+}

@@ -1,0 +1,120 @@
+//! Reads the text of a source for one lookup, and checks its entries against one policy.
+//! spec: lkp-5
+
+use gabion_observe::masking::masked_message;
+use gabion_rule::RuleTable;
+use gabion_rule::lists::{Followed, Snapshot, Source, is_only_tested};
+use gabion_rule::network::Prefixes;
+use gabion_rule::own_limits::Checker;
+
+use super::directory::hash;
+use super::text::{self, Account, Format, Parsed};
+
+/// A text without a fault.
+pub(super) struct Reading {
+    pub(super) entries: Snapshot,
+    pub(super) account: Account,
+}
+
+/// Why a text is not used whole.
+pub(super) struct Refusal {
+    pub(super) why: String,
+    /// The rest of a text that has bad rows, if that is enough.
+    pub(super) good_rows: Option<Box<Snapshot>>,
+}
+
+impl From<String> for Refusal {
+    fn from(why: String) -> Self {
+        Refusal {
+            why,
+            good_rows: None,
+        }
+    }
+}
+
+pub(super) struct Reader {
+    source: Source,
+    format: Format,
+}
+
+impl Reader {
+    pub(super) fn new(rules: &RuleTable, lookup: Followed<'_>) -> Reader {
+        let attributes = rules.attributes().attributes();
+        let from = attributes
+            .scope_of_inputs(lookup.attribute)
+            .named(lookup.from());
+        let prefixes = match from.and_then(|own| Prefixes::of(&own.derivation)) {
+            None if ["peer", "remote_address"].contains(&lookup.from()) => Some(Prefixes::WHOLE),
+            prefixes => prefixes,
+        };
+        let source = lookup.source.clone();
+        let format = Format {
+            name: lookup.name.to_owned(),
+            from: lookup.from().to_owned(),
+            column: source.column.clone(),
+            key_column: source.key_column.clone(),
+            entries: source.entries.clone(),
+            has_networks: lookup.list.has_networks,
+            is_only_tested: is_only_tested(rules.rules(), attributes, lookup.attribute),
+            prefixes,
+            checker: Checker::of_table(rules, lookup.attribute),
+        };
+        Reader { source, format }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.format.name
+    }
+
+    /// The same for readers that give the same verdict on every text.
+    pub(super) fn fingerprint(&self) -> u64 {
+        let Source {
+            min_keys,
+            max_bytes,
+            ..
+        } = self.source;
+        let release = env!("CARGO_PKG_VERSION");
+        hash([format!("{release} {min_keys} {max_bytes} {:?}", self.format).as_bytes()])
+    }
+
+    /// Whether the policy can use every value.
+    pub(super) fn passes(&self, entries: &Snapshot) -> bool {
+        let mut values = entries.values();
+        values.all(|value| self.format.checker.check(value).is_ok())
+    }
+
+    /// Puts the source before a message. A URL or a faulty line can hold a credential.
+    pub(super) fn about_source(&self, why: &str) -> String {
+        masked_message(&format!("{}: {why}", self.source.shown()))
+    }
+
+    /// # Errors
+    /// The first fault, after the source's name.
+    pub(super) fn read(&self, text: &[u8]) -> Result<Reading, Refusal> {
+        let mut secret = [0; 16];
+        getrandom::fill(&mut secret).map_err(|why| format!("no source of randomness: {why}"))?;
+        let parsed = text::parse(text, &self.format, secret);
+        let Parsed {
+            entries,
+            fault,
+            is_plausible,
+            account,
+        } = parsed;
+        let count = entries.count();
+        let least = self.source.min_keys;
+        if let Some(fault) = fault {
+            let why = masked_message(&format!("{}{fault}", self.source.shown()));
+            let good_rows = (is_plausible && count >= least.max(1)).then(|| Box::new(entries));
+            return Err(Refusal { why, good_rows });
+        }
+        let mut why = match count {
+            _ if count >= least => return Ok(Reading { entries, account }),
+            0 => "it has no keys; set min_keys: 0 if it may be empty".to_owned(),
+            _ => format!("it has {count} keys, and min_keys is {least}"),
+        };
+        for remark in account.warnings.iter().chain(&account.notes) {
+            why = format!("{why}; {remark}");
+        }
+        Err(self.about_source(&why).into())
+    }
+}

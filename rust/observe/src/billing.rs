@@ -1,0 +1,92 @@
+//! Records who was a customer, so that an export can list those who have left. spec: use-7
+//!
+//! A counter has only a hash of its key. An export finds the counters of the present list by
+//! hashing each entry, but it cannot turn a hash into a customer who has left. So a request under a
+//! billed rule writes its customer's *name*: the key and the value in the lookup, with the time.
+//! Names are gossiped and saved like counts. An export is then the present list plus the names.
+//!
+//! Callers without an entry and customers without a call write nothing, so neither a flood nor a
+//! large list takes memory here.
+
+pub(super) mod coverage;
+mod departures;
+mod exchange;
+mod lapses;
+mod names;
+mod pairs;
+mod sealing;
+mod store;
+mod sweep;
+mod tracked;
+mod upgrade;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use gabion_rule::billed::{self, Marks, Namer};
+use gabion_rule::{RuleIdx, RuleTable};
+
+pub use departures::Departure;
+pub(crate) use exchange::exchange;
+pub use names::{Entry, FormerEntries};
+pub use store::{NAMES_BYTES, Names};
+pub use sweep::{Sweep, Sweeper};
+pub use tracked::is_billed;
+pub use tracked::{Tracked, billed_rules, counts_by};
+
+/// The timer looks at the wall clock this often, in case that has been set.
+const CLOCK_CHECK_MS: u64 = 60_000;
+
+/// Has the requests of a policy's billed rules name their customers. Each period needs the names
+/// again, until the result is dropped.
+pub fn start(rules: &RuleTable, names: &Arc<Names>) -> Option<mpsc::Sender<()>> {
+    let lookups = Vec::from_iter(Tracked::all(rules).map(Arc::new));
+    let sizes = lookups
+        .iter()
+        .map(|lookup| lookup.entries().map_or(0, |all| all.count()));
+    let marks = Marks::new(sizes.max()?.try_into().unwrap_or(usize::MAX));
+    let mut namers = BTreeMap::<RuleIdx, Vec<(&str, Namer)>>::new();
+    for lookup in &lookups {
+        for &rule in &lookup.naming_rules {
+            let (tracked, names) = (Arc::clone(lookup), Arc::clone(names));
+            let namer = Box::new(move |key: &[u8]| names.note_count(&tracked, key));
+            namers.entry(rule).or_default().push((&lookup.from, namer));
+        }
+    }
+    for (rule, namers) in namers {
+        billed::attach(rules, rule, &marks, namers);
+    }
+    let names = Arc::clone(names);
+    let (stop, stopped) = mpsc::channel();
+    let thread = std::thread::Builder::new().name("gabion-periods".to_owned());
+    if let Err(error) = thread.spawn(move || follow_rounds(&lookups, &names, &stopped)) {
+        tracing::error!(
+            event = "lookup_failed",
+            "exports may lack customers who leave, because a thread did not start: {error}",
+        );
+    }
+    Some(stop)
+}
+
+/// Forgets the marks of requests at the end of each round, which spares requests the clock. That is
+/// done a little early, so that the first request of a period cannot find an old mark.
+fn follow_rounds(lookups: &[Arc<Tracked>], names: &Names, stopped: &mpsc::Receiver<()>) {
+    let mut known_end_s = None;
+    loop {
+        let soon_ms = names.now_ms() + names::EARLY_S * 1_000;
+        let ends = lookups
+            .iter()
+            .map(|lookup| lookup.round_end_s(soon_ms / 1_000));
+        let end_s = ends.min().unwrap_or(u64::MAX);
+        if known_end_s.replace(end_s) != Some(end_s) {
+            billed::forget_marks();
+        }
+        let left_ms = end_s.saturating_mul(1_000).saturating_sub(soon_ms);
+        let pause = Duration::from_millis(left_ms.min(CLOCK_CHECK_MS));
+        if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+            return;
+        }
+    }
+}

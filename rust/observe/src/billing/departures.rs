@@ -1,0 +1,156 @@
+//! Translates between names and the *departures* of release 0.4, which records a key only when it
+//! leaves a list. That keeps exports right in a rolling upgrade and after a rollback. spec: use-12
+
+use std::collections::BTreeSet;
+
+use gabion_driver::internal::KnownKeys;
+use gabion_node::Node;
+use gabion_rule::{CounterIdentity, Key, KeyHasher, flag_name};
+use gabion_wire::internal::FormerKey;
+
+use super::names::Entry;
+use super::pairs::ARRIVALS;
+use super::sealing::Sealer;
+use super::store::{Id, Names, Text};
+use super::tracked::Tracked;
+use crate::seal::{decrypt, encrypt};
+
+const IDENTITY: CounterIdentity = CounterIdentity(*b"left its lookup ");
+/// The first byte of the text of an entry that has come back. No key in a register is that long.
+const RETURNED: u8 = 253;
+/// The same for each kind of register: a departure that was seen, a return, and two of departures
+/// that were assumed.
+const TAGS: [Option<u8>; 4] = [None, Some(RETURNED), Some(254), Some(255)];
+/// Stands for a withheld text, where release 0.4 writes none. That release cannot open it either,
+/// and this one can tell that a name has the same news.
+const WITHHELD: [u8; 1] = [0];
+/// A new customer's name can reach the gossip thread this much sooner than the list that has it.
+const LIST_LAG_S: u64 = 5;
+
+/// What release 0.4 knows of an entry that has left.
+pub struct Departure {
+    pub entry: Entry,
+    pub left_s: u64,
+    /// One of [`TAGS`].
+    pub tag: Option<u8>,
+}
+
+impl Names {
+    /// Names the entry of a departure, unless it has a name that is as late.
+    pub fn import(&self, lookup: &Tracked, departure: &Departure) {
+        let Departure { entry, left_s, tag } = departure;
+        let text = (&*entry.key, &*entry.value);
+        if *tag != Some(RETURNED) {
+            // An empty key says that some keys found no room, which is like a withheld text.
+            let known_text = (!entry.key.is_empty()).then_some(text);
+            self.update(Id::of(lookup.id, text), known_text, |known| {
+                let is_later = known.is_none_or(|known| known.time_s < *left_s);
+                is_later.then(|| lookup.stamp(*left_s, true))
+            });
+        }
+    }
+}
+
+fn id_of(lookup: &Tracked, hasher: &KeyHasher, (key, value): Text<'_>, tag: Option<u8>) -> Key {
+    let parts: [(&[u8], &[u8]); 4] = [
+        (b"lookup", lookup.name.as_bytes()),
+        (b"key", key),
+        (b"value", value),
+        (b"dating", tag.as_slice()),
+    ];
+    hasher.key(&IDENTITY, &parts, 0)
+}
+
+/// Encrypts the length of the key, the key and the value, if they fit a register.
+fn seal(hasher: &KeyHasher, id: Key, entry: &Entry) -> Option<Vec<u8>> {
+    let length = u8::try_from(entry.key.len()).ok()?;
+    let sealed = encrypt(
+        hasher,
+        id,
+        &[&[length], &*entry.key, &*entry.value].concat(),
+    )?;
+    (sealed.len() <= FormerKey::SEALED_BYTES_MAX).then_some(sealed)
+}
+
+fn open(hasher: &KeyHasher, register: &FormerKey) -> Option<Departure> {
+    let text = decrypt(hasher, register.id, &register.sealed)?;
+    let tag = text.first().copied().filter(|first| *first >= RETURNED);
+    let (length, rest) = text.strip_prefix(tag.as_slice())?.split_first()?;
+    let (key, value) = rest.split_at_checked((*length).into())?;
+    let (entry, left_s) = (Entry::new(key, value), register.left_s);
+    Some(Departure { entry, left_s, tag })
+}
+
+/// Makes names of the node's departures. Returns the time of the latest that it cannot name, or 0.
+fn read(sealer: &Sealer, lookup: &Tracked, node: &Node) -> u64 {
+    let Sealer { names, hasher, .. } = sealer;
+    let name = flag_name(&lookup.name);
+    // Any name that no lookup has may be this one's former name.
+    let others = sealer.lookups.iter().map(|other| flag_name(&other.name));
+    let others = Vec::from_iter(others.filter(|other| *other != name).chain([ARRIVALS]));
+    let mut withheld = BTreeSet::new();
+    for register in node.former_keys().filter(|register| register.left_s > 0) {
+        if register.sealed.is_empty() && register.lookup == name {
+            withheld.insert(register.id);
+        } else if !others.contains(&register.lookup) {
+            open(hasher, register).inspect(|departure| names.import(lookup, departure));
+        }
+    }
+    if withheld.is_empty() {
+        return 0;
+    }
+    names.each(|name| {
+        let Some(text) = name.text.filter(|_| lookup.owns(name.id.lookup)) else {
+            return;
+        };
+        for tag in TAGS {
+            let id = withheld.take(&id_of(lookup, hasher, text, tag));
+            if let Some(&FormerKey { left_s, .. }) = id.and_then(|id| node.former_key(id)) {
+                let entry = Entry::new(text.0, text.1);
+                names.import(lookup, &Departure { entry, left_s, tag });
+            }
+        }
+    });
+    let unnamed = withheld.iter().filter_map(|id| node.former_key(*id));
+    unnamed.map(|register| register.left_s).fold(0, u64::max)
+}
+
+/// Gives the node a departure for each named entry that the list lacks. Returns how many of those
+/// are from `since_s` or later.
+fn write(sealer: &Sealer, lookup: &Tracked, node: &mut Node, since_s: u64) -> Option<usize> {
+    let Sealer { names, hasher, .. } = sealer;
+    let mut former = names.former_entries(lookup, &*lookup.whole_entries()?).all;
+    former.retain(|_, former| former.last_s >= since_s);
+    let now_s = names.now_s();
+    let mut registers = Vec::new();
+    for (entry, former) in &former {
+        let id = id_of(lookup, hasher, (&entry.key, &entry.value), None);
+        let left_s = former.time_s;
+        let is_certain = left_s == former.last_s || left_s + LIST_LAG_S < now_s;
+        let known_s = node.former_key(id).map_or(0, |known| known.left_s);
+        if is_certain && lookup.is_later(left_s, known_s) {
+            let is_shown = !sealer.withholds(lookup.id, &entry.key);
+            let sealed = is_shown.then(|| seal(hasher, id, entry)).flatten();
+            registers.push(FormerKey {
+                lookup: flag_name(&lookup.name),
+                id,
+                left_s,
+                until_s: left_s + lookup.kept_s,
+                sealed: sealed.unwrap_or(WITHHELD.to_vec()),
+            });
+        }
+    }
+    node.merge_former_keys(registers);
+    Some(former.len())
+}
+
+/// Brings the names of a lookup and the node's departures into line.
+pub(super) fn exchange(sealer: &Sealer, lookup: &Tracked, node: &mut Node) -> KnownKeys {
+    let since_s = sealer.names.now_s().saturating_sub(lookup.kept_s);
+    KnownKeys {
+        lookup: lookup.name.clone(),
+        since_s,
+        unnamed_s: read(sealer, lookup, node),
+        count: write(sealer, lookup, node, since_s).unwrap_or(0),
+    }
+}

@@ -1,0 +1,133 @@
+//! Tells the peers and the state file of the times at which hits were not counted or not saved.
+//! spec: use-14
+
+use std::ops::RangeInclusive;
+
+use gabion_rule::{Key, flag_name};
+
+use super::pairs::{LAPSES, Pairs, pair_of};
+use super::store::{Names, Word};
+use super::tracked::Tracked;
+use crate::history::{History, Lapse, RuleNotes, SECOND_NS};
+
+/// Takes the place of the start of a lapse that has lost nothing.
+const VOID: u64 = u64::MAX;
+/// A miss takes up to this long to reach the gossip thread.
+const NOTICE_S: u64 = 2;
+
+/// Copies the lapses of one kind to where every worker reads them.
+fn publish(pairs: &Pairs<'_>, lapse: Lapse<'_>, notes: &RuleNotes) {
+    let spans = all(pairs, lapse).map(|(until_s, from_s)| from_s..=until_s);
+    notes.set_lapses(lapse, spans.collect());
+}
+
+/// The end and the start of each.
+fn all<'p>(
+    pairs: &'p Pairs<'_>,
+    lapse: Lapse<'_>,
+) -> impl Iterator<Item = (u64, u64)> + 'p + use<'p> {
+    let subject = id_of(lapse, 0).a;
+    let registers = pairs.node.former_keys();
+    registers
+        .filter(move |own| own.lookup == LAPSES && own.id.a == subject)
+        .filter_map(pair_of)
+        .filter(|(_, from_s)| *from_s != VOID)
+}
+
+fn id_of(lapse: Lapse<'_>, at_s: u64) -> Key {
+    Key::new(lapse.id(), at_s)
+}
+
+/// The requests that have found no entry because this member lacked a lookup's whole list.
+#[derive(Default)]
+pub(super) struct Misses {
+    lookup: String,
+    first_s: Option<u64>,
+    last_s: u64,
+    /// The end of the lapse that the node has.
+    told_s: u64,
+}
+
+impl Misses {
+    pub(super) fn of(lookup: &str) -> Self {
+        Misses {
+            lookup: lookup.to_owned(),
+            ..Misses::default()
+        }
+    }
+
+    /// Takes note of new ones.
+    pub(super) fn collect(&mut self, notes: &RuleNotes, now_s: u64) {
+        let Some(age_s) = notes.take_miss(&self.lookup) else {
+            return;
+        };
+        // Each time that a list was stale is a lapse of its own.
+        if age_s > 0 || self.first_s.is_none() {
+            self.first_s = Some(now_s.saturating_sub(age_s + NOTICE_S));
+            self.told_s = 0;
+        }
+        self.last_s = now_s;
+    }
+
+    /// Whether the exports of a lookup need the node to learn of them now.
+    pub(super) fn is_due(&self, tracked: &Tracked) -> bool {
+        tracked.is_later(self.last_s, self.told_s)
+    }
+
+    pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, all: &[Tracked], notes: &RuleNotes) {
+        let lapse = Lapse::WithoutList(&self.lookup);
+        let is_due = all.iter().any(|tracked| self.is_due(tracked));
+        if let (Some(first_s), true) = (self.first_s, is_due) {
+            let kept_s = all.iter().map(|tracked| tracked.kept_s).fold(0, u64::max);
+            pairs.raise(
+                kept_s,
+                LAPSES,
+                id_of(lapse, first_s),
+                (self.last_s, first_s),
+            );
+            self.told_s = self.last_s;
+        }
+        publish(pairs, lapse, notes);
+    }
+}
+
+/// `found` is the time whose hits this member's state file lacks.
+pub(super) fn exchange_unsaved(
+    pairs: &mut Pairs<'_>,
+    found: Option<&RangeInclusive<u64>>,
+    kept_s: u64,
+    history: &History,
+) {
+    let id = |until_s| id_of(Lapse::Unsaved, until_s);
+    if let Some(span) = found {
+        pairs.raise(
+            kept_s,
+            LAPSES,
+            id(*span.end()),
+            (*span.end(), *span.start()),
+        );
+    }
+    for (until_s, _) in Vec::from_iter(all(pairs, Lapse::Unsaved)) {
+        // A member that has run since then still has those hits.
+        if history.started_ns() / SECOND_NS < until_s {
+            pairs.raise(kept_s, LAPSES, id(until_s), (until_s, VOID));
+        }
+    }
+    publish(pairs, Lapse::Unsaved, &history.rules);
+}
+
+/// Shares the time at which some member last had no room for a name.
+pub(super) fn exchange_lost_names(pairs: &mut Pairs<'_>, lookups: &[Tracked], names: &Names) {
+    let id = Key::new(flag_name("lost names"), 0);
+    let (known_s, _) = pairs.get(id).unwrap_or_default();
+    let lost_s = names.lost_s();
+    if lookups
+        .iter()
+        .any(|lookup| lookup.is_later(lost_s, known_s))
+    {
+        let kept_s = lookups.iter().map(|lookup| lookup.kept_s).fold(0, u64::max);
+        pairs.raise(kept_s, LAPSES, id, (lost_s, lost_s));
+    } else if known_s > lost_s {
+        names.set(Word::LostS, known_s);
+    }
+}

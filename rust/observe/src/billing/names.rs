@@ -1,0 +1,192 @@
+//! When a name is written, and what an export learns from the names. spec: use-7
+
+use std::collections::BTreeMap;
+
+use gabion_rule::lists::Snapshot;
+
+use super::store::{Id, Names, Stamp, Text, Word};
+use super::tracked::Tracked;
+
+/// A request this close to the end of a round may be charged in the next one.
+pub(super) const EARLY_S: u64 = 1;
+/// A name outlasts its periods by the shortest round.
+const SLACK_S: u64 = 3_600;
+/// Members take a new list within this time of each other, so a later one corrects the time.
+const LAG_S: u64 = 60;
+/// For how long an entry that has left without a name is kept, in case one is on its way.
+const UNCOUNTED_KEPT_S: u64 = 600;
+/// How many of those are kept from one change. A purge of dormant keys must not take memory.
+const UNCOUNTED_MAX: usize = 1_024;
+/// The same before the first sweep, which may find that an earlier release has counted them.
+const UNCOUNTED_MAX_AT_START: usize = 65_536;
+
+/// A key of a lookup with a value that it has had.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Entry {
+    pub key: Box<[u8]>,
+    pub value: Box<[u8]>,
+}
+
+impl Entry {
+    pub fn new(key: &[u8], value: &[u8]) -> Self {
+        let (key, value) = (key.into(), value.into());
+        Entry { key, value }
+    }
+}
+
+/// When an entry that the list no longer has was in use, in seconds since 1970.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Former {
+    /// The time of its name.
+    pub time_s: u64,
+    /// The last second in which it may have been counted.
+    pub last_s: u64,
+}
+
+/// The named entries that a lookup no longer has.
+#[derive(Default)]
+pub struct FormerEntries {
+    pub all: BTreeMap<Entry, Former>,
+    /// The last second in which one may have been counted whose text this member lacks, or 0.
+    pub withheld_s: u64,
+}
+
+impl Tracked {
+    pub(super) fn stamp(&self, time_s: u64, has_left: bool) -> Stamp {
+        let until_s = time_s.saturating_add(self.kept_s + SLACK_S);
+        Stamp {
+            time_s,
+            has_left,
+            until_s,
+        }
+    }
+
+    /// A name stands for the rest of its round, unless a member saw the entry leave.
+    pub(super) fn former(&self, stamp: Stamp) -> Former {
+        let time_s = stamp.time_s;
+        let last_s = if stamp.has_left {
+            time_s
+        } else {
+            self.round_end_s(time_s) - 1
+        };
+        Former { time_s, last_s }
+    }
+}
+
+impl Names {
+    /// Names the entry with this key, if the lookup has one. It does not allocate.
+    pub(super) fn note_count(&self, lookup: &Tracked, key: &[u8]) {
+        let entries = lookup.entries();
+        let Some(value) = entries.as_ref().and_then(|entries| entries.get(key)) else {
+            return;
+        };
+        let now_s = self.now_s();
+        let is_early = now_s + EARLY_S >= lookup.round_end_s(now_s);
+        let time_s = if is_early { now_s + EARLY_S } else { now_s };
+        let text = (key, value);
+        self.update(Id::of(lookup.id, text), Some(text), |known| match known {
+            // The key has returned, which may be within the second in which it left.
+            Some(left) if left.has_left => Some(lookup.stamp(time_s.max(left.time_s + 1), false)),
+            Some(named) if lookup.round_end_s(named.time_s) > time_s => None,
+            _ => Some(lookup.stamp(time_s, false)),
+        });
+    }
+
+    /// Dates the named entries that `new` lacks, and gives their texts to the names that peers have
+    /// withheld. Call it before the entries change, so that no export finds a key in neither.
+    /// Returns whether any entry has left.
+    pub fn note_change(&self, lookup: &Tracked, old: &Snapshot, new: &Snapshot) -> bool {
+        if old.digest() == new.digest() || new.is_partial() {
+            return false;
+        }
+        // A new customer may have called before the list had it, and may never call again.
+        let arrived = texts(new).filter(|(key, _)| old.get(key).is_none());
+        let is_unnamed = |text: &Text<'_>| {
+            self.stamp_of(Id::of(lookup.id, *text))
+                .is_none_or(|known| known.time_s == 0)
+        };
+        let gone = texts(old).filter(|(key, _)| new.get(key).is_none());
+        self.sweep(
+            lookup,
+            &Vec::from_iter(arrived.chain(gone.filter(is_unnamed))),
+        );
+        let now_s = self.now_s();
+        let uncounted = Stamp {
+            until_s: now_s + UNCOUNTED_KEPT_S,
+            ..Stamp::default()
+        };
+        let uncounted_max = match self.get(Word::Swept) {
+            0 => UNCOUNTED_MAX_AT_START,
+            _ => UNCOUNTED_MAX,
+        };
+        let mut left = 0;
+        for text @ (key, value) in texts(old) {
+            match new.get(key) {
+                Some(present) if present == value => continue,
+                Some(present) => self.carry_over(lookup, text, present),
+                None => {}
+            }
+            if !lookup.lacks(new, key, value) {
+                continue;
+            }
+            left += 1;
+            self.update(Id::of(lookup.id, text), Some(text), |known| {
+                match known.filter(|known| known.time_s > 0) {
+                    None => (left <= uncounted_max).then_some(uncounted),
+                    // This member has started with an old copy of the list.
+                    Some(known) if known.has_left && known.time_s + LAG_S < now_s => None,
+                    Some(_) => Some(lookup.stamp(now_s, true)),
+                }
+            });
+        }
+        left > 0
+    }
+
+    /// Names the new value of a named entry, so that an export shows a customer's last plan.
+    fn carry_over(&self, lookup: &Tracked, old: Text<'_>, value: &[u8]) {
+        let named = self.stamp_of(Id::of(lookup.id, old));
+        if let Some(named) = named.filter(|named| named.time_s > 0) {
+            let text = (old.0, value);
+            let stamp = lookup.stamp(self.now_s().max(named.time_s + 1), false);
+            self.update(Id::of(lookup.id, text), Some(text), |_| Some(stamp));
+        }
+    }
+
+    /// The named entries of a lookup that are not among its present `entries`.
+    pub fn former_entries(&self, lookup: &Tracked, entries: &Snapshot) -> FormerEntries {
+        // Where values make no difference to counters, any entry with the key explains a name.
+        let identity = |id: Id| (id.key, if lookup.counts_by_value { id.value } else { 0 });
+        let mut withheld = BTreeMap::<_, Former>::new();
+        let mut former = FormerEntries::default();
+        self.each(|name| match name.text {
+            _ if name.stamp.time_s == 0 || !lookup.owns(name.id.lookup) => {}
+            None => {
+                let known = withheld.entry(identity(name.id)).or_default();
+                *known = lookup.former(name.stamp).max(*known);
+            }
+            Some((key, value)) if lookup.lacks(entries, key, value) => {
+                let known = former.all.entry(Entry::new(key, value)).or_default();
+                *known = lookup.former(name.stamp).max(*known);
+            }
+            Some(_) => {}
+        });
+        if !withheld.is_empty() {
+            let identity_of = |text: Text<'_>| identity(Id::of(lookup.id, text));
+            for (entry, known) in &mut former.all {
+                let other = withheld.remove(&identity_of((&entry.key, &entry.value)));
+                *known = other.unwrap_or_default().max(*known);
+            }
+            for text in texts(entries) {
+                withheld.remove(&identity_of(text));
+            }
+        }
+        former.withheld_s = withheld.values().map(|name| name.last_s).fold(0, u64::max);
+        former
+    }
+}
+
+/// Each key of a list, with its value.
+pub(super) fn texts(entries: &Snapshot) -> impl Iterator<Item = Text<'_>> {
+    let keys = entries.keys(0);
+    keys.filter_map(|(key, _)| Some((key, entries.get(key)?)))
+}

@@ -1,0 +1,156 @@
+//! Encodes and encrypts names for peers and for the state file. spec: wire-103
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use gabion_driver::internal::NameSource;
+use gabion_rule::{CounterIdentity, Key, KeyHasher, secret};
+
+use super::store::{Id, Name, Names, Stamp};
+use super::tracked::Tracked;
+use crate::credential::may_be_credential;
+use crate::seal::{decrypt, encrypt};
+
+const NONCE_IDENTITY: CounterIdentity = CounterIdentity(*b"names: the nonce");
+/// The nonce and the tag.
+const SEAL_BYTES: usize = 12 + 16;
+/// A name's lookup, its stamp, and the lengths of its key and its value.
+const HEAD_BYTES: usize = 8 + 8 + 2 + 2;
+
+/// A member's names, with the rules for what its peers may learn.
+pub(super) struct Sealer {
+    pub(super) names: Arc<Names>,
+    pub(super) hasher: KeyHasher,
+    pub(super) lookups: AssertUnwindSafe<Vec<Tracked>>,
+    /// Set under `observe.values: hashed`.
+    pub(super) hides_values: bool,
+}
+
+impl std::fmt::Debug for Sealer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.names.fmt(f)
+    }
+}
+
+/// Lengths of 0 say that the hashes of the key and the value follow in their place.
+fn encode(name: Name<'_>, bytes: &mut Vec<u8>) {
+    let (key, value) = name.text.unwrap_or_default();
+    bytes.extend(name.id.lookup.to_le_bytes());
+    bytes.extend(name.stamp.to_word().to_le_bytes());
+    for part in [key, value] {
+        // No list has a longer key or value.
+        bytes.extend(u16::try_from(part.len()).unwrap_or(0).to_le_bytes());
+    }
+    bytes.extend(key.iter().chain(value));
+    if name.text.is_none() {
+        bytes.extend(name.id.key.to_le_bytes());
+        bytes.extend(name.id.value.to_le_bytes());
+    }
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
+}
+
+fn decode<'b>(bytes: &mut &'b [u8]) -> Option<Name<'b>> {
+    let lookup = u64::from_le_bytes(take(bytes)?);
+    let stamp = Stamp::from_word(u64::from_le_bytes(take(bytes)?));
+    let key_bytes = usize::from(u16::from_le_bytes(take(bytes)?));
+    let value_bytes = usize::from(u16::from_le_bytes(take(bytes)?));
+    if key_bytes == 0 {
+        let key = u64::from_le_bytes(take(bytes)?);
+        let value = u32::from_le_bytes(take(bytes)?);
+        let id = Id { lookup, key, value };
+        return Some(Name {
+            id,
+            stamp,
+            text: None,
+        });
+    }
+    let text = (
+        bytes.split_off(..key_bytes)?,
+        bytes.split_off(..value_bytes)?,
+    );
+    let id = Id::of(lookup, text);
+    Some(Name {
+        id,
+        stamp,
+        text: Some(text),
+    })
+}
+
+impl Sealer {
+    /// Whether peers must not learn this key of a lookup. spec: ban-11
+    pub(super) fn withholds(&self, lookup: u64, key: &[u8]) -> bool {
+        let may_be_secret = || {
+            // Without the attribute's name, there is no telling what its values are.
+            let tracked = self
+                .lookups
+                .iter()
+                .find(|tracked| tracked.has_keys_of(lookup));
+            tracked.is_none_or(|tracked| {
+                may_be_credential(&format!(
+                    "{}={}",
+                    tracked.from,
+                    String::from_utf8_lossy(key)
+                ))
+            })
+        };
+        self.hides_values || secret::is_public(&self.hasher) && may_be_secret()
+    }
+
+    fn seal(&self, plain: &[u8]) -> Vec<u8> {
+        if plain.is_empty() {
+            return Vec::new();
+        }
+        let nonce = self.hasher.key(&NONCE_IDENTITY, &[(b"names", plain)], 0);
+        let sealed = encrypt(&self.hasher, nonce, plain).unwrap_or_default();
+        [&nonce.to_bytes()[..], &sealed].concat()
+    }
+
+    /// Merges names that any member has sealed. Those under another secret are left out, as its
+    /// counts are.
+    pub(super) fn merge(&self, sealed: &[u8]) -> Option<()> {
+        let (nonce, sealed) = sealed.split_first_chunk()?;
+        let plain = decrypt(&self.hasher, Key::from_bytes(*nonce), sealed)?;
+        let mut rest = &plain[..];
+        while let Some(name) = decode(&mut rest) {
+            self.names.update(name.id, name.text, |_| Some(name.stamp));
+        }
+        Some(())
+    }
+}
+
+impl NameSource for Sealer {
+    fn for_peers(&self, places: &mut dyn Iterator<Item = u32>, room: usize) -> (Vec<u8>, usize) {
+        let room = room - SEAL_BYTES;
+        let (mut plain, mut buffer) = (Vec::new(), Vec::new());
+        let mut used = 0;
+        for place in places {
+            if let Some(mut name) = self.names.at(place, &mut buffer) {
+                name.text = name.text.filter(|(key, value)| {
+                    let fits = HEAD_BYTES + key.len() + value.len() <= room;
+                    fits && !self.withholds(name.id.lookup, key)
+                });
+                let before = plain.len();
+                encode(name, &mut plain);
+                if plain.len() > room {
+                    plain.truncate(before);
+                    break;
+                }
+            }
+            used += 1;
+        }
+        (self.seal(&plain), used)
+    }
+
+    fn for_state_file(&self) -> Vec<u8> {
+        let mut plain = Vec::new();
+        self.names.each(|name| {
+            if name.stamp.time_s > 0 {
+                encode(name, &mut plain);
+            }
+        });
+        self.seal(&plain)
+    }
+}

@@ -1,0 +1,465 @@
+//! The names of one member, in words that processes can share. spec: use-7
+//!
+//! Requests write here, so nothing locks or allocates, and a worker that crashes leaves nothing
+//! stuck. *Records* are appended to an arena, and an index of buckets finds them by their id. Only
+//! a record's stamp changes, until the record has expired and another name takes its place.
+//!
+//! Two writers can each add a record for the same name. Readers take the later time of the two,
+//! and the one that is not renewed expires.
+
+use std::fmt;
+use std::hash::Hasher as _;
+use std::sync::{Mutex, OnceLock};
+use std::time::SystemTime;
+
+use gabion_table::limits::HUGE_FROM_BYTES;
+use gabion_table::{Mem as _, RawMem};
+use siphasher::sip::SipHasher13;
+
+use super::sweep::Sweeper;
+use crate::stages::buckets_of;
+
+/// The size of the store, for about 1.3 million names. Pages that are never touched cost nothing.
+pub const NAMES_BYTES: usize = 127 << 20;
+// A larger block would get huge pages, and its first name would make 4 MiB resident.
+const _: () = assert!(NAMES_BYTES < HUGE_FROM_BYTES);
+
+const WAYS: usize = 8;
+const BUCKETS: usize = 3 << 16;
+/// A slot of the index has 32 bits of an id's hash, and then the place of its record.
+const INDEX: usize = 8;
+const ARENA: usize = INDEX + BUCKETS * WAYS;
+
+/// A word at the start of the store.
+#[derive(Clone, Copy)]
+pub(super) enum Word {
+    /// How many words of the arena are taken.
+    Used,
+    /// Takes a new value after a record has changed.
+    Changes,
+    /// Cluster time, in which periods end, minus the host's.
+    ClockOffsetMs,
+    /// When a name last found no room, at this member or at a peer.
+    LostS,
+    /// Under which circumstances the last sweep was made; 0 before the first.
+    Swept,
+}
+
+// The words of a record. The first has the record's own place, by which a scan tells it from the
+// words of a record that is still being written, and then the number of words for the text.
+const LOOKUP: usize = 1;
+const KEY: usize = 2;
+/// The hash of the value, and then 16 bits each for the lengths of the key and the value.
+const VALUE: usize = 3;
+const STAMP: usize = 4;
+const TEXT: usize = 5;
+
+/// The stamp of a record that is being overwritten.
+const BUSY: u64 = u64::MAX;
+/// The bit of a stamp that says that the gossip thread has yet to see it.
+const CHANGED: u64 = 1;
+
+/// What identifies a name, also to a member that must not learn its text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Id {
+    pub(super) lookup: u64,
+    pub(super) key: u64,
+    pub(super) value: u32,
+}
+
+/// A key and its value.
+pub(super) type Text<'t> = (&'t [u8], &'t [u8]);
+
+fn halves(word: u64) -> (u32, u32) {
+    let [a, b, c, d, e, f, g, h] = word.to_be_bytes();
+    (
+        u32::from_be_bytes([a, b, c, d]),
+        u32::from_be_bytes([e, f, g, h]),
+    )
+}
+
+impl Id {
+    /// The hashes need no secret, because only operators choose entries, and ids are sent sealed.
+    pub(super) fn of(lookup: u64, (key, value): Text<'_>) -> Id {
+        let (value, _) = halves(SipHasher13::new().hash(value));
+        let key = SipHasher13::new().hash(key);
+        Id { lookup, key, value }
+    }
+
+    fn hash(self) -> u64 {
+        let mut hasher = SipHasher13::new_with_keys(self.lookup, self.key);
+        hasher.write_u32(self.value);
+        hasher.finish()
+    }
+}
+
+/// The times of a name, in seconds since 1970.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stamp {
+    /// When the entry was last counted; 0 if that is not known to have happened.
+    pub(super) time_s: u64,
+    /// Whether that time is instead when a member saw it leave the list.
+    pub(super) has_left: bool,
+    /// Until when the name is kept.
+    pub(super) until_s: u64,
+}
+
+impl Stamp {
+    /// The later of each time, so that members agree whatever the order of their news.
+    fn join(self, other: Stamp) -> Stamp {
+        let (time_s, has_left) = (self.time_s, self.has_left).max((other.time_s, other.has_left));
+        let until_s = self.until_s.max(other.until_s);
+        Stamp {
+            time_s,
+            has_left,
+            until_s,
+        }
+    }
+
+    /// 32 bits for the time, one for `has_left`, 30 for the expiry in minutes, and [`CHANGED`].
+    pub(super) fn to_word(self) -> u64 {
+        let minutes = self.until_s.div_ceil(60).min((1 << 30) - 2);
+        self.time_s.min(u32::MAX.into()) << 32 | u64::from(self.has_left) << 31 | minutes << 1
+    }
+
+    pub(super) fn from_word(word: u64) -> Stamp {
+        Stamp {
+            time_s: word >> 32,
+            has_left: word >> 31 & 1 == 1,
+            until_s: (word >> 1) % (1 << 30) * 60,
+        }
+    }
+}
+
+/// A copy of a record.
+#[derive(Clone, Copy)]
+pub(super) struct Name<'t> {
+    pub(super) id: Id,
+    pub(super) stamp: Stamp,
+    /// `None` if the member that counted the entry has withheld it.
+    pub(super) text: Option<Text<'t>>,
+}
+
+#[derive(Clone, Copy)]
+struct Record<'m> {
+    memory: &'m RawMem,
+    place: u32,
+}
+
+impl Record<'_> {
+    fn at(self, word: usize) -> usize {
+        self.place as usize + word
+    }
+
+    fn load(self, word: usize) -> u64 {
+        self.memory.load(self.at(word))
+    }
+
+    /// The words for its text; `None` if no record starts here.
+    fn capacity(self) -> Option<usize> {
+        let (place, words) = halves(self.load(0));
+        (place == self.place).then_some(words as usize)
+    }
+
+    /// Its stamp, unless it has expired or is being overwritten.
+    fn live_stamp(self, now_s: u64) -> Option<u64> {
+        let word = self.load(STAMP);
+        (word != BUSY && Stamp::from_word(word).until_s > now_s).then_some(word)
+    }
+
+    fn id(self) -> Id {
+        let (value, _) = halves(self.load(VALUE));
+        Id {
+            lookup: self.load(LOOKUP),
+            key: self.load(KEY),
+            value,
+        }
+    }
+
+    /// Those of the key and the value. No key is empty, unless it is withheld.
+    fn lengths(self) -> (usize, usize) {
+        let (_, lengths) = halves(self.load(VALUE));
+        ((lengths >> 16) as usize, (lengths & 0xffff) as usize)
+    }
+
+    /// Takes it for a text of this many words, if it has expired.
+    fn claim(self, words: usize, now_s: u64) -> bool {
+        let word = self.load(STAMP);
+        let is_free = word != BUSY && Stamp::from_word(word).until_s <= now_s;
+        is_free && self.capacity() >= Some(words) && self.replace_stamp(word, BUSY)
+    }
+
+    fn replace_stamp(self, old: u64, new: u64) -> bool {
+        self.memory.cas(self.at(STAMP), old, new).is_ok()
+    }
+
+    fn write(self, name: Name<'_>) {
+        let (key, value) = name.text.unwrap_or_default();
+        let lengths = (key.len() << 16 | value.len()) as u64;
+        self.memory.swap(self.at(LOOKUP), name.id.lookup);
+        self.memory.swap(self.at(KEY), name.id.key);
+        self.memory
+            .swap(self.at(VALUE), u64::from(name.id.value) << 32 | lengths);
+        let mut bytes = key.iter().chain(value).copied();
+        for word in 0..(key.len() + value.len()).div_ceil(8) {
+            let chunk = std::array::from_fn(|_| bytes.next().unwrap_or(0));
+            self.memory
+                .swap(self.at(TEXT + word), u64::from_le_bytes(chunk));
+        }
+        // Last, because it makes the record live.
+        self.memory
+            .swap(self.at(STAMP), name.stamp.to_word() | CHANGED);
+    }
+
+    fn read(self, now_s: u64, buffer: &mut Vec<u8>) -> Option<Name<'_>> {
+        loop {
+            let word = self.live_stamp(now_s)?;
+            let id = self.id();
+            let (key_bytes, value_bytes) = self.lengths();
+            let words = TEXT..TEXT + (key_bytes + value_bytes).div_ceil(8);
+            buffer.clear();
+            buffer.extend(words.flat_map(|word| self.load(word).to_le_bytes()));
+            // Otherwise the parts may be those of two names.
+            if self.load(STAMP) == word {
+                let text = (&buffer[..key_bytes], &buffer[key_bytes..][..value_bytes]);
+                let text = (key_bytes > 0).then_some(text);
+                return Some(Name {
+                    id,
+                    stamp: Stamp::from_word(word),
+                    text,
+                });
+            }
+        }
+    }
+}
+
+/// The names of a member. It has no memory until a policy bills.
+#[derive(Default)]
+pub struct Names {
+    memory: OnceLock<RawMem>,
+    pub(super) sweeper: Mutex<Option<Sweeper>>,
+}
+
+/// Keys can be credentials, so they are left out.
+impl fmt::Debug for Names {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Names")
+    }
+}
+
+pub(super) fn unix_ms() -> u64 {
+    let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    elapsed.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+impl Names {
+    /// Gives it a zeroed block of [`NAMES_BYTES`], unless it has one.
+    ///
+    /// # Errors
+    /// That of `map`.
+    pub fn allocate<E>(&self, map: impl FnOnce(usize) -> Result<RawMem, E>) -> Result<(), E> {
+        if self.memory.get().is_none() {
+            let memory = map(NAMES_BYTES)?;
+            self.memory.get_or_init(|| memory);
+        }
+        Ok(())
+    }
+
+    pub(super) fn get(&self, word: Word) -> u64 {
+        self.memory
+            .get()
+            .map_or(0, |memory| memory.load(word as usize))
+    }
+
+    pub(super) fn set(&self, word: Word, value: u64) {
+        if let Some(memory) = self.memory.get() {
+            memory.swap(word as usize, value);
+        }
+    }
+
+    /// Dates names by a cluster clock that shows `now_ns`.
+    pub fn set_clock(&self, now_ns: u64) {
+        self.set(
+            Word::ClockOffsetMs,
+            (now_ns / 1_000_000).wrapping_sub(unix_ms()),
+        );
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        unix_ms().wrapping_add(self.get(Word::ClockOffsetMs))
+    }
+
+    pub(super) fn now_s(&self) -> u64 {
+        self.now_ms() / 1_000
+    }
+
+    /// When some member last had no room for a name; 0 for never.
+    pub fn lost_s(&self) -> u64 {
+        self.memory
+            .get()
+            .map_or(self.now_s(), |_| self.get(Word::LostS))
+    }
+
+    pub(super) fn stamp_of(&self, id: Id) -> Option<Stamp> {
+        let (_, word) = find(self.memory.get()?, id, self.now_s())?;
+        Some(Stamp::from_word(word))
+    }
+
+    /// Merges the stamp that `next` gives for the one that is known. A known name gains its text
+    /// even if `next` gives none.
+    pub(super) fn update(
+        &self,
+        id: Id,
+        text: Option<Text<'_>>,
+        next: impl Fn(Option<Stamp>) -> Option<Stamp>,
+    ) {
+        let Some(memory) = self.memory.get() else {
+            return;
+        };
+        let now_s = self.now_s();
+        loop {
+            let found = find(memory, id, now_s);
+            let known = found.map(|(_, word)| Stamp::from_word(word));
+            let Some(stamp) = known.into_iter().chain(next(known)).reduce(Stamp::join) else {
+                return;
+            };
+            match found.filter(|(record, _)| text.is_none() || record.lengths().0 > 0) {
+                Some((_, word)) if word & !CHANGED == stamp.to_word() => return,
+                Some((record, word)) if record.replace_stamp(word, stamp.to_word() | CHANGED) => {}
+                Some(_) => continue,
+                None if stamp.until_s <= now_s => return,
+                None if insert(memory, Name { id, stamp, text }, now_s) => {}
+                None => return self.set(Word::LostS, stamp.time_s.max(self.get(Word::LostS))),
+            }
+            // A swap, unlike an addition, publishes the record to whoever reads this word.
+            memory.swap(Word::Changes as usize, id.hash() ^ stamp.to_word());
+            return;
+        }
+    }
+
+    fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        let used = self.get(Word::Used).try_into().unwrap_or(usize::MAX);
+        let end = ARENA.saturating_add(used).min(NAMES_BYTES / 8);
+        let mut next = ARENA;
+        std::iter::from_fn(move || {
+            while next < end {
+                let record = Record {
+                    memory: self.memory.get()?,
+                    place: next.try_into().ok()?,
+                };
+                let capacity = record.capacity();
+                next += capacity.map_or(1, |words| TEXT + words);
+                if capacity.is_some() {
+                    return Some(record);
+                }
+            }
+            None
+        })
+    }
+
+    /// Visits every name.
+    pub(super) fn each(&self, mut visit: impl FnMut(Name<'_>)) {
+        let (now_s, mut buffer) = (self.now_s(), Vec::new());
+        for record in self.records() {
+            record.read(now_s, &mut buffer).map(&mut visit);
+        }
+    }
+
+    /// The name at a place that [`Names::take_changes`] has given, unless it has expired.
+    pub(super) fn at<'b>(&self, place: u32, buffer: &'b mut Vec<u8>) -> Option<Name<'b>> {
+        Record {
+            memory: self.memory.get()?,
+            place,
+        }
+        .read(self.now_s(), buffer)
+    }
+
+    /// The places of the names that have changed since the last call, or with `all` of every name.
+    pub(super) fn take_changes(&self, all: bool) -> Vec<u32> {
+        let now_s = self.now_s();
+        let is_due = |record: &Record<'_>| {
+            while let Some(word) = record.live_stamp(now_s) {
+                let has_changed = word & CHANGED != 0;
+                if !has_changed || record.replace_stamp(word, word & !CHANGED) {
+                    return (all || has_changed) && Stamp::from_word(word).time_s > 0;
+                }
+            }
+            false
+        };
+        self.records()
+            .filter(is_due)
+            .map(|record| record.place)
+            .collect()
+    }
+}
+
+/// The slots of the index that can have the id with this hash.
+fn slots_of(memory: &RawMem, hash: u64) -> impl Iterator<Item = usize> + '_ {
+    let slots = |bucket| INDEX + bucket * WAYS..INDEX + (bucket + 1) * WAYS;
+    let is_full = move |bucket| slots(bucket).all(|slot| memory.load(slot) != 0);
+    buckets_of(hash, BUCKETS, is_full).flat_map(slots)
+}
+
+/// The live record of a name and its stamp, preferably one with the text.
+fn find(memory: &RawMem, id: Id, now_s: u64) -> Option<(Record<'_>, u64)> {
+    let hash = id.hash();
+    let tagged = slots_of(memory, hash).map(|slot| halves(memory.load(slot)));
+    let tagged = tagged.filter(|&(tag, place)| tag == halves(hash).0 && place != 0);
+    let live = tagged.filter_map(|(_, place)| {
+        let record = Record { memory, place };
+        // The stamp is read first, so that replacing it fails if the record has been taken since.
+        let word = record.live_stamp(now_s)?;
+        (record.id() == id).then_some((record, word))
+    });
+    live.min_by_key(|(record, _)| record.lengths().0 == 0)
+}
+
+/// Returns whether there was room.
+fn insert(memory: &RawMem, name: Name<'_>, now_s: u64) -> bool {
+    let hash = name.id.hash();
+    let entry_of = |record: Record<'_>| hash >> 32 << 32 | u64::from(record.place);
+    let (key, value) = name.text.unwrap_or_default();
+    let words = (key.len() + value.len()).div_ceil(8);
+    let mut has_room = false;
+    for slot in slots_of(memory, hash) {
+        let (_, place) = halves(memory.load(slot));
+        let record = Record { memory, place };
+        if place != 0 && record.claim(words, now_s) {
+            record.write(name);
+            memory.swap(slot, entry_of(record));
+            return true;
+        }
+        // A record that is too small is given up once it has expired, so that its slot is not lost.
+        has_room |= place == 0 || record.live_stamp(now_s).is_none();
+    }
+    let Some(record) = has_room.then(|| append(memory, words)).flatten() else {
+        return false;
+    };
+    record.write(name);
+    let take_slot = |is_free: &dyn Fn(u32) -> bool| {
+        slots_of(memory, hash).any(|slot| {
+            let entry = memory.load(slot);
+            is_free(halves(entry).1) && memory.cas(slot, entry, entry_of(record)).is_ok()
+        })
+    };
+    // If others have just taken the last slots, a scan still finds the record.
+    let _ = take_slot(&|place| place == 0)
+        || take_slot(&|place| Record { memory, place }.live_stamp(now_s).is_none());
+    true
+}
+
+/// A new record with room for a text of this many words.
+fn append(memory: &RawMem, words: usize) -> Option<Record<'_>> {
+    let start = ARENA as u64 + memory.fetch_add(Word::Used as usize, (TEXT + words) as u64);
+    let record = Record {
+        memory,
+        place: start.try_into().ok()?,
+    };
+    (record.at(TEXT + words) <= NAMES_BYTES / 8).then(|| {
+        memory.swap(record.at(0), start << 32 | words as u64);
+        record
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,219 @@
+//! Finds the lookups under whose keys a rule counts what may be billed. spec: use-7
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+
+use gabion_admit::period::{DAY_NS, Periods};
+use gabion_rule::attributes::Attribute;
+use gabion_rule::lists::{Snapshot, entries_of, is_lookup, list_of};
+use gabion_rule::{Rule, RuleIdx, RuleTable, flag_name};
+use gabion_table::SubSpec;
+
+use crate::history::{SECOND_NS, rule_id};
+
+const HOUR_NS: u64 = DAY_NS / 24;
+/// Members notice one thing at slightly different times, and one report of it is enough.
+const SAME_TIME_S: u64 = 5;
+
+/// A lookup under whose keys some rule counts what may be billed.
+pub struct Tracked {
+    pub name: String,
+    /// The attribute whose values are its keys.
+    pub(crate) from: String,
+    /// See [`lookup_id`].
+    pub(super) id: u64,
+    /// The ids of the policy's other lookups.
+    others: Vec<u64>,
+    attribute: Attribute,
+    /// The entries that are written in the policy, which take time to index.
+    written: OnceLock<Option<Arc<Snapshot>>>,
+    /// For how long an export can need a name.
+    pub(super) kept_s: u64,
+    /// The periods that an export of it can be about.
+    periods: Vec<Periods>,
+    /// See [`round_of`].
+    rounds: Vec<Periods>,
+    /// The [`rule_id`] of each rule that its export lists.
+    pub(super) rules: Vec<u64>,
+    /// Those rules, and the ones that another lookup's export lists with its values.
+    pub(super) naming_rules: Vec<RuleIdx>,
+    /// Whether one of those counts by its values, so that a new value leaves a counter behind.
+    pub(super) counts_by_value: bool,
+}
+
+/// A hash of the attribute that has a lookup's keys, above one of the lookup's name.
+fn lookup_id(attribute: &Attribute) -> u64 {
+    let from = attribute.derivation.inputs().next().unwrap_or_default();
+    flag_name(from) << 32 | flag_name(&attribute.name) >> 32
+}
+
+/// The *rounds* in each of which a customer is named again. They are the rule's periods, but no
+/// shorter than an hour, since names would otherwise take more gossip than counts.
+fn round_of(rule: &Rule) -> Option<Periods> {
+    let length_ns = rule.algorithm.period_ns();
+    let periods = periods_of(rule).filter(|_| length_ns >= HOUR_NS);
+    periods.or_else(|| Periods::of_epochs((length_ns / 8).max(HOUR_NS), 1))
+}
+
+/// The first second after `time_s` with which any of these periods starts.
+fn next_start_s(all: &[Periods], time_s: u64) -> u64 {
+    let time_ns = time_s.saturating_mul(SECOND_NS);
+    let spans = all
+        .iter()
+        .map(|periods| periods.span_ns(periods.at(time_ns)));
+    let ends = spans.map(|span| span.end.div_ceil(SECOND_NS));
+    ends.min().unwrap_or(u64::MAX)
+}
+
+pub(super) fn periods_of(rule: &Rule) -> Option<Periods> {
+    Periods::of(&SubSpec::of(rule).plan)
+}
+
+fn has_periods(rule: &Rule) -> bool {
+    periods_of(rule).is_some()
+}
+
+/// Whether a rule's key depends on an attribute.
+pub fn counts_by(rules: &RuleTable, rule: &Rule, name: &str) -> bool {
+    let mut parts = rule.descriptors.iter();
+    parts.any(|part| rules.scope(rule).follows(&part.key, name.as_bytes()))
+}
+
+fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
+    let mut keys = rule.descriptors.iter().map(|descriptor| &descriptor.key);
+    !rule.descriptors.is_empty()
+        && !rule.is_concurrency()
+        && (has_periods(rule) || rule.tiers.is_some() || rule.algorithm.period_ns() >= HOUR_NS)
+        && keys.all(|key| rules.scope(rule).follows(key, from.as_bytes()))
+}
+
+/// Whether a rule is billed by the keys of a lookup from whose values `name` follows.
+fn is_billed_above(rules: &RuleTable, rule: &Rule, name: &str) -> bool {
+    let scope = rules.scope(rule);
+    scope
+        .iter()
+        .filter(|above| is_lookup(above) && scope.follows(name.as_bytes(), above.name.as_bytes()))
+        .flat_map(|above| above.derivation.inputs())
+        .any(|from| is_billed_by(rules, rule, from))
+}
+
+impl Tracked {
+    pub(crate) fn all(rules: &RuleTable) -> impl Iterator<Item = Tracked> + '_ {
+        let attributes = rules.attributes().attributes().iter();
+        attributes.filter_map(|attribute| Tracked::of(rules, attribute))
+    }
+
+    pub fn of(rules: &RuleTable, attribute: &Attribute) -> Option<Tracked> {
+        if !is_lookup(attribute) || list_of(attribute).is_some_and(|list| list.has_networks) {
+            return None;
+        }
+        let from = attribute.derivation.inputs().next()?;
+        let mut billed = Vec::new();
+        let mut naming = Vec::new();
+        let mut counts_by_value = false;
+        for (rule, index) in rules.rules().iter().zip(0..=RuleIdx::MAX) {
+            let has_value = counts_by(rules, rule, &attribute.name);
+            if is_billed_by(rules, rule, from) {
+                billed.push(rule_id(rules, index));
+                // Without periods a new value starts a new count, as that of a billing cycle does.
+                counts_by_value |=
+                    is_billed_by(rules, rule, &attribute.name) || has_value && has_periods(rule);
+            } else if has_value && is_billed_above(rules, rule, from) {
+                counts_by_value = true;
+            } else {
+                continue;
+            }
+            naming.push((index, rule));
+        }
+        let each_rule = || naming.iter().map(|(_, rule)| *rule);
+        let period_s = each_rule().map(|rule| rule.algorithm.period_ns()).max()? / SECOND_NS;
+        let id = lookup_id(attribute);
+        let all = rules.attributes().attributes().iter().map(lookup_id);
+        let mut tracked = Tracked {
+            name: attribute.name.clone(),
+            from: from.to_owned(),
+            id,
+            others: all.filter(|other| *other != id).collect(),
+            attribute: attribute.clone(),
+            written: OnceLock::new(),
+            // Two periods, which may be months of more than their mean length.
+            kept_s: 2 * period_s + period_s / 8 + 60,
+            periods: each_rule().filter_map(periods_of).collect(),
+            rounds: each_rule().filter_map(round_of).collect(),
+            rules: billed,
+            naming_rules: naming.iter().map(|(index, _)| *index).collect(),
+            counts_by_value,
+        };
+        tracked.periods.dedup();
+        tracked.rounds.dedup();
+        Some(tracked)
+    }
+
+    /// Whether its entries are written in the policy.
+    pub(super) fn is_written(&self) -> bool {
+        list_of(&self.attribute).is_none()
+    }
+
+    /// Its present entries; `None` until its source has given any.
+    pub fn entries(&self) -> Option<Arc<Snapshot>> {
+        match list_of(&self.attribute) {
+            Some(list) => list.snapshot(),
+            None => self
+                .written
+                .get_or_init(|| entries_of(&self.attribute))
+                .clone(),
+        }
+    }
+
+    /// The same, unless they are only the good rows of a faulty list.
+    pub(super) fn whole_entries(&self) -> Option<Arc<Snapshot>> {
+        self.entries().filter(|entries| !entries.is_partial())
+    }
+
+    /// Whether this member has replaced entries with this digest by later ones.
+    pub(super) fn has_replaced(&self, digest: u64) -> bool {
+        list_of(&self.attribute).is_some_and(|list| list.status().earlier.contains(&digest))
+    }
+
+    /// Whether the names under an id are this lookup's. That includes those of a lookup of the same
+    /// keys that the policy no longer has, since it may have been renamed.
+    pub(super) fn owns(&self, id: u64) -> bool {
+        self.has_keys_of(id) && !self.others.contains(&id)
+    }
+
+    pub(super) fn has_keys_of(&self, id: u64) -> bool {
+        id >> 32 == self.id >> 32
+    }
+
+    /// Whether `entries` no longer lead to the counters of a key with a value.
+    pub(super) fn lacks(&self, entries: &Snapshot, key: &[u8], value: &[u8]) -> bool {
+        let present = entries.get(key);
+        present.is_none_or(|present| self.counts_by_value && present != value)
+    }
+
+    pub(super) fn next_period_s(&self, time_s: u64) -> u64 {
+        next_start_s(&self.periods, time_s)
+    }
+
+    pub(super) fn round_end_s(&self, time_s: u64) -> u64 {
+        next_start_s(&self.rounds, time_s)
+    }
+
+    /// Whether `time_s` is so much later than `known_s` that it can change an export.
+    pub(super) fn is_later(&self, time_s: u64, known_s: u64) -> bool {
+        time_s > known_s
+            && (time_s - known_s > SAME_TIME_S || time_s >= self.next_period_s(known_s))
+    }
+}
+
+/// The [`rule_id`] of each rule that an export of some lookup lists.
+pub fn billed_rules(rules: &RuleTable) -> BTreeSet<u64> {
+    Tracked::all(rules)
+        .flat_map(|tracked| tracked.rules)
+        .collect()
+}
+
+/// Whether any request under this policy names a customer.
+pub fn is_billed(rules: &RuleTable) -> bool {
+    Tracked::all(rules).next().is_some()
+}

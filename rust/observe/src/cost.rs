@@ -1,0 +1,23 @@
+//! Reads costs, and reports those that a request lacks.
+
+use gabion_driver::monotonic_ns;
+pub use gabion_rule::cost::parse;
+use gabion_rule::{RuleIdx, RuleTable};
+use gabion_support::throttle::Throttle;
+
+/// Implements [`gabion_pipeline::Rules::report_invalid_price`].
+#[cold]
+pub fn report_invalid_price(rules: &RuleTable, rule: RuleIdx, attribute: &str) {
+    static THROTTLE: Throttle = Throttle::new();
+    let Some(rule) = rules.rule(rule) else {
+        return;
+    };
+    if THROTTLE.pass(monotonic_ns()) {
+        tracing::error!(
+            event = "cost_invalid",
+            "rule {}: {attribute} is missing or not a number, so a request paid the rest of its \
+             price, and at least its estimate or 1; a cost from the response needs an estimate",
+            rule.name
+        );
+    }
+}

@@ -1,0 +1,135 @@
+//! Records denials and bans for the admin API and for peers. See `docs/spec/bans.md`.
+
+use gabion_pipeline::bans::BanState;
+use gabion_pipeline::clients::Client;
+use gabion_pipeline::{Finding, Rules};
+use gabion_rule::denied::Scope;
+use gabion_rule::{Rule, RuleTable};
+use gabion_support::throttle::Throttle;
+use gabion_table::denied::DeniedKeys;
+
+use crate::events::{self, Event, Events, Kind};
+use crate::history::Occasion;
+use crate::masking::{Disclosure, Name};
+use crate::sampling::text::Text;
+use crate::seal::seal;
+
+/// The most memory that denied keys and bans take: in their table, and to replicate or save them.
+pub fn memory_bound(rules: &RuleTable) -> (u64, u64) {
+    const MIB: u64 = 1 << 20;
+    if rules.any_bans() {
+        (14 * MIB, 21 * MIB)
+    } else {
+        (5 * MIB, 5 * MIB)
+    }
+}
+
+/// A denial, or one that a dry run reports.
+pub struct Denial<'a> {
+    /// The rule's verdict.
+    pub finding: Finding<'a>,
+    /// The name of its counters, if it is a limit override.
+    pub override_name: Option<u64>,
+    /// Whether peers learn of it.
+    pub is_shared: bool,
+    /// Cluster time.
+    pub now_ns: u64,
+}
+
+impl Denial<'_> {
+    /// Adds it to `keys`, and logs a ban that it starts. `text` gives the key's text if that may be
+    /// kept, and is called only for a new key or ban. Allocates only to log.
+    pub fn record(&self, keys: &DeniedKeys, rules: &impl Rules, text: &dyn Fn() -> Option<Text>) {
+        self.record_with(keys, rules, None, None, &|| {
+            Some(Name {
+                text: text()?,
+                disclosure: Disclosure::Masked,
+                is_secret: false,
+            })
+        });
+    }
+
+    /// As [`Denial::record`]. A ban is one of the `events`, and `key_name` says how to mask it.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn record_with(
+        &self,
+        keys: &DeniedKeys,
+        rules: &impl Rules,
+        events: Option<&Events>,
+        banned_client: Option<Client>,
+        key_name: &dyn Fn() -> Option<Name>,
+    ) {
+        let check = self.finding.check;
+        let table = rules.table();
+        let Some(name) = table.counter_name(check.rule).or(self.override_name) else {
+            return;
+        };
+        let scope = Scope::new(name, rules.generation(check.rule));
+        let seconds = table.extensions(check.rule).ban_seconds.unwrap_or(0);
+        keys.record(
+            (scope.with(check.is_dry_run(), self.is_shared), check.key),
+            (self.finding.charge.verdict.reading.limit, seconds),
+            self.now_ns / 1_000_000,
+            || seal(rules.hasher(), check.key, &key_name()?.text),
+        );
+        if let Some(events) = events {
+            let occasion = Occasion {
+                rules: table,
+                rule: check.rule,
+                key: check.key,
+                now_ns: self.now_ns,
+                name: key_name,
+            };
+            events.history().note_denial(
+                occasion,
+                self.finding,
+                banned_client.map(Client::network),
+            );
+        }
+        if let (BanState::Began | BanState::Dropped, Some(rule)) =
+            (check.ban, table.rule(check.rule))
+        {
+            if check.ban == BanState::Began {
+                keys.count_ban(name);
+            }
+            self.report(rule, seconds, events, key_name);
+        }
+    }
+
+    #[cold]
+    fn report(
+        &self,
+        rule: &Rule,
+        seconds: u32,
+        events: Option<&Events>,
+        key_name: &dyn Fn() -> Option<Name>,
+    ) {
+        static DROPPED: Throttle = Throttle::new();
+        let check = self.finding.check;
+        if check.ban == BanState::Dropped {
+            if DROPPED.pass(self.now_ns) {
+                let text = "too many keys are banned, so this one is only limited; shorten ban";
+                tracing::warn!(event = "ban_dropped", rule = rule.name, "{text}");
+            }
+            return;
+        }
+        let (kind, message) = if check.is_dry_run() {
+            (Kind::WouldBan, "would be banned")
+        } else {
+            (Kind::Banned, "banned")
+        };
+        let key = key_name().map(|name| name.shown(check.key, rule));
+        // Members that begin a ban before they learn of each other's do so within moments.
+        let second = self.now_ns / 1_000_000_000;
+        let event = Event::new(kind, message, self.now_ns, &check.key.to_bytes(), &[second])
+            .about(&rule.domain, &rule.name, key.unwrap_or_default())
+            .lasting(seconds, check.is_dry_run());
+        match events {
+            Some(events) => events.report_ban(event),
+            None => events::emit(None, event),
+        }
+    }
+}

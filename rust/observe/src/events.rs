@@ -1,0 +1,523 @@
+//! The events of one member, for every adapter. See `docs/spec/events.md`.
+//!
+//! Requests put thresholds and bans into queues, and a thread logs those. Every other event is
+//! logged by the thread that causes it. Each then waits in the outbox, from which another thread
+//! posts it. Neither thread exists until a policy needs it.
+
+mod event;
+mod handover;
+mod memory;
+mod outbox;
+#[cfg(feature = "client")]
+mod post;
+mod queue;
+mod requests;
+#[cfg(test)]
+mod tests;
+mod watches;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::os::unix::net::UnixDatagram;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::{self, JoinHandle, Thread};
+use std::time::{Duration, Instant};
+
+use gabion_driver::internal::{Billing, ResetListener};
+use gabion_rule::receiver::Receiver;
+use gabion_rule::{Key, KeyHasher, RuleIdx, RuleTable, notify};
+use gabion_support::sync::lock;
+use gabion_table::RawMem;
+
+use super::billing::{self, Names, coverage, is_billed};
+use super::history::{HISTORY_BYTES, History};
+pub use event::Kind;
+pub use event::{Event, TARGET};
+use handover::Handover;
+pub use memory::MEMORY_BYTES;
+use memory::Memory;
+pub use memory::{Count, Failure};
+use outbox::Outbox;
+use queue::Queue;
+use requests::Crossing;
+pub use requests::Decided;
+use watches::Watches;
+pub use watches::{Look, Reader};
+
+/// The longest that a member which stops waits for its receiver.
+pub const FLUSH_MAX: Duration = Duration::from_secs(2);
+/// How often the queues are looked at while events come, so that few requests wake the thread.
+const POLL: Duration = Duration::from_millis(50);
+/// How often the sockets of other processes are looked at otherwise.
+const SOCKET_POLL: Duration = Duration::from_millis(250);
+/// The most keys that are queued for a second look, in a member with many threads.
+const WATCHES_OF_MEMBER: usize = 1 << 16;
+/// The same for one of several processes, each of which decides on one thread.
+const WATCHES_OF_WORKER: usize = 1 << 14;
+/// The most crossings that wait for the log.
+const CROSSINGS_MAX: usize = 3 << 16;
+const BANS_MAX: usize = 1 << 14;
+/// The texts of a ban's event, on the heap.
+const BAN_TEXT_BYTES: usize = 400;
+const LOGGED_PER_STEP: usize = 256;
+const RELAYED_BYTES_MAX: usize = 4096;
+const MINUTE_NS: u64 = 60_000_000_000;
+
+/// Takes the events of a member. Dropping it ends its threads.
+pub struct Events {
+    shared: Arc<Shared>,
+    names: Arc<Names>,
+    watches_max: usize,
+    logger: Mutex<Option<JoinHandle<()>>>,
+    occurrences: Mutex<Occurrences>,
+}
+
+/// What its threads also use.
+struct Shared {
+    memory: Memory,
+    history: Arc<History>,
+    crossings: OnceLock<Queue<Crossing>>,
+    /// A queue of their own, so that a flood of bans takes no space from thresholds.
+    bans: OnceLock<Queue<Event>>,
+    /// Locked while anything is on its way from a queue to the outbox.
+    logging: Mutex<()>,
+    logger: OnceLock<Thread>,
+    /// Set while the thread that logs waits to be woken.
+    is_resting: AtomicBool,
+    /// Events that another process has logged.
+    relayed: Mutex<Option<UnixDatagram>>,
+    handover: OnceLock<Handover>,
+    outbox: Outbox,
+    watches: Watches,
+    is_closed: AtomicBool,
+}
+
+/// How often each subject has had an event in the current minute.
+#[derive(Default)]
+struct Occurrences {
+    minute: u64,
+    counts: BTreeMap<u128, u64>,
+}
+
+impl Default for Events {
+    fn default() -> Self {
+        Self::new(Memory::private(), History::default(), WATCHES_OF_MEMBER)
+    }
+}
+
+impl fmt::Debug for Events {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Events")
+    }
+}
+
+impl Events {
+    fn new(memory: Memory, history: History, watches_max: usize) -> Self {
+        Events {
+            shared: Arc::new(Shared {
+                memory,
+                history: Arc::new(history),
+                crossings: OnceLock::new(),
+                bans: OnceLock::new(),
+                logging: Mutex::default(),
+                logger: OnceLock::new(),
+                is_resting: AtomicBool::new(false),
+                relayed: Mutex::default(),
+                handover: OnceLock::new(),
+                outbox: Outbox::default(),
+                watches: Watches::default(),
+                is_closed: AtomicBool::new(false),
+            }),
+            names: Arc::default(),
+            watches_max,
+            logger: Mutex::default(),
+            occurrences: Mutex::default(),
+        }
+    }
+
+    /// Those of a member whose processes share two zeroed blocks of [`MEMORY_BYTES`]. The process
+    /// can fork until [`Events::configure`].
+    ///
+    /// # Errors
+    /// The system has no sockets left.
+    pub fn of_processes(blocks: [RawMem; 2], history: History) -> std::io::Result<Self> {
+        let handover = Handover::new()?;
+        let events = Self::new(Memory::shared(blocks), history, WATCHES_OF_WORKER);
+        events.shared.handover.get_or_init(|| handover);
+        Ok(events)
+    }
+
+    /// What the member remembers, which includes its events.
+    #[inline]
+    pub fn history(&self) -> &History {
+        &self.shared.history
+    }
+
+    /// What a driver calls to share the customers of these rules. `hides_values` keeps their keys
+    /// out of gossip.
+    pub fn billing(
+        &self,
+        rules: &RuleTable,
+        hasher: &KeyHasher,
+        hides_values: bool,
+    ) -> Box<dyn Billing> {
+        let names = Arc::clone(&self.names);
+        let history = Arc::clone(&self.shared.history);
+        billing::exchange(rules, hasher, hides_values, names, history)
+    }
+
+    /// The customers whom it has counted. A member with several processes must give this shared
+    /// memory before it forks.
+    pub fn names(&self) -> &Arc<Names> {
+        &self.names
+    }
+
+    /// Prepares for the requests of a policy that is about to be active.
+    pub fn configure(&self, rules: &RuleTable) {
+        let shared = &self.shared;
+        coverage::begin(rules, &shared.history.rules);
+        if is_billed(rules) {
+            // Without that memory, an export reports the names as lost.
+            let _ = self.names.allocate(RawMem::private);
+        }
+        if any_notifies(rules) {
+            shared.memory.allocate();
+            shared.crossings.get_or_init(|| Queue::new(CROSSINGS_MAX));
+            shared.watches.allocate(self.watches_max);
+            self.start_logger();
+        }
+        if rules.any_bans() {
+            shared.bans.get_or_init(|| Queue::new(BANS_MAX));
+            self.start_logger();
+        }
+        let receiver = Receiver::of(rules.attributes().attributes());
+        if shared.outbox.set_receiver(receiver, &shared.memory) {
+            self.start_poster();
+        }
+    }
+
+    /// Has keys looked at again through `reader`, two heartbeats after their last request. It is
+    /// `None` for a member without peers.
+    pub fn look_again(&self, reader: Option<Reader>, heartbeat_ns: u64) {
+        let watches = &self.shared.watches;
+        watches.set_reader(reader, Duration::from_nanos(heartbeat_ns));
+        if self.shared.crossings.get().is_some() {
+            watches.allocate(self.watches_max);
+        }
+    }
+
+    /// Also posts what arrives on this non-blocking socket: results of [`Events::log`].
+    pub fn relay_from(&self, socket: UnixDatagram) {
+        *lock(&self.shared.relayed) = Some(socket);
+        self.start_logger();
+    }
+
+    fn start_logger(&self) {
+        let mut logger = lock(&self.logger);
+        if logger.is_none() {
+            *logger = self.spawn("gabion-events", Shared::run);
+        }
+        // It may have a socket to look at from now on.
+        self.shared.wake();
+    }
+
+    fn start_poster(&self) {
+        #[cfg(feature = "client")]
+        self.spawn("gabion-post", post::run);
+    }
+
+    fn spawn(&self, name: &str, run: fn(&Shared)) -> Option<JoinHandle<()>> {
+        let shared = Arc::clone(&self.shared);
+        let thread = thread::Builder::new().name(name.to_owned());
+        match thread.spawn(move || run(&shared)) {
+            Ok(thread) => Some(thread),
+            Err(error) => {
+                tracing::error!(
+                    event = "events_thread_failed",
+                    "events will be dropped, because a thread did not start: {error}"
+                );
+                None
+            }
+        }
+    }
+
+    /// Logs an event now, and has it posted. Not for requests, since it locks and writes.
+    pub fn emit(&self, event: Event) {
+        self.shared.publish(&[self.numbered(event)]);
+    }
+
+    /// Logs an event, and returns its JSON for the process that posts it.
+    pub fn log(&self, event: Event) -> String {
+        let event = self.numbered(event);
+        event.log();
+        self.shared.remember(&event);
+        self.shared.memory.add(Count::Emitted, 1);
+        event.to_json()
+    }
+
+    /// Gives an id to an event that every member has for itself, such as a reload. Members agree
+    /// on it if the same thing has happened to them in the same minute. spec: evt-5
+    fn numbered(&self, mut event: Event) -> Event {
+        if !event.kind.is_of_each_member() {
+            return event;
+        }
+        let mut occurrences = lock(&self.occurrences);
+        let minute = event.time_ns / MINUTE_NS;
+        if occurrences.minute != minute {
+            occurrences.minute = minute;
+            occurrences.counts.clear();
+        }
+        let count = occurrences.counts.entry(event.id).or_default();
+        *count += 1;
+        event.id = event::digest(&event.id.to_le_bytes(), &[minute, *count]);
+        event
+    }
+
+    /// Notes that a key was reset at this cluster time, so that its thresholds are new again.
+    pub fn note_reset(&self, key: Key, at_ms: u64) {
+        self.shared.memory.note_reset(key, at_ms);
+    }
+
+    /// What tells it of the resets that a driver learns.
+    pub fn reset_listener(&self) -> ResetListener {
+        let shared = Arc::clone(&self.shared);
+        Box::new(move |key, at_ms| shared.memory.note_reset(key, at_ms))
+    }
+
+    /// Notes that a process has started under some configuration. If it replaces one that has
+    /// crashed, keys report their thresholds again, since that may not have passed them on.
+    pub fn note_worker(&self, number: usize, configuration: u64) {
+        let memory = &self.shared.memory;
+        if memory.replace_worker(number, configuration) == Some(configuration) {
+            memory.forget_reported();
+        }
+    }
+
+    pub fn count(&self, count: Count) -> u64 {
+        self.shared.memory.count(count)
+    }
+
+    /// Why the last post has failed, if it has.
+    pub fn failure(&self) -> Option<Failure> {
+        self.shared.memory.failure()
+    }
+
+    /// Logs what requests have left, and waits up to `patience` for the receiver to take it all.
+    pub fn flush(&self, patience: Duration) {
+        Self::report_undelivered(self.deliver(patience));
+    }
+
+    /// As [`Events::flush`], for a process of this configuration. If another has replaced that,
+    /// its processes get what the receiver has not taken.
+    pub fn retire(&self, configuration: u64) {
+        let shared = &self.shared;
+        let mut left = self.deliver(FLUSH_MAX);
+        if let Some(handover) = shared.handover.get()
+            && left > 0
+            && shared.memory.latest_configuration() != configuration
+        {
+            handover.offer(&shared.outbox, &shared.memory);
+            left = shared.outbox.flush(Instant::now());
+        }
+        Self::report_undelivered(left);
+    }
+
+    /// Returns how many events are left.
+    fn deliver(&self, patience: Duration) -> usize {
+        if let Some(handover) = self.shared.handover.get() {
+            handover.leave();
+        }
+        let start = Instant::now();
+        while self.shared.work(true) && start.elapsed() < FLUSH_MAX {}
+        self.shared.take_relayed();
+        self.shared.outbox.flush(start + patience.min(FLUSH_MAX))
+    }
+
+    fn report_undelivered(left: usize) {
+        if left > 0 {
+            tracing::warn!(
+                event = "events_abandoned",
+                "{left} events have not reached their receiver, and this process is stopping; \
+                 they are in its log"
+            );
+        }
+    }
+
+    /// Ends its threads, and drops what is not delivered. Nothing is logged after this returns.
+    pub fn close(&self) {
+        // Relaxed: the flag publishes no other memory.
+        self.shared.is_closed.store(true, Ordering::Relaxed);
+        if let Some(logger) = lock(&self.logger).take() {
+            logger.thread().unpark();
+            // That thread drops the member itself if it was looking at its counters.
+            if logger.thread().id() != thread::current().id() {
+                let _ = logger.join(); // a panic ended it: there is nothing more to end
+            }
+        }
+        self.shared.outbox.close(&self.shared.memory);
+    }
+}
+
+impl Drop for Events {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Shared {
+    fn run(&self) {
+        self.logger.get_or_init(thread::current);
+        loop {
+            let is_closed = self.is_closed.load(Ordering::Relaxed);
+            let mut has_worked = false;
+            while self.work(false) {
+                has_worked = true;
+            }
+            if is_closed {
+                return;
+            }
+            self.take_relayed();
+            if let Some(handover) = self.handover.get() {
+                has_worked |= handover.accept(&self.outbox, &self.memory);
+            }
+            if has_worked || !self.rest() {
+                thread::park_timeout(POLL);
+            }
+        }
+    }
+
+    /// Sleeps until a request queues something. Returns false if anything waits already.
+    fn rest(&self) -> bool {
+        // SeqCst, like the queues: a request either sees the flag, or has its entry seen below.
+        self.is_resting.store(true, Ordering::SeqCst);
+        let is_idle = self.crossings.get().is_none_or(Queue::is_empty)
+            && self.bans.get().is_none_or(Queue::is_empty)
+            && self.watches.is_empty();
+        let has_sockets = self.handover.get().is_some() || lock(&self.relayed).is_some();
+        match (is_idle, has_sockets) {
+            (false, _) => {}
+            (true, true) => thread::park_timeout(SOCKET_POLL),
+            (true, false) => thread::park(),
+        }
+        self.is_resting.store(false, Ordering::SeqCst);
+        is_idle
+    }
+
+    /// Only the first call after a pause in events makes a system call.
+    fn wake(&self) {
+        if self.is_resting.swap(false, Ordering::SeqCst)
+            && let Some(logger) = self.logger.get()
+        {
+            logger.unpark();
+        }
+    }
+
+    /// Leaves an entry to the thread that logs. Returns false if its queue is full.
+    fn push<T>(&self, queue: &Queue<T>, entry: T) -> bool {
+        let is_queued = queue.push(entry);
+        if is_queued {
+            self.wake();
+        } else {
+            self.memory.add(Count::RingFull, 1);
+        }
+        is_queued
+    }
+
+    /// Returns whether there may be more to do. `is_last` if nothing can wait until it is due.
+    fn work(&self, is_last: bool) -> bool {
+        let has_looked = self.look(is_last);
+        self.step() || has_looked
+    }
+
+    /// Logs some events. Returns whether there were any.
+    fn step(&self) -> bool {
+        let _logging = lock(&self.logging);
+        let mut events = Vec::new();
+        if let Some(queue) = self.crossings.get() {
+            for crossing in queue.drain().take(LOGGED_PER_STEP) {
+                events.extend(crossing.events());
+            }
+        }
+        if let Some(queue) = self.bans.get() {
+            events.extend(queue.drain().take(LOGGED_PER_STEP));
+        }
+        if events.is_empty() {
+            return false;
+        }
+        self.publish(&events);
+        true
+    }
+
+    fn publish(&self, events: &[Event]) {
+        self.memory.add(Count::Emitted, events.len() as u64);
+        // First, so that a log which blocks does not hold these back.
+        if self.outbox.has_receiver() {
+            let texts = Vec::from_iter(events.iter().map(Event::to_json));
+            self.outbox.push(texts, &self.memory);
+        }
+        for event in events {
+            self.remember(event);
+            event.log();
+        }
+    }
+
+    fn remember(&self, event: &Event) {
+        if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(event) {
+            let time_s = event.time_ns / 1_000_000_000;
+            self.history.journal.add(fields, time_s);
+        }
+    }
+
+    fn take_relayed(&self) {
+        let Some(socket) = &*lock(&self.relayed) else {
+            return;
+        };
+        let mut bytes = [0; RELAYED_BYTES_MAX];
+        while let Ok(length @ 1..) = socket.recv(&mut bytes) {
+            let text = String::from_utf8_lossy(&bytes[..length]).into_owned();
+            self.outbox.push(vec![text], &self.memory);
+        }
+    }
+}
+
+fn any_notifies(rules: &RuleTable) -> bool {
+    let mut all = (0..=RuleIdx::MAX).take(rules.rules().len());
+    all.any(|rule| notify::is_set(rules.extensions(rule)))
+}
+
+/// The most memory that the events and the history of a member with one process take.
+pub fn memory_bound(rules: &RuleTable, has_peers: bool) -> u64 {
+    let [always, of_notify] = MEMORY_BYTES;
+    let mut bytes = always + HISTORY_BYTES.iter().sum::<usize>();
+    if any_notifies(rules) {
+        bytes += of_notify + CROSSINGS_MAX * size_of::<Crossing>();
+        if has_peers {
+            bytes += Watches::bytes_max(WATCHES_OF_MEMBER);
+        }
+    }
+    if rules.any_bans() {
+        bytes += BANS_MAX * (size_of::<Event>() + BAN_TEXT_BYTES);
+    }
+    if Receiver::of(rules.attributes().attributes()).is_some() {
+        bytes += outbox::BYTES_MAX;
+    }
+    bytes as u64
+}
+
+/// Why no event could be posted to the policy's receiver, if its files show that.
+#[cfg(feature = "client")]
+pub fn receiver_problem(rules: &RuleTable) -> Option<String> {
+    let receiver = Receiver::of(rules.attributes().attributes())?;
+    post::check(receiver)
+        .err()
+        .map(|why| format!("events: {why}"))
+}
+
+/// Emits an event, or only logs it if its cause belongs to no running member.
+pub fn emit(events: Option<&Events>, event: Event) {
+    match events {
+        Some(events) => events.emit(event),
+        None => event.log(),
+    }
+}

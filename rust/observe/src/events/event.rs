@@ -1,0 +1,279 @@
+//! One event: its fields, its id, and its forms in the log and in JSON. spec: evt-5, evt-6
+
+use std::hash::Hasher as _;
+use std::time::SystemTime;
+
+use gabion_rule::RuleTable;
+use jiff::Timestamp;
+use serde::{Serialize, Serializer};
+use siphasher::sip128::{Hasher128 as _, SipHasher13};
+use tracing::Level;
+
+use crate::masking::masked_message;
+use crate::sampling::text::name;
+
+/// The `tracing` target of events. Adapters do not throttle it.
+pub const TARGET: &str = "gabion::events";
+/// A posted message is cut after this many bytes.
+const MESSAGE_BYTES_MAX: usize = 2048;
+
+/// What has happened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Kind {
+    #[default]
+    ThresholdReached,
+    Banned,
+    WouldBan,
+    BannedByHand,
+    BanLifted,
+    Exempted,
+    ExemptionLifted,
+    KeyReset,
+    LimiterReset,
+    FlagSet,
+    Reloaded,
+    ReloadRefused,
+    LookupFailed,
+    LookupRecovered,
+}
+
+impl Kind {
+    /// Its `type`.
+    fn name(self) -> &'static str {
+        match self {
+            Kind::ThresholdReached => "threshold_reached",
+            Kind::Banned => "banned",
+            Kind::WouldBan => "would_ban",
+            Kind::BannedByHand => "banned_by_hand",
+            Kind::BanLifted => "ban_lifted",
+            Kind::Exempted => "exempted",
+            Kind::ExemptionLifted => "exemption_lifted",
+            Kind::KeyReset => "key_reset",
+            Kind::LimiterReset => "limiter_reset",
+            Kind::FlagSet => "flag_set",
+            Kind::Reloaded => "reloaded",
+            Kind::ReloadRefused => "reload_refused",
+            Kind::LookupFailed => "lookup_failed",
+            Kind::LookupRecovered => "lookup_recovered",
+        }
+    }
+
+    /// Its `event` in the log, where a recovery has a released name.
+    fn logged_name(self) -> &'static str {
+        match self {
+            Kind::LookupRecovered => "lookup_loaded",
+            _ => self.name(),
+        }
+    }
+
+    /// Whether every member has such an event for itself.
+    pub(super) fn is_of_each_member(self) -> bool {
+        matches!(
+            self,
+            Kind::Reloaded | Kind::ReloadRefused | Kind::LookupFailed | Kind::LookupRecovered
+        )
+    }
+}
+
+/// Something that an operator or a program may act on.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Event {
+    #[serde(serialize_with = "as_id")]
+    pub(super) id: u128,
+    #[serde(rename = "type", serialize_with = "as_name")]
+    pub(super) kind: Kind,
+    #[serde(rename = "time", serialize_with = "as_time")]
+    pub(super) time_ns: u64,
+    #[serde(serialize_with = "as_masked")]
+    pub(super) message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub domain: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limiter: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rule: Option<String>,
+    /// Masked already.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) threshold: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) used: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) limit: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) period_start: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) period_end: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) seconds: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) dry_run: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub era: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flag: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reach: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lookup: Option<String>,
+}
+
+/// Users match the released lines, so their fields keep their order.
+macro_rules! log_at {
+    ($level:expr, $event:ident) => {
+        tracing::event!(
+            target: TARGET,
+            $level,
+            event = $event.kind.logged_name(),
+            rule = $event.rule.as_deref(),
+            key = $event.key.as_deref(),
+            client = $event.client.as_deref(),
+            seconds = $event.seconds,
+            domain = $event.domain.as_deref(),
+            limiter = $event.limiter.as_deref(),
+            era = $event.era,
+            flag = $event.flag.as_deref(),
+            share = $event.share.as_deref(),
+            reach = $event.reach,
+            lookup = $event.lookup.as_deref(),
+            threshold = $event.threshold,
+            used = $event.used,
+            limit = $event.limit,
+            period_start = $event.period_start.as_deref(),
+            period_end = $event.period_end.as_deref(),
+            dry_run = $event.dry_run,
+            reason = $event.reason.as_deref(),
+            id = id_text($event.id).as_str(),
+            "{}",
+            $event.message
+        )
+    };
+}
+
+impl Event {
+    /// An event whose id follows from its kind, its `subject` and the `numbers`. A key is named by
+    /// its hash, never by its text.
+    pub(crate) fn new(
+        kind: Kind,
+        message: impl Into<String>,
+        time_ns: u64,
+        subject: &[u8],
+        numbers: &[u64],
+    ) -> Event {
+        Event {
+            id: digest(&[kind.name().as_bytes(), subject].concat(), numbers),
+            kind,
+            time_ns,
+            message: message.into(),
+            ..Event::default()
+        }
+    }
+
+    /// An event of this moment. A command is given at one member, so its id has the exact time.
+    pub fn now(kind: Kind, message: impl Into<String>, subject: &[u8]) -> Event {
+        let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let time_ns = elapsed.as_nanos().try_into().unwrap_or(u64::MAX);
+        let moment = if kind.is_of_each_member() { 0 } else { time_ns };
+        Event::new(kind, message, time_ns, subject, &[moment])
+    }
+
+    /// These rules have become the active ones.
+    pub fn reloaded(message: &str, rules: &RuleTable) -> Event {
+        Event::now(Kind::Reloaded, message, &rules.fingerprint().to_le_bytes())
+    }
+
+    /// A configuration has not become active.
+    pub fn reload_refused(message: &str) -> Event {
+        Event::now(Kind::ReloadRefused, message, &[])
+    }
+
+    /// The same event about a key, whose text is masked already.
+    pub fn about(mut self, domain: &str, rule: &str, key: String) -> Event {
+        self.domain = Some(domain.to_owned());
+        self.rule = Some(rule.to_owned());
+        self.key = Some(key);
+        self
+    }
+
+    /// The same event about a ban or an exemption of this length.
+    pub fn lasting(mut self, seconds: u32, is_dry_run: bool) -> Event {
+        self.seconds = Some(seconds);
+        self.dry_run = Some(is_dry_run);
+        self
+    }
+
+    pub(super) fn log(&self) {
+        match self.kind {
+            Kind::ReloadRefused | Kind::LookupFailed => self.log_error(),
+            Kind::KeyReset
+            | Kind::LimiterReset
+            | Kind::FlagSet
+            | Kind::Reloaded
+            | Kind::LookupRecovered => self.log_info(),
+            _ => self.log_warning(),
+        }
+    }
+
+    fn log_error(&self) {
+        log_at!(Level::ERROR, self);
+    }
+
+    fn log_warning(&self) {
+        log_at!(Level::WARN, self);
+    }
+
+    fn log_info(&self) {
+        log_at!(Level::INFO, self);
+    }
+
+    pub(super) fn to_json(&self) -> String {
+        // It has only texts and numbers.
+        serde_json::to_string(self).unwrap_or_default()
+    }
+}
+
+/// A hash that is the same on every machine, and in every release. Does not allocate.
+pub(super) fn digest(bytes: &[u8], numbers: &[u64]) -> u128 {
+    let mut hasher = SipHasher13::new_with_key(b"gabion event id1");
+    hasher.write(bytes);
+    for number in numbers {
+        hasher.write(&number.to_le_bytes());
+    }
+    hasher.finish128().as_u128()
+}
+
+/// RFC 3339 in UTC, to the millisecond, and without a fraction of 0.
+pub(super) fn time_text(ns: u64) -> String {
+    let ms = i64::try_from(ns / 1_000_000).unwrap_or(0);
+    Timestamp::from_millisecond(ms)
+        .unwrap_or_default()
+        .to_string()
+}
+
+fn id_text(id: u128) -> String {
+    format!("{id:032x}")
+}
+
+fn as_id<S: Serializer>(id: &u128, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&id_text(*id))
+}
+
+fn as_name<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(kind.name())
+}
+
+fn as_time<S: Serializer>(ns: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&time_text(*ns))
+}
+
+/// A message can quote a configuration or a list.
+fn as_masked<S: Serializer>(message: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&name::<MESSAGE_BYTES_MAX>(&masked_message(message)))
+}

@@ -1,0 +1,358 @@
+//! The events that wait for their receiver, in bounded memory. spec: evt-7, evt-8
+#![cfg_attr(not(feature = "client"), allow(dead_code))]
+
+use std::collections::VecDeque;
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use gabion_rule::receiver::Receiver;
+use gabion_support::sync::lock;
+
+use super::memory::{Count, Failure, Memory};
+
+/// About 200,000 events. Beyond it the oldest are dropped.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// The backlog's memory. The allocator and the queue add about an eighth to each text.
+pub(super) const BYTES_MAX: usize = BACKLOG_BYTES_MAX + BACKLOG_BYTES_MAX / 8;
+/// Below the 100 kB that common web frameworks accept by default.
+const BODY_BYTES_MAX: usize = 96_000;
+const RETRY_FIRST: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+const REPEAT_LOG: Duration = Duration::from_secs(60);
+const TOO_LARGE: Failure = Failure::Status(413);
+
+#[derive(Default)]
+pub(super) struct Outbox {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    receiver: Option<Receiver>,
+    has_poster: bool,
+    /// As JSON, from the oldest.
+    waiting: VecDeque<Box<str>>,
+    waiting_bytes: usize,
+    /// Those that are being posted.
+    in_flight: Vec<Box<str>>,
+    /// How often the size of a body was halved for this receiver.
+    halvings: u32,
+    /// Set while posts fail.
+    retry: Option<Retry>,
+    /// Whether any were dropped since the backlog was last empty.
+    has_dropped: bool,
+    is_flushing: bool,
+    is_closed: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Retry {
+    failed: Instant,
+    pause: Duration,
+    logged: Instant,
+}
+
+/// The events of one post.
+pub(super) struct Batch {
+    pub(super) receiver: Receiver,
+    events: Vec<Box<str>>,
+}
+
+impl Batch {
+    /// A JSON array.
+    pub(super) fn body(&self) -> String {
+        format!("[{}]", self.events.join(","))
+    }
+}
+
+/// A post that has failed.
+pub(super) struct Refusal {
+    pub(super) failure: Failure,
+    pub(super) why: String,
+    pub(super) retry_after: Option<Duration>,
+}
+
+impl State {
+    fn pop(&mut self) -> Option<Box<str>> {
+        let event = self.waiting.pop_front()?;
+        self.waiting_bytes -= event.len();
+        Some(event)
+    }
+
+    fn trim(&mut self, memory: &Memory) {
+        while self.waiting_bytes > BACKLOG_BYTES_MAX && self.pop().is_some() {
+            memory.add(Count::BacklogFull, 1);
+            self.has_dropped = true;
+        }
+    }
+
+    fn undelivered(&self) -> usize {
+        self.waiting.len() + self.in_flight.len()
+    }
+
+    /// The time until the next post; `None` if there is nothing to post.
+    fn pause(&self) -> Option<Duration> {
+        self.waiting.front()?;
+        let Some(retry) = self.retry else {
+            return Some(Duration::ZERO);
+        };
+        let pause = if self.is_flushing {
+            RETRY_FIRST
+        } else {
+            retry.pause
+        };
+        Some(pause.saturating_sub(retry.failed.elapsed()))
+    }
+
+    fn take(&mut self) -> Option<Batch> {
+        let receiver = self.receiver.clone()?;
+        let mut events = Vec::from_iter(self.pop());
+        let mut bytes = events.first()?.len() + "[]".len();
+        while let Some(next) = self.waiting.front() {
+            bytes += ",".len() + next.len();
+            if bytes > BODY_BYTES_MAX >> self.halvings {
+                break;
+            }
+            events.extend(self.pop());
+        }
+        self.in_flight.clone_from(&events);
+        Some(Batch { receiver, events })
+    }
+
+    fn abandon(&mut self, memory: &Memory) {
+        let count = self.undelivered();
+        if count > 0 {
+            memory.add(Count::Abandoned, count as u64);
+            // Other processes of this member go on, and can report the thresholds again.
+            memory.forget_reported();
+        }
+        self.waiting = VecDeque::new();
+        self.waiting_bytes = 0;
+        self.in_flight.clear();
+        self.end_failure(memory);
+    }
+
+    fn end_failure(&mut self, memory: &Memory) {
+        if self.retry.take().is_some() {
+            memory.set_failure(None);
+        }
+    }
+
+    fn delivered(&mut self, batch: &Batch, memory: &Memory) {
+        memory.add(Count::Delivered, batch.events.len() as u64);
+        memory.set_failure(None);
+        if self.retry.take().is_some() {
+            let origin = batch.receiver.origin();
+            tracing::info!(event = "events_delivered", "{origin} takes events again");
+        }
+        if self.waiting.is_empty() {
+            self.waiting.shrink_to_fit();
+            if std::mem::take(&mut self.has_dropped) {
+                memory.forget_reported();
+            }
+        }
+    }
+
+    fn refused(&mut self, batch: Batch, refusal: &Refusal, memory: &Memory) {
+        let can_be_split = batch.events.len() > 1;
+        for event in batch.events.into_iter().rev() {
+            self.waiting_bytes += event.len();
+            self.waiting.push_front(event);
+        }
+        self.trim(memory);
+        if self.receiver.as_ref() != Some(&batch.receiver) {
+            return;
+        }
+        if refusal.failure == TOO_LARGE && can_be_split {
+            self.halvings += 1;
+            return;
+        }
+        memory.set_failure(Some(refusal.failure));
+        let now = Instant::now();
+        let mut logged = self.retry.map_or(now, |retry| retry.logged);
+        if self.retry.is_none() || logged.elapsed() >= REPEAT_LOG {
+            logged = now;
+            tracing::error!(
+                event = "events_undelivered",
+                "{} events wait for {}, and will be posted again: {}",
+                self.waiting.len(),
+                batch.receiver.origin(),
+                refusal.why
+            );
+        }
+        let backoff = self.retry.map_or(RETRY_FIRST, |retry| retry.pause * 2);
+        let pause = backoff.max(refusal.retry_after.unwrap_or_default());
+        self.retry = Some(Retry {
+            failed: now,
+            pause: pause.min(RETRY_MAX),
+            logged,
+        });
+    }
+}
+
+impl Outbox {
+    /// What waits goes to the new receiver. Returns whether a thread must be started to post.
+    pub(super) fn set_receiver(&self, receiver: Option<&Receiver>, memory: &Memory) -> bool {
+        let mut state = lock(&self.state);
+        if state.receiver.as_ref() == receiver {
+            return false;
+        }
+        state.receiver = receiver.cloned();
+        state.halvings = 0;
+        state.end_failure(memory);
+        self.changed.notify_all();
+        if receiver.is_none() {
+            state.abandon(memory);
+            return false;
+        }
+        !std::mem::replace(&mut state.has_poster, true)
+    }
+
+    pub(super) fn has_receiver(&self) -> bool {
+        lock(&self.state).receiver.is_some()
+    }
+
+    pub(super) fn push(&self, events: Vec<String>, memory: &Memory) {
+        let mut state = lock(&self.state);
+        if state.receiver.is_none() || state.is_closed {
+            return;
+        }
+        for event in events {
+            state.waiting_bytes += event.len();
+            state.waiting.push_back(event.into());
+        }
+        state.trim(memory);
+        self.changed.notify_all();
+    }
+
+    /// The next post, if it is due now.
+    pub(super) fn take_due(&self) -> Option<Batch> {
+        let mut state = lock(&self.state);
+        if state.pause()?.is_zero() {
+            state.take()
+        } else {
+            None
+        }
+    }
+
+    /// Waits until a post is due. Returns false once it is closed.
+    pub(super) fn wait(&self) -> bool {
+        let mut state = lock(&self.state);
+        while !state.is_closed {
+            state = match state.pause() {
+                Some(Duration::ZERO) => return true,
+                Some(pause) => {
+                    let woken = self.changed.wait_timeout(state, pause);
+                    let (state, _) = woken.unwrap_or_else(PoisonError::into_inner);
+                    state
+                }
+                None => (self.changed.wait(state)).unwrap_or_else(PoisonError::into_inner),
+            };
+        }
+        false
+    }
+
+    /// Takes the result of a post. It logs under the lock, so that it cannot after a close.
+    pub(super) fn finish(&self, batch: Batch, result: Result<(), Refusal>, memory: &Memory) {
+        let mut state = lock(&self.state);
+        if std::mem::take(&mut state.in_flight).is_empty() {
+            return; // they were abandoned meanwhile
+        }
+        match result {
+            Ok(()) => state.delivered(&batch, memory),
+            Err(refusal) => state.refused(batch, &refusal, memory),
+        }
+        self.changed.notify_all();
+    }
+
+    /// Posts without long pauses until the deadline, and returns how many events are left.
+    pub(super) fn flush(&self, deadline: Instant) -> usize {
+        let mut state = lock(&self.state);
+        state.is_flushing = true;
+        self.changed.notify_all();
+        let patience = deadline.saturating_duration_since(Instant::now());
+        let woken = self
+            .changed
+            .wait_timeout_while(state, patience, |state| state.undelivered() > 0);
+        let (mut state, _) = woken.unwrap_or_else(PoisonError::into_inner);
+        state.is_flushing = false;
+        state.undelivered()
+    }
+
+    /// Removes all that are not delivered, from the oldest.
+    pub(super) fn take_all(&self) -> Vec<Box<str>> {
+        let mut state = lock(&self.state);
+        let mut all = std::mem::take(&mut state.in_flight);
+        all.extend(std::iter::from_fn(|| state.pop()));
+        all
+    }
+
+    pub(super) fn close(&self, memory: &Memory) {
+        let mut state = lock(&self.state);
+        state.is_closed = true;
+        state.abandon(memory);
+        self.changed.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn outbox(memory: &Memory) -> Outbox {
+        let outbox = Outbox::default();
+        let receiver = Receiver::new("http://127.0.0.1:1").unwrap();
+        assert!(outbox.set_receiver(Some(&receiver), memory));
+        outbox
+    }
+
+    fn refusal(status: u16) -> Result<(), Refusal> {
+        Err(Refusal {
+            failure: Failure::Status(status),
+            why: String::new(),
+            retry_after: None,
+        })
+    }
+
+    /// Events of 1,024 bytes, each of which is its number.
+    fn numbered(count: usize) -> Vec<String> {
+        Vec::from_iter((0..count).map(|number| format!("{number:1024}")))
+    }
+
+    fn numbers(batch: &Batch) -> Vec<usize> {
+        serde_json::from_str(&batch.body()).unwrap()
+    }
+
+    #[test]
+    fn a_full_backlog_drops_and_counts_its_oldest_events() {
+        let memory = Memory::private();
+        let outbox = outbox(&memory);
+        outbox.push(numbered(65_536 + 7), &memory);
+        assert_eq!(memory.count(Count::BacklogFull), 7);
+        let batch = outbox.take_due().unwrap();
+        assert_eq!(numbers(&batch), Vec::from_iter(7..100));
+        outbox.close(&memory);
+        outbox.finish(batch, Ok(()), &memory);
+        assert_eq!(memory.count(Count::Abandoned), 65_536);
+        assert_eq!(memory.count(Count::Delivered), 0);
+    }
+
+    #[test]
+    fn a_body_that_is_too_large_is_halved_and_any_other_refusal_is_retried_later() {
+        let memory = Memory::private();
+        let outbox = outbox(&memory);
+        outbox.push(numbered(100), &memory);
+        outbox.finish(outbox.take_due().unwrap(), refusal(413), &memory);
+        let batch = outbox.take_due().unwrap();
+        assert_eq!(numbers(&batch), Vec::from_iter(0..46));
+        outbox.finish(batch, refusal(400), &memory);
+        assert_eq!(memory.failure(), Some(Failure::Status(400)));
+        assert!(outbox.wait());
+        let batch = outbox.take_due().unwrap();
+        assert_eq!(numbers(&batch), Vec::from_iter(0..46));
+        outbox.finish(batch, Ok(()), &memory);
+        assert_eq!(memory.failure(), None);
+        assert_eq!(outbox.flush(Instant::now()), 54);
+    }
+}

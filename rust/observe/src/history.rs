@@ -1,0 +1,240 @@
+//! What a member remembers for operators: the last day's denials, delays and events, and its
+//! busiest networks. See `docs/spec/history.md`.
+//!
+//! All of it is in words that processes can share. Requests neither lock nor allocate.
+
+mod addresses;
+mod journal;
+mod ledger;
+mod networks;
+mod rules;
+mod tenants;
+#[cfg(test)]
+mod tests;
+
+use std::alloc::{Layout, handle_alloc_error};
+use std::time::SystemTime;
+
+use gabion_pipeline::bans::BanState;
+use gabion_pipeline::caller::Caller;
+use gabion_pipeline::{Check, Finding};
+use gabion_rule::network::Network;
+use gabion_rule::queue::Tenant;
+use gabion_rule::{Counted, Key, RuleIdx, RuleTable};
+use gabion_table::{Mem as _, RawMem};
+
+use crate::masking::Name;
+use crate::sampling::Samples;
+use crate::sampling::text::{FNV_START, fnv1a};
+pub(crate) use journal::Journal;
+pub use ledger::{Deed, Kind, Ledger, PAUSE_S, Row};
+pub use networks::{Networks, Ranking};
+pub use rules::{ABSENT_STEP, Coverage, Lapse, Origin, RuleNotes, left_out};
+
+/// For how long something is remembered after it has ended.
+pub const DAY_S: u64 = 86_400;
+pub(crate) const SECOND_NS: u64 = 1_000_000_000;
+
+/// The sizes of the blocks. Pages that are never touched cost nothing.
+pub const HISTORY_BYTES: [usize; 5] = [
+    addresses::HEADER_WORDS * 8,
+    RuleNotes::BYTES,
+    Ledger::BYTES,
+    Journal::BYTES,
+    Networks::BYTES,
+];
+/// The word of the first block with the time at which the memory was new, in nanoseconds.
+const STARTED_NS: usize = 0;
+
+/// The memory of one member. It outlives reloads.
+pub struct History {
+    header: RawMem,
+    pub rules: RuleNotes,
+    pub ledger: Ledger,
+    pub journal: Journal,
+    pub networks: Networks,
+}
+
+/// One request of a key under a rule.
+#[derive(Clone, Copy)]
+pub struct Occasion<'a> {
+    /// The rules of its request.
+    pub rules: &'a RuleTable,
+    /// The rule.
+    pub rule: RuleIdx,
+    /// The key.
+    pub key: Key,
+    /// Cluster time.
+    pub now_ns: u64,
+    /// Names its key. Called only for a key that is new to the history.
+    pub name: &'a dyn Fn() -> Option<Name>,
+}
+
+impl Default for History {
+    fn default() -> Self {
+        Self::new(HISTORY_BYTES.map(|bytes| match RawMem::private(bytes) {
+            Ok(memory) => memory,
+            Err(_) => handle_alloc_error(Layout::new::<u64>()),
+        }))
+    }
+}
+
+fn wall_ns() -> u64 {
+    let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    elapsed.as_nanos().try_into().unwrap_or(0)
+}
+
+/// Identifies a rule across reloads.
+pub fn rule_id(rules: &RuleTable, rule: RuleIdx) -> u64 {
+    rules.counter_name(rule).unwrap_or(0) | 1
+}
+
+/// Identifies the rule of an event.
+fn id_of_name(name: &str) -> u64 {
+    fnv1a(FNV_START, name.as_bytes()) | 1
+}
+
+/// Stores bytes in the words from `at`, and fills up `words` with zeros.
+fn store_bytes(memory: &RawMem, at: usize, words: usize, bytes: &[u8]) {
+    let mut chunks = bytes.chunks(8);
+    for word in at..at + words {
+        let mut padded = [0; 8];
+        let chunk = chunks.next().unwrap_or_default();
+        padded[..chunk.len()].copy_from_slice(chunk);
+        memory.swap(word, u64::from_le_bytes(padded));
+    }
+}
+
+/// The inverse of [`store_bytes`], for a text.
+fn load_text(memory: &RawMem, at: usize, words: usize) -> String {
+    let bytes = (at..at + words).flat_map(|word| memory.load(word).to_le_bytes());
+    let bytes = Vec::from_iter(bytes.take_while(|byte| *byte != 0));
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Raises a word to at least `value`.
+fn raise(memory: &RawMem, at: usize, value: u64) {
+    let mut old = memory.load(at);
+    while old < value {
+        match memory.cas(at, old, value) {
+            Ok(_) => return,
+            Err(newer) => old = newer,
+        }
+    }
+}
+
+impl History {
+    /// Opens zeroed blocks of [`HISTORY_BYTES`].
+    pub fn new([header, rules, ledger, journal, networks]: [RawMem; 5]) -> Self {
+        header.swap(STARTED_NS, wall_ns());
+        Self {
+            header,
+            rules: RuleNotes(rules),
+            ledger: Ledger(ledger),
+            journal: Journal(journal),
+            networks: Networks::new(networks),
+        }
+    }
+
+    /// When it began. That also tells one run of a member from another.
+    pub fn started_ns(&self) -> u64 {
+        self.header.load(STARTED_NS)
+    }
+
+    /// Remembers a denial, or one that a dry run reports. spec: his-1
+    #[inline]
+    pub(crate) fn note_denial(
+        &self,
+        occasion: Occasion<'_>,
+        finding: Finding<'_>,
+        network: Option<Network>,
+    ) {
+        let check = finding.check;
+        let kind = if check.is_dry_run() {
+            Kind::WouldDeny
+        } else if check.ban == BanState::Banned || check.is_banned_by_hand() {
+            Kind::Banned
+        } else {
+            Kind::Denied
+        };
+        self.note(occasion, Deed { kind, network }, finding.limit(), 0);
+    }
+
+    /// Remembers that a rule has delayed a request, or would have.
+    #[cold]
+    pub fn note_delay(&self, occasion: Occasion<'_>, is_enforced: bool, ms: u64) {
+        let mut kind = Kind::WouldDelay;
+        if is_enforced {
+            kind = Kind::Delayed;
+            let rule = rule_id(occasion.rules, occasion.rule);
+            self.rules.add_delay(rule, ms);
+        }
+        self.note(occasion, kind.into(), 0, ms);
+    }
+
+    /// Remembers that a request has waited in a queue.
+    #[cold]
+    pub fn note_wait(&self, rules: &RuleTable, check: &Check, tenant: Tenant, waited_ns: u64) {
+        self.note_tenant(rules, check.rule, tenant);
+        let occasion = Occasion {
+            rules,
+            rule: check.rule,
+            key: check.key,
+            now_ns: wall_ns(),
+            name: &|| None,
+        };
+        self.note(occasion, Kind::Waited.into(), 0, waited_ns / 1_000_000);
+    }
+
+    #[inline]
+    fn note(&self, occasion: Occasion<'_>, deed: Deed, limit: u64, ms: u64) {
+        if let Some((rule, lost_s)) = self.ledger.add(occasion, deed, limit, ms) {
+            self.rules.note_loss(rule, lost_s);
+        }
+    }
+
+    /// Call it for one in [`History::ABSENT_STEP`] requests that lack a rule's key.
+    #[cold]
+    pub fn note_absent(&self, rules: &RuleTable, rule: RuleIdx, last_match_s: Option<u64>) {
+        self.rules
+            .add_absent(rule_id(rules, rule), last_match_s.unwrap_or(0));
+    }
+
+    /// See [`History::note_absent`].
+    pub const ABSENT_STEP: u64 = ABSENT_STEP;
+
+    /// Counts a sampled request with these checks for its client's network. spec: srv-6
+    #[cold]
+    pub fn note_client<'c>(
+        &self,
+        samples: &Samples,
+        checks: impl Iterator<Item = &'c Check>,
+        describe: impl FnOnce(&mut Caller),
+    ) {
+        let mut has_checks = false;
+        let mut is_request = false;
+        let mut is_enforced = false;
+        for check in checks {
+            has_checks = true;
+            // The charge for a response is no request.
+            is_request |= check.counted != Counted::Late && !check.refund;
+            is_enforced |= !check.is_dry_run();
+        }
+        if has_checks && !is_request {
+            return;
+        }
+        let mut caller = Caller::default();
+        describe(&mut caller);
+        let now_ns = gabion_driver::monotonic_ns();
+        if !is_enforced {
+            self.note_unenforced(&caller, now_ns);
+        }
+        if !has_checks {
+            return;
+        }
+        self.note_address(&caller, now_ns);
+        if let (Some(address), true) = (caller.client(), samples.lists_networks()) {
+            self.networks.record(address, samples.every, now_ns);
+        }
+    }
+}

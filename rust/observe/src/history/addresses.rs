@@ -1,0 +1,249 @@
+//! Notes what sampled requests have said about their clients, since a command about a network can
+//! miss those, or hit their proxy instead. spec: ban-21, ban-22
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::ops::Range;
+
+use gabion_pipeline::caller::Caller;
+use gabion_rule::manual::Kind;
+use gabion_rule::network::Network;
+use gabion_table::Mem as _;
+
+use super::{History, SECOND_NS};
+use crate::sampling::text::{FNV_START, fnv1a};
+
+// Words of the header. Each has the second until which it holds, then a prefix length in 8 bits.
+const NO_ADDRESS: usize = 1;
+const MASKED_IPV4: usize = 2;
+const MASKED_IPV6: usize = 3;
+const PROXY_ADDRESS: usize = 4;
+const PRIVATE_ADDRESS: usize = 5;
+const PUBLIC_ADDRESS: usize = 6;
+const SEVERAL_ADDRESSES: usize = 7;
+// Pairs of words with the address that last raised one of those. They only serve messages.
+const LATEST_PROXY: usize = 8;
+const LATEST_PRIVATE: usize = 10;
+/// Set from a reload until the next sample.
+const IS_OUTDATED: usize = 12;
+// Hash tables of such a word and pair. An address replaces the one in its slot.
+const UNENFORCED: usize = 16;
+const IGNORED: usize = UNENFORCED + SLOTS * SLOT_WORDS;
+const PROXIES: usize = IGNORED + SLOTS * SLOT_WORDS;
+const HOPS: usize = PROXIES + SLOTS * SLOT_WORDS;
+pub(super) const HEADER_WORDS: usize = HOPS + SLOTS * SLOT_WORDS;
+
+const SLOTS: usize = 1_024;
+const SLOT_WORDS: usize = 3;
+
+const RECENT_S: u64 = 600;
+
+const TRUST_PROXIES: &str = "if that is your proxy, put it in the trusted_proxies of a \
+                             client_address, or in nginx check set_real_ip_from, real_ip_header \
+                             and real_ip_recursive";
+
+fn masked_at(network: Network) -> usize {
+    if network.first().is_ipv4() {
+        MASKED_IPV4
+    } else {
+        MASKED_IPV6
+    }
+}
+
+fn octets_of(address: Network) -> [u8; 16] {
+    match address.first() {
+        IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
+        IpAddr::V6(v6) => v6.octets(),
+    }
+}
+
+impl History {
+    /// Returns the word for what a sample shows. Proxies stay proxies after a reload.
+    fn begin_sample(&self, mono_ns: u64) -> u64 {
+        if self.is_outdated() {
+            for at in (NO_ADDRESS..PROXIES).filter(|at| self.header.load(*at) != 0) {
+                self.header.swap(at, 0);
+            }
+        }
+        (mono_ns / SECOND_NS + RECENT_S) << 8
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.header.load(IS_OUTDATED) != 0
+    }
+
+    /// Notes a request that has met no rule, or only dry runs.
+    pub(super) fn note_unenforced(&self, caller: &Caller, mono_ns: u64) {
+        if let Some(client) = caller.client() {
+            self.note_in(UNENFORCED, client, self.begin_sample(mono_ns));
+        }
+    }
+
+    pub(super) fn note_address(&self, caller: &Caller, mono_ns: u64) {
+        let until = self.begin_sample(mono_ns);
+        for hop in caller.hops() {
+            super::raise(&self.header, SEVERAL_ADDRESSES, until);
+            self.note_in(HOPS, *hop, until);
+        }
+        for address in caller.ignored() {
+            self.note_in(IGNORED, *address, until);
+        }
+        let Some(client) = caller.client() else {
+            return super::raise(&self.header, NO_ADDRESS, until);
+        };
+        if caller.is_proxy() {
+            self.note_in(PROXIES, client, until);
+            return self.note_latest(PROXY_ADDRESS, LATEST_PROXY, client, until);
+        }
+        if client.is_private() {
+            self.note_latest(PRIVATE_ADDRESS, LATEST_PRIVATE, client, until);
+        } else {
+            super::raise(&self.header, PUBLIC_ADDRESS, until);
+        }
+        if client != client.first().into() {
+            let word = until | u64::from(client.length());
+            super::raise(&self.header, masked_at(client), word);
+        }
+    }
+
+    fn note_in(&self, table: usize, address: Network, until: u64) {
+        let [low, high, ..] = fnv1a(FNV_START, &octets_of(address)).to_le_bytes();
+        let at = table + usize::from(u16::from_le_bytes([low, high])) % SLOTS * SLOT_WORDS;
+        self.note_latest(at, at + 1, address, until);
+    }
+
+    /// Raises the word `at`, and keeps the first address of each second from `address_at` on.
+    fn note_latest(&self, at: usize, address_at: usize, address: Network, until: u64) {
+        if self.header.load(at) >= until {
+            return;
+        }
+        super::store_bytes(&self.header, address_at, 2, &octets_of(address));
+        super::raise(&self.header, at, until);
+    }
+
+    fn latest(&self, at: usize, address_at: usize) -> Option<Network> {
+        self.recent(at)?;
+        let halves = [address_at, address_at + 1].map(|at| self.header.load(at).to_le_bytes());
+        let octets: [u8; 16] = halves.concat().try_into().ok()?;
+        Some(IpAddr::from(Ipv6Addr::from(octets)).into())
+    }
+
+    /// An address of `network` in some hash tables.
+    fn find_in(&self, tables: Range<usize>, network: Network) -> Option<Network> {
+        let slots = tables.step_by(SLOT_WORDS);
+        let mut all = slots.filter_map(|at| self.latest(at, at + 1));
+        all.find(|own| own.overlaps(network))
+    }
+
+    /// Starts over with the next sample, since a new configuration may find its clients otherwise.
+    pub fn forget_addresses(&self) {
+        self.header.swap(IS_OUTDATED, 1);
+    }
+
+    /// The prefix length in a word that still holds.
+    fn recent(&self, at: usize) -> Option<u8> {
+        let word = self.header.load(at);
+        let [length, ..] = word.to_le_bytes();
+        (word >> 8 > gabion_driver::monotonic_ns() / SECOND_NS).then_some(length)
+    }
+
+    /// Why commands about clients miss all of the sampled requests, if they do.
+    pub fn why_all_are_missed(&self) -> Option<String> {
+        let client = self.recent(PRIVATE_ADDRESS).or(self.recent(PUBLIC_ADDRESS));
+        if client.is_some() || self.is_outdated() {
+            return None;
+        }
+        if let Some(proxy) = self.latest(PROXY_ADDRESS, LATEST_PROXY) {
+            return Some(format!(
+                "the requests sampled lately forward an address that is ignored, and count as \
+                 those of {proxy} or the like ({TRUST_PROXIES})"
+            ));
+        }
+        self.recent(NO_ADDRESS)?;
+        let why = "the requests sampled lately name no client's address (use remote_address)";
+        Some(why.to_owned())
+    }
+
+    /// Says that a network has a proxy, as a phrase that follows its name.
+    pub fn doubt(&self, kind: Kind, network: Network) -> Option<String> {
+        // The exemption of a hop frees none of the clients before it.
+        let tables = match kind {
+            Kind::Ban => PROXIES..HEADER_WORDS,
+            Kind::Exemption => PROXIES..HOPS,
+        };
+        let own = self.find_in(tables, network)?;
+        Some(format!(
+            "covers {own}, which forwards other addresses (if that is a proxy, this affects all \
+             clients behind it)"
+        ))
+    }
+
+    /// Says that no network matches a sampled request, in the same form.
+    pub fn futility(&self) -> Option<String> {
+        let why = self.why_all_are_missed()?;
+        Some(format!(
+            "matches nothing at this member, or only a proxy, since {why}"
+        ))
+    }
+
+    /// Why a command about a network may not do what it is meant to for the sampled requests.
+    pub fn caveat(&self, kind: Kind, network: Network) -> Option<String> {
+        let caveat = self.sampled_caveat(kind, network)?;
+        if self.is_outdated() {
+            return Some(format!("unless the last reload has changed that, {caveat}"));
+        }
+        Some(caveat)
+    }
+
+    fn sampled_caveat(&self, kind: Kind, network: Network) -> Option<String> {
+        let masked_length = self.recent(masked_at(network));
+        if let Some(length) = masked_length.filter(|length| *length < network.length()) {
+            return Some(format!(
+                "requests at this member name their client only as a /{length}, so name that"
+            ));
+        }
+        if let Some(doubt) = self.doubt(kind, network).or_else(|| self.futility()) {
+            return Some(format!("it {doubt}"));
+        }
+        if let (Some(client), Kind::Ban) = (self.find_in(UNENFORCED..IGNORED, network), kind) {
+            return Some(format!(
+                "some requests of {client} at this member may meet no enforced rule, as in a dry \
+                 run or without a key, and those still pass"
+            ));
+        }
+        if let Some(proxy) = self.latest(PROXY_ADDRESS, LATEST_PROXY) {
+            return Some(format!(
+                "some requests at this member, as those of {proxy}, forward an address that is \
+                 ignored ({TRUST_PROXIES})"
+            ));
+        }
+        if let Some(ignored) = self.find_in(IGNORED..PROXIES, network) {
+            return Some(format!(
+                "some requests at this member have {ignored} only in a forwarded header, and count \
+                 as those of another address"
+            ));
+        }
+        if self.recent(NO_ADDRESS).is_some() {
+            let why = "some requests at this member name no client's address, and are not affected";
+            return Some(why.to_owned());
+        }
+        if kind == Kind::Exemption && self.recent(SEVERAL_ADDRESSES).is_some() {
+            let why = "some requests at this member name several addresses, and are exempt only \
+                       if all of those are";
+            return Some(why.to_owned());
+        }
+        let private = self.latest(PRIVATE_ADDRESS, LATEST_PRIVATE)?;
+        let is_covered = network.overlaps(private);
+        if self.recent(PUBLIC_ADDRESS).is_some() || (network.is_private() && !is_covered) {
+            return None;
+        }
+        let effect = if is_covered {
+            "this affects all clients behind it"
+        } else {
+            "this holds only under rules that count by a forwarded address"
+        };
+        Some(format!(
+            "all requests sampled lately have a private address, such as {private}; if that is a \
+             proxy, {effect}"
+        ))
+    }
+}

@@ -1,0 +1,301 @@
+//! The keys that were denied or slowed down in the last day: a set-associative table with a row for
+//! each spell of a key. spec: his-1, his-2
+
+use std::fmt::Write as _;
+
+use arrayvec::ArrayString;
+use gabion_rule::Key;
+use gabion_rule::network::Network;
+use gabion_table::{Mem as _, RawMem};
+use serde::{Deserialize, Serialize};
+
+use super::{DAY_S, Occasion, SECOND_NS, load_text, rule_id, store_bytes};
+use crate::key_id::id;
+use crate::overrides::OVERRIDE_DOMAIN;
+use crate::sampling::text::{TEXT_BYTES, name};
+
+/// After a longer pause, a key begins another spell.
+pub const PAUSE_S: u64 = 3_600;
+const SETS: usize = 1_024;
+const WAYS: usize = 16;
+const ROWS: usize = SETS * WAYS;
+/// How often a request tries again if others take its row.
+const ATTEMPTS_MAX: usize = 8;
+const NAME_BYTES: usize = 64;
+const DOMAIN_BYTES: usize = 32;
+const NETWORK_BYTES: usize = 48;
+
+// The memory: the tags of all rows, their rules, the times of their last requests, then the rest.
+const RULES: usize = ROWS;
+const LASTS: usize = 2 * ROWS;
+const BODIES: usize = 3 * ROWS;
+
+// The words of a row's body.
+const COUNT: usize = 0;
+const LIMIT: usize = 1;
+const TOTAL_MS: usize = 2;
+const FIRST_S: usize = 3;
+const KIND: usize = 4;
+const IS_SECRET: usize = 5;
+const KEY_A: usize = 6;
+const KEY_B: usize = 7;
+const DOMAIN: usize = 8;
+const RULE_NAME: usize = DOMAIN + DOMAIN_BYTES / 8;
+const TEXT: usize = RULE_NAME + NAME_BYTES / 8;
+const NETWORK: usize = TEXT + TEXT_BYTES / 8;
+const BODY_WORDS: usize = NETWORK + NETWORK_BYTES / 8;
+
+/// This bit of a rule's id is cleared in the rows of banned networks.
+const NOT_OF_NETWORK: u64 = 1;
+
+// Other tags have their highest bit set, and this one is 0 in an unused row.
+const WRITING: u64 = 1;
+const ENDED: u64 = 2;
+
+/// What a rule has done to requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    Denied,
+    /// Denied because of a ban.
+    Banned,
+    WouldDeny,
+    Delayed,
+    WouldDelay,
+    Waited,
+}
+
+impl Kind {
+    const ALL: [Kind; 6] = [
+        Kind::Denied,
+        Kind::Banned,
+        Kind::WouldDeny,
+        Kind::Delayed,
+        Kind::WouldDelay,
+        Kind::Waited,
+    ];
+}
+
+/// What has happened to one request.
+#[derive(Clone, Copy)]
+pub struct Deed {
+    pub(super) kind: Kind,
+    /// The network whose ban has denied it.
+    pub(super) network: Option<Network>,
+}
+
+impl From<Kind> for Deed {
+    fn from(kind: Kind) -> Deed {
+        Deed {
+            kind,
+            network: None,
+        }
+    }
+}
+
+/// One spell of a key under one rule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Row {
+    pub domain: String,
+    pub rule: String,
+    pub id: String,
+    pub kind: Kind,
+    pub first_s: u64,
+    pub last_s: u64,
+    pub count: u64,
+    /// The limit at its latest denial.
+    pub limit: u64,
+    /// The sum of its delays or waits.
+    pub total_ms: u64,
+    /// Empty if it is not known.
+    pub text: String,
+    /// See [`crate::masking::Name::is_secret`].
+    pub is_secret: bool,
+    /// The network whose ban has denied it; empty for none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub network: String,
+}
+
+pub struct Ledger(pub(super) RawMem);
+
+/// Way 0 of every set comes first, so that few keys touch few pages.
+fn body(row: usize) -> usize {
+    BODIES + (row % WAYS * SETS + row / WAYS) * BODY_WORDS
+}
+
+/// A rule, and the time of the latest request that was forgotten early.
+type Loss = (u64, u64);
+
+impl Ledger {
+    pub(super) const BYTES: usize = 8 * (BODIES + ROWS * BODY_WORDS);
+
+    /// Counts a request.
+    #[inline]
+    pub(super) fn add(
+        &self,
+        occasion: Occasion<'_>,
+        deed: Deed,
+        limit: u64,
+        ms: u64,
+    ) -> Option<Loss> {
+        let key = occasion.key;
+        let now_s = occasion.now_ns / SECOND_NS;
+        // Rules can share a counter, and a key can come from several banned networks.
+        let network = deed.network.map_or(0, |network| {
+            let key = network.key();
+            key.a ^ key.b
+        });
+        let tag = (key.a ^ network ^ u64::from(occasion.rule) << 8 ^ deed.kind as u64) | 1 << 63;
+        let first = usize::try_from(key.b % SETS as u64).unwrap_or(0) * WAYS;
+        let (row, loss) = match self.find(first, tag) {
+            Some(row) if self.0.load(LASTS + row) == now_s => (row, None),
+            _ => match self.claim(first, tag, occasion, deed) {
+                Some((row, loss)) => {
+                    self.0.swap(body(row) + LIMIT, limit);
+                    (row, loss)
+                }
+                None => return Some((rule_id(occasion.rules, occasion.rule), now_s)),
+            },
+        };
+        self.0.fetch_add(body(row) + COUNT, 1);
+        if ms > 0 {
+            self.0.fetch_add(body(row) + TOTAL_MS, ms);
+        }
+        loss
+    }
+
+    #[inline]
+    fn find(&self, first: usize, tag: u64) -> Option<usize> {
+        (first..first + WAYS).find(|row| self.0.load(*row) == tag)
+    }
+
+    /// The row of a key's present spell. Requests that race may each begin one, and readers join
+    /// those.
+    #[inline(never)]
+    fn claim(
+        &self,
+        first: usize,
+        tag: u64,
+        occasion: Occasion<'_>,
+        deed: Deed,
+    ) -> Option<(usize, Option<Loss>)> {
+        let now_s = occasion.now_ns / SECOND_NS;
+        let mut rule = rule_id(occasion.rules, occasion.rule);
+        if deed.network.is_some() {
+            rule &= !NOT_OF_NETWORK;
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            if let Some(row) = self.find(first, tag) {
+                if self.0.load(LASTS + row).abs_diff(now_s) <= PAUSE_S {
+                    self.0.swap(LASTS + row, now_s);
+                    return Some((row, None));
+                }
+                let _ = self.0.cas(row, tag, ENDED); // another request may have ended it
+                continue;
+            }
+            let (row, old) = self.victim(first, rule, now_s)?;
+            if self.0.cas(row, old, WRITING).is_err() {
+                continue;
+            }
+            let old_rule = self.0.swap(RULES + row, rule);
+            let old_s = self.0.swap(LASTS + row, now_s);
+            self.describe(body(row), occasion, deed);
+            self.0.swap(row, tag);
+            let is_early = old != 0 && old_s + DAY_S >= now_s;
+            return Some((row, is_early.then_some((old_rule | NOT_OF_NETWORK, old_s))));
+        }
+        None
+    }
+
+    /// A row that is unused or has expired, with its tag. Otherwise one of a banned network, or
+    /// the oldest of the rule that would have the most rows in the set, so that a flood displaces
+    /// its own.
+    fn victim(&self, first: usize, rule: u64, now_s: u64) -> Option<(usize, u64)> {
+        let rules: [u64; WAYS] = std::array::from_fn(|way| self.0.load(RULES + first + way));
+        let mut best = None;
+        // A flood has few rules in a set, and mostly in runs.
+        let mut counted = (0, 0);
+        for (row, own) in (first..).zip(rules) {
+            let tag = self.0.load(row);
+            let last_s = self.0.load(LASTS + row);
+            if tag == WRITING {
+                continue;
+            }
+            if tag == 0 || last_s + DAY_S < now_s {
+                return Some((row, tag));
+            }
+            if counted.0 != own {
+                counted = (own, rules.iter().filter(|other| **other == own).count());
+            }
+            let (_, held) = counted;
+            let rank = (
+                own & NOT_OF_NETWORK == 0,
+                held + usize::from(own == rule),
+                u64::MAX - last_s,
+            );
+            best = best.max(Some((rank, row, tag)));
+        }
+        best.map(|(_, row, tag)| (row, tag))
+    }
+
+    fn describe(&self, at: usize, occasion: Occasion<'_>, deed: Deed) {
+        let key = occasion.key;
+        let named = (occasion.name)();
+        for (word, value) in [
+            (COUNT, 0),
+            (TOTAL_MS, 0),
+            (FIRST_S, occasion.now_ns / SECOND_NS),
+            (KIND, deed.kind as u64),
+            (IS_SECRET, named.is_some_and(|own| own.is_secret).into()),
+            (KEY_A, key.a),
+            (KEY_B, key.b),
+        ] {
+            self.0.swap(at + word, value);
+        }
+        let rule = occasion.rules.rule(occasion.rule);
+        let domain = name::<DOMAIN_BYTES>(rule.map_or(OVERRIDE_DOMAIN, |rule| &rule.domain));
+        let rule = name::<NAME_BYTES>(rule.map_or("override", |rule| &rule.name));
+        let text = named.as_ref().map_or("", |own| &own.text);
+        store_bytes(&self.0, at + DOMAIN, DOMAIN_BYTES / 8, domain.as_bytes());
+        store_bytes(&self.0, at + RULE_NAME, NAME_BYTES / 8, rule.as_bytes());
+        store_bytes(&self.0, at + TEXT, TEXT_BYTES / 8, text.as_bytes());
+        let mut network = ArrayString::<NETWORK_BYTES>::new();
+        if let Some(banned) = deed.network {
+            let _ = write!(network, "{banned}"); // it fits
+        }
+        store_bytes(&self.0, at + NETWORK, NETWORK_BYTES / 8, network.as_bytes());
+    }
+
+    /// The spells that have lasted into the last day.
+    pub fn rows(&self, now_s: u64) -> impl Iterator<Item = Row> + '_ {
+        (0..ROWS).filter_map(move |row| self.read(row, now_s))
+    }
+
+    fn read(&self, row: usize, now_s: u64) -> Option<Row> {
+        let tag = self.0.load(row);
+        if tag <= WRITING {
+            return None;
+        }
+        let last_s = self.0.load(LASTS + row);
+        if last_s + DAY_S < now_s {
+            return None;
+        }
+        let at = body(row);
+        let words: [u64; DOMAIN] = std::array::from_fn(|word| self.0.load(at + word));
+        let read = Row {
+            domain: load_text(&self.0, at + DOMAIN, DOMAIN_BYTES / 8),
+            rule: load_text(&self.0, at + RULE_NAME, NAME_BYTES / 8),
+            id: id(Key::new(words[KEY_A], words[KEY_B])),
+            kind: *Kind::ALL.get(usize::try_from(words[KIND]).ok()?)?,
+            first_s: words[FIRST_S].min(last_s),
+            last_s,
+            count: words[COUNT],
+            limit: words[LIMIT],
+            total_ms: words[TOTAL_MS],
+            text: load_text(&self.0, at + TEXT, TEXT_BYTES / 8),
+            network: load_text(&self.0, at + NETWORK, NETWORK_BYTES / 8),
+            is_secret: words[IS_SECRET] != 0,
+        };
+        (read.count > 0 && self.0.load(row) == tag).then_some(read)
+    }
+}

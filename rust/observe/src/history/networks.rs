@@ -1,0 +1,88 @@
+//! The busiest networks of clients, in a sketch of their own. spec: srv-6
+
+use std::fmt::Write as _;
+use std::net::IpAddr;
+
+use gabion_rule::network::{Network, Prefixes};
+use gabion_rule::{CounterIdentity, Key};
+use gabion_table::RawMem;
+use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
+
+use crate::sampling::text::Text;
+use crate::sampling::{KEYS_PER_RULE, KeySample, KeySketches};
+
+/// What the sketch takes for its one rule.
+const IDENTITY: CounterIdentity = CounterIdentity(*b"client networks ");
+const GROUPS: Prefixes = Prefixes { ipv4: 24, ipv6: 48 };
+
+pub struct Networks(KeySketches);
+
+/// The recent requests of one member, estimated from samples.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Ranking {
+    /// Those of all clients that have an address.
+    pub total: u64,
+    /// A network, its requests, and the most of those that may be others'. Busiest first.
+    pub busiest: Vec<(String, u64, u64)>,
+}
+
+impl Networks {
+    pub(super) const BYTES: usize = KeySketches::BYTES_OF_ONE;
+
+    pub(super) fn new(memory: RawMem) -> Self {
+        Self(KeySketches::new(memory))
+    }
+
+    pub(super) fn record(&self, client: Network, weight: u32, now_ns: u64) {
+        let network = GROUPS.network(client.first());
+        let network = Network::of(client.first(), client.length().min(network.length()));
+        // Neighbouring networks must spread over the sets, which the second half of a key chooses.
+        let hash = match network.first() {
+            IpAddr::V4(v4) => SipHasher13::new().hash(&v4.octets()),
+            IpAddr::V6(v6) => SipHasher13::new().hash(&v6.octets()),
+        };
+        let sample = KeySample {
+            identity: &IDENTITY,
+            key: Key::new(hash >> 1, hash >> 32),
+            generation: 0,
+            hits: 1,
+            limit: 0,
+            over: false,
+            weight,
+        };
+        self.0.record(&sample, now_ns, || {
+            let mut text = Text::new();
+            let _ = write!(text, "{network}"); // it fits
+            text
+        });
+    }
+
+    /// A new key inherits the count of the one that it replaces, so the counts add up to the total.
+    pub fn ranking(&self, most: usize, now_ns: u64) -> Ranking {
+        let all = self.0.top(&IDENTITY, 0, KEYS_PER_RULE, now_ns).keys;
+        let total = all.iter().map(|used| used.hits).sum();
+        let mut busiest = Vec::from_iter(all.into_iter().map(|u| (u.text, u.hits, u.hits_error)));
+        busiest.sort_by_key(|(_, hits, error)| std::cmp::Reverse(hits.saturating_sub(*error)));
+        busiest.truncate(most);
+        Ranking { total, busiest }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neighbouring_networks_are_counted_exactly() {
+        let networks = Networks::new(RawMem::private(Networks::BYTES).unwrap());
+        for third in (0..48).cycle().take(480) {
+            networks.record(Network::of([198, 18, third, 7].into(), 32), 1, 1);
+        }
+        let all = networks.ranking(100, 1).busiest.into_iter();
+        assert_eq!(
+            Vec::from_iter(all.map(|(_, hits, error)| (hits, error))),
+            [(10, 0); 48]
+        );
+    }
+}

@@ -1,0 +1,210 @@
+//! A few numbers for each rule: its delays, the requests that lacked its key, since when it is
+//! counted, and what the history has forgotten of it. Billed lookups have a slot too.
+
+mod lapses;
+mod presence;
+
+use gabion_rule::flag_name;
+use gabion_table::{Mem as _, RawMem};
+
+use super::raise;
+pub use lapses::Lapse;
+pub use presence::left_out;
+
+/// One in this many requests without a key is noted.
+pub const ABSENT_STEP: u64 = 32;
+const SLOTS: usize = 8_192;
+const PROBES: usize = 32;
+
+// The words of a slot.
+const OWNER: usize = 0;
+const LOST_S: usize = 1;
+const DELAYS: usize = 2;
+const DELAYED_MS: usize = 3;
+const LAST_MATCH_S: usize = 4;
+const ABSENT_SINCE: usize = 5;
+/// Inverted, so that the earliest time is the greatest.
+const COUNTED_SINCE_S: usize = 6;
+const ORIGIN: usize = 7;
+const REPLACED_S: usize = 8;
+const RESUMED_S: usize = 9;
+const HAS_HAD_TENANT: usize = 10;
+const WITHOUT_TENANT: usize = 11;
+const UNSEEN_S: usize = 12;
+const OVERLAP_S: usize = 13;
+const SLOT_WORDS: usize = 16;
+/// The latest loss of any rule that has found no slot.
+const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
+
+/// How far back the cluster's counts of a rule reach. spec: use-9
+#[derive(Clone, Copy)]
+pub struct Coverage {
+    pub since_s: u64,
+    /// `None` until a driver has looked.
+    pub origin: Option<Origin>,
+    /// When another rule last took its place at some member; 0 for never.
+    pub replaced_s: u64,
+    /// When a member with the rule learnt of that.
+    pub resumed_s: u64,
+    /// When some member last had a rule that it has replaced; 0 for never.
+    pub overlap_s: u64,
+}
+
+/// Why counting began.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    FirstStart = 1,
+    /// A rule that has gone counted before.
+    RuleChanged,
+    /// A state file could not be loaded.
+    StateLost,
+}
+
+pub struct RuleNotes(pub(super) RawMem);
+
+fn probes(rule: u64) -> impl Iterator<Item = usize> {
+    let first = usize::try_from((rule >> 1) % SLOTS as u64).unwrap_or(0);
+    (first..first + PROBES).map(|slot| slot % SLOTS * SLOT_WORDS)
+}
+
+impl RuleNotes {
+    pub(super) const BYTES: usize = 8 * (OTHERS_LOST_S + 1);
+
+    fn claim(&self, rule: u64) -> Option<usize> {
+        for at in probes(rule) {
+            let mut owner = self.0.load(at + OWNER);
+            if owner == 0 {
+                owner = self.0.cas(at + OWNER, 0, rule).err().unwrap_or(rule);
+            }
+            if owner == rule {
+                return Some(at);
+            }
+        }
+        None
+    }
+
+    fn get(&self, rule: u64, word: usize) -> u64 {
+        let mut used = probes(rule).take_while(|at| self.0.load(at + OWNER) != 0);
+        let at = used.find(|at| self.0.load(at + OWNER) == rule);
+        at.map_or(0, |at| self.0.load(at + word))
+    }
+
+    pub(super) fn note_loss(&self, rule: u64, at_s: u64) {
+        let at = self.claim(rule).map_or(OTHERS_LOST_S, |at| at + LOST_S);
+        raise(&self.0, at, at_s);
+    }
+
+    /// The time of the latest denial that was forgotten early; 0 for none.
+    pub fn lost_s(&self, rule: u64) -> u64 {
+        self.get(rule, LOST_S).max(self.0.load(OTHERS_LOST_S))
+    }
+
+    /// Keeps the earliest time that it is given.
+    pub(crate) fn extend_coverage(&self, rule: u64, since_s: u64) {
+        if let Some(at) = self.claim(rule) {
+            raise(&self.0, at + COUNTED_SINCE_S, !since_s);
+        }
+    }
+
+    pub(crate) fn set_origin(&self, rule: u64, origin: Origin) {
+        if let Some(at) = self.claim(rule) {
+            self.0.swap(at + ORIGIN, origin as u64);
+        }
+    }
+
+    pub(crate) fn set_interruption(&self, rule: u64, replaced_s: u64, resumed_s: u64) {
+        if let Some(at) = self.claim(rule) {
+            self.0.swap(at + REPLACED_S, replaced_s);
+            self.0.swap(at + RESUMED_S, resumed_s);
+        }
+    }
+
+    pub(crate) fn set_overlap(&self, rule: u64, overlap_s: u64) {
+        if let Some(at) = self.claim(rule) {
+            self.0.swap(at + OVERLAP_S, overlap_s);
+        }
+    }
+
+    /// `None` unless the rule counts what may be billed.
+    pub fn coverage(&self, rule: u64) -> Option<Coverage> {
+        // Read first, since it is written last.
+        let origin = self.get(rule, ORIGIN);
+        let origins = [Origin::FirstStart, Origin::RuleChanged, Origin::StateLost];
+        match self.get(rule, COUNTED_SINCE_S) {
+            0 => None,
+            inverted => Some(Coverage {
+                since_s: !inverted,
+                origin: origins.into_iter().find(|own| *own as u64 == origin),
+                replaced_s: self.get(rule, REPLACED_S),
+                resumed_s: self.get(rule, RESUMED_S),
+                overlap_s: self.get(rule, OVERLAP_S),
+            }),
+        }
+    }
+
+    pub(crate) fn set_unseen_s(&self, lookup: &str, unseen_s: u64) {
+        if let Some(at) = self.claim(flag_name(lookup)) {
+            self.0.swap(at + UNSEEN_S, unseen_s);
+        }
+    }
+
+    /// When an earlier release last had a version of a lookup whose keys nobody has named; 0 for
+    /// never. spec: use-13
+    pub fn unseen_s(&self, lookup: &str) -> u64 {
+        self.get(flag_name(lookup), UNSEEN_S)
+    }
+
+    pub(super) fn add_delay(&self, rule: u64, ms: u64) {
+        if let Some(at) = self.claim(rule) {
+            self.0.fetch_add(at + DELAYS, 1);
+            self.0.fetch_add(at + DELAYED_MS, ms);
+        }
+    }
+
+    /// The requests that it has delayed, and the sum of their delays in milliseconds.
+    pub fn delays(&self, rule: u64) -> (u64, u64) {
+        (self.get(rule, DELAYS), self.get(rule, DELAYED_MS))
+    }
+
+    /// Returns the new [`RuleNotes::without_tenant`].
+    pub(super) fn add_waiter(&self, queue: u64, has_tenant: bool) -> u64 {
+        let Some(at) = self.claim(queue) else {
+            return 0;
+        };
+        if !has_tenant {
+            return self.0.fetch_add(at + WITHOUT_TENANT, 1) + 1;
+        }
+        self.0.swap(at + HAS_HAD_TENANT, 1);
+        self.0.swap(at + WITHOUT_TENANT, 0);
+        0
+    }
+
+    /// How many requests have waited since the last that had a tenant.
+    pub(super) fn without_tenant(&self, queue: u64) -> u64 {
+        self.get(queue, WITHOUT_TENANT)
+    }
+
+    pub(super) fn has_had_tenant(&self, queue: u64) -> bool {
+        self.get(queue, HAS_HAD_TENANT) != 0
+    }
+
+    pub(super) fn add_absent(&self, rule: u64, last_match_s: u64) {
+        let Some(at) = self.claim(rule) else {
+            return;
+        };
+        if self.0.swap(at + LAST_MATCH_S, last_match_s) == last_match_s {
+            self.0.fetch_add(at + ABSENT_SINCE, ABSENT_STEP);
+        } else {
+            self.0.swap(at + ABSENT_SINCE, 0);
+        }
+    }
+
+    /// About how many requests have lacked its key since its last match.
+    pub fn absent_since(&self, rule: u64, last_match_s: u64) -> u64 {
+        if self.get(rule, LAST_MATCH_S) == last_match_s {
+            self.get(rule, ABSENT_SINCE)
+        } else {
+            0
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The times whose hits an invoice may lack. Each kind has a slot. spec: use-14
+
+use std::ops::{Range, RangeInclusive};
+
+use gabion_rule::flag_name;
+use gabion_table::Mem as _;
+
+use super::{RuleNotes, SLOT_WORDS};
+
+/// One more than the age of a miss, until the gossip thread has noticed it.
+const HAS_MISSED: usize = 1;
+/// Each has the first second in its upper half, and the last in its lower.
+const SPANS: Range<usize> = 2..SLOT_WORDS;
+
+/// Why hits may be missing.
+#[derive(Clone, Copy)]
+pub enum Lapse<'a> {
+    /// A member lacked the whole list of this lookup.
+    WithoutList(&'a str),
+    /// A member could not save its state file, and none has kept running.
+    Unsaved,
+}
+
+impl Lapse<'_> {
+    pub(crate) fn id(self) -> u64 {
+        match self {
+            Lapse::WithoutList(lookup) => flag_name(&format!("missed by {lookup}")),
+            Lapse::Unsaved => flag_name("not saved"),
+        }
+    }
+}
+
+impl RuleNotes {
+    /// Notes that a request has found no entry for lack of the whole list, up to `age_s` ago.
+    pub fn note_miss(&self, lookup: &str, age_s: u64) {
+        if let Some(at) = self.claim(Lapse::WithoutList(lookup).id()) {
+            self.0.swap(at + HAS_MISSED, age_s + 1);
+        }
+    }
+
+    /// The age of one that was noted since the last call.
+    pub(crate) fn take_miss(&self, lookup: &str) -> Option<u64> {
+        let at = self.claim(Lapse::WithoutList(lookup).id())?;
+        self.0.swap(at + HAS_MISSED, 0).checked_sub(1)
+    }
+
+    /// Joins the spans that overlap or adjoin, and then the latest if there are too many.
+    pub(crate) fn set_lapses(&self, lapse: Lapse<'_>, mut spans: Vec<RangeInclusive<u64>>) {
+        let Some(at) = self.claim(lapse.id()) else {
+            return;
+        };
+        spans.sort_by_key(|span| *span.start());
+        spans.dedup_by(|later, earlier| {
+            let is_joined = *later.start() <= earlier.end() + 1;
+            if is_joined {
+                *earlier = *earlier.start()..=*earlier.end().max(later.end());
+            }
+            is_joined
+        });
+        if let Some(rest @ [first, ..]) = spans.get(SPANS.len() - 1..) {
+            let until_s = rest.iter().map(|span| *span.end()).fold(0, u64::max);
+            spans[SPANS.len() - 1] = *first.start()..=until_s;
+        }
+        let mut words = spans.iter().map(|span| span.start() << 32 | span.end());
+        for word in SPANS {
+            self.0.swap(at + word, words.next().unwrap_or(0));
+        }
+    }
+
+    /// In seconds since 1970.
+    pub fn lapses(&self, lapse: Lapse<'_>) -> Vec<RangeInclusive<u64>> {
+        let id = lapse.id();
+        let words = SPANS.map(|word| self.get(id, word));
+        words
+            .filter(|word| *word != 0)
+            .map(|word| word >> 32..=word & u64::from(u32::MAX))
+            .collect()
+    }
+}

@@ -1,0 +1,54 @@
+//! Notices a `fair_by` for which no request has a value, as when it is misspelt. spec: que-15
+
+use gabion_rule::queue::{Tenant, fair_by};
+use gabion_rule::{RuleIdx, RuleTable};
+
+use super::{History, rule_id};
+use crate::sampling::text::fnv1a;
+
+/// Fewer waiters may all be anonymous by chance.
+const WAITERS_MIN: u64 = 10;
+/// The same for a queue whose waiters used to have values.
+const WAITERS_MIN_AFTER_TENANTS: u64 = 100;
+
+/// Differs for each attribute, so that a reload with another one starts over.
+fn queue_id(rules: &RuleTable, rule: RuleIdx, attribute: &str) -> u64 {
+    fnv1a(rule_id(rules, rule), attribute.as_bytes()) | 1
+}
+
+impl History {
+    fn waiters_min(&self, queue: u64) -> u64 {
+        if self.rules.has_had_tenant(queue) {
+            WAITERS_MIN_AFTER_TENANTS
+        } else {
+            WAITERS_MIN
+        }
+    }
+
+    pub(super) fn note_tenant(&self, rules: &RuleTable, rule: RuleIdx, tenant: Tenant) {
+        let Some(attribute) = fair_by(rules.extensions(rule)) else {
+            return;
+        };
+        let queue = queue_id(rules, rule, attribute);
+        if self.rules.add_waiter(queue, tenant != Tenant::NONE) != self.waiters_min(queue) {
+            return;
+        }
+        if let Some(text) = self.missing_tenants(rules, rule) {
+            tracing::warn!(event = "queue_not_fair", "{text}");
+        }
+    }
+
+    /// The warning for a rule whose waiters all share one turn, if they do.
+    pub fn missing_tenants(&self, rules: &RuleTable, rule: RuleIdx) -> Option<String> {
+        let attribute = fair_by(rules.extensions(rule))?;
+        let queue = queue_id(rules, rule, attribute);
+        if self.rules.without_tenant(queue) < self.waiters_min(queue) {
+            return None;
+        }
+        Some(format!(
+            "the queue of rule {} is not fair, because its waiters have no value for fair_by; \
+             check that name, and where its value comes from",
+            rules.rule(rule)?.name
+        ))
+    }
+}

@@ -1,0 +1,219 @@
+//! Masks the credentials that a rule names literally. Each value is judged as it would be in a key.
+
+use std::collections::BTreeSet;
+
+use gabion_rule::policy::Policy;
+use gabion_rule::{Clause, DescriptorPattern, Extensions, Rule, Test, ValuePattern};
+
+use super::{MASK, fingerprint};
+use crate::credential::{credential_start, has_random_word};
+
+/// How much of a value identifies it in a name that is cut short.
+const VALUE_START_CHARS: usize = 16;
+
+/// A piece of a rule's description, and the same without its credentials.
+struct Fragment {
+    whole: String,
+    masked: String,
+}
+
+/// A value of the attribute `name`, as a rule writes it. A wildcard hides nothing.
+fn masked_literal(name: &[u8], value: &[u8]) -> String {
+    match credential_start(name, value) {
+        Some(start) if !matches!(value, b"" | b"*" | b"?*") => {
+            format!("{}{MASK}", String::from_utf8_lossy(&value[..start]))
+        }
+        _ => String::from_utf8_lossy(value).into_owned(),
+    }
+}
+
+impl Fragment {
+    fn of_value(before: &str, name: &[u8], value: &[u8], after: &str) -> Self {
+        Self {
+            whole: format!("{before}{}{after}", String::from_utf8_lossy(value)),
+            masked: format!("{before}{}{after}", masked_literal(name, value)),
+        }
+    }
+
+    fn of_clause(clause: &Clause) -> Self {
+        let whole = clause.to_string();
+        let values = match &clause.test {
+            Test::Like(patterns) => patterns
+                .iter()
+                .map(|pattern| masked_literal(&clause.key, &pattern.text()))
+                .collect(),
+            Test::Within(_) => Vec::new(),
+        };
+        let masked = if values.iter().any(|value| value.ends_with(MASK)) {
+            let name = String::from_utf8_lossy(&clause.key);
+            format!("{name}={}", values.join("|"))
+        } else {
+            whole.clone()
+        };
+        Self { whole, masked }
+    }
+}
+
+fn clauses(rule: &Rule) -> impl Iterator<Item = Fragment> + '_ {
+    let alternatives = rule.only_if.iter().chain(&rule.except_if);
+    alternatives
+        .flat_map(|alternative| &alternative.clauses)
+        .map(Fragment::of_clause)
+}
+
+/// The pieces of a rule's description that hold values, in their order there.
+fn fragments(rule: &Rule) -> Vec<Fragment> {
+    let mut all = Vec::new();
+    if masked_limiter(rule) != rule.limiter {
+        all.push(Fragment {
+            whole: format!(" limiter={}", rule.limiter),
+            masked: String::new(),
+        });
+    }
+    for part in &rule.descriptors {
+        let name = format!("{}=", String::from_utf8_lossy(&part.key));
+        all.push(Fragment::of_value(&name, &part.key, &part.value.text(), ""));
+    }
+    all.extend(clauses(rule));
+    if let Some(tiers) = &rule.tiers {
+        let start = format!(" tiers({}:", String::from_utf8_lossy(tiers.by()));
+        all.push(Fragment::of_value(&start, b"", b"", ""));
+        for tier in tiers.all() {
+            all.push(Fragment::of_value(" ", tiers.by(), &tier.value, "="));
+        }
+    }
+    all
+}
+
+/// A rule's description, with the credentials among its values masked.
+pub fn masked_rule(rule: &Rule, extensions: &Extensions) -> String {
+    let description = extensions.describe(rule);
+    // A name may look like any fragment.
+    let head = format!("{} domain={}", rule.name, rule.domain);
+    let (head, mut rest) = description
+        .split_at_checked(head.len())
+        .unwrap_or(("", &description));
+    let mut masked = head.to_owned();
+    for fragment in fragments(rule) {
+        if let Some((before, after)) = rest.split_once(&fragment.whole) {
+            masked += before;
+            masked += &fragment.masked;
+            rest = after;
+        }
+    }
+    masked + rest
+}
+
+/// Masks what a reason for skipping a rule quotes of its conditions and its key.
+pub fn masked_clauses(why: &str, rule: &Rule) -> String {
+    let required = rule.descriptors.iter().map(|part| {
+        let before = format!(
+            "{}: the rule requires \"",
+            String::from_utf8_lossy(&part.key)
+        );
+        Fragment::of_value(&before, &part.key, &part.value.text(), "\"")
+    });
+    let mut all = Vec::from_iter(clauses(rule).chain(required));
+    all.retain(|fragment| fragment.masked != fragment.whole);
+    // One clause can be the start of another.
+    all.sort_by_key(|fragment| std::cmp::Reverse(fragment.whole.len()));
+    let mut why = why.to_owned();
+    for fragment in all {
+        why = why.replace(&fragment.whole, &fragment.masked);
+    }
+    why
+}
+
+/// A rule's limiter, or its name if [`mask_generated_names`] has masked the same text there.
+pub fn masked_limiter(rule: &Rule) -> &str {
+    match rule.name.split_once(MASK) {
+        Some((start, _)) if rule.limiter.starts_with(start) && !rule.limiter.contains(MASK) => {
+            &rule.name
+        }
+        _ => &rule.limiter,
+    }
+}
+
+/// Masks the credentials in the names that envoyproxy/ratelimit's rules take from their values.
+///
+/// Limiters stay whole, since they identify counters. Only a value with a random word is masked:
+/// generated entries such as `auth-route` are named like credentials too often.
+pub fn mask_generated_names(policy: &mut Policy) {
+    let mut taken = BTreeSet::new();
+    for rule in &mut policy.rules {
+        let mut name = masked_name(rule);
+        if name == rule.name {
+            continue;
+        }
+        while !taken.insert((rule.domain.clone(), name.clone())) {
+            name.push('~');
+        }
+        let extensions = policy.attributes.extensions(rule).clone();
+        policy
+            .attributes
+            .set_extensions(&rule.domain, &name, extensions);
+        for notice in &mut policy.notices {
+            if notice.rule == rule.name {
+                notice.rule.clone_from(&name);
+            }
+        }
+        rule.name = name;
+    }
+}
+
+/// The value that a part of a rule requires, if it has a random word.
+pub fn random_literal(part: &DescriptorPattern) -> Option<&[u8]> {
+    let (ValuePattern::Exact(value) | ValuePattern::Prefix(value)) = &part.value else {
+        return None;
+    };
+    // Envoy Gateway repeats a route's name as its value.
+    (*value != part.key && has_random_word(value)).then_some(value)
+}
+
+fn masked_name(rule: &Rule) -> String {
+    let mut name = rule.name.clone();
+    for part in &rule.descriptors {
+        let Some(value) = random_literal(part) else {
+            continue;
+        };
+        let Some(start) = credential_start(b"", value) else {
+            continue;
+        };
+        let mask = format!("{MASK}{}", fingerprint(&part.key, &value[start..]));
+        let secret = String::from_utf8_lossy(&value[start..]);
+        if name.contains(&*secret) {
+            name = name.replace(&*secret, &mask);
+        } else if let Some(at) =
+            name.find(&String::from_iter(secret.chars().take(VALUE_START_CHARS)))
+        {
+            name.replace_range(at.., &mask);
+        }
+    }
+    name
+}
+
+#[cfg(test)]
+mod tests {
+    use gabion_rule::policy::parse_limits;
+
+    use super::*;
+
+    const SECRET: &str = "example_0000aaaa1111bbbb2222";
+
+    #[test]
+    fn each_value_of_a_rule_is_judged_like_a_key() {
+        let text = format!(
+            "limits: [{{name: LoginAttemptsPerUser, domain: d, match: request, rate: 1r/s, \
+             descriptors: [{{key: token}}, {{key: id, value: {SECRET}}}], only_if: [{{pwd: '1'}}], \
+             except_if: [{{client: [ann, {SECRET}]}}, {{path: /a/{SECRET}}}], \
+             tiers: {{by: client, rates: {{ann: 2r/s, {SECRET}: 3r/s}}}}}}]"
+        );
+        let policy = parse_limits("test", &text).unwrap();
+        assert_eq!(
+            masked_rule(&policy.rules[0], Extensions::NONE),
+            "LoginAttemptsPerUser domain=d [token=*, id=***] rate=1r/s window=1s (limit 1) \
+             mode=enforce match=request only_if(pwd=***) except_if(client=ann|*** or path=/a/***) \
+             tiers(client: ann=2r/s ***=3r/s)"
+        );
+    }
+}

@@ -1,0 +1,49 @@
+//! Chooses the counter of a limit override. spec: rule-37
+
+use gabion_pipeline::Entry;
+use gabion_rule::{Key, KeyHasher, OverrideUnit, RuleIdx, overrides};
+use gabion_table::{Mem, Table};
+
+/// The domain under which limit overrides are reported.
+pub const OVERRIDE_DOMAIN: &str = "(overrides)";
+
+/// A descriptor that brings its own limit.
+pub struct Override<'o> {
+    /// The limit's unit.
+    pub unit: OverrideUnit,
+    /// The hits per unit, if they are known.
+    pub limit: Option<u32>,
+    /// The request's domain.
+    pub domain: &'o [u8],
+    /// The descriptor's entries.
+    pub entries: &'o [Entry<'o>],
+}
+
+impl Override<'_> {
+    /// The key to count under, and the other one. Release 0.2 hashes the limit into the key. That
+    /// key is used while it has more hits, and for a new client while such a member runs.
+    pub fn keys(
+        &self,
+        hasher: &KeyHasher,
+        (table, index): (&Table<impl Mem>, RuleIdx),
+        now_ns: u64,
+    ) -> (Key, Key) {
+        let key = overrides::key(hasher, self.unit, self.domain, self.entries);
+        let Some(limit) = self.limit else {
+            return (key, key);
+        };
+        let earlier = hasher.override_key(self.unit, limit, self.domain, self.entries);
+        let used = table.read(index, key, now_ns).used;
+        let used_earlier = table.read(index, earlier, now_ns).used;
+        if used_earlier > used
+            || used == 0
+                && table
+                    .denied_keys()
+                    .is_some_and(|keys| keys.has_earlier_peer())
+        {
+            (earlier, key)
+        } else {
+            (key, earlier)
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Connects the samples of a member to its active rules, which the crate `gabion` holds above
+//! this crate. Recording a denial needs both.
+
+use std::ops::Deref;
+
+use gabion_pipeline::clients::Client;
+use gabion_pipeline::{Entry, Finding};
+
+use crate::masking::Name;
+use crate::sampling::Samples;
+
+/// Rules that have a place for their denied keys, such as `gabion::runtime::Ruleset`.
+pub trait DenialRecorder {
+    /// Records a denial if `samples` tracks keys, or if its rule bans them. `denial` has the name
+    /// of the counters if they belong to a limit override.
+    fn record_denial(
+        &self,
+        samples: &Samples,
+        banned_client: Option<Client>,
+        denial: (Finding<'_>, Option<u64>),
+        entries: &[Entry<'_>],
+        now_ns: u64,
+    );
+}
+
+/// [`Samples::record_denial`] was released with a concrete type, so it must go on accepting a
+/// pointer to that type, such as an `Arc`.
+impl<P: Deref<Target: DenialRecorder>> DenialRecorder for P {
+    fn record_denial(
+        &self,
+        samples: &Samples,
+        banned_client: Option<Client>,
+        denial: (Finding<'_>, Option<u64>),
+        entries: &[Entry<'_>],
+        now_ns: u64,
+    ) {
+        P::Target::record_denial(self, samples, banned_client, denial, entries, now_ns);
+    }
+}
+
+impl Samples {
+    /// Records a denial if keys are tracked or its rule bans them. A limit override has a name.
+    pub fn record_denial(
+        &self,
+        ruleset: &impl DenialRecorder,
+        denial: (Finding<'_>, Option<u64>),
+        entries: &[Entry<'_>],
+        now_ns: u64,
+    ) {
+        ruleset.record_denial(self, None, denial, entries, now_ns);
+    }
+
+    /// The name of a key in events.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn name(&self, entries: &[Entry<'_>]) -> Name {
+        let (text, _) = self.formatter.entries(entries.iter().copied());
+        Name {
+            text,
+            disclosure: self.formatter.disclosure,
+            is_secret: false,
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Samples of decisions: their duration and their keys. Recording never locks or allocates, and
+//! several processes can share the memory.
+
+pub(crate) mod disclosure;
+mod keys;
+mod latency;
+mod sampler;
+pub mod text;
+
+use gabion_pipeline::stats::Said;
+use gabion_pipeline::{Entry, Finding, Rules};
+use gabion_table::RawMem;
+
+pub use keys::{HALF_LIFE_S, KEY_RULES, KEYS_PER_RULE, KeySample, KeySketches, KeyUse, TopKeys};
+pub use latency::{BOUNDS_NS, Latency};
+pub use sampler::is_due;
+
+/// By default, one decision in this many is sampled.
+pub const EVERY_DEFAULT: u32 = 16;
+
+/// The samples of one limiter.
+#[derive(Debug)]
+pub struct Samples {
+    /// One decision in this many is sampled.
+    pub every: u32,
+    /// Turns keys into text.
+    pub formatter: text::Formatter,
+    /// The durations.
+    pub latency: Latency,
+    /// The busiest keys, if they are tracked.
+    pub keys: Option<KeySketches>,
+}
+
+impl Samples {
+    /// Samples in the memory of this process. They include the busiest keys if `keys` is set.
+    pub fn private(every: u32, values_shown: bool, keys: bool) -> Self {
+        let memory = keys.then(|| RawMem::private(KeySketches::BYTES));
+        Self {
+            every,
+            formatter: text::Formatter::new(values_shown),
+            latency: Latency::default(),
+            keys: memory.and_then(Result::ok).map(KeySketches::new),
+        }
+    }
+
+    /// Whether the networks of clients are sampled too.
+    pub fn lists_networks(&self) -> bool {
+        self.keys.is_some() && self.formatter.shows_values()
+    }
+
+    /// Records the key of a sampled finding, which is made of `entries`.
+    pub fn record_key(&self, rules: &impl Rules, found: Finding<'_>, entries: &[Entry<'_>]) {
+        let Some(keys) = &self.keys else { return };
+        let sample = KeySample {
+            identity: &rules.table().identities()[usize::from(found.check.rule)],
+            key: found.check.key,
+            generation: rules.generation(found.check.rule),
+            hits: found.check.hits,
+            limit: found.charge.verdict.reading.limit,
+            over: found.said() != Said::Allowed,
+            weight: self.every,
+        };
+        let text = || self.formatter.entries(entries.iter().copied()).0;
+        keys.record(&sample, gabion_driver::monotonic_ns(), text);
+    }
+}

@@ -1,0 +1,143 @@
+//! Encrypts the text of a denied key under the counter secret. spec: ban-9, ban-11
+
+use aes_gcm_siv::aead::AeadInPlace as _;
+use aes_gcm_siv::{Aes128GcmSiv, KeyInit as _};
+use arrayvec::ArrayVec;
+use gabion_rule::denied::SEALED_BYTES_MAX;
+use gabion_rule::secret::{self, UNSENT};
+use gabion_rule::{CounterIdentity, Key, KeyHasher};
+use hkdf::Hkdf;
+use sha2::Sha256;
+
+use super::credential::may_be_credential;
+use crate::sampling::text::{is_unprintable, name};
+
+const TAG_BYTES: usize = 16;
+const TEXT_BYTES_MAX: usize = SEALED_BYTES_MAX - TAG_BYTES - UNSENT.len();
+
+type Sealed = ArrayVec<u8, SEALED_BYTES_MAX>;
+
+/// The nonce is the counter key. One key can have several texts, which this mode tolerates.
+fn cipher(hasher: &KeyHasher) -> Option<Aes128GcmSiv> {
+    let mut key = [0; 16];
+    let derivation = Hkdf::<Sha256>::new(None, secret::bytes(hasher));
+    derivation
+        .expand(b"gabion denied key text 1", &mut key)
+        .ok()?;
+    Some(Aes128GcmSiv::new(&key.into()))
+}
+
+/// Seals a text, which is shortened to fit. Does not allocate.
+pub fn seal(hasher: &KeyHasher, key: Key, text: &str) -> Option<Sealed> {
+    let mut sealed = Sealed::new();
+    if secret::is_public(hasher) && may_be_credential(text) {
+        sealed.try_extend_from_slice(UNSENT).ok()?;
+    }
+    let start = sealed.len();
+    sealed.extend(name::<TEXT_BYTES_MAX>(text).bytes());
+    let nonce = key.to_bytes().into();
+    let tag = cipher(hasher)?.encrypt_in_place_detached(&nonce, b"", &mut sealed[start..]);
+    sealed.extend(tag.ok()?);
+    Some(sealed)
+}
+
+/// The inverse of [`seal`], also for what release 0.2 seals; `None` for anything else.
+pub fn unseal(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<String> {
+    let text = open(hasher, key, sealed).or_else(|| open_of_0_2(hasher, key, sealed))?;
+    String::from_utf8(text)
+        .ok()
+        .filter(|text| !text.contains(is_unprintable))
+}
+
+fn open(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
+    decrypt(hasher, key, sealed.strip_prefix(UNSENT).unwrap_or(sealed))
+}
+
+/// Encrypts any bytes, whole.
+pub fn encrypt(hasher: &KeyHasher, key: Key, bytes: &[u8]) -> Option<Vec<u8>> {
+    let mut sealed = bytes.to_vec();
+    let nonce = key.to_bytes().into();
+    let tag = cipher(hasher)?.encrypt_in_place_detached(&nonce, b"", &mut sealed);
+    sealed.extend(tag.ok()?);
+    Some(sealed)
+}
+
+/// The inverse of [`encrypt`].
+pub fn decrypt(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
+    let (text, tag) = sealed.split_last_chunk::<TAG_BYTES>()?;
+    let mut text = text.to_vec();
+    let nonce = key.to_bytes().into();
+    cipher(hasher)?
+        .decrypt_in_place_detached(&nonce, b"", &mut text, tag.into())
+        .ok()?;
+    Some(text)
+}
+
+/// Six bytes of a keyed hash of the text, then the text XOR a stream of such hashes.
+fn open_of_0_2(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
+    let (check, text) = sealed.split_first_chunk::<6>()?;
+    let key = key.to_bytes();
+    let mut text = text.to_vec();
+    let entries = [(&b"check"[..], &check[..]), (b"key", &key)];
+    for (chunk, block) in text.chunks_mut(12).zip(0..) {
+        let pad = hasher.key(&CounterIdentity(*b"key text: stream"), &entries, block);
+        for (byte, pad) in chunk.iter_mut().zip(pad.to_bytes()) {
+            *byte ^= pad;
+        }
+    }
+    let entries = [(&b"key"[..], &key[..]), (b"text", &text)];
+    let hash = hasher.key(&CounterIdentity(*b"key text: check "), &entries, 0);
+    hash.to_bytes().starts_with(check).then_some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: Key = Key { a: 3, b: 4 };
+
+    fn from_hex(text: &str) -> Vec<u8> {
+        let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
+        (0..text.len()).step_by(2).map(byte).collect()
+    }
+
+    #[test]
+    fn a_sealed_text_opens_only_whole_and_under_its_secret_and_key() {
+        let [ours, theirs] = [1, 2].map(|byte| KeyHasher::new([byte; 16]));
+        let text = "k=secret".repeat(13);
+        let sealed = seal(&ours, KEY, &text).unwrap();
+        assert_eq!(unseal(&ours, KEY, &sealed), Some(text));
+        assert_eq!(unseal(&theirs, KEY, &sealed), None);
+        assert_eq!(unseal(&ours, Key::new(3, 5), &sealed), None);
+        assert!((0..sealed.len()).all(|len| unseal(&ours, KEY, &sealed[..len]).is_none()));
+        let escape = seal(&ours, KEY, "k=\x1b[2J").unwrap();
+        assert_eq!(unseal(&ours, KEY, &escape), None);
+        let long = seal(&ours, KEY, &"é".repeat(60)).unwrap();
+        assert_eq!(unseal(&ours, KEY, &long), Some("é".repeat(51) + "..."));
+    }
+
+    /// Both texts were sealed in Python: with `cryptography`, and by the scheme of release 0.2.
+    #[test]
+    fn texts_of_other_implementations_open() {
+        let hasher = KeyHasher::new([1; 16]);
+        let standard = from_hex("a159ee824dadbcfa61653140d897696f72a3974590789d4d");
+        assert_eq!(seal(&hasher, KEY, "user=ann").unwrap()[..], standard);
+        let released = from_hex("76c27b7e390e82aef1cc7ffce4214626118aeac0ddae6e2d9aa7df84");
+        let text = unseal(&hasher, KEY, &released);
+        assert_eq!(text.as_deref(), Some("user=ann,plan=ultimate"));
+    }
+
+    #[test]
+    fn a_credential_stays_on_its_member_unless_the_secret_is_configured() {
+        let public = KeyHasher::derived_from_cluster("gabion");
+        for (hasher, text, is_kept) in [
+            (&public, "api_key=a", true),
+            (&public, "user=a", false),
+            (&KeyHasher::new([1; 16]), "api_key=a", false),
+        ] {
+            let sealed = seal(hasher, KEY, text).unwrap();
+            assert_eq!(sealed.starts_with(UNSENT), is_kept, "{text}");
+            assert_eq!(unseal(hasher, KEY, &sealed).as_deref(), Some(text));
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Reads the files that a configuration names. Sizes are bounded, and errors never quote contents.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use gabion_wire::KeyRing;
+use subtle::ConstantTimeEq as _;
+
+/// The largest key or token file.
+pub const SECRET_BYTES: u64 = 64 << 10;
+/// The shortest admin token.
+pub const TOKEN_BYTES_MIN: usize = 16;
+
+/// Why a file could not be read. The caller adds the path.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// An I/O error.
+    #[error("it cannot be read: {0}")]
+    Unreadable(#[from] io::Error),
+    /// The path is not a regular file.
+    #[error("it is {0}; name a file")]
+    NotAFile(&'static str),
+    /// The file's size, and the limit that it exceeds.
+    #[error("it has more than {1} bytes")]
+    TooLarge(u64, u64),
+}
+
+/// The content of a text file of at most `max_bytes`, without its byte-order mark.
+///
+/// # Errors
+/// [`FileError`].
+pub fn read(path: &Path, max_bytes: u64) -> Result<Vec<u8>, FileError> {
+    let metadata = std::fs::metadata(path)?;
+    if metadata.is_dir() {
+        return Err(FileError::NotAFile("a directory"));
+    } else if !metadata.is_file() {
+        return Err(FileError::NotAFile("a device, pipe or socket"));
+    }
+    let mut bytes = Vec::new();
+    // One extra byte reveals a larger file, even one that is growing.
+    let mut file = File::open(path)?.take(max_bytes.saturating_add(1));
+    let length = file.read_to_end(&mut bytes)? as u64;
+    if length > max_bytes {
+        return Err(FileError::TooLarge(metadata.len().max(length), max_bytes));
+    }
+    Ok(without_bom(bytes))
+}
+
+/// As [`read`], for UTF-8.
+///
+/// # Errors
+/// The file cannot be read or is not text.
+pub fn text(path: &str, max_bytes: u64) -> Result<String, String> {
+    let bytes = read(Path::new(path), max_bytes).map_err(|error| error.to_string())?;
+    String::from_utf8(bytes).map_err(|_| "it is not valid UTF-8".to_owned())
+}
+
+/// The keys that authenticate gossip.
+///
+/// # Errors
+/// The file cannot be read or is malformed.
+pub fn key_ring(path: &str) -> Result<KeyRing, String> {
+    KeyRing::parse(&text(path, SECRET_BYTES)?).map_err(|error| error.to_string())
+}
+
+/// The secret that counter keys are hashed with.
+///
+/// # Errors
+/// The file cannot be read or does not hold 32 hexadecimal digits.
+pub fn key_secret(path: &str) -> Result<[u8; 16], String> {
+    let text = text(path, SECRET_BYTES)?;
+    let digits = text.trim();
+    let is_hex = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match u128::from_str_radix(digits, 16) {
+        Ok(secret) if is_hex => Ok(secret.to_be_bytes()),
+        _ => Err("32 hexadecimal digits are expected, as `openssl rand -hex 16`".to_owned()),
+    }
+}
+
+/// The admin token: the file's first line.
+///
+/// # Errors
+/// The file cannot be read, or the token is shorter than [`TOKEN_BYTES_MIN`].
+pub fn admin_token(path: &str) -> Result<AdminToken, String> {
+    let bytes = read(Path::new(path), SECRET_BYTES).map_err(|error| error.to_string())?;
+    let mut lines = bytes.trim_ascii().split(|byte| *byte == b'\n');
+    let token = lines.next().unwrap_or_default().trim_ascii();
+    if token.len() < TOKEN_BYTES_MIN || !token.iter().all(u8::is_ascii_graphic) {
+        return Err(format!(
+            "one line of at least {TOKEN_BYTES_MIN} visible characters is expected, as \
+             `openssl rand -hex 32`"
+        ));
+    }
+    Ok(AdminToken(token.to_vec()))
+}
+
+/// The bearer token that admin writes require.
+#[derive(Clone, Hash)]
+pub struct AdminToken(pub(crate) Vec<u8>);
+
+impl AdminToken {
+    /// Compares in constant time.
+    pub fn is(&self, given: &[u8]) -> bool {
+        self.0.ct_eq(given).into()
+    }
+}
+
+impl std::fmt::Debug for AdminToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("AdminToken(..)")
+    }
+}
+
+/// Calls `read` with the name of `path`, and puts that name before its error.
+pub fn named<T>(path: &Path, read: impl FnOnce(&str) -> Result<T, String>) -> Result<T, String> {
+    let name = path.display().to_string();
+    read(&name).map_err(|why| format!("{name}: {why}"))
+}
+
+/// Removes a byte-order mark, and converts the UTF-16 that Windows PowerShell writes to UTF-8.
+/// Anything else is returned as it is, for its parser to judge.
+pub fn without_bom(bytes: Vec<u8>) -> Vec<u8> {
+    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes.as_slice() {
+        [0xef, 0xbb, 0xbf, rest @ ..] => return rest.to_vec(),
+        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
+        _ => return bytes,
+    };
+    let units = rest.chunks(2).map(|pair| pair.try_into().ok().map(unit));
+    let units: Option<Vec<u16>> = units.collect();
+    let text = units.and_then(|units| String::from_utf16(&units).ok());
+    text.map_or(bytes, String::into_bytes)
+}
+
+/// A notice if a key file is world-readable.
+pub fn permission_notice(path: &str) -> Option<String> {
+    let mode = std::fs::metadata(path).ok()?.mode() & 0o777;
+    if mode & 0o004 == 0 {
+        return None;
+    }
+    Some(format!(
+        "everybody on this machine can read the key file {path} (mode {mode:03o}), and anyone \
+         with the key can forge gossip. Run chmod 640 on it"
+    ))
+}

@@ -1,0 +1,16 @@
+//! The small services that the crates above the gossip driver share: reading and watching files, an
+//! HTTP client, log throttles and heap trimming. Nothing here knows about requests or counters.
+//!
+//! Unstable. Use the crate `gabion`, which re-exports the items that stay compatible.
+
+#![doc(hidden)]
+#![forbid(unsafe_code)]
+
+#[cfg(feature = "client")]
+pub mod client;
+pub mod files;
+pub mod heap;
+pub mod prose;
+pub mod sync;
+pub mod throttle;
+pub mod watch;
