@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::error::{DiscoveryError, Report};
 use crate::listed::{PeerList, Source};
 use crate::resolve::{ERROR_KINDS, Resolve, Resolver};
-use crate::{Health, PeerAddress, PeerDiscovery, PeerStream, stream};
+use crate::{Health, PeerAddress, PeerDiscovery, PeerStream, constant};
 
 /// Peers at every A and AAAA address of a name, such as a Kubernetes headless service. The system's
 /// resolver configuration and hosts file apply.
@@ -57,7 +57,7 @@ impl DnsPeers {
         Ok(DnsPeers::new(name, port))
     }
 
-    /// Queries these name servers instead of the system's. Needs the `dns` feature.
+    /// Queries these name servers instead of the system's.
     pub fn asking(self, servers: Vec<SocketAddr>) -> Self {
         self.resolving(Resolver::with_servers(servers))
     }
@@ -81,7 +81,7 @@ impl DnsPeers {
 
 impl PeerDiscovery for DnsPeers {
     fn peers(self: Box<Self>) -> PeerStream {
-        self.source.resolve(stream::once(self.names))
+        self.source.resolve(constant(self.names))
     }
 
     fn health(&self) -> Vec<Health> {

@@ -268,7 +268,8 @@ impl ThrottledReporter {
         let now = Instant::now();
         let repeat_interval = error.repeat_interval();
         match &self.last {
-            Some((last, at)) if *last == error && now.duration_since(*at) < repeat_interval => {}
+            Some((last, reported))
+                if *last == error && now.duration_since(*reported) < repeat_interval => {}
             _ => {
                 (self.report)(&error);
                 self.last = Some((error, now));

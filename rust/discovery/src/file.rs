@@ -10,12 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{self, StreamExt};
 use tokio::time::Instant;
 
 use crate::error::{DiscoveryError, Report, ThrottledReporter};
 use crate::limits::{FILE_POLL_MS, FILE_SETTLE_MS, FILE_UNFINISHED_MS, MAX_FILE_BYTES};
 use crate::listed::{PeerList, Source};
-use crate::{Health, PeerAddress, PeerDiscovery, PeerStream, Resolver, canonical, stream, usable};
+use crate::{Health, PeerAddress, PeerDiscovery, PeerStream, Resolver, canonical, usable};
 
 const BOM: &[u8] = "\u{feff}".as_bytes();
 
@@ -66,11 +67,10 @@ impl PeerDiscovery for FilePeers {
             last: None,
             pause: Duration::ZERO,
         };
-        let lists = stream::unfold(
-            watch,
-            |mut watch| async move { (watch.next().await, watch) },
-        );
-        self.source.resolve(lists)
+        let lists = stream::unfold(watch, |mut watch| async move {
+            Some((watch.next().await, watch))
+        });
+        self.source.resolve(lists.boxed())
     }
 
     fn health(&self) -> Vec<Health> {
@@ -78,6 +78,7 @@ impl PeerDiscovery for FilePeers {
     }
 }
 
+/// Polls the file, and yields its list whenever that has changed and settled.
 struct Watch {
     path: PathBuf,
     reporter: ThrottledReporter,

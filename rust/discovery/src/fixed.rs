@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::{Health, PeerDiscovery, PeerSet, PeerStream, canonical, stream, usable};
+use crate::{Health, PeerDiscovery, PeerSet, PeerStream, canonical, constant, usable};
 
 /// A list of addresses that never changes. With an empty list, the member runs alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ impl StaticPeers {
 
 impl PeerDiscovery for StaticPeers {
     fn peers(self: Box<Self>) -> PeerStream {
-        stream::once(self.peers)
+        constant(self.peers)
     }
 
     fn health(&self) -> Vec<Health> {

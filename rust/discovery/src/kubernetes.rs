@@ -4,6 +4,9 @@
 //! address families and Services list it. Pods that are not ready are included, because they still
 //! gossip. API server failures never remove peers. The only requests are lists and watches of
 //! EndpointSlices.
+//!
+//! [`Place`] finds the API server and the credentials. Each namespace has a watch (`watch`), whose
+//! updates go into one cache (`cache`), from which the peer set is derived.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -78,7 +81,8 @@ impl Watched {
         let outside = self.services.iter().find(|service| {
             let namespace = service.namespace();
             !self.namespaces.is_empty()
-                && namespace.is_some_and(|name| !self.namespaces.iter().any(|own| own == name))
+                && namespace
+                    .is_some_and(|name| !self.namespaces.iter().any(|allowed| allowed == name))
         });
         if let Some(service) = outside {
             let why = format!(
@@ -179,7 +183,7 @@ impl PeerDiscovery for KubernetesPeers {
                 // Only Services of other namespaces are wanted.
                 continue;
             }
-            let space = NamespaceWatch::new(
+            let watch = NamespaceWatch::new(
                 self.access.clone(),
                 name.clone(),
                 services,
@@ -187,12 +191,12 @@ impl PeerDiscovery for KubernetesPeers {
                 reporter(),
                 WatchState::new(self.health.clone(), jitter),
             );
-            let at = namespaces.len();
+            let position = namespaces.len();
             namespaces.push(name);
             watches.push(
-                stream::unfold(space, move |mut space| async move {
-                    let update = space.next().await;
-                    Some(((at, update), space))
+                stream::unfold(watch, move |mut watch| async move {
+                    let update = watch.next().await;
+                    Some(((position, update), watch))
                 })
                 .boxed(),
             );
@@ -217,12 +221,15 @@ impl PeerDiscovery for KubernetesPeers {
     }
 }
 
+/// The updates of one namespace, each with the namespace's position in the cache.
 type Watch = stream::BoxStream<'static, (usize, Update)>;
 
 /// Combines the watches of all namespaces into peer sets.
 struct Watches {
     cache: SliceCache,
     updates: SelectAll<Watch>,
+    /// Each kind of problem has its own reporter, since a reporter only throttles repeats of its
+    /// last error.
     missing: ThrottledReporter,
     portless: ThrottledReporter,
     crowded: ThrottledReporter,
@@ -235,11 +242,11 @@ impl Watches {
     /// The next set that differs from the last one.
     async fn next(&mut self) -> Option<PeerSet> {
         loop {
-            let (at, update) = self.updates.next().await?;
-            self.cache.apply(at, update);
+            let (position, update) = self.updates.next().await?;
+            self.cache.apply(position, update);
             // A rollout changes many slices at once, so all pending updates are applied together.
-            while let Some(Some((at, update))) = self.updates.next().now_or_never() {
-                self.cache.apply(at, update);
+            while let Some(Some((position, update))) = self.updates.next().now_or_never() {
+                self.cache.apply(position, update);
             }
             let set = self.cache.peers();
             self.report_problems();

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 
 use futures_core::Stream;
+use futures_util::stream::{self, BoxStream, StreamExt};
 
 mod address;
 mod dns;
@@ -28,7 +29,6 @@ mod listed;
 mod merged;
 mod own;
 mod resolve;
-mod stream;
 
 pub use address::PeerAddress;
 pub use dns::DnsPeers;
@@ -74,6 +74,11 @@ impl PeerDiscovery for Box<dyn PeerDiscovery> {
     fn health(&self) -> Vec<Health> {
         (**self).health()
     }
+}
+
+/// Yields `item` and then stays pending, since the built-in sources never end.
+pub(crate) fn constant<T: Send + 'static>(item: T) -> BoxStream<'static, T> {
+    stream::iter([item]).chain(stream::pending()).boxed()
 }
 
 /// Normalizes an address: an IPv4-mapped address (`::ffff:10.0.0.7`) becomes IPv4, and the IPv6

@@ -1,6 +1,9 @@
 //! Turns lists of addresses and host names into peer sets.
 //!
-//! Each name is resolved on its own schedule, so one that fails does not affect the others.
+//! [`ListedPeers`] is the source for a fixed list. The DNS and file sources also produce lists, and
+//! share its machinery through [`Source::resolve`]. Each host name gets a task that resolves it on
+//! its own schedule, so a name that fails does not affect the others. The stream combines their
+//! results with the list's literal addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
@@ -9,7 +12,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_core::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
@@ -17,8 +20,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::error::{DiscoveryError, Report, ThrottledReporter, to_log};
 use crate::limits::{DNS_FIRST_ANSWER_MS, MAX_CONCURRENT_RESOLUTIONS, MAX_PEERS};
 use crate::resolve::{ERROR_KINDS, Resolution, Resolve, Resolver, watch};
-use crate::{Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream, canonical, stream, usable};
+use crate::{Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream, canonical, constant, usable};
 
+/// Peers as they are configured, before names are resolved.
 pub(crate) type PeerList = BTreeSet<PeerAddress>;
 
 /// A fixed list of addresses and host names. Names are resolved again as their TTLs expire.
@@ -52,7 +56,7 @@ impl ListedPeers {
 
 impl PeerDiscovery for ListedPeers {
     fn peers(self: Box<Self>) -> PeerStream {
-        self.source.resolve(stream::once(self.list))
+        self.source.resolve(constant(self.list))
     }
 
     fn health(&self) -> Vec<Health> {
@@ -99,16 +103,16 @@ impl Source {
             hold_until: None,
             last: None,
         };
-        stream::unfold(
-            state,
-            |mut state| async move { (state.next().await, state) },
-        )
+        Box::pin(stream::unfold(state, |mut state| async move {
+            Some((state.next().await, state))
+        }))
     }
 }
 
 /// A host name that is being watched. Dropping it stops its queries.
 struct WatchedName {
     watch: JoinHandle<()>,
+    /// Whether the first resolution has finished, even with a failure.
     attempted: bool,
     peers: Option<PeerSet>,
 }
@@ -119,20 +123,25 @@ impl Drop for WatchedName {
     }
 }
 
+/// The state of the stream that [`Source::resolve`] returns.
 struct State {
     source: Source,
     reporter: ThrottledReporter,
     lists: BoxStream<'static, PeerList>,
+    /// The literal addresses of the latest list.
     addresses: PeerSet,
     names: BTreeMap<PeerAddress, WatchedName>,
     sender: mpsc::Sender<Resolution>,
     resolutions: mpsc::Receiver<Resolution>,
     /// A new list waits briefly for its names, so that no peer disappears just to come back.
     hold_until: Option<Instant>,
+    /// The set that was last yielded.
     last: Option<PeerSet>,
 }
 
 impl State {
+    /// Waits for a new list, a resolution or the end of the hold, until one of them changes the
+    /// set.
     async fn next(&mut self) -> PeerSet {
         loop {
             let mut hold = pin!(sleep_until(self.hold_until.unwrap_or_else(Instant::now)));
@@ -157,6 +166,7 @@ impl State {
         }
     }
 
+    /// Starts to watch the new names of a list, and stops watching those that it lacks.
     fn replace_list(&mut self, mut list: PeerList) {
         let addresses = list.iter().filter_map(PeerAddress::socket_addr);
         self.addresses = addresses.map(canonical).filter(usable).collect();
@@ -196,6 +206,7 @@ impl State {
         changed
     }
 
+    /// The peer set, if it is ready to be yielded and differs from the last one.
     fn changed(&mut self) -> Option<PeerSet> {
         if self.hold_until.is_some() && self.names.values().any(|name| !name.attempted) {
             return None;
@@ -217,6 +228,7 @@ impl State {
         Some(set)
     }
 
+    /// Keeps the lowest [`MAX_PEERS`] elements, and reports any overflow.
     fn bounded<T: Ord>(&mut self, set: BTreeSet<T>) -> BTreeSet<T> {
         let found = set.len();
         if found <= MAX_PEERS {

@@ -3,9 +3,11 @@
 use std::collections::VecDeque;
 use std::task::Poll;
 
+use futures_util::stream;
+
 use crate::error::{DiscoveryError, Report, ThrottledReporter, to_log};
 use crate::limits::MAX_PEERS;
-use crate::{Health, PeerDiscovery, PeerSet, PeerStream, stream};
+use crate::{Health, PeerDiscovery, PeerSet, PeerStream};
 
 /// The union of several sources. It is yielded as soon as any source has a set, and again whenever
 /// it changes. Peers beyond [`MAX_PEERS`] are dropped and reported.
@@ -85,7 +87,7 @@ impl PeerDiscovery for MergedPeers {
         };
         let sources = self.sources.into_iter().map(PeerDiscovery::peers);
         let mut sources: VecDeque<_> = sources.enumerate().collect();
-        stream::poll_fn(move |cx| {
+        Box::pin(stream::poll_fn(move |cx| {
             // Sources take turns, until one changes the union or all are pending.
             let mut pending = 0;
             while changed.is_none() && pending < sources.len() {
@@ -108,7 +110,7 @@ impl PeerDiscovery for MergedPeers {
             changed
                 .take()
                 .map_or(Poll::Pending, |set| Poll::Ready(Some(set)))
-        })
+        }))
     }
 
     fn health(&self) -> Vec<Health> {

@@ -7,7 +7,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::task::{Poll, ready};
 
-use crate::{Health, PeerDiscovery, PeerSet, PeerStream, canonical, stream, usable};
+use futures_util::stream;
+
+use crate::{Health, PeerDiscovery, PeerSet, PeerStream, canonical, usable};
 
 /// The addresses under which peers reach this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +78,7 @@ impl<D: PeerDiscovery + 'static> PeerDiscovery for WithoutSelf<D> {
         let WithoutSelf { source, me } = *self;
         let mut last: Option<PeerSet> = None;
         let mut sets = Box::new(source).peers();
-        stream::poll_fn(move |cx| {
+        Box::pin(stream::poll_fn(move |cx| {
             loop {
                 let Some(set) = ready!(sets.as_mut().poll_next(cx)) else {
                     return Poll::Ready(None);
@@ -91,7 +93,7 @@ impl<D: PeerDiscovery + 'static> PeerDiscovery for WithoutSelf<D> {
                     return Poll::Ready(Some(others));
                 }
             }
-        })
+        }))
     }
 
     fn health(&self) -> Vec<Health> {

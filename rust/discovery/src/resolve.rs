@@ -141,6 +141,7 @@ pub(crate) async fn watch(
     while results.send(watch.next().await).await.is_ok() {}
 }
 
+/// The state of the task that resolves one name.
 struct Watch {
     cached: Cached,
     name: PeerAddress,
@@ -172,6 +173,7 @@ impl Watch {
         }
     }
 
+    /// The error to report for an answer, if there is one.
     fn error_of(&self, answer: &Answer) -> Option<DiscoveryError> {
         let name = self.name.host();
         match (&answer.v4, &answer.v6) {

@@ -72,8 +72,11 @@ pub(super) struct SliceCache {
 /// Misconfigurations to report.
 #[derive(Debug, Default)]
 pub(super) struct Problems {
+    /// A Service has no slices.
     pub(super) missing: Option<DiscoveryError>,
+    /// A Service lacks the gossip port.
     pub(super) portless: Option<DiscoveryError>,
+    /// There are more peers than the capacity.
     pub(super) crowded: Option<DiscoveryError>,
 }
 
@@ -99,9 +102,9 @@ impl SliceCache {
         }
     }
 
-    /// Applies an update from the watch of the namespace with index `at`.
-    pub(super) fn apply(&mut self, at: usize, update: Update) {
-        let Some(space) = self.namespaces.get_mut(at) else {
+    /// Applies an update from the watch of the namespace with index `position`.
+    pub(super) fn apply(&mut self, position: usize, update: Update) {
+        let Some(space) = self.namespaces.get_mut(position) else {
             return;
         };
         match update {
@@ -119,29 +122,27 @@ impl SliceCache {
         }
     }
 
-    /// The peers, excluding this member.
+    /// The peers, excluding this member. Endpoints are grouped by pod, so that a pod with several
+    /// addresses is one peer, and is left out if any of them is this member's.
     pub(super) fn peers(&mut self) -> PeerSet {
         let mut peers = PeerSet::new();
         let mut pods: BTreeMap<&str, Pod> = BTreeMap::new();
         for cached in self.slices() {
             let Ok(port) = cached.port else { continue };
-            for end in &cached.endpoints {
-                let addr = canonical(SocketAddr::new(end.ip, port));
+            for endpoint in &cached.endpoints {
+                let addr = canonical(SocketAddr::new(endpoint.ip, port));
                 if !usable(&addr) {
                     continue;
                 }
-                let own = self.own.addresses.contains(&addr);
-                match &end.pod {
-                    None if !own => {
+                let is_own = self.own.addresses.contains(&addr);
+                match &endpoint.pod {
+                    None if !is_own => {
                         peers.insert(addr);
                     }
                     None => {}
                     Some(uid) => {
-                        let pod = pods.entry(uid).or_insert(Pod {
-                            best: addr,
-                            is_own: own,
-                        });
-                        pod.is_own |= own;
+                        let pod = pods.entry(uid).or_insert(Pod { best: addr, is_own });
+                        pod.is_own |= is_own;
                         if self.own.rank(addr) < self.own.rank(pod.best) {
                             pod.best = addr;
                         }
@@ -213,6 +214,8 @@ impl SliceCache {
         })
     }
 
+    /// Reports the Services in which no slice has the gossip port. Placeholder slices have no ports
+    /// yet, and so do not count.
     fn portless(&self) -> Option<DiscoveryError> {
         let mut lacking = Vec::new();
         let mut found = None;
@@ -246,6 +249,8 @@ impl SliceCache {
         })
     }
 
+    /// Reports an overflow, and names the largest Service, which may have been included by
+    /// accident.
     fn crowded(&self) -> Option<DiscoveryError> {
         if self.found <= self.capacity {
             return None;

@@ -110,7 +110,7 @@ pub fn namespace(text: &str) -> Result<String, DiscoveryError> {
 pub(super) fn within(services: &[ServiceName], namespace: &str) -> Vec<ServiceName> {
     services
         .iter()
-        .filter(|service| service.namespace().is_none_or(|own| own == namespace))
+        .filter(|service| service.namespace().is_none_or(|name| name == namespace))
         .cloned()
         .collect()
 }

@@ -22,6 +22,7 @@ const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 pub struct Place {
     /// Host and port of the API server, in a pod.
     server: Option<(String, String)>,
+    /// The directory of the service account, with its token, CA and namespace.
     account: PathBuf,
     /// The files in `KUBECONFIG`, which are merged.
     kubeconfig: Vec<PathBuf>,
@@ -29,6 +30,7 @@ pub struct Place {
     at_home: Option<PathBuf>,
     /// Connects using kubeconfig files; `None` if they are disabled.
     connector: Option<Connect>,
+    /// `POD_NAMESPACE`, which overrides the namespace of the credentials.
     namespace: Option<String>,
     pod_ips: Vec<IpAddr>,
     notices: Vec<String>,
@@ -48,8 +50,9 @@ impl Place {
         let paths = variable("KUBECONFIG").unwrap_or_default();
         let paths = std::env::split_paths(&paths).filter(|path| !path.as_os_str().is_empty());
         let namespace = variable("POD_NAMESPACE");
-        let odd = namespace.as_ref().filter(|name| !is_label(name));
-        if let Some(name) = odd {
+        if let Some(name) = &namespace
+            && !is_label(name)
+        {
             notices.push(format!(
                 "POD_NAMESPACE is {name:?}, which is not a valid namespace and is ignored. Set it \
                  from the field metadata.namespace"
@@ -182,7 +185,7 @@ mod tests {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        let found = move |name: &str| pairs.iter().find(|(own, _)| own == name).cloned();
+        let found = move |name: &str| pairs.iter().find(|(key, _)| key == name).cloned();
         Place::of(move |name| found(name).map(|(_, value)| value))
     }
 

@@ -91,6 +91,8 @@ impl WatchState {
         self.state().jitter.below(below)
     }
 
+    /// The pause before a watch is opened. kube reopens a watch that ends normally at once, which
+    /// would be a busy loop if the server keeps closing them.
     fn before_watch(&self) -> Duration {
         let mut state = self.state();
         match state.short {
@@ -99,6 +101,7 @@ impl WatchState {
         }
     }
 
+    /// Records the headers of a response: that a watch has opened, or an error's Retry-After.
     fn answered(&self, response: &Response<Body>, watching: bool) {
         let mut state = self.state();
         if response.status().is_success() {
@@ -114,6 +117,7 @@ impl WatchState {
         state.retry_after = seconds.map(Duration::from_secs);
     }
 
+    /// Records how long a watch has lasted, to count the short ones in a row.
     fn ended(&self, lasted: Duration) {
         let mut state = self.state();
         let short = lasted < Duration::from_millis(KUBE_SHORT_WATCH_MS);
@@ -188,6 +192,8 @@ pub(super) struct MonitoredBody {
 }
 
 impl MonitoredBody {
+    /// Enforces the size limit. A watch is an endless body with one event in each line, so its
+    /// count starts again after each newline.
     fn count_bytes(&mut self, data: &Bytes) -> Result<(), BoxError> {
         let (most, since) = if self.watching && self.success {
             let end = data.iter().rposition(|byte| *byte == b'\n');

@@ -123,6 +123,8 @@ impl NamespaceWatch {
         }
     }
 
+    /// Connects if necessary, and starts kube's watcher, which lists the slices and then watches
+    /// them.
     async fn open(&mut self) -> Result<(), DiscoveryError> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
@@ -149,6 +151,8 @@ impl NamespaceWatch {
         Ok(())
     }
 
+    /// Turns an event into an update. A list is held back until it is complete, so that no peer
+    /// disappears during a relist.
     fn on_event(&mut self, event: Event<Slice>) -> Option<Update> {
         let is_named = !self.services.is_empty();
         match event {
@@ -189,6 +193,8 @@ impl NamespaceWatch {
             Some(problem) => self.reporter.report(problem),
             None => self.watch_state.health.failed(failure.kind),
         }
+        // If resuming keeps failing, the client or its credentials may be the cause, so both are
+        // rebuilt from time to time.
         let many = self.failures.checked_rem(KUBE_FAILURES_BEFORE_ANEW) == Some(0);
         if failure.recovery != Recovery::Resume || many {
             self.events = None;
@@ -200,6 +206,7 @@ impl NamespaceWatch {
         tokio::time::sleep(pause).await;
     }
 
+    /// Decides how to report an error of the watcher, and where to restart.
     fn classify(&self, error: watcher::Error) -> Failure {
         use watcher::Error as E;
         let error = match error {
