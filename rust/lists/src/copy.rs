@@ -1,7 +1,18 @@
-//! A lookup's entries on disk, and the record of its last reading beside them. spec: lkp-2, lkp-8
+//! Stores a lookup's entries on disk, with a record of the last reading beside them. spec: lkp-2
 //!
-//! The files are named `NAME-READING-CHECK`, by three hashes. Processes share them only if all
-//! three agree, so one policy's verdict on a list never binds another.
+//! The *copy* (`.list`) has the bytes of the snapshot as they are in memory, so processes map it
+//! and share one set of pages. The [`Record`] (`.json`) says which version of the source was last
+//! read and how that went, so that only one process has to parse it.
+//!
+//! Both files are named `NAME-READING-CHECK`, by three hashes:
+//!
+//! - `NAME` identifies the lookup, by its policy's path and its name ([`name_of`]).
+//! - `READING` identifies the source and the settings that select its entries ([`reading_of`]).
+//! - `CHECK` stands for what the policy demands of the entries.
+//!
+//! Processes share the files only if all three agree, so one policy's verdict on a list never binds
+//! another. A match of `NAME` or `READING` alone still gives entries to start with: see
+//! [`Store::best`]. spec: lkp-8
 
 use std::cmp::Reverse;
 use std::fs::File;
@@ -14,12 +25,12 @@ use gabion_rule::lists::{Followed, Location, Snapshot, list_of};
 use gabion_table::internal::map_file;
 use serde::{Deserialize, Serialize};
 
-use super::directory::{Directory, Lock, Watched, absolute, hash};
+use super::directory::{Directory, Lock, SharedFile, absolute, hash};
 
 /// How long the files of a lookup's earlier settings are kept, for workers that still have those.
 const SUPERSEDED_AGE: Duration = Duration::from_secs(3_600);
 /// The `f_type` of NFS, CIFS, SMB2, FUSE, Ceph and 9P. There, another host's rename can take a
-/// mapped file away.
+/// mapped file away, so a copy is read into memory instead.
 const REMOTE_FILE_SYSTEMS: [u32; 6] = [
     0x6969,
     0xff53_4d42,
@@ -39,16 +50,18 @@ pub(super) struct Record {
     pub(super) version: String,
     /// When the entries were last found current, in milliseconds since 1970; 0 for never.
     pub(super) confirmed_ms: u64,
+    /// When that version was read, in milliseconds since 1970.
     pub(super) attempted_ms: u64,
     /// Why that version is not used.
     pub(super) error: Option<String>,
-    /// Whether that is for want of its bytes, so that another attempt may succeed.
+    /// Whether the error is that its bytes could not be read, so that another attempt may succeed.
     pub(super) is_unread: bool,
-    /// The doubts about the entries.
+    /// The parser's warnings about rows that may have been misread.
     pub(super) warnings: Vec<String>,
-    /// The other columns of their table, if that of the keys is named like `from`.
+    /// The other columns of the table, if the column of the keys is named like `from`. They show
+    /// whether a later version has lost that column.
     pub(super) other_columns: Vec<String>,
-    /// A warning about their last change, and its time.
+    /// A warning about the last change of the entries, and its time in milliseconds since 1970.
     pub(super) change: Option<(String, u64)>,
     /// The digests of earlier entries, oldest first.
     pub(super) earlier: Vec<u64>,
@@ -58,6 +71,7 @@ pub(super) struct Record {
 pub(super) struct Found {
     pub(super) entries: Snapshot,
     pub(super) record: Record,
+    /// Whether they are from the store's own files, rather than from those of other settings.
     pub(super) is_own: bool,
 }
 
@@ -75,7 +89,8 @@ fn legacy_name(Followed { list, source, .. }: Followed<'_>) -> u64 {
     ])
 }
 
-/// The same for lookups that get the same entries. Their names can select columns.
+/// A hash that is the same for lookups that get the same entries from their source. It includes the
+/// lookup's name and `from`, since those select the columns unless a setting does.
 pub(super) fn reading_of(lookup: Followed<'_>) -> u64 {
     let source = lookup.source;
     hash([
@@ -90,12 +105,13 @@ pub(super) fn reading_of(lookup: Followed<'_>) -> u64 {
     ])
 }
 
-/// The same for a lookup of one policy file, whatever its source. A policy that is no file could
-/// be anybody's, so only its source identifies it.
+/// A hash that is the same for a lookup of one policy file, whatever its source. A policy that is
+/// no file could be anybody's, so only its source identifies it.
 pub(super) fn name_of(lookup: Followed<'_>) -> u64 {
     name_in_policy(lookup.attribute).unwrap_or_else(|| reading_of(lookup))
 }
 
+/// The hash of the policy's path and the attribute's name. `None` if the policy is not a file.
 pub(super) fn name_in_policy(attribute: &Attribute) -> Option<u64> {
     let place = attribute.place.as_ref();
     let policy = place.map(|place| Path::new(&*place.file));
@@ -110,6 +126,8 @@ pub(super) fn name_in_policy(attribute: &Attribute) -> Option<u64> {
     ]))
 }
 
+/// Maps a copy, or reads it on a network file system. `None` if it is damaged or has another
+/// version of the format.
 fn open_entries(mut file: File) -> Option<Snapshot> {
     let kind = rustix::fs::fstatfs(&file).ok()?.f_type;
     // Its width and sign depend on the architecture.
@@ -125,12 +143,16 @@ fn open_entries(mut file: File) -> Option<Snapshot> {
 /// The files of one lookup under one policy.
 pub(super) struct Store {
     directory: Directory,
+    /// `NAME-`, the prefix of this lookup's files under any settings.
     name: String,
+    /// `-READING-`, which is in the names of all files with the same entries.
     reading: String,
+    /// The name of the files in release 0.3.
     legacy: String,
+    /// The name of this store's files, without their extension.
     stem: String,
-    copy: Watched,
-    record: Watched,
+    copy: SharedFile,
+    record: SharedFile,
 }
 
 impl Store {
@@ -170,16 +192,17 @@ impl Store {
         (record, self.copy.open_if_new().and_then(open_entries))
     }
 
-    /// The best entries to start with: `own`, or those that this lookup had under other settings,
-    /// or those of another lookup that reads the same, if they `pass` the policy's check. Whole
-    /// ones are best, and then the latest.
+    /// The best entries to start with. The candidates are `own`, the entries that this lookup had
+    /// under other settings or in release 0.3, and those of another lookup that reads the same. The
+    /// last kind must `pass` the policy's check. Complete entries are best, and then the latest.
     pub(super) fn best(
         &self,
         own: Option<Found>,
         pass: impl Fn(&Snapshot) -> bool,
     ) -> Option<Found> {
         self.directory.check_owner().ok()?;
-        let mut all = Vec::from_iter(own.map(|own| (own, true)));
+        // Each candidate comes with whether it is this lookup's, and so needs no check.
+        let mut all = Vec::from_iter(own.map(|found| (found, true)));
         for stem in self.directory.stems() {
             let is_ours = stem.starts_with(&self.name) || stem == self.legacy;
             if stem != self.stem && (is_ours || stem.contains(&self.reading)) {
@@ -219,7 +242,7 @@ impl Store {
         self.record.save_record(record)
     }
 
-    /// Removes the entries that this lookup had under other settings.
+    /// Removes the entries that this lookup had under other settings, an hour after their last use.
     pub(super) fn sweep(&self) {
         let is_superseded = |stem: &str| stem.starts_with(&self.name) && stem != self.stem;
         self.directory.sweep(SUPERSEDED_AGE, is_superseded);

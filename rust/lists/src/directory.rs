@@ -1,6 +1,10 @@
-//! The directory in which the processes of one user share sources and entries. spec: lkp-2
+//! The directory in which the processes of one user share downloaded bodies and entries. spec:
+//! lkp-2
 //!
-//! Its files are only replaced by a rename, and only by the holder of their lock.
+//! Files that belong together have the same *stem*, and differ in their extension: `.json` for a
+//! record, `.list` or `.body` for the data, and `.lock`. Only the holder of a stem's lock writes
+//! its files, and only by renaming a complete file into place. So a reader needs no lock, and never
+//! sees half a file.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::hash::Hasher as _;
@@ -15,7 +19,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use siphasher::sip::SipHasher13;
 
-/// Names a file after what it depends on, in the same way in every release.
+/// Hashes what a file depends on, to name it. The result must be the same in every release, so the
+/// key is fixed. Each part follows its length, so that `ab, c` differs from `a, bc`.
 pub(super) fn hash<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> u64 {
     let mut hasher = SipHasher13::new();
     for part in parts {
@@ -53,13 +58,16 @@ pub(super) enum Lock {
     Unavailable(io::Error),
 }
 
+/// The path of the directory, which is created when a lock is first taken.
 #[derive(Debug)]
 pub(super) struct Directory(PathBuf);
 
 impl Directory {
-    /// By default the one that systemd provides, or else one that outlasts a reboot.
+    /// Chooses the directory: a private one in `copy_dir`, or else the one that systemd provides,
+    /// or else one in `/var/tmp`, which outlasts a reboot.
     pub(super) fn new(copy_dir: Option<&Path>) -> Self {
-        // A volume that is mounted for all users can then hold a private directory.
+        // The name has the user's id, so that a volume that is mounted for all users can hold a
+        // private directory for each.
         let private = format!("gabion-lookups-{}", user());
         let state = std::env::var_os("STATE_DIRECTORY");
         let state = state.and_then(|all| std::env::split_paths(&all).next());
@@ -74,14 +82,15 @@ impl Directory {
         &self.0
     }
 
-    pub(super) fn file(&self, stem: &str, extension: &str) -> Watched {
-        Watched {
+    pub(super) fn file(&self, stem: &str, extension: &str) -> SharedFile {
+        SharedFile {
             path: self.0.join(stem).with_extension(extension),
             seen: None,
         }
     }
 
-    /// Whoever can write there decides limits, so it must be this user's.
+    /// Fails unless the directory is this user's, is no symbolic link and is not world-writable.
+    /// Whoever can write there decides limits.
     pub(super) fn check_owner(&self) -> io::Result<()> {
         let found = fs::symlink_metadata(&self.0)?;
         if !found.is_dir() || found.uid() != user() || found.mode() & 0o002 != 0 {
@@ -121,12 +130,14 @@ impl Directory {
         stems
     }
 
-    /// Removes the files of each such stem whose record has not been written for `age`.
+    /// Removes the files of each stem that `is_candidate` accepts, if its record has not been
+    /// written for `age`.
     pub(super) fn sweep(&self, age: Duration, is_candidate: impl Fn(&str) -> bool) {
         for stem in self.stems() {
             let path = self.0.join(&stem);
-            let written = fs::metadata(path.with_extension("json")).and_then(|own| own.modified());
-            let is_old = written.is_ok_and(|at| at.elapsed().is_ok_and(|since| since > age));
+            let written =
+                fs::metadata(path.with_extension("json")).and_then(|stat| stat.modified());
+            let is_old = written.is_ok_and(|time| time.elapsed().is_ok_and(|since| since > age));
             if is_old && is_candidate(&stem) {
                 for extension in ["list", "body", "lock", "json"] {
                     let _ = fs::remove_file(path.with_extension(extension));
@@ -136,14 +147,15 @@ impl Directory {
     }
 }
 
-/// A file, and its fingerprint when it was last read.
+/// A file in the directory. It remembers the fingerprint of its metadata when it was last read, so
+/// that noticing another process's write costs only a `stat`.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct SharedFile {
     path: PathBuf,
     seen: Option<[u64; 6]>,
 }
 
-impl Watched {
+impl SharedFile {
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
@@ -162,11 +174,12 @@ impl Watched {
         File::open(&self.path).ok()
     }
 
-    /// Reads it if it has changed, and is whole.
+    /// Parses the file as JSON, if it has changed and is valid.
     pub(super) fn record_if_new<T: DeserializeOwned>(&mut self) -> Option<T> {
         serde_json::from_reader(BufReader::new(self.open_if_new()?)).ok()
     }
 
+    /// Replaces the file by this JSON. Unlike [`SharedFile::save`], it does not wait for the disk.
     pub(super) fn save_record(&self, record: &impl Serialize) -> io::Result<()> {
         self.replace(&serde_json::to_vec(record)?, false)
     }

@@ -1,43 +1,43 @@
-//! The bytes of a file or a URL, and their version. Nothing here judges them. spec: lkp-3
+//! Supplies the text of a source, which is a file or a URL, without parsing it.
+//!
+//! A [`Feed`] hides the difference between the two kinds: [`mod@file`] watches a file, and
+//! [`poller`] polls a URL with `download`. Both report a *version*, an opaque string that changes
+//! with the content. A lookup compares that string with the version that it last read, and asks for
+//! the text only if they differ.
 
-use std::io::Read as _;
+mod body;
+#[cfg(feature = "client")]
+mod download;
+mod file;
+mod poller;
+
 use std::time::Instant;
 
-use flate2::read::MultiGzDecoder;
 use gabion_rule::lists::{Location, Source};
-use gabion_support::files;
 
-use super::file::ListFile;
-use super::poller::{Need, Poller};
-use super::unix_ms;
+use crate::unix_ms;
+use body::unpack;
+use file::{ListFile, read_file};
+pub(super) use poller::Need;
+use poller::Poller;
 
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
-
-pub(super) fn too_large(max_bytes: u64) -> String {
-    format!("it has more than {max_bytes} bytes; raise max_size if that is right")
-}
-
-pub(super) fn is_gzip(bytes: &[u8]) -> bool {
-    bytes.starts_with(&GZIP_MAGIC)
-}
-
-/// The text in a source's bytes. A server may compress a file that is compressed already.
-pub(super) fn unpack(mut bytes: Vec<u8>, max_bytes: u64) -> Result<Vec<u8>, String> {
-    for _ in 0..2 {
-        if !is_gzip(&bytes) {
-            break;
+/// Reads the text of a source once, without watching it. Unless `may_download` is set, a URL gives
+/// the body that a member has saved, or `None` if there is no such body.
+pub(super) fn read_once(source: &Source, may_download: bool) -> Result<Option<Vec<u8>>, String> {
+    let max_bytes = source.max_bytes;
+    let bytes = match &source.location {
+        Location::File(path) => Some(read_file(path, max_bytes)?),
+        Location::Url(remote) if may_download => {
+            let download = poller::get(remote, None, max_bytes).map_err(|failure| failure.why)?;
+            download.map(|download| download.body)
         }
-        let mut text = Vec::new();
-        let mut decoder = MultiGzDecoder::new(&bytes[..]).take(max_bytes + 1);
-        if let Err(error) = decoder.read_to_end(&mut text) {
-            return Err(format!("its gzip data is damaged or truncated: {error}"));
+        Location::Url(remote) => {
+            let mut poller = Poller::new(source, remote);
+            poller.adopt();
+            poller.body()
         }
-        if text.len() as u64 > max_bytes {
-            return Err(format!("unpacked, {}", too_large(max_bytes)));
-        }
-        bytes = text;
-    }
-    Ok(files::without_bom(bytes))
+    };
+    bytes.map(|bytes| unpack(bytes, max_bytes)).transpose()
 }
 
 enum Origin {
@@ -49,7 +49,7 @@ enum Origin {
 pub(super) struct Feed {
     source: Source,
     origin: Origin,
-    /// The text of the present version, while the lookups take their turns.
+    /// The text of the present version, cached until every lookup has read it.
     text: Option<Result<Vec<u8>, String>>,
 }
 
@@ -66,12 +66,12 @@ impl Feed {
         }
     }
 
-    /// Whether it has the bytes that a lookup with this source reads.
+    /// Whether a lookup with this source can share the feed. Settings that only affect parsing may
+    /// differ.
     pub(super) fn serves(&self, source: &Source) -> bool {
-        let own = &self.source;
-        own.location == source.location
-            && own.max_bytes == source.max_bytes
-            && own.copy_dir == source.copy_dir
+        self.source.location == source.location
+            && self.source.max_bytes == source.max_bytes
+            && self.source.copy_dir == source.copy_dir
     }
 
     fn poller(&self) -> Option<&Poller> {
@@ -82,19 +82,19 @@ impl Feed {
     }
 
     /// Notices a changed file, or another process's download.
-    pub(super) fn look(&mut self) {
+    pub(super) fn check(&mut self) {
         match &mut self.origin {
-            Origin::File(file) => file.look(Instant::now()),
+            Origin::File(file) => file.check(Instant::now()),
             Origin::Url(poller) => poller.adopt(),
         }
     }
 
-    /// Whether this or another process is about to ask the server, or waits for it.
+    /// Whether this or another process is about to poll the server, or is waiting for its response.
     pub(super) fn is_poll_due(&self, need: Need) -> bool {
         self.poller().is_some_and(|poller| poller.is_due(need))
     }
 
-    /// Asks the server if that is due, and returns whether it was.
+    /// Polls the server if that is due, and returns whether it has done so.
     pub(super) fn poll(&mut self, need: Need) -> bool {
         match &mut self.origin {
             Origin::File(_) => false,
@@ -110,12 +110,13 @@ impl Feed {
         }
     }
 
-    /// When that version was last known to be current.
+    /// When that version was last known to be current, in milliseconds since 1970. A file is
+    /// checked all the time, so its version is current now.
     pub(super) fn confirmed_ms(&self) -> u64 {
         self.poller().map_or_else(unix_ms, Poller::confirmed_ms)
     }
 
-    /// Whether a start has nothing more to expect of it for now.
+    /// Whether the first attempt to get the source is over, so that a start need not wait for it.
     pub(super) fn is_tried(&self) -> bool {
         match &self.origin {
             Origin::File(file) => file.version().is_some() || file.failure().is_some(),
@@ -123,7 +124,8 @@ impl Feed {
         }
     }
 
-    /// Whether its version is only what an earlier process has downloaded.
+    /// Whether the version is a body that an earlier process has saved, and that the server has not
+    /// confirmed since.
     pub(super) fn is_leftover(&self) -> bool {
         self.poller().is_some_and(|poller| !poller.has_answered())
     }
@@ -136,7 +138,8 @@ impl Feed {
         }
     }
 
-    /// Whether this process has just found that out.
+    /// Whether this process has just found out [`Feed::failure`] or its absence, and so should log
+    /// it.
     pub(super) fn has_just_polled(&self) -> bool {
         match &self.origin {
             Origin::File(file) => file.failure().is_some(),
@@ -166,35 +169,5 @@ impl Feed {
         if let Origin::Url(poller) = &mut self.origin {
             poller.release();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Write as _;
-
-    use flate2::write::GzEncoder;
-
-    use super::*;
-
-    fn gzip(bytes: &[u8]) -> Vec<u8> {
-        let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        encoder.write_all(bytes).unwrap();
-        encoder.finish().unwrap()
-    }
-
-    #[test]
-    fn a_compressed_text_is_held_to_its_size_and_must_be_whole() {
-        let text = b"ann pro\n".repeat(100);
-        let packed = gzip(&text);
-        assert_eq!(unpack(packed.clone(), 800).unwrap(), text);
-        assert_eq!(unpack(gzip(&packed), 800).unwrap(), text);
-        assert!(
-            unpack(packed.clone(), 799)
-                .unwrap_err()
-                .contains("max_size")
-        );
-        let cut = packed[..packed.len() - 4].to_vec();
-        assert!(unpack(cut, 800).unwrap_err().contains("truncated"));
     }
 }

@@ -1,4 +1,12 @@
-//! Keeps the entries of one lookup, and replaces them only by better ones. spec: lkp-6, lkp-8
+//! Keeps the entries of one lookup current, and replaces them only by better ones.
+//!
+//! The thread of a source calls [`Follower::step`] after each check of that source. A step adopts
+//! what other processes have saved, parses the source if it has a new version, and publishes the
+//! lookup's status. Processes that read a source alike, such as nginx's workers, share a [`Store`]:
+//! the holder of its lock parses and saves the list, and the others map the saved copy.
+//!
+//! A refused version leaves the last good entries active. Only a lookup without a complete list
+//! takes the good rows of a refused text, which are then marked as *partial*. spec: lkp-6, lkp-8
 
 use std::fs::File;
 use std::io;
@@ -6,38 +14,42 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use gabion_observe::events::Events;
+use gabion_rule::RuleTable;
 use gabion_rule::blocked_proxies::BlockList;
 use gabion_rule::lists::{Followed, List, Snapshot, Status};
 use gabion_support::sync::lock;
 
 use super::copy::{Found, Record, Store};
 use super::directory::Lock;
-use super::feed::Feed;
+use super::feed::{Feed, Need};
 use super::former::FormerFile;
-use super::handoff::Spare;
+use super::handoff::{Handoff, MemoryFile};
 use super::log::{self, Log};
-use super::poller::Need;
 use super::reader::{Reader, Reading, Refusal};
 use super::staleness::Staleness;
 use super::{Occasion, unix_ms};
 
 /// How long a member without a copy is not ready, once it has tried the source.
 pub const GRACE: Duration = Duration::from_secs(15);
-/// The time until a source that could not be read is tried again, with entries and without.
+/// The pause before a source whose bytes could not be read is tried again.
 const RETRY_MS: u64 = 30_000;
+/// The same pause while the lookup has no entries.
 const RETRY_MISSING_MS: u64 = 2_000;
-/// How often it is recorded that a source is unchanged.
+/// How often the record on disk is updated while the source is unchanged.
 const CONFIRM_MS: u64 = 60_000;
 /// How long the status has a warning about a change.
 const CHANGE_SHOWN_MS: u64 = 3_600_000;
 /// How many earlier versions are recognised.
 const EARLIER_MAX: usize = 32;
+/// About how many keys [`lacks_half`] compares at most.
 const SAMPLED_KEYS: u64 = 1_000;
 
-/// Whether `new` lacks several keys of `old`, and more than half, by a sample of those.
+/// Whether `new` lacks more than half of a sample of the keys of `old`. At least two must be lost,
+/// so that replacing the only key of a list gives no warning.
 fn lacks_half(old: &Snapshot, new: &Snapshot) -> bool {
     let step = usize::try_from(old.count() / SAMPLED_KEYS).unwrap_or(0) + 1;
-    let (mut kept, mut lost) = (0, 0);
+    let mut kept = 0;
+    let mut lost = 0;
     for (key, _) in old.keys(0).step_by(step) {
         match new.get(key) {
             Some(_) => kept += 1,
@@ -47,49 +59,58 @@ fn lacks_half(old: &Snapshot, new: &Snapshot) -> bool {
     lost > kept.max(1)
 }
 
+/// The state of one lookup in one process.
 pub(super) struct Follower {
     reader: Reader,
+    /// Where requests read the entries and the status.
     list: Arc<List>,
     store: Store,
-    spare: Option<Spare>,
+    /// Takes the entries that cannot be saved on disk. Only nginx has one.
+    handoff_file: Option<MemoryFile>,
+    /// Set if a rule is billed by this lookup.
     former: Option<FormerFile>,
+    /// The outcome of the last reading, by this process or another.
     record: Record,
     /// The digest of the entries on disk.
     saved: Option<u64>,
     started: Instant,
     started_ms: u64,
-    /// When the source last had the entries in use. The record lags, to spare the disk.
+    /// When the source last had the active entries. The record has that time too, but lags by up to
+    /// [`CONFIRM_MS`] to spare the disk.
     current_ms: u64,
     /// Whether any process has read the source for this lookup since this one started.
     has_read: bool,
-    awaits: bool,
+    /// Whether this lookup keeps the member from being ready. Once cleared, it stays clear.
+    is_awaited: bool,
     /// Replaced entries, which are freed here so that no request has to.
     retired: Vec<Arc<Snapshot>>,
     log: Log,
     events: Option<Arc<Events>>,
     /// Set if a rule denies the addresses in the list.
-    pub(super) block_list: Option<BlockList>,
-    /// Its revision at the last look.
+    block_list: Option<BlockList>,
+    /// The revision of the block list at the last check.
     block_list_revision: u64,
-    /// Its warning at that time.
+    /// The warning that the block list covers a trusted proxy, as of that revision.
     blocked_proxy: Option<String>,
-    /// Shared with whoever ends the following, since this thread may be held up by a poll.
+    /// Shared with [`crate::Followers`], which saves it at a reload or a shutdown, since this
+    /// thread may be blocked in a poll then.
     pub(super) staleness: Arc<Mutex<Staleness>>,
 }
 
 impl Follower {
     /// Starts with the entries that the lookup has inherited, or with better ones from the disk.
     pub(super) fn open(
+        rules: &RuleTable,
         lookup: Followed<'_>,
-        reader: Reader,
-        spare: Option<Spare>,
-        former: Option<FormerFile>,
         occasion: Occasion,
-        events: Option<Arc<Events>>,
+        handoff: Option<&Handoff>,
+        events: Option<&Arc<Events>>,
     ) -> Follower {
+        let reader = Reader::new(rules, lookup);
+        let former = events.and_then(|events| FormerFile::open(rules, lookup, events.names()));
         let mut follower = Follower {
-            log: Log::new(lookup, events.clone()),
-            events,
+            log: Log::new(lookup, events.cloned()),
+            events: events.cloned(),
             block_list: None,
             block_list_revision: 0,
             blocked_proxy: None,
@@ -97,7 +118,7 @@ impl Follower {
             store: Store::new(lookup, reader.fingerprint()),
             reader,
             list: Arc::clone(lookup.list),
-            spare,
+            handoff_file: handoff.and_then(|handoff| handoff.file_of(lookup.name)),
             former,
             record: Record::default(),
             saved: None,
@@ -105,7 +126,7 @@ impl Follower {
             started_ms: unix_ms(),
             current_ms: 0,
             has_read: false,
-            awaits: occasion == Occasion::Start,
+            is_awaited: occasion == Occasion::Start,
             retired: Vec::new(),
         };
         follower.take_from_disk();
@@ -113,9 +134,11 @@ impl Follower {
             follower.log.awaited(occasion);
         }
         follower.publish(follower.record.confirmed_ms, None);
+        follower.block_list = BlockList::of(rules, lookup.attribute);
         follower
     }
 
+    /// Activates the best copy on disk, unless the entries from before the reload are better.
     fn take_from_disk(&mut self) {
         let (record, entries) = self.store.updates();
         self.record = record.unwrap_or_default();
@@ -143,7 +166,9 @@ impl Follower {
         }
     }
 
-    /// Whether entries on disk are at least as good as those that were inherited.
+    /// Whether entries on disk are at least as good as the inherited ones: complete entries beat
+    /// partial ones, and then the later ones win. Equal entries are taken from the disk, where
+    /// processes share their memory.
     fn prefers(&self, found: &Found, inherited_ms: u64) -> bool {
         let Some(inherited) = self.list.snapshot() else {
             return true;
@@ -160,6 +185,7 @@ impl Follower {
         self.reader.name()
     }
 
+    /// What the lookup lacks, which decides how soon a URL is polled again.
     pub(super) fn need(&self) -> Need {
         if self.list.is_missing() {
             Need::Entries
@@ -172,23 +198,31 @@ impl Follower {
 
     /// Whether a start or a reload has nothing more to wait for.
     pub(super) fn is_settled(&self, feed: &Feed) -> bool {
-        let is_current = feed.version().is_some_and(|version| self.has(version));
-        is_current || feed.is_tried() && !self.is_due(feed)
+        self.is_current(feed) || feed.is_tried() && !self.is_due(feed)
     }
 
     fn has_whole_list(&self) -> bool {
-        self.list.snapshot().is_some_and(|own| !own.is_partial())
+        self.list
+            .snapshot()
+            .is_some_and(|entries| !entries.is_partial())
     }
 
-    /// Whether the active entries are those of a version of the source.
-    fn has(&self, version: &str) -> bool {
+    /// Whether the active entries are those of the feed's present version.
+    fn is_current(&self, feed: &Feed) -> bool {
         let record = &self.record;
         let digest = self.list.snapshot().map(|entries| entries.digest());
-        record.version == version && record.error.is_none() && digest == Some(record.digest)
+        feed.version() == Some(&record.version)
+            && record.error.is_none()
+            && digest == Some(record.digest)
     }
 
+    /// Brings the entries and the status up to date with the feed and the disk.
     pub(super) fn step(&mut self, feed: &mut Feed, now: Instant) {
-        if let (Some(events), true) = (&self.events, self.list.take_miss()) {
+        // A request has found no entry while the list was missing or partial, so its hit may be
+        // missing from usage exports. spec: use-14
+        if self.list.take_miss()
+            && let Some(events) = &self.events
+        {
             events.history().rules.note_miss(self.name(), 0);
         }
         self.adopt();
@@ -196,9 +230,11 @@ impl Follower {
             match self.store.lock() {
                 Lock::Acquired(lock) => self.refresh(feed, Ok(lock)),
                 Lock::Unavailable(error) => self.refresh(feed, Err(error)),
+                // Another process is reading the source. A later step adopts its result.
                 Lock::Busy => {}
             }
         }
+        // Old entries are freed once no request holds them any more.
         self.retired.retain(|old| Arc::strong_count(old) > 1);
         let failure = feed.failure().map(|why| self.reader.about_source(why));
         if feed.has_just_polled() {
@@ -210,32 +246,40 @@ impl Follower {
         }
         let is_settled = self.is_settled(feed);
         let is_early = now.saturating_duration_since(self.started) < GRACE;
-        self.awaits &= if self.list.is_missing() {
+        self.is_awaited &= if self.list.is_missing() {
+            // Without entries, a member waits for the first attempt and for the grace period.
             !is_settled || is_early
         } else {
             // With a copy, a member waits for what is at hand, but not for a server.
             !is_settled && self.is_due(feed)
         };
-        let is_current = feed.version().is_some_and(|version| self.has(version));
+        let is_current = self.is_current(feed);
         let confirmed_ms = if is_current {
             self.current_ms = feed.confirmed_ms();
             self.current_ms
         } else {
             self.record.confirmed_ms.max(self.current_ms)
         };
+        // The list is stale while its source fails or is refused. It is current again only when no
+        // poll is pending.
         if failure.is_some() || self.record.error.is_some() {
-            lock(&self.staleness).go_on();
+            lock(&self.staleness).note_failure();
         } else if is_current && !feed.is_poll_due(self.need()) {
             lock(&self.staleness).end();
         }
         self.check_proxies();
         self.publish(confirmed_ms, failure);
-        if self.list.is_missing() && is_settled && !self.awaits {
+        if self.list.is_missing() && is_settled && !self.is_awaited {
             self.log.missing(self.list.status().error.as_deref());
         }
     }
 
-    /// Warns at each change of the lists after which this one covers a trusted proxy.
+    /// Warns while this list of networks makes `mode: deny` or a tier of 0 apply to an address in
+    /// `trusted_proxies` or nginx's `set_real_ip_from`, unless those trust every address. Published
+    /// block lists often have the private networks, and would deny a balancer's health checks.
+    ///
+    /// The proxies can come from another lookup, so the check is repeated when any of the lists
+    /// changes.
     fn check_proxies(&mut self) {
         let Some(block_list) = &self.block_list else {
             return;
@@ -261,23 +305,29 @@ impl Follower {
         }
     }
 
+    /// Whether the source must be read, or the files on disk written again.
     fn is_due(&self, feed: &Feed) -> bool {
         let record = &self.record;
         let Some(version) = feed.version() else {
             return false;
         };
-        if self.has(version) {
+        if self.is_current(feed) {
+            // There is nothing to parse, but the copy may need to be restored or confirmed.
             let is_deleted = self.saved.is_some() && !self.store.has_copy();
             return is_deleted || feed.confirmed_ms().abs_diff(record.confirmed_ms) >= CONFIRM_MS;
         }
         // The source of an earlier configuration may have come back, with a body from long ago.
         let is_older = feed.confirmed_ms() < record.confirmed_ms;
+        // A reload may have gone back to an earlier URL, whose saved body is from long ago. That
+        // body must not replace newer entries before the server has confirmed it.
         if feed.is_leftover() && is_older && self.has_whole_list() {
             return false;
         }
         if record.version != version || record.error.is_none() || !self.has_read {
             return true;
         }
+        // This version has been refused since the start. Parsing it again would give the same
+        // error, so it is retried only if its bytes could not be read.
         let retry_ms = if self.list.is_missing() {
             RETRY_MISSING_MS
         } else {
@@ -286,7 +336,9 @@ impl Follower {
         record.is_unread && unix_ms().abs_diff(record.attempted_ms) >= retry_ms
     }
 
-    /// Reads the source, unless another process just has. Only the lock's holder saves the result.
+    /// Reads the source, unless another process just has. `lock` is the store's lock, or the reason
+    /// why it is unavailable. Without the lock the result is not saved on disk, but goes to the
+    /// handoff file.
     fn refresh(&mut self, feed: &mut Feed, lock: io::Result<File>) {
         self.adopt();
         if !self.is_due(feed) || !self.attempt(feed) {
@@ -295,8 +347,8 @@ impl Follower {
         let saved = lock.and_then(|_held| self.save());
         if saved.is_err() {
             self.saved = None;
-            if let (Some(spare), Some(entries)) = (&self.spare, self.list.snapshot()) {
-                spare.keep(&entries, self.record.confirmed_ms);
+            if let (Some(file), Some(entries)) = (&self.handoff_file, self.list.snapshot()) {
+                file.keep(&entries, self.record.confirmed_ms);
             }
         }
         self.log.saved(saved, self.store.directory());
@@ -318,7 +370,8 @@ impl Follower {
         }
     }
 
-    /// Reports a lapse if these entries correct a key that was in use meanwhile. spec: use-14
+    /// Reports a lapse, which is a time whose hits may be missing from usage exports, if these
+    /// entries correct a key that requests have sought while the list was stale. spec: use-14
     fn note_late_keys(&self, entries: &Snapshot) {
         let (Some(events), Some(old)) = (&self.events, self.list.snapshot()) else {
             return;
@@ -328,21 +381,25 @@ impl Follower {
         }
     }
 
+    /// Makes requests read these entries, after recording what the change means for usage exports.
     fn activate(&mut self, entries: Snapshot) {
         self.note_late_keys(&entries);
-        if let (Some(former), Some(old)) = (&self.former, self.list.snapshot()) {
+        if let Some(former) = &self.former
+            && let Some(old) = self.list.snapshot()
+        {
             former.note_change(&old, &entries);
         }
         self.retired.extend(self.list.snapshot());
         self.list.replace(Arc::new(entries));
     }
 
-    /// Returns whether there was anything to read.
+    /// Parses the feed's present version, and accepts or refuses it. Returns `false` if the feed
+    /// has lost the bytes, so that there is nothing to record.
     fn attempt(&mut self, feed: &mut Feed) -> bool {
         let started = Instant::now();
         let version = feed.version().unwrap_or_default().to_owned();
         let confirmed_ms = feed.confirmed_ms();
-        if self.has(&version) {
+        if self.is_current(feed) {
             self.record.confirmed_ms = confirmed_ms;
             return true;
         }
@@ -367,7 +424,10 @@ impl Follower {
         true
     }
 
-    /// Refuses a table that has lost the column of its keys, so that another would give them.
+    /// Refuses a table that has lost the column of its keys. That is the case if the last table had
+    /// its keys in a column named like `from`, and one of its other columns would now give them.
+    /// After `user,org,plan`, the header `org,plan` would otherwise turn organisations into users.
+    /// spec: lkp-5
     fn check_keys(&self, new: Reading) -> Result<Reading, Refusal> {
         let key_column = match &new.account.guessed_key_column {
             Some(name) if self.record.other_columns.contains(name) => name,
@@ -379,6 +439,7 @@ impl Follower {
         Err(self.reader.about_source(&why).into())
     }
 
+    /// Records a good reading, and activates its entries if they differ from the active ones.
     fn accept(&mut self, reading: Reading, started: Instant) {
         let Reading { entries, account } = reading;
         let before = self.list.snapshot().filter(|old| !old.is_partial());
@@ -402,8 +463,18 @@ impl Follower {
         self.activate(entries);
     }
 
-    /// A list that is complete but wrong takes effect, so a change that suggests one is reported.
-    /// spec: lkp-9
+    /// Warns about a change that suggests a wrong list.
+    ///
+    /// A list that is well formed takes effect even if it is wrong, such as a truncated export or
+    /// the answer of a stale cache. So new entries get a warning if they:
+    ///
+    /// - have at most half as many keys as the last entries;
+    /// - lack more than half of a sample of the last entries' keys; or
+    /// - have the digest of one of the 32 versions before.
+    ///
+    /// The status shows the warning for an hour, or until the next change. A block list can also
+    /// get a lasting warning from [`Follower::check_proxies`].
+    // defines: lkp-9
     fn note_change(&mut self, old: &Snapshot, new: &Snapshot) {
         let earlier = &mut self.record.earlier;
         let (had, has) = (old.count(), new.count());
@@ -424,6 +495,7 @@ impl Follower {
         }
     }
 
+    /// Records why a version is refused. Its good rows are used only for lack of a complete list.
     fn refuse(&mut self, Refusal { why, good_rows }: Refusal) {
         if let Some(entries) = good_rows
             && !self.has_whole_list()
@@ -449,7 +521,8 @@ impl Follower {
         Ok(())
     }
 
-    /// `failure` is that of the last poll.
+    /// Sets the status that the admin API and the readiness check read. `failure` is the error of
+    /// the last poll.
     fn publish(&self, confirmed_ms: u64, failure: Option<String>) {
         let record = &self.record;
         let mut warnings = record.warnings.clone();
@@ -465,7 +538,7 @@ impl Follower {
             error: failure.or_else(|| record.error.clone()),
             warnings,
             earlier: record.earlier.clone(),
-            is_awaited: self.awaits,
+            is_awaited: self.is_awaited,
             is_final: false,
         });
     }

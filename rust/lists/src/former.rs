@@ -1,7 +1,13 @@
-//! The file beside a lookup's entries that has the named keys which have left it. spec: use-12
+//! Saves the customers who have called and then left a lookup, in a file beside its copy. spec:
+//! use-12
 //!
-//! Release 0.4 reads it after a rollback. It also keeps the keys that peers must not learn across
-//! the restart of a member without a state file.
+//! A usage export must still list such a customer, although the list no longer has the key.
+//! [`Names`] remembers those *former entries*, and this file keeps them across the restart of a
+//! member without a state file. That includes the keys that peers must not learn, and so cannot
+//! send back.
+//!
+//! The file is a JSON array of [`Line`]s. Release 0.4 reads it after a rollback, so its format is
+//! fixed.
 
 use std::sync::Arc;
 
@@ -15,7 +21,8 @@ use serde::{Deserialize, Serialize};
 use super::copy::{name_in_policy, name_of};
 use super::directory::{Directory, Lock};
 
-/// A key in Base64, its value likewise, when it left, and the tag of its [`Departure`].
+/// One former entry: its key and its value in Base64, the time in seconds at which it left, and the
+/// tag of its [`Departure`]. It is a tuple because the file has it as an array.
 #[derive(Deserialize, Serialize)]
 struct Line(String, String, u64, #[serde(default)] Option<u8>);
 
@@ -25,6 +32,7 @@ fn decode(Line(key, value, left_s, tag): Line) -> Option<Departure> {
     Some(Departure { entry, left_s, tag })
 }
 
+/// The file of one billed lookup.
 pub(super) struct FormerFile {
     tracked: Tracked,
     names: Arc<Names>,
@@ -33,7 +41,8 @@ pub(super) struct FormerFile {
 }
 
 impl FormerFile {
-    /// Loads that of a lookup with a source, if the lookup is billed.
+    /// Loads the file of a lookup with a source into `names`. Returns `None` if no rule is billed
+    /// by the lookup.
     pub(super) fn open(
         rules: &RuleTable,
         lookup: Followed<'_>,
@@ -44,15 +53,12 @@ impl FormerFile {
         Some(Self::loaded(tracked, names, directory, name_of(lookup)))
     }
 
-    /// Loads the file that nginx of release 0.4 has kept for the `values` of a policy.
+    /// Loads the file that nginx of release 0.4 has kept for a lookup whose `values` are written in
+    /// the policy. That file is only read.
     pub(super) fn import(rules: &RuleTable, lookup: &Attribute, names: &Arc<Names>) -> Option<()> {
         let name = name_in_policy(lookup).filter(|_| list_of(lookup).is_none())?;
-        Self::loaded(
-            Tracked::of(rules, lookup)?,
-            names,
-            Directory::new(None),
-            name,
-        );
+        let tracked = Tracked::of(rules, lookup)?;
+        Self::loaded(tracked, names, Directory::new(None), name);
         Some(())
     }
 
@@ -76,7 +82,8 @@ impl FormerFile {
         Some(())
     }
 
-    /// Call it before the entries change.
+    /// Records the entries that leave with this change, and rewrites the file if there are any.
+    /// Call it before the entries change, so that no export finds a key in neither place.
     pub(super) fn note_change(&self, old: &Snapshot, new: &Snapshot) {
         if !self.names.note_change(&self.tracked, old, new) {
             return;
@@ -86,7 +93,8 @@ impl FormerFile {
         let Lock::Acquired(_held) = self.directory.lock(&self.stem) else {
             return;
         };
-        // Another member may share the directory.
+        // Another member may share the directory, so its entries are merged before the file is
+        // replaced.
         self.load();
         let former = self.names.former_entries(&self.tracked, new).all;
         let lines = Vec::from_iter(former.iter().map(|(entry, former)| {

@@ -1,7 +1,12 @@
-//! Passes entries between the forked workers of successive configurations, without a disk.
+//! Passes entries between nginx's workers of successive configurations, without a disk.
 //!
-//! The parent makes a file in memory for each lookup. It has the entries' digest, the time at which
-//! they were last current, and the entries.
+//! Before it forks, the master makes a [`MemoryFile`] for each lookup, which its workers inherit.
+//! Entries travel through such files in both directions:
+//!
+//! - A [`Handoff`] passes them forwards. Workers write what they cannot save on disk, and the
+//!   master reads it at a reload, so that the next workers start with it.
+//! - A [`Handback`] passes them backwards, from new workers to replaced ones that still have
+//!   requests waiting in a queue.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,23 +21,29 @@ use gabion_rule::lists::{Snapshot, Status, entries_of, followed, list_of};
 use gabion_rule::queue::TIMEOUT_MAX_NS;
 use rustix::fs::{FlockOperation, MemfdFlags, fcntl_lock, memfd_create};
 
+/// The layout of a [`MemoryFile`]: the entries' digest and the time in milliseconds at which they
+/// were last current, both as little-endian `u64`, and then the snapshot.
+const DIGEST_AT: u64 = 0;
 const CONFIRMED_AT: u64 = 8;
 const ENTRIES_AT: u64 = 16;
 /// A worker that is paused while it writes must not hold up its parent for long.
 const LOCK_ATTEMPTS: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
-/// Passes what workers cannot save on disk to those of the next configuration. spec: lkp-8
+/// Passes the entries that workers cannot save on disk to the workers of the next configuration. It
+/// has a file for each lookup, by name. spec: lkp-8
 #[derive(Debug, Default)]
-pub struct Handoff(BTreeMap<String, Spare>);
+pub struct Handoff(BTreeMap<String, MemoryFile>);
 
 impl Handoff {
+    /// Makes an empty file for each lookup that follows a source.
+    ///
     /// # Errors
     /// The system refuses a file.
     pub fn new(rules: &RuleTable) -> io::Result<Handoff> {
         let mut all = BTreeMap::new();
         for lookup in followed(rules.attributes().attributes()) {
-            all.insert(lookup.name.to_owned(), Spare::new()?);
+            all.insert(lookup.name.to_owned(), MemoryFile::new()?);
         }
         Ok(Handoff(all))
     }
@@ -40,8 +51,8 @@ impl Handoff {
     /// Gives this process's lookups what workers have left for them.
     pub fn restore(&self, rules: &RuleTable) {
         for lookup in followed(rules.attributes().attributes()) {
-            let spare = self.0.get(lookup.name);
-            if let Some((entries, confirmed_ms)) = spare.and_then(Spare::read) {
+            let file = self.0.get(lookup.name);
+            if let Some((entries, confirmed_ms)) = file.and_then(MemoryFile::read) {
                 lookup.list.replace(entries.into());
                 lookup.list.set_status(Status {
                     confirmed_unix_s: Some(confirmed_ms / 1_000),
@@ -51,17 +62,19 @@ impl Handoff {
         }
     }
 
-    pub(super) fn spare_of(&self, lookup: &str) -> Option<Spare> {
+    pub(super) fn file_of(&self, lookup: &str) -> Option<MemoryFile> {
         self.0.get(lookup).cloned()
     }
 }
 
-/// Passes the entries of lookups that a reload has edited back to the workers that it has replaced,
-/// for their waiters. spec: que-8
+/// Passes the entries of lookups that a reload has edited back to the workers that it has replaced.
+///
+/// A queued request stays with its worker through a reload, and its rules are then selected again.
+/// That must use the new entries, although the worker still has the old policy. spec: que-8
 #[derive(Debug, Default)]
 pub struct Handback(BTreeMap<Identity, Channel>);
 
-/// What a lookup has in common with its successor.
+/// What a lookup must have in common with its successor after a reload.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Identity {
     name: String,
@@ -69,16 +82,20 @@ struct Identity {
     has_networks: bool,
 }
 
+/// The file of one lookup, which is kept from one configuration to the next.
 #[derive(Debug)]
 struct Channel {
-    file: Spare,
+    file: MemoryFile,
     /// The lookup's position among the attributes, unless a reload has removed it.
     index: Option<usize>,
+    /// The lookup's settings, to notice that a reload has edited them.
     declared: Derivation,
-    /// When the waiters that need the entries have all timed out.
+    /// When the queued requests that need the entries will all have timed out. `None` if no
+    /// replaced worker needs them.
     needed_until: Option<Instant>,
-    /// The digests of what this process has last written and read.
+    /// The digest of the entries that this process has last written.
     offered: Option<u64>,
+    /// The digest of the entries that this process has last read.
     taken: Option<u64>,
 }
 
@@ -89,7 +106,8 @@ impl Channel {
 }
 
 impl Handback {
-    /// That of the next configuration. The parent calls it before any worker counts as replaced.
+    /// Returns the handback of the next configuration. The master calls it before any worker counts
+    /// as replaced.
     ///
     /// # Errors
     /// The system refuses a file.
@@ -98,7 +116,8 @@ impl Handback {
         if !rules.any_queues() {
             return Ok(next);
         }
-        for idle in self.0.values().filter(|own| !own.is_needed()) {
+        // Frees the memory of entries that nobody needs any more.
+        for idle in self.0.values().filter(|channel| !channel.is_needed()) {
             idle.file.0.set_len(0)?;
         }
         let end = Instant::now() + Duration::from_nanos(TIMEOUT_MAX_NS);
@@ -113,7 +132,7 @@ impl Handback {
             };
             let (is_needed, file) = match self.0.remove(&identity) {
                 Some(old) => (old.is_needed() || old.declared != *declared, old.file),
-                None => (false, Spare::new()?),
+                None => (false, MemoryFile::new()?),
             };
             let channel = Channel {
                 file,
@@ -125,7 +144,8 @@ impl Handback {
             };
             next.0.insert(identity, channel);
         }
-        // A rollback may bring these back.
+        // The remaining lookups were removed. Their files are kept while old workers may have
+        // queued requests, since a rollback may bring the lookups back.
         for (identity, mut removed) in self.0 {
             if removed.index.take().is_some() {
                 removed.needed_until = Some(end);
@@ -139,11 +159,12 @@ impl Handback {
 
     /// In a worker of the active configuration, writes the entries that have changed.
     pub fn offer(&mut self, rules: &RuleTable) {
-        for channel in self.0.values_mut().filter(|own| own.is_needed()) {
+        for channel in self.0.values_mut().filter(|channel| channel.is_needed()) {
             let mut all = rules.attributes().attributes().iter();
             let attribute = channel.index.and_then(|index| all.nth(index));
             // Written `values` never change, and their entries take time to build.
-            let due = attribute.filter(|own| channel.offered.is_none() || list_of(own).is_some());
+            let due =
+                attribute.filter(|lookup| channel.offered.is_none() || list_of(lookup).is_some());
             let Some(entries) = due.and_then(entries_of) else {
                 continue;
             };
@@ -155,17 +176,17 @@ impl Handback {
 
     /// A number that changes with what this worker has taken.
     pub fn revision(&self) -> u64 {
-        let digests = self.0.values().filter_map(|own| own.taken);
+        let digests = self.0.values().filter_map(|channel| channel.taken);
         digests.fold(0, |all, digest| all.rotate_left(1) ^ digest)
     }
 
-    /// In a replaced worker, has requests read what has been offered.
+    /// In a replaced worker, makes requests read the entries that newer workers have offered.
     pub fn take(&mut self, rules: &RuleTable) {
         for channel in self.0.values_mut() {
             let Some(index) = channel.index else {
                 continue;
             };
-            let digest = channel.file.number_at(0).ok();
+            let digest = channel.file.number_at(DIGEST_AT).ok();
             if digest.is_none() || digest == channel.taken {
                 continue;
             }
@@ -177,14 +198,14 @@ impl Handback {
     }
 }
 
-/// The file of one lookup.
+/// An anonymous file in memory with the entries of one lookup, which forked processes share.
 #[derive(Clone, Debug)]
-pub(super) struct Spare(Arc<File>);
+pub(super) struct MemoryFile(Arc<File>);
 
-impl Spare {
-    fn new() -> io::Result<Spare> {
+impl MemoryFile {
+    fn new() -> io::Result<MemoryFile> {
         let file = memfd_create("gabion-lookup", MemfdFlags::CLOEXEC)?;
-        Ok(Spare(Arc::new(file.into())))
+        Ok(MemoryFile(Arc::new(file.into())))
     }
 
     /// Runs `body` under a lock that belongs to the process, since forks share the open file.
@@ -206,21 +227,25 @@ impl Spare {
         Ok(u64::from_le_bytes(bytes))
     }
 
+    /// Writes the entries, unless the file has them already, and the time at which they were
+    /// current. It gives up silently if the lock stays busy or the write fails.
     pub(super) fn keep(&self, entries: &Snapshot, confirmed_ms: u64) {
-        // The good rows of a faulty list can have the digest of the mended one.
+        // The good rows of a bad list can have the digest of the corrected list, so the lowest bit
+        // tells them apart.
         let digest = entries.digest() ^ u64::from(entries.is_partial());
         self.locked(FlockOperation::NonBlockingLockExclusive, || {
-            if self.number_at(0).ok() != Some(digest) {
+            if self.number_at(DIGEST_AT).ok() != Some(digest) {
                 // If the worker dies meanwhile, the entries are too short to be opened.
                 self.0.set_len(0)?;
                 self.0.write_all_at(entries.bytes(), ENTRIES_AT)?;
-                self.0.write_all_at(&digest.to_le_bytes(), 0)?;
+                self.0.write_all_at(&digest.to_le_bytes(), DIGEST_AT)?;
             }
             self.0
                 .write_all_at(&confirmed_ms.to_le_bytes(), CONFIRMED_AT)
         });
     }
 
+    /// The entries, and the time in milliseconds at which they were last current.
     fn read(&self) -> Option<(Snapshot, u64)> {
         let (bytes, confirmed_ms) = self.locked(FlockOperation::NonBlockingLockShared, || {
             let confirmed_ms = self.number_at(CONFIRMED_AT)?;

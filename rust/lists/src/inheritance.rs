@@ -1,4 +1,7 @@
 //! Carries the entries of lookups across a reload.
+//!
+//! A reload compiles a new policy, whose lookups are empty. Without their old entries, rules would
+//! not limit as they should until each source had been read again, which can take long or fail.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +12,20 @@ use gabion_rule::lists::{Followed, Status, entries_of, followed, list_of};
 
 use super::{copy, unix_ms};
 
-/// Gives each lookup the entries that it had before a reload, whatever its source is now.
-/// spec: lkp-8
+/// Gives each lookup of `rules` the entries that it had in `before`, whatever its source is now.
+///
+/// A lookup takes the entries of the earlier lookup with its name, or else of one that read the
+/// same source in the same way. Two other places can supply entries:
+///
+/// - Its follower then looks on disk, for copies under that name or that reading, and for those of
+///   release 0.3. Complete entries come first, and then the latest. The policy must be able to use
+///   entries that are another lookup's. Copies of its name under other settings are removed an hour
+///   after their last use. See `copy::Store::best`.
+/// - In nginx, `before` is the master's policy, but only workers follow sources. They write what
+///   they cannot save on disk to a [`crate::Handoff`], from which the master takes it at a reload.
+///
+/// `names` learns which customers have left the lookups that are written in the policy.
+// defines: lkp-8
 pub fn inherit(rules: &RuleTable, before: &RuleTable, names: Option<&Names>) {
     for lookup in followed(rules.attributes().attributes()) {
         let Some(old) = predecessor(lookup, rules, before) else {
@@ -19,6 +34,8 @@ pub fn inherit(rules: &RuleTable, before: &RuleTable, names: Option<&Names>) {
         let Some(entries) = entries_of(old) else {
             continue;
         };
+        // The new follower finds its own errors, and a reload never makes a member wait. Entries
+        // that were written in the policy have been current until now.
         let status = match list_of(old) {
             Some(list) if list.source.is_some() => Status {
                 error: None,
@@ -38,7 +55,8 @@ pub fn inherit(rules: &RuleTable, before: &RuleTable, names: Option<&Names>) {
     }
 }
 
-/// Entries that are written in the policy have no follower, and change with the reload itself.
+/// Records for usage exports which keys have left the lookups that are written in the policy. Those
+/// have no follower, and change with the reload itself.
 fn note_written_changes(rules: &RuleTable, before: &RuleTable, names: &Names) {
     let attributes = rules.attributes().attributes().iter();
     for attribute in attributes.filter(|attribute| list_of(attribute).is_none()) {
@@ -53,8 +71,11 @@ fn note_written_changes(rules: &RuleTable, before: &RuleTable, names: &Names) {
     }
 }
 
-/// The attributes of `before` that this one continues under their name, the closest first. There
-/// are several when domains that have differed come to agree. spec: attr-15
+/// The attributes of `before` that this one continues under their name, the closest first.
+///
+/// Domains can define one name differently, so there are several when such domains come to agree.
+/// An old attribute with the same definition comes first. Another counts if its definition is gone,
+/// or if a domain that declared it now declares this attribute. spec: attr-15
 fn earlier_namesakes<'b>(
     attribute: &Attribute,
     rules: &RuleTable,
@@ -66,7 +87,7 @@ fn earlier_namesakes<'b>(
         let mut present = rules.attributes().attributes().iter();
         if old.derivation == attribute.derivation {
             continued.insert(0, old);
-        } else if !present.any(|own| own.name == old.name && own.derivation == old.derivation)
+        } else if !present.any(|new| new.name == old.name && new.derivation == old.derivation)
             || !declarers(before, old).is_disjoint(&declarers(rules, attribute))
         {
             continued.push(old);
@@ -84,7 +105,8 @@ fn declarers<'r>(rules: &'r RuleTable, attribute: &Attribute) -> BTreeSet<&'r st
         .collect()
 }
 
-/// The earlier attribute of the same name, or else one that has read the same entries.
+/// The earlier attribute of the same name that has entries of the same kind, or else one that has
+/// read the same entries.
 fn predecessor<'r>(
     lookup: Followed<'_>,
     rules: &RuleTable,

@@ -1,9 +1,21 @@
-//! Keeps the lookups that follow a file or a URL current, in every adapter. See
-//! `docs/spec/lookups.md`.
+//! Keeps the lookups that follow a file or a URL current, in every adapter.
 //!
-//! Three things are kept apart. A [`Feed`] has the bytes of a source, as they came. A [`Reader`]
-//! turns them into the entries of one lookup, and checks those against one policy. A [`Follower`]
-//! keeps that lookup's entries until it has better ones. Each source has a thread.
+//! A *lookup* is an attribute of a policy that maps keys to values, such as customers to plans. Its
+//! *source* is the file or URL with that list, and its *entries* are the parsed list, which
+//! requests read as an immutable snapshot. A *copy* is a snapshot that is saved on disk, so that
+//! processes share its memory and a restart does not need the source.
+//!
+//! The crate has these layers, and a module uses only those listed before it:
+//!
+//! 1. Storage. `directory` has the files that processes share, `copy` a lookup's entries there, and
+//!    `handoff` the files in memory that pass entries between nginx's workers.
+//! 2. Input. `feed` supplies the bytes of a source, as they came. `text` parses them, and `reader`
+//!    checks the result against one policy.
+//! 3. Records. `staleness` and `former` keep what usage exports need to know about a list's past,
+//!    and `log` writes a lookup's messages.
+//! 4. Following. `follower` keeps one lookup's entries until it has better ones.
+//! 5. Entry points. [`Followers`] runs a thread for each source, `inheritance` carries entries
+//!    across a reload, `once` loads them for a command, and `report` shows their status.
 //!
 //! Unstable. Use the crate `gabion`, which re-exports the items that stay compatible.
 
@@ -12,17 +24,13 @@
 
 mod copy;
 mod directory;
-#[cfg(feature = "client")]
-mod download;
 mod feed;
-mod file;
 mod follower;
 mod former;
 mod handoff;
 mod inheritance;
 mod log;
 mod once;
-mod poller;
 mod reader;
 mod report;
 mod staleness;
@@ -36,7 +44,7 @@ use gabion_observe::billing;
 use gabion_observe::events::Events;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::blocked_proxies::BlockList;
-use gabion_rule::lists::{Followed, followed, list_of};
+use gabion_rule::lists::{followed, list_of};
 use gabion_rule::policy::PolicyError;
 use gabion_rule::receiver::Receiver;
 use gabion_rule::{Place, RuleTable};
@@ -52,17 +60,17 @@ pub use handoff::{Handback, Handoff};
 pub use inheritance::inherit;
 pub use log::WITHOUT_COPY;
 pub use once::{Loaded, Sources, load_once, problems};
-use reader::Reader;
 pub use report::{failures, json, report_invalid_limit};
 use staleness::Staleness;
 
-/// How often a thread looks at its source and at the copies on disk.
+/// How often a thread checks its source and the copies on disk.
 const TICK: Duration = gabion_support::watch::EVERY;
-/// The same while a start waits, since another process may be loading what this one waits for.
+/// The interval while a start waits. It is shorter, since another process may be loading the list
+/// that this process waits for.
 const TICK_UNSETTLED: Duration = TICK.checked_div(25).unwrap();
-/// How long a start or a reload waits for lookups, unless that holds up a proxy.
+/// How long a start or a reload waits for lookups, unless the wait holds up a proxy.
 pub const PATIENCE: Duration = Duration::from_secs(2);
-/// How long it waits if it does.
+/// How long the Envoy module waits for lookups, as do nginx's workers after a reload.
 pub const PROXY_PATIENCE: Duration = Duration::from_millis(100);
 const NO_CLIENT: &str = "a url needs the crate's feature lookup-url";
 
@@ -74,25 +82,38 @@ fn unix_ms() -> u64 {
 /// Why a policy is being loaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Occasion {
-    /// The member is not ready until it has a copy of each lookup, or has stopped waiting.
+    /// The member is starting. It is not ready until it has a copy of each lookup, or has stopped
+    /// waiting.
     Start,
-    /// It stays ready.
+    /// The member is running, and stays ready even if a new lookup has no copy yet.
     Reload,
 }
 
 /// The threads that follow the lookups of one policy. They end soon after this is dropped.
+///
+/// Each source has one thread in each process, which checks it every 250 ms. A file is read once it
+/// has changed and then stayed the same for two checks in a row (see `feed::file`). A URL is polled
+/// at a start or a reload, and then `every` after the last attempt, or after a backoff if that
+/// attempt has failed (see `feed::poller`, and `feed::download` for the request).
+///
+/// A start or a reload waits for files, and for URLs that have no copy, so that the first requests
+/// find their entries. The wait is at most 2 s ([`PATIENCE`]), or 100 ms where it would hold up a
+/// proxy ([`PROXY_PATIENCE`]).
+// defines: lkp-3
 #[derive(Debug, Default)]
 pub struct Followers {
-    /// One for each source. A message has its thread take the copies on disk.
+    /// One channel for each source. A message makes its thread load the copies on disk, and closing
+    /// the channel ends the thread.
     wakers: Vec<mpsc::SyncSender<()>>,
+    /// The state of each lookup that [`Followers::hand_over`] saves.
     staleness: Vec<Arc<Mutex<Staleness>>>,
-    /// Keeps the thread that has customers named in each period.
+    /// Keeps alive the thread that has the customers of billed rules recorded again in each period.
     _naming: Option<mpsc::Sender<()>>,
 }
 
 impl Followers {
-    /// Takes the copies on disk, and starts to follow. Waits up to `patience` for files, and for
-    /// URLs that have no copy. What cannot be saved on disk goes to `handoff`.
+    /// Loads the copies on disk, and starts the threads. Waits up to `patience` for files, and for
+    /// URLs that have no copy. Entries that cannot be saved on disk go to `handoff`.
     pub fn start(
         rules: &RuleTable,
         occasion: Occasion,
@@ -103,23 +124,26 @@ impl Followers {
         let mut groups: Vec<Group> = Vec::new();
         let mut staleness = Vec::new();
         for lookup in followed(rules.attributes().attributes()) {
+            // `load_once` has filled this lookup, for a command that needs no updates.
             if lookup.list.status().is_final {
                 continue;
             }
-            let known = groups.iter().position(|own| own.feed.serves(lookup.source));
-            let at = known.unwrap_or_else(|| {
-                groups.push(Group::new(lookup));
+            let known = groups
+                .iter()
+                .position(|group| group.feed.serves(lookup.source));
+            let index = known.unwrap_or_else(|| {
+                groups.push(Group {
+                    feed: Feed::new(lookup.source),
+                    followers: Vec::new(),
+                });
                 groups.len() - 1
             });
-            let reader = Reader::new(rules, lookup);
-            let spare = handoff.and_then(|handoff| handoff.spare_of(lookup.name));
-            let former = events.and_then(|events| FormerFile::open(rules, lookup, events.names()));
-            let mut follower =
-                Follower::open(lookup, reader, spare, former, occasion, events.cloned());
-            follower.block_list = BlockList::of(rules, lookup.attribute);
+            let follower = Follower::open(rules, lookup, occasion, handoff, events);
             staleness.push(Arc::clone(&follower.staleness));
-            groups[at].followers.push(follower);
+            groups[index].followers.push(follower);
         }
+        // Nothing is sent on this channel. Each thread drops its sender when it has nothing more to
+        // wait for, so the receiver wakes when the last sender is gone.
         let (settled, all_settled) = mpsc::channel::<()>();
         let mut wakers = Vec::new();
         for group in groups {
@@ -135,7 +159,9 @@ impl Followers {
                 ),
             }
         }
-        if let (Some(events), Occasion::Start) = (events, occasion) {
+        if occasion == Occasion::Start
+            && let Some(events) = events
+        {
             for attribute in rules.attributes().attributes().iter() {
                 FormerFile::import(rules, attribute, events.names());
             }
@@ -150,14 +176,15 @@ impl Followers {
         }
     }
 
-    /// Saves the keys that stale lists have lacked, for the followers that come after these.
+    /// Saves the keys that requests have sought in stale lists, for the followers of the next
+    /// policy or process.
     pub fn hand_over(&self) {
         for staleness in &self.staleness {
             lock(staleness).save();
         }
     }
 
-    /// Has the threads take what another process has saved, without waiting for their next look.
+    /// Makes the threads load what another process has saved, without waiting for their next check.
     pub fn take_copies(&self) {
         for waker in &self.wakers {
             let _ = waker.try_send(()); // one message is enough
@@ -176,32 +203,26 @@ fn check_written_lists(rules: &RuleTable) {
     }
 }
 
-/// A source, with the lookups that read it.
+/// The work of one thread: a source, and the lookups that read it.
 struct Group {
     feed: Feed,
     followers: Vec<Follower>,
 }
 
 impl Group {
-    fn new(first: Followed<'_>) -> Self {
-        Group {
-            feed: Feed::new(first.source),
-            followers: Vec::new(),
-        }
-    }
-
-    /// Drops `settled` once there is nothing to wait for.
+    /// Follows the source until `woken` is closed. Drops `settled` once a start has nothing more to
+    /// wait for.
     fn run(mut self, settled: mpsc::Sender<()>, woken: &mpsc::Receiver<()>) {
         let mut settled = Some(settled);
         loop {
-            // A poll can take long, so what is at hand is read first.
-            self.feed.look();
+            // A poll can take long, so a version that is already at hand is read first.
+            self.feed.check();
             self.read(&mut settled);
             let need = self.followers.iter().map(Follower::need).max();
             let need = need.unwrap_or_default();
             if self.feed.is_poll_due(need) {
                 for follower in &self.followers {
-                    lock(&follower.staleness).await_poll();
+                    lock(&follower.staleness).begin_poll();
                 }
             }
             if self.feed.poll(need) {
@@ -212,14 +233,16 @@ impl Group {
             } else {
                 TICK
             };
-            if !self.rest(pause, woken) {
+            if !self.sleep(pause, woken) {
                 return;
             }
         }
     }
 
-    /// Returns whether to go on. The pause is never cut short, since it shows that a file is whole.
-    fn rest(&mut self, pause: Duration, woken: &mpsc::Receiver<()>) -> bool {
+    /// Waits for `pause`, and returns whether to go on. A message loads the copies on disk but
+    /// never cuts the pause short, since only a full pause shows that a file is no longer being
+    /// written.
+    fn sleep(&mut self, pause: Duration, woken: &mpsc::Receiver<()>) -> bool {
         let start = Instant::now();
         while let Some(left) = pause.checked_sub(start.elapsed()) {
             match woken.recv_timeout(left) {
@@ -231,6 +254,8 @@ impl Group {
         true
     }
 
+    /// Lets each lookup read the present version. Parsing needs much memory for a short time, so
+    /// the heap is trimmed afterwards.
     fn read(&mut self, settled: &mut Option<mpsc::Sender<()>>) {
         heap::trim_after(|| {
             for follower in &mut self.followers {
@@ -238,7 +263,8 @@ impl Group {
             }
             self.feed.release();
         });
-        if self.followers.iter().all(|own| own.is_settled(&self.feed)) {
+        let mut followers = self.followers.iter();
+        if followers.all(|follower| follower.is_settled(&self.feed)) {
             *settled = None;
         }
     }
@@ -249,8 +275,8 @@ pub fn is_awaited(rules: &RuleTable) -> bool {
     followed(rules.attributes().attributes()).any(|lookup| lookup.list.status().is_awaited)
 }
 
-/// The errors in the setting `entries`. The crate that reads policies has no JSON library, since
-/// that would change type inference in the programs that use it.
+/// Returns the errors in the setting `entries`, which is a JSONPath. The crate that reads policies
+/// cannot check it: a JSON library there would change type inference in the programs that use it.
 pub fn check_paths(attributes: &Attributes) -> Vec<PolicyError> {
     let mut errors = Vec::new();
     for lookup in followed(attributes) {
@@ -271,6 +297,8 @@ pub fn check_paths(attributes: &Attributes) -> Vec<PolicyError> {
     errors
 }
 
+/// Checks that this build can follow the policy's lookups and deliver its events.
+///
 /// # Errors
 /// A lookup has a bad path, or the policy has a URL and this build has no HTTP client.
 pub fn check_support(rules: &RuleTable) -> Result<(), String> {

@@ -1,4 +1,8 @@
-//! What a lookup writes to the log. Failures that last are repeated once a minute.
+//! Writes a lookup's log messages and events.
+//!
+//! A follower finds the same failure at every step, so [`Log`] remembers what it has said, and
+//! repeats a lasting failure only once a minute. The start of a failure and the recovery from it
+//! are also emitted as events.
 
 use std::io;
 use std::path::Path;
@@ -13,20 +17,24 @@ use super::Occasion;
 use super::text::Account;
 
 const REPEAT: Duration = Duration::from_secs(60);
-/// What happens to the rules of a lookup without entries.
+/// The words with which messages say what happens to the rules of a lookup without entries.
 pub const WITHOUT_COPY: &str = "its rules apply their highest tier, or limit nobody";
 
+/// Warns that a block list covers a trusted proxy.
 pub(super) fn blocks_proxy(name: &str, warning: &str) {
     tracing::warn!(event = "lookup_blocks_proxy", "lookup {name}: {warning}");
 }
 
+/// The log of one lookup, with the state that throttles it.
 pub(super) struct Log {
     name: String,
     source: String,
     is_url: bool,
     /// The last failure that was logged, and when.
     failure: Option<(String, Instant)>,
+    /// When it was last logged that the lookup has no entries.
     missing: Option<Instant>,
+    /// Whether the last attempt to save a copy has failed.
     is_unsaved: bool,
     events: Option<Arc<Events>>,
 }
@@ -50,6 +58,8 @@ impl Log {
         events::emit(self.events.as_deref(), event);
     }
 
+    /// Says that a URL has no copy yet, and what follows from that. A file gets no message, since
+    /// it is about to be read.
     pub(super) fn awaited(&self, occasion: Occasion) {
         let Log { name, source, .. } = self;
         match occasion {
@@ -66,6 +76,8 @@ impl Log {
         }
     }
 
+    /// Reports a good version, as a recovery if it ends a failure, and the parser's warnings about
+    /// it.
     pub(super) fn loaded(&mut self, keys: u64, account: &Account, started: Instant) {
         let has_failed = self.failure.take().is_some();
         let Log { name, source, .. } = &*self;
@@ -85,7 +97,7 @@ impl Log {
         }
     }
 
-    /// A server has answered, with entries that are active already.
+    /// Reports that a failing server answers again, with the entries that are active already.
     pub(super) fn recovered(&mut self) {
         if self.failure.take().is_some() {
             let Log { name, source, .. } = self;
@@ -94,17 +106,20 @@ impl Log {
         }
     }
 
+    /// Reports a failure, and which entries are used meanwhile.
     pub(super) fn failed(&mut self, why: &str, list: &List) {
-        if let Some((last, at)) = &self.failure
+        if let Some((last, logged)) = &self.failure
             && last == why
-            && at.elapsed() < REPEAT
+            && logged.elapsed() < REPEAT
         {
             return;
         }
         let earlier = self.failure.replace((why.to_owned(), Instant::now()));
         let effect = match list.snapshot() {
             None => "there is no copy yet",
-            Some(own) if own.is_partial() => "there is no good copy, so its good rows are used",
+            Some(entries) if entries.is_partial() => {
+                "there is no good copy, so its good rows are used"
+            }
             Some(_) => "the last good copy stays active",
         };
         let message = format!("lookup {}: {why} ({effect})", self.name);
@@ -114,8 +129,10 @@ impl Log {
         }
     }
 
+    /// Reports that the lookup still has no entries, although the member has stopped waiting for
+    /// them.
     pub(super) fn missing(&mut self, why: Option<&str>) {
-        if self.missing.is_some_and(|at| at.elapsed() < REPEAT) {
+        if self.missing.is_some_and(|logged| logged.elapsed() < REPEAT) {
             return;
         }
         self.missing = Some(Instant::now());
@@ -127,7 +144,8 @@ impl Log {
         );
     }
 
-    /// Returns the warning.
+    /// Warns that the list has lost at least half of its size. Like the next two methods, it
+    /// returns the text for the status.
     pub(super) fn shrank(&self, had: u64, has: u64) -> String {
         let text =
             format!("it has shrunk from {had} to {has} keys; set min_keys to refuse such a list");
@@ -135,7 +153,7 @@ impl Log {
         text
     }
 
-    /// Returns the warning.
+    /// Warns that most keys have been exchanged for others.
     pub(super) fn replaced(&self) -> String {
         let text =
             "it has lost most of its keys, and has others; check that they are the right ones";
@@ -143,16 +161,17 @@ impl Log {
         text.to_owned()
     }
 
-    /// Returns the warning.
+    /// Warns that the list equals an earlier version.
     pub(super) fn reverted(&self) -> String {
         let text = "it has returned to an earlier version; check for a stale cache or replica";
         tracing::warn!(event = "lookup_reverted", "lookup {}: {text}", self.name);
         text.to_owned()
     }
 
+    /// Takes the result of saving a copy, and warns at the first of a run of failures.
     pub(super) fn saved(&mut self, result: io::Result<()>, directory: &Path) {
         let was_unsaved = std::mem::replace(&mut self.is_unsaved, result.is_err());
-        if let (Err(error), false) = (result, was_unsaved) {
+        if !was_unsaved && let Err(error) = result {
             tracing::warn!(
                 event = "lookup_copy_failed",
                 "lookup {}: no copy can be kept in {}: {error}. Each process loads its own, and a \

@@ -1,13 +1,14 @@
-//! Loads lookups for a command that ends, and keeps no copy.
+//! Loads lookups once, for a command that ends, such as a check of the configuration.
+//!
+//! It reads and parses each source as a running member would, but starts no thread and saves no
+//! copy. The result describes how each list was read, so that an operator can spot a wrong column.
 
 use gabion_observe::masking::masked_message;
 use gabion_rule::RuleTable;
 use gabion_rule::blocked_proxies::BlockList;
-use gabion_rule::lists::{Followed, Location, Status, followed};
+use gabion_rule::lists::{Followed, Status, followed};
 
-use super::feed::unpack;
-use super::file::read_file;
-use super::poller::{self, Poller};
+use super::feed;
 use super::reader::{Reader, Reading};
 
 /// Which sources [`load_once`] reads.
@@ -19,7 +20,7 @@ pub enum Sources {
     All,
 }
 
-/// How a lookup was read. Each line names it.
+/// How a lookup was read. Each line starts with the lookup's name.
 #[derive(Debug, Default)]
 pub struct Loaded {
     /// Its number of keys, its format and its first rows.
@@ -35,7 +36,8 @@ pub fn load_once(rules: &RuleTable, sources: Sources) -> Vec<Result<Loaded, Stri
         let result = load(&Reader::new(rules, lookup), lookup, sources);
         results.push(result.map_err(|why| format!("lookup {}: {why}", lookup.name)));
     }
-    // This can depend on any of the lists, so it comes last.
+    // Whether a block list covers a trusted proxy can depend on any of the lists, so this check
+    // comes last.
     for lookup in rules.attributes().attributes().iter() {
         if let Some(warning) = BlockList::of(rules, lookup).and_then(|list| list.warning()) {
             results.push(Ok(Loaded {
@@ -59,29 +61,12 @@ pub fn problems(rules: &RuleTable) -> Vec<String> {
     problems
 }
 
-/// `None` for a URL that is not to be fetched.
-fn text_of(lookup: Followed<'_>, sources: Sources) -> Result<Option<Vec<u8>>, String> {
-    let max_bytes = lookup.source.max_bytes;
-    let bytes = match (&lookup.source.location, sources) {
-        (Location::File(path), _) => Some(read_file(path, max_bytes)?),
-        (Location::Url(remote), Sources::Files) => {
-            let mut poller = Poller::new(lookup.source, remote);
-            poller.adopt();
-            poller.body()
-        }
-        (Location::Url(remote), Sources::All) => {
-            let download = poller::get(remote, None, max_bytes);
-            download.map_err(|failure| failure.why)?.map(|own| own.body)
-        }
-    };
-    bytes.map(|bytes| unpack(bytes, max_bytes)).transpose()
-}
-
+/// Loads one lookup, and marks its entries as final, so that no follower is started for it.
 fn load(reader: &Reader, lookup: Followed<'_>, sources: Sources) -> Result<Loaded, String> {
     let name = lookup.name;
     let source = masked_message(&lookup.source.shown());
-    let text = text_of(lookup, sources).map_err(|why| reader.about_source(&why))?;
-    let Some(text) = text else {
+    let text = feed::read_once(lookup.source, sources == Sources::All);
+    let Some(text) = text.map_err(|why| reader.about_source(&why))? else {
         return Ok(Loaded {
             notes: vec![format!(
                 "lookup {name}: {source} has not been downloaded, so it is not checked"

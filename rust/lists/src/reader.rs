@@ -1,5 +1,9 @@
-//! Reads the text of a source for one lookup, and checks its entries against one policy.
-//! spec: lkp-5
+//! Reads the text of a source for one lookup, and checks its entries against one policy. spec:
+//! lkp-5
+//!
+//! The same text can be good for one policy and bad for another, since the rules decide what a
+//! value must be: a limit, a tier, a price, or anything at all. A [`Reader`] collects those
+//! demands, gives them to the parser in [`text`], and then applies `min_keys`.
 
 use gabion_observe::masking::masked_message;
 use gabion_rule::RuleTable;
@@ -10,16 +14,18 @@ use gabion_rule::own_limits::Checker;
 use super::directory::hash;
 use super::text::{self, Account, Format, Parsed};
 
-/// A text without a fault.
+/// The result for a text without errors.
 pub(super) struct Reading {
     pub(super) entries: Snapshot,
+    /// The notes and warnings about how it was read.
     pub(super) account: Account,
 }
 
-/// Why a text is not used whole.
+/// Why a text is refused.
 pub(super) struct Refusal {
     pub(super) why: String,
-    /// The rest of a text that has bad rows, if that is enough.
+    /// The good rows of a text that has bad ones, if they are at least `min_keys` and the text
+    /// looks like a list. A lookup without a complete list uses them. spec: lkp-6
     pub(super) good_rows: Option<Box<Snapshot>>,
 }
 
@@ -32,6 +38,7 @@ impl From<String> for Refusal {
     }
 }
 
+/// The settings with which one lookup reads its source.
 pub(super) struct Reader {
     source: Source,
     format: Format,
@@ -43,7 +50,9 @@ impl Reader {
         let from = attributes
             .scope_of_inputs(lookup.attribute)
             .named(lookup.from());
-        let prefixes = match from.and_then(|own| Prefixes::of(&own.derivation)) {
+        // If the keys are clients' addresses, the parser needs their prefix lengths, to warn about
+        // keys that can never match. These two built-in attributes are whole addresses.
+        let prefixes = match from.and_then(|input| Prefixes::of(&input.derivation)) {
             None if ["peer", "remote_address"].contains(&lookup.from()) => Some(Prefixes::WHOLE),
             prefixes => prefixes,
         };
@@ -66,7 +75,8 @@ impl Reader {
         &self.format.name
     }
 
-    /// The same for readers that give the same verdict on every text.
+    /// A hash that is the same for readers which give the same result for every text. It includes
+    /// the release, since another release may parse differently.
     pub(super) fn fingerprint(&self) -> u64 {
         let Source {
             min_keys,
@@ -83,27 +93,30 @@ impl Reader {
         values.all(|value| self.format.checker.check(value).is_ok())
     }
 
-    /// Puts the source before a message. A URL or a faulty line can hold a credential.
+    /// Puts the source's name before a message, and masks the result, since a URL or a bad line can
+    /// hold a credential.
     pub(super) fn about_source(&self, why: &str) -> String {
         masked_message(&format!("{}: {why}", self.source.shown()))
     }
 
+    /// Parses a text, and hashes its keys under a new random secret.
+    ///
     /// # Errors
-    /// The first fault, after the source's name.
+    /// The text has a bad row, or fewer keys than `min_keys`.
     pub(super) fn read(&self, text: &[u8]) -> Result<Reading, Refusal> {
         let mut secret = [0; 16];
         getrandom::fill(&mut secret).map_err(|why| format!("no source of randomness: {why}"))?;
         let parsed = text::parse(text, &self.format, secret);
         let Parsed {
             entries,
-            fault,
+            row_error,
             is_plausible,
             account,
         } = parsed;
         let count = entries.count();
         let least = self.source.min_keys;
-        if let Some(fault) = fault {
-            let why = masked_message(&format!("{}{fault}", self.source.shown()));
+        if let Some(row_error) = row_error {
+            let why = masked_message(&format!("{}{row_error}", self.source.shown()));
             let good_rows = (is_plausible && count >= least.max(1)).then(|| Box::new(entries));
             return Err(Refusal { why, good_rows });
         }
@@ -112,6 +125,7 @@ impl Reader {
             0 => "it has no keys; set min_keys: 0 if it may be empty".to_owned(),
             _ => format!("it has {count} keys, and min_keys is {least}"),
         };
+        // The remarks often explain why keys are missing, such as rows without a value.
         for remark in account.warnings.iter().chain(&account.notes) {
             why = format!("{why}; {remark}");
         }

@@ -1,5 +1,13 @@
-//! Keeps the keys that requests have sought in a stale list, until the next version shows whether
-//! it was wrong about them. A file passes them on through reloads and restarts. spec: use-14
+//! Finds out whether a stale list has made usage exports incomplete. spec: use-14
+//!
+//! A list is *stale* while its source fails or is refused, or while a poll takes over 5 s. A
+//! customer who was added to the source in that time is not yet known, so their hits may not be
+//! billed. While a list may be stale, requests therefore add their keys to a Bloom filter,
+//! `sought_keys`. If the next version adds or changes a key in that filter, the stale time is
+//! reported as a *lapse*: a time whose hits may be missing.
+//!
+//! A file beside the list's copy passes the filter on to other processes, and through reloads and
+//! restarts.
 
 use std::sync::Arc;
 
@@ -7,26 +15,30 @@ use gabion_rule::lists::{Followed, List, Snapshot};
 use serde::{Deserialize, Serialize};
 
 use super::copy::name_of;
-use super::directory::{Directory, Lock, Watched};
+use super::directory::{Directory, Lock, SharedFile};
 use super::unix_ms;
 
 /// A poll that takes longer leaves the list stale, even if it succeeds.
 const SLOW_POLL_MS: u64 = 5_000;
 
+/// The content of the file: since when the list has been stale, and the words of the Bloom filter.
 #[derive(Serialize, Deserialize)]
 struct Saved {
     since_ms: u64,
     filter: Vec<u64>,
 }
 
+/// Tracks whether one list is stale, and shares its filter through the file.
 #[derive(Debug)]
 pub(super) struct Staleness {
     list: Arc<List>,
     directory: Directory,
     stem: String,
-    file: Watched,
-    /// Since when the source has failed or is polled, here or in a process that has left the file.
+    file: SharedFile,
+    /// Since when the source has been failing or a poll has been running, in this process or in one
+    /// that has written the file. `None` while the list is current.
     since_ms: Option<u64>,
+    /// Whether the source has failed since then, rather than only being polled.
     has_failed: bool,
     /// The filter as the file has it. Empty if there is none.
     saved: Vec<u64>,
@@ -49,16 +61,17 @@ impl Staleness {
         staleness
     }
 
-    /// The source is about to be polled, which can hold up the thread.
-    pub(super) fn await_poll(&mut self) {
+    /// Starts to collect keys. It is called before each poll, since the thread is blocked by the
+    /// time that a poll turns out to be slow.
+    pub(super) fn begin_poll(&mut self) {
         self.since_ms.get_or_insert_with(unix_ms);
         self.list.sought_keys.open();
     }
 
-    /// The source fails.
-    pub(super) fn go_on(&mut self) {
+    /// Marks the list as stale because its source fails, and saves the keys so far.
+    pub(super) fn note_failure(&mut self) {
         self.has_failed = true;
-        self.await_poll();
+        self.begin_poll();
         self.save();
     }
 
@@ -68,7 +81,7 @@ impl Staleness {
         (self.has_failed || elapsed_ms > SLOW_POLL_MS).then_some(elapsed_ms)
     }
 
-    /// The entries are those of the source.
+    /// Discards the filter and the file, because the entries are those of the source again.
     pub(super) fn end(&mut self) {
         if self.since_ms.take().is_none() {
             return;
@@ -80,7 +93,8 @@ impl Staleness {
         }
     }
 
-    /// For how many seconds `old` has been stale, if `new` adds or changes a key that was sought.
+    /// For how many seconds `old` has been stale, rounded up, if `new` adds or changes a key that
+    /// was sought.
     pub(super) fn lapse_s(&mut self, old: &Snapshot, new: &Snapshot) -> Option<u64> {
         self.stale_ms()?;
         self.load();
@@ -109,6 +123,7 @@ impl Staleness {
         }
     }
 
+    /// Merges the file into this process's filter, if the file has changed.
     fn load(&mut self) {
         if !self.file.has_changed() || self.directory.check_owner().is_err() {
             return;
@@ -116,7 +131,7 @@ impl Staleness {
         let Some(Saved { since_ms, filter }) = self.file.record_if_new() else {
             return;
         };
-        self.since_ms = Some(self.since_ms.map_or(since_ms, |own| own.min(since_ms)));
+        self.since_ms = Some(self.since_ms.map_or(since_ms, |known| known.min(since_ms)));
         self.has_failed = true;
         self.list.sought_keys.open();
         self.list.sought_keys.merge(&filter);

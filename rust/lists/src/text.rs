@@ -1,13 +1,24 @@
-//! Parses the text of a lookup: lines of `key value`, bare keys, a table or JSON. spec: lkp-5
+//! Parses the text of a lookup: lines of `key value`, bare keys, a table or JSON.
 //!
-//! [`rows`] splits a text into fields, [`header`] finds the columns, and [`table`] or [`json`]
-//! gives each key with its value to [`collect`]. A row that could be read in two ways gets a
-//! remark, and one that cannot be read is a [`Fault`].
+//! Lists come from databases, spreadsheets and publishers, and no setting names their format. So
+//! [`parse`] recognises it: [`rows`] splits a text into fields, [`header`] finds the columns, and
+//! [`table`] or [`json`] gives each key with its value to [`collect`], which builds the entries.
+//!
+//! The header row, or else the first line with several fields, sets the separator for the whole
+//! text. The header and the lookup's settings choose the columns. The first row of data can only
+//! rule out a guess; [`header`] has those rules. A follower also compares a table's columns with
+//! those of the last version, and refuses it if the column of the keys has gone.
+//!
+//! A row that could be read in two ways gets a remark (see [`remarks`]). A row that cannot be read
+//! is a [`RowError`], and the text is then refused as a whole. Errors have the row's number but
+//! never its key, which can be a credential.
+// defines: lkp-5
 
 mod addresses;
 mod collect;
 mod header;
 mod json;
+mod network_rows;
 mod remarks;
 mod rows;
 mod table;
@@ -23,17 +34,23 @@ use collect::Collector;
 /// What a lookup's settings and its policy say about its text.
 #[derive(Debug, Default)]
 pub(super) struct Format {
+    /// The lookup's name, which is the default name of the column of the values.
     pub(super) name: String,
+    /// The attribute that is looked up, which is the default name of the column of the keys.
     pub(super) from: String,
+    /// The setting that names the column of the values.
     pub(super) column: Option<String>,
+    /// The setting that names the column of the keys.
     pub(super) key_column: Option<String>,
     /// The JSONPath of the entries.
     pub(super) entries: Option<String>,
+    /// Whether the keys are addresses and networks, rather than texts.
     pub(super) has_networks: bool,
     /// Whether rules only ask if a key is listed, so that its value means nothing.
     pub(super) is_only_tested: bool,
-    /// Set if `from` is a client's address: the length to which an IPv6 one is cut.
+    /// Set if `from` is a client's address: the prefix lengths to which it is cut.
     pub(super) prefixes: Option<Prefixes>,
+    /// Checks that the rules can use a value as a limit, a tier or a price.
     pub(super) checker: Checker,
 }
 
@@ -56,7 +73,7 @@ impl Unit {
 
 /// The first bad row of a text. It never has the row's key, which can be a credential.
 #[derive(Debug)]
-pub(super) struct Fault {
+pub(super) struct RowError {
     unit: Unit,
     number: u32,
     why: String,
@@ -64,10 +81,10 @@ pub(super) struct Fault {
     others: u64,
 }
 
-/// Follows the name of the source.
-impl fmt::Display for Fault {
+/// The text is meant to follow the name of the source, as in `plans.csv:7: its key is empty`.
+impl fmt::Display for RowError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Fault { number, why, .. } = self;
+        let RowError { number, why, .. } = self;
         match self.unit {
             Unit::Line => write!(f, ":{number}: {why}")?,
             Unit::Entry => write!(f, ": entry {number}: {why}")?,
@@ -80,7 +97,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// How a text was read.
+/// A description of how a text was read, for the log and the check of a configuration.
 #[derive(Debug, Default)]
 pub(super) struct Account {
     /// Its format and its columns.
@@ -91,22 +108,24 @@ pub(super) struct Account {
     pub(super) notes: Vec<String>,
     /// What may have been misread.
     pub(super) warnings: Vec<String>,
-    /// The other columns of a table, if that of the keys is named like `from`.
+    /// The other columns of a table, if the column of the keys is named like `from`.
     pub(super) other_columns: Vec<String>,
-    /// The column that gives the keys for lack of such a one, and of `key_column`.
+    /// The column that gives the keys, if neither `from` nor `key_column` names one.
     pub(super) guessed_key_column: Option<String>,
 }
 
+/// The result of [`parse`].
 pub(super) struct Parsed {
-    /// With a fault, those of the good rows.
+    /// The entries of the good rows.
     pub(super) entries: Snapshot,
-    pub(super) fault: Option<Fault>,
-    /// Whether it looks like a list, however faulty, rather than some other text.
+    pub(super) row_error: Option<RowError>,
+    /// Whether it looks like a list with errors, rather than some other text: it has at least as
+    /// many keys as bad rows, and a tier among its values if rules need those.
     pub(super) is_plausible: bool,
     pub(super) account: Account,
 }
 
-/// Keys are hashed under `secret`.
+/// Parses a text in the format that its first bytes suggest. Keys are hashed under `secret`.
 pub(super) fn parse(text: &[u8], format: &Format, secret: [u8; 16]) -> Parsed {
     let mut collector = Collector::new(format, secret);
     match text.trim_ascii_start() {

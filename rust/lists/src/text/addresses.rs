@@ -1,22 +1,15 @@
-//! The ways in which lists write addresses: networks, netmasks and ranges.
+//! Recognises the ways in which lists write addresses, and converts them to networks.
+//!
+//! A snapshot stores only addresses and CIDR networks. Lists also have ranges (`10.0.0.2-10.0.0.7`)
+//! and netmasks (`10.0.0.0 255.255.255.0`), which [`expand`] rewrites. The other functions test
+//! what a field looks like, to choose columns and to warn about keys that cannot match.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use gabion_rule::network::Prefixes;
 
-use gabion_rule::attributes::Networks;
-use smallvec::SmallVec;
-
-use super::collect::Collector;
-use super::header::is_any;
-use super::remarks::Remark;
-use super::rows::Row;
-
-/// What stands between the ends of a range, and between an address and its netmask.
-const RANGE_WORDS: [&str; 5] = ["-", "\u{2013}", "\u{2014}", "..", "to"];
-const MASK_WORDS: [&str; 3] = ["/", "mask", "netmask"];
-
-fn address(text: &[u8]) -> Option<IpAddr> {
+/// Parses a field that is one bare address.
+pub(super) fn address(text: &[u8]) -> Option<IpAddr> {
     std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }
 
@@ -26,8 +19,9 @@ pub(super) fn is_network(text: &[u8]) -> bool {
     parts.next().and_then(address).is_some()
 }
 
-/// The prefix length of a netmask such as `255.255.240.0`.
-fn netmask_length(text: &[u8]) -> Option<u32> {
+/// The prefix length of a netmask: 20 for `255.255.240.0`. It must start with 255, so that an
+/// ordinary address such as `192.0.0.0` is not taken for one.
+pub(super) fn netmask_length(text: &[u8]) -> Option<u32> {
     let IpAddr::V4(mask) = address(text)? else {
         return None;
     };
@@ -50,14 +44,14 @@ pub(super) fn can_be_mask(key: &[u8], field: &[u8]) -> bool {
 
 /// The addresses from `first` to `last`, as numbers of `bits` bits.
 #[derive(Clone, Copy)]
-struct Span {
-    first: u128,
-    last: u128,
+pub(super) struct Span {
+    pub(super) first: u128,
+    pub(super) last: u128,
     bits: u32,
 }
 
 impl Span {
-    fn new(first: IpAddr, last: IpAddr) -> Result<Span, &'static str> {
+    pub(super) fn new(first: IpAddr, last: IpAddr) -> Result<Span, &'static str> {
         let (first, last, bits) = match (first.to_canonical(), last.to_canonical()) {
             (IpAddr::V4(first), IpAddr::V4(last)) => {
                 (first.to_bits().into(), last.to_bits().into(), 32)
@@ -76,6 +70,9 @@ impl Span {
         let mut all = Vec::new();
         let mut first = self.first;
         loop {
+            // The next network is the largest that starts at `first` and ends within the span. From
+            // .2 to .7, six addresses are left, so 2 host bits fit; but .2 has only one trailing
+            // zero, which gives a /31.
             let fitting = (self.last - first).checked_add(1).map_or(128, u128::ilog2);
             let host_bits = first.trailing_zeros().min(fitting);
             let length = self.bits - host_bits;
@@ -97,8 +94,9 @@ impl Span {
         (self.last - self.first) >> host_bits > 0
     }
 
-    /// Whether its ends are those of a network, so that they are no two hosts.
-    fn is_aligned(self) -> bool {
+    /// Whether it is one network, or runs from the start of a block of 256 addresses to the end of
+    /// one. Such ends are unlikely to be two separate hosts.
+    pub(super) fn is_aligned(self) -> bool {
         self.first % 256 == 0 && self.last % 256 == 255 || self.networks().len() == 1
     }
 }
@@ -115,6 +113,7 @@ pub(super) fn expand(key: &[u8]) -> Result<Option<Vec<String>>, &'static str> {
         return Ok(None);
     };
     let rest = &key[at + 1..];
+    // A prefix length needs no conversion; only a dotted netmask does.
     if key[at] != b'-' && !rest.contains(&b'.') {
         return Ok(None);
     }
@@ -132,143 +131,21 @@ pub(super) fn expand(key: &[u8]) -> Result<Option<Vec<String>>, &'static str> {
     Ok(netmask_length(rest).map(|length| vec![format!("{first}/{length}")]))
 }
 
-/// Reads the rows of a list without a header.
-#[derive(Default)]
-pub(super) struct Rows {
-    /// The address after the latest range that took two fields.
-    next: Option<u128>,
-}
-
-impl Rows {
-    /// `has_spaces` if the row was split at those.
-    pub(super) fn add(
-        &mut self,
-        line: u32,
-        row: &Row,
-        has_spaces: bool,
-        collector: &mut Collector<'_>,
-    ) -> Result<(), String> {
-        let fields = SmallVec::<[&[u8]; 8]>::from_iter(row.iter().take(row.filled()));
-        let is_only_tested = collector.format().is_only_tested;
-        let networks = fields.iter().take_while(|field| is_network(field)).count();
-        // In a table, text after two addresses shows that the second describes the first.
-        let are_all_keys = is_only_tested && (has_spaces || networks == fields.len());
-        let mut joined = Vec::new();
-        // How many fields make the key.
-        let used = match fields[..] {
-            [first, word, last, ..] if is_any(word, &RANGE_WORDS) && is_network(last) => {
-                joined = [first, last].join(&b'-');
-                3
-            }
-            [first, word, mask, ..] if is_any(word, &MASK_WORDS) && is_mask_of(first, mask) => {
-                joined = [first, mask].join(&b'/');
-                3
-            }
-            [first, [b'/', length @ ..], ..] if is_mask_of(first, length) => {
-                joined = [first, length].join(&b'/');
-                2
-            }
-            [first, mask, ..] if address(first).is_some() && netmask_length(mask).is_some() => {
-                joined = [first, mask].join(&b'/');
-                2
-            }
-            [first, last, ..] if networks == 2 && self.is_range(&fields, is_only_tested)? => {
-                joined = [first, last].join(&b'-');
-                2
-            }
-            [first, second, ..] if networks > 1 && are_all_keys && !lies_in(first, second) => {
-                for network in &fields[..networks] {
-                    collector.add(line, network, None);
-                }
-                return Ok(());
-            }
-            [first, second, ..] => {
-                let has_another = fields[1..].iter().any(|field| is_network(field));
-                if has_another || is_network_with_length(first, second) {
-                    collector.remark(Remark::NetworkAsValue, line);
-                }
-                1
-            }
-            _ => 1,
-        };
-        if has_spaces && fields.len() > used + 1 && !is_only_tested {
-            return Err(format!(
-                "it has {} fields; write `network value`, with quotes around one that has spaces",
-                fields.len()
-            ));
-        }
-        let value = match row.get(used) {
-            [] if is_only_tested || row.len() == used => None,
-            value => Some(value),
-        };
-        collector.add(line, if used == 1 { row.get(0) } else { &joined }, value);
-        Ok(())
-    }
-
-    /// Whether the two addresses that start a row are the ends of a range: they are those of a
-    /// network, or go on where the row before ended.
-    ///
-    /// # Errors
-    /// They are all that a row of a block list has, and may as well be two hosts.
-    fn is_range(&mut self, fields: &[&[u8]], is_only_tested: bool) -> Result<bool, String> {
-        let (Some(first), Some(last)) = (address(fields[0]), address(fields[1])) else {
-            return Ok(false);
-        };
-        if fields.len() == 2 && !is_only_tested {
-            return Ok(false);
-        }
-        match Span::new(first, last) {
-            Ok(span) if self.next == Some(span.first) || span.is_aligned() => {
-                self.next = span.last.checked_add(1);
-                Ok(true)
-            }
-            _ if fields.len() > 2 => Ok(false),
-            _ => Err(
-                "it has two addresses; write FIRST-LAST for a range, or else each in a \
-                 line of its own"
-                    .to_owned(),
-            ),
-        }
-    }
-}
-
-/// Whether a row such as `192.0.2.7,192.0.2.0/24` has an address and the network that it is in.
-fn lies_in(key: &[u8], network: &[u8]) -> bool {
-    let is_wider = |network: Networks| network.contains_text(key);
-    network.contains(&b'/')
-        && Networks::parse("networks", &[String::from_utf8_lossy(network)]).is_ok_and(is_wider)
-}
-
-/// Whether a row such as `192.0.2.0,24` may mean a network.
-fn is_network_with_length(key: &[u8], value: &[u8]) -> bool {
-    let length = std::str::from_utf8(value)
-        .ok()
-        .and_then(|text| text.parse::<u32>().ok());
-    match (length, address(key)) {
-        (Some(length @ 8..=24), Some(IpAddr::V4(first))) => {
-            first.to_bits().trailing_zeros() >= 32 - length
-        }
-        (Some(length @ 16..=64), Some(IpAddr::V6(first))) => {
-            first.to_bits().trailing_zeros() >= 128 - length
-        }
-        _ => false,
-    }
-}
-
-/// Whether a key of a lookup without `networks` is a network that no client's address is spelt
-/// like, if clients are cut to these prefixes.
+/// Whether a key is an address or a network that no client can match in a lookup without
+/// `networks`. Such a lookup compares texts, and a client's text is its address cut to `prefixes`.
 pub(super) fn is_never_a_client(key: &[u8], prefixes: Prefixes) -> bool {
     let mut parts = key.splitn(2, |byte| *byte == b'/');
     let spelt = match parts.next().and_then(address) {
-        Some(IpAddr::V6(own)) if prefixes.ipv6 < 128 => format!("{own}/{}", prefixes.ipv6),
-        Some(IpAddr::V6(own)) => own.to_string(),
-        Some(IpAddr::V4(own)) if prefixes.ipv4 < 32 => format!("{own}/{}", prefixes.ipv4),
+        Some(IpAddr::V6(ip)) if prefixes.ipv6 < 128 => format!("{ip}/{}", prefixes.ipv6),
+        Some(IpAddr::V6(ip)) => ip.to_string(),
+        Some(IpAddr::V4(ip)) if prefixes.ipv4 < 32 => format!("{ip}/{}", prefixes.ipv4),
         Some(IpAddr::V4(_)) => return parts.next().is_some(),
         None => return false,
     };
     spelt.as_bytes() != key
 }
 
+/// Whether a key is written like `10.0.0.0/8`.
 pub(super) fn is_ipv4_network(key: &[u8]) -> bool {
     let first = memchr::memchr(b'/', key).and_then(|at| address(&key[..at]));
     first.is_some_and(|first| first.is_ipv4() && key.last().is_some_and(u8::is_ascii_digit))

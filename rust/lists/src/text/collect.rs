@@ -1,4 +1,9 @@
 //! Checks keys and values, whatever format they came in, and builds the entries.
+//!
+//! The readers of tables and of JSON give each row to a [`Collector`]. It adds the row, leaves it
+//! out with a remark, or rejects it. Parsing goes on after a bad row, since a lookup without a
+//! complete list can use the good ones. A `number` here is that of a line, or of an entry in a JSON
+//! document.
 
 use gabion_observe::credential::credential_start;
 use gabion_observe::masking::MASK;
@@ -7,17 +12,18 @@ use gabion_rule::lists::{BARE_VALUE, BadLine, Builder};
 
 use super::header::{Header, position};
 use super::remarks::{Remark, Remarks};
-use super::{Account, Fault, Format, Parsed, Unit, addresses};
+use super::{Account, Format, Parsed, RowError, Unit, addresses};
 
 /// How many entries an [`Account`] shows, and how many characters of each field.
 const FIRST_ROWS: usize = 3;
 const SHOWN_CHARS: usize = 64;
 
+/// Accumulates the entries, the remarks and the first error of one text.
 pub(super) struct Collector<'f> {
     format: &'f Format,
     builder: Builder,
     unit: Unit,
-    fault: Option<Fault>,
+    row_error: Option<RowError>,
     remarks: Remarks,
     account: Account,
     /// Whether any value has named a tier.
@@ -35,7 +41,8 @@ fn says_no(value: &[u8]) -> bool {
         || matches!(value, b"0" | b"f" | b"n" | b"N" | b"no" | b"No" | b"off")
 }
 
-/// A key or a value of the attribute `name`, without its credential.
+/// Quotes a key or a value of the attribute `name` for a message: shortened, printable and with any
+/// credential masked.
 fn shown(name: &str, text: &[u8]) -> String {
     let start = credential_start(name.as_bytes(), text);
     let open = String::from_utf8_lossy(&text[..start.unwrap_or(text.len())]);
@@ -49,7 +56,7 @@ impl<'f> Collector<'f> {
             format,
             builder: Builder::new(format.has_networks, secret),
             unit: Unit::Line,
-            fault: None,
+            row_error: None,
             remarks: Remarks::default(),
             account: Account::default(),
             has_tier: false,
@@ -60,7 +67,7 @@ impl<'f> Collector<'f> {
         self.format
     }
 
-    /// From now on, numbers are those of entries.
+    /// Makes messages count entries instead of lines, since a JSON document can be one line.
     pub(super) fn count_entries(&mut self) {
         self.unit = Unit::Entry;
     }
@@ -69,12 +76,14 @@ impl<'f> Collector<'f> {
         self.account.layout = layout;
     }
 
+    /// Records how the column of the keys was found, so that a follower can tell when a later
+    /// version has lost it.
     pub(super) fn note_columns(&mut self, header: &Header) {
         let names = header.names.iter().map(Vec::as_slice);
         match position(names, &self.format.from) {
             Some(key) if key == header.key => {
-                let others = (0..header.names.len()).filter(|at| *at != key);
-                self.account.other_columns = others.map(|at| header.name(at)).collect();
+                let others = (0..header.names.len()).filter(|column| *column != key);
+                self.account.other_columns = others.map(|column| header.name(column)).collect();
             }
             None if self.format.key_column.is_none() => {
                 self.account.guessed_key_column = Some(header.name(header.key));
@@ -93,10 +102,10 @@ impl<'f> Collector<'f> {
 
     /// Records a bad row.
     pub(super) fn reject(&mut self, number: u32, why: impl Into<String>) {
-        match &mut self.fault {
+        match &mut self.row_error {
             Some(first) => first.others += 1,
             None => {
-                self.fault = Some(Fault {
+                self.row_error = Some(RowError {
                     unit: self.unit,
                     number,
                     why: why.into(),
@@ -128,6 +137,7 @@ impl<'f> Collector<'f> {
             return Err("its key is empty".to_owned());
         }
         let value = match value {
+            // `NULL` is a missing value too, except in a list whose values no rule reads.
             Some(value) if value.is_empty() || is_null(value) && !format.is_only_tested => {
                 let is_price = format.checker.has_weights();
                 self.remark(
@@ -150,12 +160,13 @@ impl<'f> Collector<'f> {
             self.add_networks(number, addresses::without_comment(key), value)?;
         } else {
             self.insert(number, key, value)?;
-            self.judge_key(number, key);
+            self.remark_on_key(number, key);
         }
-        self.judge_value(number, value);
+        self.remark_on_value(number, value);
         Ok(())
     }
 
+    /// Adds the key of a list of networks. A range becomes the networks that cover it.
     fn add_networks(&mut self, number: u32, key: &[u8], value: &[u8]) -> Result<(), String> {
         let Some(networks) = addresses::expand(key)? else {
             return self.insert(number, key, value);
@@ -166,12 +177,15 @@ impl<'f> Collector<'f> {
         for network in &networks {
             self.insert(number, network.as_bytes(), value)?;
         }
+        // Where entries overlap, the smaller one wins. A range must compete with its whole size,
+        // not with that of each network.
         if networks.len() > 1 && !self.format.is_only_tested {
             self.builder.join_line(number);
         }
         Ok(())
     }
 
+    /// Adds one entry, and keeps the first few as examples.
     fn insert(&mut self, number: u32, key: &[u8], value: &[u8]) -> Result<(), String> {
         let Format {
             name,
@@ -195,7 +209,8 @@ impl<'f> Collector<'f> {
         Ok(())
     }
 
-    fn judge_key(&mut self, number: u32, key: &[u8]) {
+    /// Warns about a text key that requests are unlikely to match.
+    fn remark_on_key(&mut self, number: u32, key: &[u8]) {
         let is_unmatched = match self.format.prefixes {
             Some(prefixes) => addresses::is_never_a_client(key, prefixes),
             None => addresses::is_ipv4_network(key) && !addresses::has_networks(&self.format.from),
@@ -207,7 +222,8 @@ impl<'f> Collector<'f> {
         }
     }
 
-    fn judge_value(&mut self, number: u32, value: &[u8]) {
+    /// Remarks on a valid value that may not have the effect that was meant.
+    fn remark_on_value(&mut self, number: u32, value: &[u8]) {
         match self.format.checker.names_tier(value) {
             Some(true) => self.has_tier = true,
             Some(false) => self.remark(Remark::NoTier, number),
@@ -224,7 +240,9 @@ impl<'f> Collector<'f> {
         }
     }
 
+    /// Makes the checks that need all rows, and builds the snapshot.
     pub(super) fn finish(mut self) -> Parsed {
+        // A key with two values is an error, unless no rule reads the values.
         for BadLine { line, why } in self.builder.remove_repeats() {
             if self.format.is_only_tested {
                 self.remark(Remark::Repeat, line);
@@ -238,18 +256,18 @@ impl<'f> Collector<'f> {
                 "none of its values is a tier; check that the right column is read".to_owned(),
             );
         }
-        let entries = self.builder.build(self.fault.is_some());
+        let entries = self.builder.build(self.row_error.is_some());
         if entries.count() == 0 && self.remarks.has(Remark::NoValue) {
             let warning =
                 "none of its rows has a value; check column, or end no bare key in a separator";
             self.account.warnings.push(warning.to_owned());
         }
         self.remarks.write(self.unit, &mut self.account);
-        let bad_rows = self.fault.as_ref().map_or(0, |fault| 1 + fault.others);
+        let bad_rows = self.row_error.as_ref().map_or(0, |first| 1 + first.others);
         Parsed {
             is_plausible: entries.count() >= bad_rows && !lacks_tiers,
             entries,
-            fault: self.fault,
+            row_error: self.row_error,
             account: self.account,
         }
     }

@@ -1,4 +1,20 @@
-//! Finds the header row of a table, and in it the columns of the keys and the values.
+//! Finds the header row of a table, and in it the columns of the keys and the values. spec: lkp-5
+//!
+//! The header is the first of 12 lines that names the columns which the settings ask for; lines
+//! before it are titles. Failing that, it is the first line, if that has the words that headers
+//! usually have. Otherwise the text has no header.
+//!
+//! The settings `key_column` and `column` name the columns. Without them:
+//!
+//! - The keys are in the first column, unless that has the values or no name. They are then in the
+//!   column that is named like `from`.
+//! - A list of networks has its keys in the first column that is named like `from` or like an
+//!   address. The next column can have their masks or the last addresses of ranges.
+//! - The values are in the column that is named like the lookup, or else in the one after the keys.
+//!
+//! Names decide, and the first row of data can only rule out a guess. For example, `ip_count` does
+//! not have the keys if only the first field is an address, and `length` or `end_date` has values
+//! if its field is no mask or address.
 
 use super::rows::{Csv, Line, Lines, Row, Separator};
 use super::{Format, addresses};
@@ -22,20 +38,21 @@ const VALUE_WORDS: [&str; 12] = [
     "comment",
     "name",
 ];
-/// Those that can also name a column of keys.
+/// The value words that can also name a column of keys.
 const LABEL_WORDS: [&str; 2] = ["name", "group"];
 /// The names of columns that only remark on a key.
 const REMARK_WORDS: [&str; 5] = ["reason", "comment", "note", "notes", "description"];
-/// Words of which the name of a column of networks has one.
+/// A column of networks has one of these words in its name.
 const NETWORK_WORDS: [&str; 12] = [
     "network", "networks", "net", "cidr", "ip", "ipv4", "ipv6", "address", "addr", "prefix",
     "subnet", "range",
 ];
-/// The same for the two ends of a range, and for a netmask or a prefix length.
+/// Words in the names of the columns with the two ends of a range.
 const FIRST_WORDS: [&str; 4] = ["first", "start", "begin", "from"];
 const LAST_WORDS: [&str; 4] = ["last", "end", "stop", "to"];
+/// Words in the name of a column with a netmask or a prefix length.
 const MASK_WORDS: [&str; 5] = ["mask", "netmask", "bits", "cidr", "prefix"];
-/// These can also be of a ban.
+/// These may mean a prefix length, but also the length of a ban.
 const LENGTH_WORDS: [&str; 2] = ["length", "len"];
 
 /// What the column after the keys adds to an address.
@@ -45,50 +62,54 @@ pub(super) enum Extent {
     Mask,
 }
 
+/// A header row, and the roles of its columns. Columns are numbered from 0.
 pub(super) struct Header {
     pub(super) line: u32,
     pub(super) separator: Separator,
     pub(super) names: Vec<Vec<u8>>,
+    /// The column of the keys.
     pub(super) key: usize,
     pub(super) extent: Option<Extent>,
-    /// `None` if the keys are bare.
+    /// The column of the values; `None` if the keys are bare.
     pub(super) value: Option<usize>,
-    /// Whether `column`, or the lookup's name, has selected that.
+    /// Whether `column` or the lookup's name has selected that column, rather than a guess.
     pub(super) is_value_named: bool,
     /// Whether a row without a value is listed all the same.
     pub(super) is_value_optional: bool,
-    /// Another column that may be meant to have the keys.
-    pub(super) rival: Option<usize>,
+    /// Another column that may be meant to have the keys, for a warning.
+    pub(super) other_key: Option<usize>,
 }
 
 impl Header {
-    pub(super) fn name(&self, at: usize) -> String {
-        String::from_utf8_lossy(&self.names[at]).into_owned()
+    pub(super) fn name(&self, column: usize) -> String {
+        String::from_utf8_lossy(&self.names[column]).into_owned()
     }
 }
 
 /// A name in lower case, with only its letters and digits.
-fn plain(name: &[u8]) -> String {
+fn normalized(name: &[u8]) -> String {
     let name = String::from_utf8_lossy(name).to_lowercase();
     name.chars().filter(|c| c.is_alphanumeric()).collect()
 }
 
-/// The column with a name, such as `Customer ID` for `customer_id`. An exact one comes first.
+/// The column with a name, such as `Customer ID` for `customer_id`. A name that differs only in
+/// case is preferred to one that also differs in punctuation.
 pub(super) fn position<'n>(
     names: impl Iterator<Item = &'n [u8]> + Clone,
     name: &str,
 ) -> Option<usize> {
     let exact = names
         .clone()
-        .position(|own| own.eq_ignore_ascii_case(name.as_bytes()));
+        .position(|column| column.eq_ignore_ascii_case(name.as_bytes()));
     exact.or_else(|| {
-        let name = plain(name.as_bytes());
+        let name = normalized(name.as_bytes());
         names
             .clone()
-            .position(|own| !name.is_empty() && plain(own) == name)
+            .position(|column| !name.is_empty() && normalized(column) == name)
     })
 }
 
+/// Whether a name is one of these words, in any case.
 pub(super) fn is_any(name: &[u8], words: &[&str]) -> bool {
     words
         .iter()
@@ -100,6 +121,7 @@ fn words_of(name: &[u8]) -> impl Iterator<Item = &[u8]> {
     parts.filter(|part| !part.is_empty())
 }
 
+/// Whether a name has one of these words as a part, as `start_ip` has `ip`.
 fn has_any(name: &[u8], words: &[&str]) -> bool {
     words_of(name).any(|part| is_any(part, words))
 }
@@ -128,8 +150,8 @@ fn is_id(name: &[u8]) -> bool {
     has_id_end || is_any(&name, &["key", "id"])
 }
 
-/// Whether a line is a comment, or tells a spreadsheet the separator. A key in Base64 can start
-/// with two slashes.
+/// Whether a line is a comment, or tells a spreadsheet the separator. Two slashes start a comment
+/// unless they seem to start a key in Base64.
 pub(super) fn is_comment(line: &[u8], format: &Format) -> bool {
     match line.trim_ascii() {
         [b'#' | b';', ..] | [b's', b'e', b'p', b'=', _] | b"sep=" => true,
@@ -173,7 +195,9 @@ fn separators(line: Line<'_>) -> Vec<Separator> {
         all.push(Separator::Csv(b'\t'));
     }
     all.push(Separator::of(line.text).unwrap_or(Separator::Blanks));
-    let present = DELIMITERS.into_iter().filter(|own| line.text.contains(own));
+    let present = DELIMITERS
+        .into_iter()
+        .filter(|delimiter| line.text.contains(delimiter));
     all.extend(present.map(Separator::Csv));
     all
 }
@@ -184,7 +208,8 @@ impl Format {
     /// # Errors
     /// A line's number, and why it cannot be the header.
     pub(super) fn find_header(&self, lines: Lines<'_>) -> Result<Option<Header>, (u32, String)> {
-        // The first name can be empty, or a number sign.
+        // A header can look like a comment: its first name can be empty, as in `;user;plan`, or a
+        // number sign, as in `#,user,plan`.
         let starts_table = |line: &Line<'_>| match line.text {
             [b';', next, ..] => next.is_ascii_alphabetic() || *next == b'"',
             [b'#', next, ..] => DELIMITERS.contains(next),
@@ -210,6 +235,8 @@ impl Format {
                 first = Some(line);
             }
         }
+        // No line has the expected names, so only the first line can be a header. If a setting
+        // names a column, it must be one, and the error says which column it lacks.
         let Some(line) = first else {
             return Ok(None);
         };
@@ -228,7 +255,8 @@ impl Format {
         next.map_or_else(Row::default, |line| split(line, separator))
     }
 
-    /// Whether a row has the names that the settings ask for, or that stand in for those.
+    /// Whether a row has the columns that the settings name. If they name none, it must have both
+    /// `from` and the lookup's name.
     fn names_its_columns(&self, row: &Row) -> bool {
         let key = position(row.iter(), self.key_column.as_deref().unwrap_or(&self.from));
         let value = position(row.iter(), self.column.as_deref().unwrap_or(&self.name));
@@ -239,7 +267,8 @@ impl Format {
         }
     }
 
-    /// A doubtful row is taken as an entry, which does no harm.
+    /// Whether a first row has the words that headers usually have. A doubtful row is taken as an
+    /// entry, which does no harm: it only adds a key that no request has.
     fn looks_like_header(&self, row: &Row) -> bool {
         let key = row.get(0);
         let from = position(row.iter(), &self.from);
@@ -260,17 +289,21 @@ impl Format {
         if row.len() == 1 {
             return is_key_name;
         }
+        // `from` names a later column, as in `id,user,tier`.
         if from > Some(0) && row.iter().all(is_word) {
             return key.is_empty()
                 || is_id(key)
                 || row.iter().any(|name| is_any(name, &VALUE_WORDS));
         }
+        // Otherwise the second field must be a usual name for values, as in `customer,tier`, or a
+        // word that the rules cannot use as a value, after a name for keys.
         let value = row.get(1);
         let is_no_limit = is_word(value) && self.checker.check(value).is_err();
         is_word(key) && is_any(value, &VALUE_WORDS) || is_key_name && is_no_limit
     }
 
-    /// `sample` is the first row below it, which can only rule out a guess.
+    /// Assigns the roles of the columns in a header row. `sample` is the first row below it, which
+    /// can only rule out a guess.
     fn header(
         &self,
         line: Line<'_>,
@@ -286,30 +319,32 @@ impl Format {
             Some(column) => Some(find(column)?),
             None => position(row.iter(), &self.name),
         };
-        let (key, rival) = match &self.key_column {
+        let (key, other_key) = match &self.key_column {
             Some(column) => (find(column)?, None),
             None if self.has_networks_only_first(row, sample) => (0, None),
             None => self
                 .key_of(row, named_value)
                 .map_err(|why| (line.number, why))?,
         };
-        // The lookup can be named after its keys.
-        let named_value = named_value.filter(|at| *at != key || self.column.is_some());
+        // A lookup can be named after its keys, and that column then does not have the values.
+        let named_value = named_value.filter(|column| *column != key || self.column.is_some());
         let extent = if named_value == Some(key + 1) {
             None
         } else {
             self.extent_after(row, key, sample)
         };
         let after_key = key + 1 + usize::from(extent.is_some());
-        let is_other = |at: &usize| *at != key && is_any(row.get(*at), &VALUE_WORDS);
+        let is_other = |column: &usize| *column != key && is_any(row.get(*column), &VALUE_WORDS);
         let value = match named_value {
-            Some(at) => Some(at),
+            Some(column) => Some(column),
             None if after_key < row.filled() => Some(after_key),
             None => (0..key).find(is_other),
         };
-        let is_remark = value.is_some_and(|at| is_any(row.get(at), &REMARK_WORDS));
+        let is_remark = value.is_some_and(|column| is_any(row.get(column), &REMARK_WORDS));
         // Beside a range or after other columns, the next one only describes the address.
         let is_description = self.has_networks && (extent.is_some() || key > 0);
+        // In a list whose values no rule reads, an empty field leaves its row out only if the
+        // column may be meant as a switch.
         let is_filter = named_value.is_some() || !is_remark && !is_description;
         Ok(Header {
             line: line.number,
@@ -320,23 +355,28 @@ impl Format {
             value,
             is_value_named: named_value.is_some(),
             is_value_optional: self.is_only_tested && !is_filter,
-            rival,
+            other_key,
         })
     }
 
-    /// Whether the first field is an address, and no later column with such a name has one, as
-    /// under `host,plan,ip_count`.
+    /// Whether the first field is an address, and no later column that is named like an address has
+    /// one, as under `host,plan,ip_count`.
     fn has_networks_only_first(&self, row: &Row, sample: &Row) -> bool {
         let from = position(row.iter(), &self.from);
-        let is_named = |at: &usize| Some(*at) == from || has_any(row.get(*at), &NETWORK_WORDS);
-        let mut rivals = (1..row.len()).filter(is_named).map(|at| sample.get(at));
+        let is_named =
+            |column: &usize| Some(*column) == from || has_any(row.get(*column), &NETWORK_WORDS);
+        let mut named_fields = (1..row.len())
+            .filter(is_named)
+            .map(|column| sample.get(column));
         // A mistyped address must not move the keys to another column.
         self.has_networks
             && addresses::is_network(sample.get(0))
-            && rivals.all(|field| !field.is_empty() && memchr::memchr2(b'.', b':', field).is_none())
+            && named_fields
+                .all(|field| !field.is_empty() && memchr::memchr2(b'.', b':', field).is_none())
     }
 
-    /// The column of the keys if no setting names it, and another that may be meant.
+    /// Guesses the column of the keys if no setting names it. Also returns another column that may
+    /// be meant. `value` is the column of the values, if a name has selected it.
     fn key_of(&self, row: &Row, value: Option<usize>) -> Result<(usize, Option<usize>), String> {
         let first = row.iter().position(|name| !name.is_empty()).unwrap_or(0);
         let is_of_networks = |name: &[u8]| self.has_networks && has_any(name, &NETWORK_WORDS);
@@ -346,10 +386,10 @@ impl Format {
         let second = row.get(first + 1);
         let named = position(row.iter(), &self.from)
             .or_else(|| position(row.iter(), &format!("{}_id", self.from)))
-            .filter(|at| Some(*at) != value);
+            .filter(|column| Some(*column) != value);
         if let Some(named) = named.or_else(|| row.iter().position(is_of_networks)) {
             let has_values_first = match value {
-                Some(at) => at == first,
+                Some(column) => column == first,
                 None => is_any(row.get(first), &VALUE_WORDS) && !self.has_names_first(row),
             };
             if named == first || first > 0 || has_values_first || self.has_networks {
@@ -360,7 +400,7 @@ impl Format {
         }
         // pandas and R leave the name of an index empty, as in `,plan`.
         let has_values_next = match value {
-            Some(at) => at == first && !self.is_only_tested,
+            Some(column) => column == first && !self.is_only_tested,
             None => is_of_values(row.get(first)),
         };
         if first == 1 && has_values_next && (second.is_empty() || is_of_values(second)) {
@@ -375,6 +415,7 @@ impl Format {
         if Some(first) != value || self.is_only_tested || row.filled() == first + 1 {
             return Ok((first, None));
         }
+        // The first column has the values, so the keys are in the other, if there is only one.
         if row.filled() == first + 2 {
             return Ok((first + 1, Some(first)));
         }
@@ -391,6 +432,8 @@ impl Format {
         is_any(row.get(0), &["name"]) && is_any(second, &VALUE_WORDS) && is_value
     }
 
+    /// Whether the column after the keys completes their addresses, with a mask or the end of a
+    /// range.
     fn extent_after(&self, row: &Row, key: usize, sample: &Row) -> Option<Extent> {
         if !self.has_networks {
             return None;

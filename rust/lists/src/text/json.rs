@@ -1,4 +1,15 @@
-//! Reads a JSON document, or JSON lines, through a JSONPath to the entries.
+//! Reads a list from a JSON document, or from JSON lines.
+//!
+//! The setting `entries` is a JSONPath, which is applied to the document or to each line. Each node
+//! that it selects is one of these:
+//!
+//! - A string or a number is a bare key.
+//! - An object is a row. Its members are named by `key_column` and `column`, or else like `from`
+//!   and the lookup.
+//! - An array has several of either.
+//!
+//! If the path ends in a wildcard or a filter, a member's name is its key, so `$.*` reads `{"ann":
+//! "pro"}`.
 
 mod repeats;
 
@@ -15,16 +26,17 @@ use super::header::{are_ends, position};
 use super::remarks::Remark;
 use super::rows::{Line, Lines, trim};
 
+/// The path, and the state of reading one text with it.
 struct Selection<'f> {
     format: &'f Format,
     path: JsonPath,
     /// Whether the names of an object's members are keys.
     has_names: bool,
-    /// Those of them that a document has twice.
+    /// The names that an object of the document has twice.
     repeated: HashSet<String>,
     /// The line that is being read, or `None` in a document.
     line: Option<u32>,
-    /// The entries so far.
+    /// The number of entries so far.
     entries: u32,
     /// The first object that is listed although it lacks the member with the value.
     first_without_value: Option<u32>,
@@ -32,7 +44,8 @@ struct Selection<'f> {
     has_value: bool,
 }
 
-/// Whether a text has a whole value in its first line and goes on, or one in each of the next two.
+/// Whether a text is JSON lines: it has several lines, and a complete value in the first. If the
+/// first is damaged, the next two must each have one.
 fn has_lines(text: &[u8]) -> bool {
     if Lines::new(text).nth(1).is_none() {
         return false;
@@ -42,6 +55,7 @@ fn has_lines(text: &[u8]) -> bool {
     matches!(whole[..], [true, ..] | [false, true, true])
 }
 
+/// Whether the last segment of a path is `*`, `[*]` or `[?...]`.
 fn ends_in_wildcard_or_filter(path: &str) -> bool {
     if !path.ends_with(']') {
         return path.ends_with('*');
@@ -53,13 +67,14 @@ fn ends_in_wildcard_or_filter(path: &str) -> bool {
     last.is_some_and(|(at, _)| path[at + 1..].trim_start().starts_with(['*', '?']))
 }
 
-/// The library's message, without its place.
+/// The parser's message without its line number, which the row's error has already.
 fn reason(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let (what, _) = text.split_once(" at line ").unwrap_or((&text, ""));
     format!("it is not valid JSON: {what} at column {}", error.column())
 }
 
+/// Gives each entry of a JSON text to the collector.
 pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) {
     let written = format.entries.as_deref().unwrap_or("$");
     let path = match JsonPath::parse(written) {
@@ -102,10 +117,13 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
             }
         }
     }
-    if let (Some(number), true) = (selection.first_without_value, selection.has_value) {
+    if selection.has_value
+        && let Some(number) = selection.first_without_value
+    {
         collector.remark(Remark::LacksMember, number);
     }
-    // An error message must not empty a list that may be empty.
+    // A server's error message in JSON selects nothing. It must not pass for an empty list, even if
+    // `min_keys` allows one.
     if !has_selected {
         collector.reject(1, format!("it is JSON, and has nothing at {written}"));
     }
@@ -131,6 +149,7 @@ fn text_of(value: &Value) -> Result<Cow<'_, str>, String> {
     }
 }
 
+/// A key as text. A floating-point number is refused, since it may not print as it was written.
 fn key_of(value: &Value) -> Result<Cow<'_, str>, String> {
     if value.is_f64() {
         return Err(
@@ -190,6 +209,7 @@ impl Selection<'_> {
         }
     }
 
+    /// The key and the value of a node. `name` is the node's name in its object, if names are keys.
     fn entry<'v>(&self, name: Option<&'v str>, node: &'v Value) -> Result<Entry<'v>, String> {
         let format = self.format;
         let Value::Object(object) = node else {
@@ -215,12 +235,15 @@ impl Selection<'_> {
                 ));
             }
         };
+        // Members such as `start_ip` and `end_ip` make a range.
         if format.has_networks {
             let is_end = |name: &String| are_ends(key_name.as_bytes(), name.as_bytes());
             if let Some((_, Value::String(last))) = object.iter().find(|(name, _)| is_end(name)) {
                 key = format!("{key}-{last}").into();
             }
         }
+        // Without the member, the key is bare if no rule reads values. Otherwise the value is
+        // empty, which leaves the row out.
         let value = match member(object, format.column.as_deref().unwrap_or(&format.name)) {
             Some(value) => Some(text_of(value)?),
             None if format.is_only_tested && format.column.is_none() => None,

@@ -1,9 +1,15 @@
-//! What is said of rows that were left out, converted, or may have been misread.
+//! The notes and warnings about rows that were left out, converted, or may have been misread.
+//!
+//! A remark does not refuse a list. A large list can earn the same remark on every row, so
+//! [`Remarks`] writes one message for each kind, with the first row's number and a count of the
+//! others.
 
 use std::collections::BTreeMap;
 
 use super::{Account, Unit};
 
+/// A kind of remark; [`Remark::text`] says what each means. The order matters: messages are written
+/// in it, and the kinds from `BeforeHeader` on are warnings rather than notes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Remark {
     NoValue,
@@ -36,7 +42,7 @@ impl Remark {
         self >= Remark::BeforeHeader
     }
 
-    /// Follows a row's number.
+    /// The message, which follows a row's number, as in "line 7 has no value".
     fn text(self) -> &'static str {
         match self {
             Remark::NoValue => "has no value, and is left out",
@@ -93,7 +99,7 @@ impl Remark {
         }
     }
 
-    /// The doubt about the spelling of a key, if there is one.
+    /// The warning for a key whose spelling suggests that an export has altered it.
     pub(super) fn of_key(key: &[u8]) -> Option<Remark> {
         if !key.is_ascii() {
             let Ok(text) = std::str::from_utf8(key) else {
@@ -114,11 +120,13 @@ impl Remark {
     }
 }
 
+/// The number of the first row with a remark, and how many rows have it.
 struct Tally {
     first: u32,
     rows: u64,
 }
 
+/// The remarks about one text.
 #[derive(Default)]
 pub(super) struct Remarks(BTreeMap<Remark, Tally>);
 

@@ -1,4 +1,9 @@
 //! Splits a text into lines, and lines into fields.
+//!
+//! [`Lines`] yields the lines that are not blank. A line becomes a [`Row`] either at blanks, as in
+//! `key value`, or through [`Csv`], which knows quoting and fields that span lines. Everything
+//! works on bytes, since a list need not be UTF-8, and reuses its buffers, since a list can be very
+//! long.
 
 use std::ops::Range;
 
@@ -8,6 +13,7 @@ use csv_core::{ReadRecordResult, ReaderBuilder};
 /// the byte-order mark of a file that was appended.
 const INVISIBLE: [&str; 3] = ["\u{a0}", "\u{200b}", "\u{feff}"];
 
+/// What separates the fields of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Separator {
     /// Spaces or tabs, of which several count as one.
@@ -17,7 +23,8 @@ pub(super) enum Separator {
 }
 
 impl Separator {
-    /// That of a line with several fields.
+    /// Guesses the separator from one line: its first comma or semicolon outside quotes, unless it
+    /// has a tab, or else blanks. `None` if the line has only one field.
     pub(super) fn of(line: &[u8]) -> Option<Separator> {
         let line = without_comment(line);
         let mut is_quoted = false;
@@ -43,6 +50,7 @@ impl Separator {
     }
 }
 
+/// Removes ASCII white space and [`INVISIBLE`] characters from both ends of a field.
 pub(super) fn trim(field: &[u8]) -> &[u8] {
     let mut field = field.trim_ascii();
     let is_ascii_around = |field: &[u8]| match field {
@@ -84,6 +92,7 @@ pub(super) struct Line<'t> {
 #[derive(Clone)]
 pub(super) struct Lines<'t> {
     text: &'t [u8],
+    /// The offset and the number of the next line.
     at: usize,
     number: u32,
 }
@@ -97,6 +106,7 @@ impl<'t> Lines<'t> {
         }
     }
 
+    /// The next line, even if it is blank.
     fn next_of_any(&mut self) -> Option<Line<'t>> {
         let rest = &self.text[self.at..];
         if rest.is_empty() {
@@ -172,7 +182,8 @@ impl Row {
         self.fields.push(start..self.bytes.len());
     }
 
-    /// Splits at tabs if there are any, so that a field can have spaces. So can one in quotes.
+    /// Splits at tabs if the line has any, and otherwise at spaces. So a field can have spaces if
+    /// the line has tabs, or if the field is in quotes.
     pub(super) fn split_at_blanks(&mut self, line: &[u8]) {
         self.bytes.clear();
         self.fields.clear();
@@ -213,6 +224,7 @@ impl Row {
 pub(super) struct Csv {
     delimiter: u8,
     reader: Box<csv_core::Reader>,
+    /// Where each field of the last record ends in the row's bytes.
     ends: Vec<usize>,
 }
 
@@ -269,6 +281,8 @@ impl Csv {
         let whole = &lines.text[line.start..];
         let length = self.split(whole, row);
         let record = whole[..length].trim_ascii_end();
+        // csv_core accepts any input, so a record that runs to the end of the text with an odd
+        // number of quotes, or over several lines, is checked for a stray quote.
         let is_cut_short =
             length == whole.len() && memchr::memchr_iter(b'"', record).count() % 2 == 1;
         let has_more_lines = record.len() > line.text.len();

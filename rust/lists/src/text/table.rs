@@ -1,12 +1,22 @@
-//! Reads the rows of a table or of a plain list.
+//! Reads a list that is not JSON, line by line. spec: lkp-5
+//!
+//! Comments, titles and repeated headers are skipped, and every other line is split into a row. The
+//! row's key and value are then found in one of three ways: by the columns of the header, by
+//! [`NetworkRows`] in a list of networks without a header, or else as the first and the second
+//! field.
+//!
+//! Much of the code catches rows that would parse but mean something else, such as a limit of
+//! `5,000` in a table with commas.
 
 use super::Format;
 use super::addresses;
 use super::collect::{Collector, is_null};
 use super::header::{Extent, Header, is_comment};
+use super::network_rows::NetworkRows;
 use super::remarks::Remark;
 use super::rows::{Csv, Line, Lines, Row, Separator, without_comment};
 
+/// The state of reading one text.
 struct Table<'f> {
     format: &'f Format,
     header: Option<Header>,
@@ -15,10 +25,12 @@ struct Table<'f> {
     csv: Option<Csv>,
     /// The number of fields of the first row.
     width: Option<usize>,
+    /// The number of rows of data so far.
     rows: u64,
-    addresses: addresses::Rows,
+    networks: NetworkRows,
 }
 
+/// Gives each row of a text to the collector.
 pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) {
     let mut lines = Lines::new(text);
     let header = match format.find_header(lines.clone()) {
@@ -32,7 +44,7 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
         csv: None,
         width: None,
         rows: 0,
-        addresses: addresses::Rows::default(),
+        networks: NetworkRows::default(),
     };
     let mut row = Row::default();
     while let Some(line) = lines.next() {
@@ -44,6 +56,8 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
 }
 
 impl Table<'_> {
+    /// Skips a line, or adds its row. A quoted field can take further lines from `lines`. `row` is
+    /// a buffer that is reused.
     fn read_line(
         &mut self,
         line: Line<'_>,
@@ -80,8 +94,7 @@ impl Table<'_> {
             Some(header) => self.add_by_header(header, line.number, row, collector)?,
             None if self.format.has_networks => {
                 let has_spaces = self.is_split_at_spaces(line);
-                self.addresses
-                    .add(line.number, row, has_spaces, collector)?;
+                self.networks.add(line.number, row, has_spaces, collector)?;
             }
             None => self.add_by_position(line, row, collector)?,
         }
@@ -101,7 +114,8 @@ impl Table<'_> {
             && fields == header.names.len()
     }
 
-    /// Whether a comment could also be a row whose first field starts with its sign.
+    /// Whether a comment could also be a row whose first field starts with the comment sign, such
+    /// as `#general,pro`.
     fn resembles_row(&mut self, line: Line<'_>, row: &mut Row) -> bool {
         let is_spaced = match line.text.trim_ascii() {
             [b'#', next, ..] | [b'/', b'/', next, ..] => !next.is_ascii_alphanumeric(),
@@ -121,6 +135,8 @@ impl Table<'_> {
         }
     }
 
+    /// Splits a line into `row`, without a trailing comment. Without a header, the first line with
+    /// several fields sets the separator.
     fn split(
         &mut self,
         line: Line<'_>,
@@ -133,6 +149,7 @@ impl Table<'_> {
         }
         let Some(Separator::Csv(delimiter)) = self.separator else {
             row.split_at_blanks(line.text);
+            // A key followed by a tab has an empty value, and is not a bare key.
             if row.len() == 1 && self.separator.is_some() && line.text.ends_with(b"\t") {
                 row.pad();
             }
@@ -140,6 +157,7 @@ impl Table<'_> {
         };
         let csv = self.csv.get_or_insert_with(|| Csv::new(delimiter));
         let is_quoted = line.text.contains(&b'"');
+        // An address has no `#` or `;`, so a comment can be cut off before the line is split.
         if self.header.is_none() && self.format.has_networks && !is_quoted && delimiter != b';' {
             csv.split(without_comment(line.text), row);
             return Ok(());
@@ -151,6 +169,7 @@ impl Table<'_> {
             Some(next) => *next == b' ' || is_tabbed && !next.is_ascii_digit(),
             None => true,
         };
+        // A comment matters only if it would become part of the key or the value.
         let is_value_last = match &self.header {
             Some(header) => header.value.unwrap_or(header.key).max(header.key) + 1 == row.len(),
             None => row.len() <= 2,
@@ -174,14 +193,14 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// Exports that are joined repeat their header.
+    /// Whether a row equals the header, as happens when several exports are concatenated.
     fn repeats_header(&self, row: &Row) -> bool {
         let header = self.header.as_ref();
         header.is_some_and(|header| row.iter().eq(header.names.iter().map(Vec::as_slice)))
     }
 
-    /// A row of another width has lost a field, or has a separator in one. Only empty fields at the
-    /// end of the header, or of every row, do not count.
+    /// Refuses a row that is not as wide as the header: it has lost a field, or has a separator in
+    /// one. Empty fields at the end of the header, or of every row, do not count.
     fn check_width(&mut self, row: &Row) -> Result<(), String> {
         let width = *self.width.get_or_insert(row.len());
         let Some(Header { names, .. }) = &self.header else {
@@ -191,7 +210,7 @@ impl Table<'_> {
         let named = names
             .iter()
             .rposition(|name| !name.is_empty())
-            .map_or(0, |at| at + 1);
+            .map_or(0, |column| column + 1);
         let is_padded = count == width && count > names.len() && row.filled() <= names.len();
         if (named..=names.len()).contains(&count) || is_padded {
             return Ok(());
@@ -202,6 +221,7 @@ impl Table<'_> {
         ))
     }
 
+    /// Adds a row of a table with a header.
     fn add_by_header(
         &self,
         header: &Header,
@@ -209,20 +229,21 @@ impl Table<'_> {
         row: &Row,
         collector: &mut Collector<'_>,
     ) -> Result<(), String> {
-        let is_rival = |at: usize| {
-            at != header.key
-                && Some(at) != header.value
-                && row.get(at).iter().any(u8::is_ascii_digit)
+        // The column of a price is not guessed if another column has digits too.
+        let could_be_price = |column: usize| {
+            column != header.key
+                && Some(column) != header.value
+                && row.get(column).iter().any(u8::is_ascii_digit)
         };
         if self.format.checker.has_weights()
             && !header.is_value_named
-            && (0..row.len()).any(is_rival)
+            && (0..row.len()).any(could_be_price)
         {
             return Err(
                 "several columns could be its price; set column to the right one".to_owned(),
             );
         }
-        let value = header.value.map(|at| row.get(at));
+        let value = header.value.map(|column| row.get(column));
         let value = match value {
             Some([]) if header.is_value_optional => None,
             Some([]) if self.format.is_only_tested && !header.is_value_named => {
@@ -257,6 +278,7 @@ impl Table<'_> {
         self.separator == Some(Separator::Blanks) && !line.text.trim_ascii().contains(&b'\t')
     }
 
+    /// Adds a row of a list without a header: its first field is the key, and its second the value.
     fn add_by_position(
         &self,
         line: Line<'_>,
@@ -277,6 +299,7 @@ impl Table<'_> {
         }
         let value = (count > 1).then(|| row.get(1));
         if row.filled() > 2 {
+            // The row `ann,5,000` has three fields, and would give a limit of 5.
             let is_number =
                 |field: &[u8]| !field.is_empty() && field.iter().all(u8::is_ascii_digit);
             let is_split_number = self.format.checker.has_limits() && is_number(row.get(1));
@@ -295,7 +318,8 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// In much of the world `5.000` is five thousand, and spreadsheets there write semicolons.
+    /// Catches a limit such as `5.000`, which in much of the world is five thousand. Spreadsheets
+    /// there write semicolons, so it is an error in such a table, and a warning in any other.
     fn check_number(
         &self,
         line: u32,
@@ -320,6 +344,7 @@ impl Table<'_> {
         Ok(())
     }
 
+    /// Describes the layout, and warns about columns that may have been chosen wrongly.
     fn finish(self, collector: &mut Collector<'_>) {
         let fields = self
             .separator
@@ -341,10 +366,10 @@ impl Table<'_> {
         }
         let key = header.name(header.key);
         collector.note_columns(header);
-        if let Some(rival) = header.rival {
-            let rival = header.name(rival);
+        if let Some(column) = header.other_key {
+            let other = header.name(column);
             collector.warn(format!(
-                "its keys are taken from column {key}, not {rival}; set key_column to the right one"
+                "its keys are taken from column {key}, not {other}; set key_column to the right one"
             ));
         }
         let Format {
@@ -361,18 +386,18 @@ impl Table<'_> {
             ));
         }
         let values = match header.value {
-            Some(at) => format!("values in column {}", header.name(at)),
+            Some(column) => format!("values in column {}", header.name(column)),
             None => "no values".to_owned(),
         };
-        for at in [header.key].into_iter().chain(header.value) {
+        for column in [header.key].into_iter().chain(header.value) {
             let mut same = header
                 .names
                 .iter()
-                .filter(|name| name.eq_ignore_ascii_case(&header.names[at]));
+                .filter(|name| name.eq_ignore_ascii_case(&header.names[column]));
             if same.nth(1).is_some() {
                 collector.warn(format!(
                     "it has several columns {}; the first is used",
-                    header.name(at)
+                    header.name(column)
                 ));
             }
         }

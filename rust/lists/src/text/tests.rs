@@ -65,28 +65,32 @@ fn shown(entries: &Snapshot) -> String {
     String::from_utf8(all.join(&b'|')).unwrap()
 }
 
-/// The entries of a text that has neither a fault nor a warning.
+/// The entries of a text that has neither an error nor a warning.
 #[track_caller]
 fn read(text: &str, format: &Format) -> String {
     let Parsed {
         entries,
-        fault,
+        row_error,
         account,
         ..
     } = parsed(text, format);
     assert!(
-        fault.is_none() && account.warnings.is_empty(),
-        "{text:?}: {fault:?} {account:?}"
+        row_error.is_none() && account.warnings.is_empty(),
+        "{text:?}: {row_error:?} {account:?}"
     );
     shown(&entries)
 }
 
 #[track_caller]
 fn assert_fault(text: &str, format: &Format, expected: &str) {
-    let fault = parsed(text, format).fault.map(|fault| fault.to_string());
+    let row_error = parsed(text, format)
+        .row_error
+        .map(|row_error| row_error.to_string());
     assert!(
-        fault.as_ref().is_some_and(|own| own.starts_with(expected)),
-        "{text:?}: {fault:?}"
+        row_error
+            .as_ref()
+            .is_some_and(|message| message.starts_with(expected)),
+        "{text:?}: {row_error:?}"
     );
 }
 
@@ -329,7 +333,7 @@ fn the_good_rows_of_a_faulty_text_are_kept_apart() {
     let text = "user,plan\nann,pro\nbob,gold\ncy,\"5\ndan,7\nann,9\n";
     let all = parsed(text, &checked("TIERS, limit_from: plan"));
     assert!(
-        all.fault
+        all.row_error
             .unwrap()
             .to_string()
             .ends_with("2 more rows are bad")
@@ -346,7 +350,7 @@ fn the_good_rows_of_a_faulty_text_are_kept_apart() {
         ("Plans pro\nann,pro\nbob,pro\n", false),
     ] {
         let all = parsed(text, &checked("TIERS"));
-        assert!(all.fault.is_some(), "{text:?}");
+        assert!(all.row_error.is_some(), "{text:?}");
         assert_eq!(all.is_plausible, is_plausible, "{text:?}");
     }
 }
@@ -381,7 +385,11 @@ fn no_text_panics() {
         }
         for format in &formats {
             let all = parsed(&text, format);
-            assert_eq!(all.entries.is_partial(), all.fault.is_some(), "{text:?}");
+            assert_eq!(
+                all.entries.is_partial(),
+                all.row_error.is_some(),
+                "{text:?}"
+            );
         }
     }
 }

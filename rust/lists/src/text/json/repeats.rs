@@ -1,11 +1,15 @@
-//! Finds the names that a JSON object has twice. A parsed value keeps only the last of them.
+//! Finds the names that a JSON object has twice.
+//!
+//! In a list such as `{"ann": "pro", "ann": "free"}` the names are keys, so a repeat deserves a
+//! warning. A parsed `Value` keeps only the last member with a name, so this module walks the text
+//! a second time, with a serde visitor that builds no values.
 
 use std::collections::HashSet;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-/// Those of all objects in a valid document.
+/// The repeated names of all objects in a valid document.
 pub(super) fn repeated_names(text: &[u8]) -> HashSet<String> {
     let mut names = HashSet::new();
     // The parser of the value reports any error.
@@ -13,6 +17,7 @@ pub(super) fn repeated_names(text: &[u8]) -> HashSet<String> {
     names
 }
 
+/// Visits a value and everything in it, and adds repeated names to the set. Scalars are ignored.
 struct Search<'n>(&'n mut HashSet<String>);
 
 impl<'de> DeserializeSeed<'de> for Search<'_> {

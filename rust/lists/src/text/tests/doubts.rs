@@ -8,7 +8,7 @@ fn assert_doubt(format: &Format, text: &str, entries: &str, warning: &str) {
     assert_eq!(shown(&all.entries), entries, "{text:?}");
     let said = all.account.warnings.concat();
     assert!(
-        all.fault.is_none() && said.contains(warning),
+        all.row_error.is_none() && said.contains(warning),
         "{text:?}: {said}"
     );
 }
@@ -138,8 +138,8 @@ limits: [{name: r, domain: d, match: request, descriptors: [{key: u}], rate: 9r/
         ("s 0,6\n", "one price"),
         ("s\n", "a price needs one"),
     ] {
-        let fault = parsed(text, &format).fault.expect(text).to_string();
-        assert!(fault.contains(why), "{fault}");
+        let row_error = parsed(text, &format).row_error.expect(text).to_string();
+        assert!(row_error.contains(why), "{row_error}");
     }
 }
 

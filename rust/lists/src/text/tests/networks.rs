@@ -33,9 +33,9 @@ fn address_lists_have_ranges_netmasks_comments_and_repeats() {
     ] {
         let all = parsed(text, &blocked());
         assert!(
-            all.fault.is_none() && all.account.warnings.is_empty(),
+            all.row_error.is_none() && all.account.warnings.is_empty(),
             "{text:?}: {:?} {:?}",
-            all.fault,
+            all.row_error,
             all.account
         );
         let listed = [
@@ -138,7 +138,7 @@ fn the_smaller_of_two_ranges_wins() {
             };
             let text = row(&outer, "large") + &row(&inner, "small");
             let all = parsed(&text, &regions);
-            assert!(all.fault.is_none(), "{text}");
+            assert!(all.row_error.is_none(), "{text}");
             for own in 0..12 {
                 let spans = [(&inner, &b"small"[..]), (&outer, b"large")];
                 let expected = spans.iter().find(|(span, _)| span.contains(&own));

@@ -1,4 +1,11 @@
-//! Fetches a lookup's URL. spec: lkp-3
+//! Downloads a lookup's URL with one conditional GET. spec: lkp-3
+//!
+//! A wrong body would replace a good list, so error statuses, HTML pages and bodies that may be
+//! truncated are refused. At most five redirects are followed, and none from `https` to `http`.
+//!
+//! The server's certificate is checked against `ca_file`, if that is set. A certificate that is
+//! itself in that file may be marked as a CA, as `openssl req -x509` does by default, and then
+//! needs no alternative name.
 
 use std::time::Duration;
 
@@ -12,15 +19,15 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
 use url::Url;
 
-use super::feed::{is_gzip, too_large};
-use super::poller::{Download, Failure};
+use super::body::{Download, Failure, is_gzip, too_large};
 
 const REDIRECTS_MAX: usize = 5;
 /// Object stores return whatever `Content-Encoding` an upload had, such as `aws-chunked` or
-/// `UTF-8`. So only these are refused, and gzip is told by its bytes.
+/// `UTF-8`. So only these encodings are refused, and gzip is recognised by its bytes.
 const OTHER_COMPRESSIONS: [&str; 4] = ["br", "compress", "deflate", "zstd"];
 
-/// `None` if the body still has this entity tag.
+/// Downloads the URL, and blocks for at most its timeout. Returns `None` if the body still has the
+/// entity tag `etag`.
 pub(super) fn get(
     remote: &Remote,
     etag: Option<&str>,
@@ -53,6 +60,7 @@ async fn fetch(
             .header(header::USER_AGENT, AGENT)
             .header(header::ACCEPT, "text/plain, text/csv, */*;q=0.1")
             .header(header::ACCEPT_ENCODING, "gzip");
+        // A redirect must not disclose the token to another scheme, host or port.
         if let Some(token) = &token
             && target.url.origin() == first.origin()
         {
@@ -80,6 +88,7 @@ async fn fetch(
     Err(format!("it redirects more than {REDIRECTS_MAX} times").into())
 }
 
+/// The failure for a response with an unexpected status.
 fn refusal(response: &Response<Incoming>) -> Failure {
     let mut why = format!("the server answered {}", response.status());
     let retry_after = retry_after(response);
@@ -112,6 +121,7 @@ fn check_headers(response: &Response<Incoming>) -> Result<(), String> {
     }
 }
 
+/// Reads a body of at most `max_bytes`, and checks that it is complete.
 async fn body(response: Response<Incoming>, max_bytes: u64) -> Result<Download, String> {
     check_headers(&response)?;
     let length = text(&response, header::CONTENT_LENGTH).and_then(|text| text.parse::<u64>().ok());
@@ -129,7 +139,8 @@ async fn body(response: Response<Incoming>, max_bytes: u64) -> Result<Download, 
             return Err(too_large(max_bytes));
         }
     }
-    // gzip has an end of its own.
+    // Such a body ends when the connection closes, even by accident. gzip is safe, since it has an
+    // end marker of its own.
     if length.is_none() && !is_chunked && !is_gzip(&body) {
         let why = "the server sent neither Content-Length nor chunks, so a truncated list would \
                    pass unseen";

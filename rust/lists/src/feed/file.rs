@@ -1,4 +1,9 @@
-//! Watches the file of a list, so that it is not read while it is written. spec: lkp-3
+//! Watches the file of a list, so that it is not read while it is being written. spec: lkp-3
+//!
+//! A file's *version* is a fingerprint of its metadata. A version counts as complete once two
+//! checks in a row have found it. A file that is replaced by a rename before every check would
+//! never get there, so each new version is kept open. If the next check finds that open file
+//! unchanged, it is read even though another file has taken its path.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -9,17 +14,19 @@ use std::time::{Duration, Instant};
 use gabion_support::files::{self, FileError};
 use gabion_support::watch::fingerprint;
 
-use super::feed::too_large;
+use super::body::too_large;
 
-/// How long a file may be written in place until that is a failure.
+/// How long a file may keep changing in place before that is reported as a failure.
 const WRITING_MAX: Duration = Duration::from_secs(5);
 
-/// Changes when a file does.
+/// The version for the result of a `stat`. An error is a version too, so that a missing file is
+/// read, and its error reported, like any other change.
 fn version_of(found: &io::Result<Metadata>) -> String {
     let version = found.as_ref().map(fingerprint).map_err(io::Error::kind);
     format!("{version:x?}")
 }
 
+/// Reads a file, and fails if it has changed meanwhile.
 pub(super) fn read_file(path: &Path, max_bytes: u64) -> Result<Vec<u8>, String> {
     let version = version_of(&fs::metadata(path));
     let bytes = files::read(path, max_bytes).map_err(|error| match error {
@@ -54,8 +61,10 @@ impl Opened {
         })
     }
 
+    /// Compares only the length and the time of modification, since being replaced by a rename
+    /// changes other metadata.
     fn is_unchanged(&self) -> bool {
-        let content = |own: &Metadata| (own.len(), own.mtime(), own.mtime_nsec());
+        let content = |stat: &Metadata| (stat.len(), stat.mtime(), stat.mtime_nsec());
         let now = self.file.metadata();
         now.is_ok_and(|now| content(&now) == content(&self.metadata))
     }
@@ -72,17 +81,20 @@ impl Opened {
     }
 }
 
+/// The state of one watched file.
 pub(super) struct ListFile {
     path: PathBuf,
-    /// As of the last look.
+    /// The version that the last check found.
     version: String,
+    /// Whether the last two checks have found the same version.
     is_stable: bool,
-    /// The file that the last look found, if that was a change.
+    /// The file that the last check found, if that was a change.
     latest: Option<Opened>,
-    /// The one before it, if that was replaced without having been written to again.
+    /// The file before `latest`, if it was replaced without having been written to again.
     replaced: Option<Opened>,
-    /// Since when no look has found a version that can be read.
+    /// Since when no check has found a version that can be read.
     unreadable_since: Option<Instant>,
+    /// Whether that has lasted for [`WRITING_MAX`].
     is_overdue: bool,
 }
 
@@ -99,9 +111,8 @@ impl ListFile {
         }
     }
 
-    /// A file is whole once it has not changed from one look to the next, even if a rename has
-    /// replaced it meanwhile.
-    pub(super) fn look(&mut self, now: Instant) {
+    /// Compares the file with the last check, and so decides which version can be read.
+    pub(super) fn check(&mut self, now: Instant) {
         let version = version_of(&fs::metadata(&self.path));
         self.is_stable = version == self.version;
         self.version = version;
@@ -136,6 +147,7 @@ impl ListFile {
         }
     }
 
+    /// The error to report for a file that has not stopped changing.
     pub(super) fn failure(&self) -> Option<&'static str> {
         let why = "it keeps changing, so it may not be whole; replace it by a rename";
         self.is_overdue.then_some(why)
@@ -157,13 +169,13 @@ mod tests {
         for second in 0..=5u8 {
             assert_eq!(file.failure(), None);
             fs::write(&path, "b\n".repeat(2 + usize::from(second))).unwrap();
-            file.look(start + Duration::from_secs(second.into()));
+            file.check(start + Duration::from_secs(second.into()));
             assert_eq!(file.version(), None);
         }
         assert!(file.failure().is_some());
         for text in ["c\n", "d\n"] {
             fs::rename(folder.file("next", text), &path).unwrap();
-            file.look(start + Duration::from_secs(6));
+            file.check(start + Duration::from_secs(6));
         }
         assert!(file.version().is_some() && file.failure().is_none());
         assert_eq!(file.read(2).unwrap(), b"c\n");

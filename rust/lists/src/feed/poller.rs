@@ -1,4 +1,11 @@
-//! Decides when to ask a URL's server, and keeps its last body for all processes. spec: lkp-3
+//! Decides when to poll a URL's server, and saves its last body for all processes. spec: lkp-3
+//!
+//! The processes of one user, such as nginx's workers, share two files for each URL: the last body,
+//! and a [`Record`] of the last poll. The process that gets their lock polls the server and saves
+//! the result, and the others adopt it. So the server sees one request for each interval, however
+//! many processes there are. If the directory is unusable, each process polls by itself.
+//!
+//! [`Poller::is_due`] has the schedule.
 
 use std::io;
 use std::time::Duration;
@@ -6,12 +13,13 @@ use std::time::Duration;
 use gabion_rule::lists::{Remote, Source};
 use serde::{Deserialize, Serialize};
 
-use super::directory::{Directory, Lock, Watched, absolute, hash};
-use super::unix_ms;
+use super::body::{Download, Failure};
+use crate::directory::{Directory, Lock, SharedFile, absolute, hash};
+use crate::unix_ms;
 
 /// The first pause after a failure, unless `every` is shorter.
 const RETRY_MS: u64 = 30_000;
-/// The same while a lookup has no entries, and the longest one then.
+/// The first and the longest pause while a lookup has no entries.
 const RETRY_MISSING_MS: u64 = 2_000;
 const RETRY_MISSING_MAX_MS: u64 = 300_000;
 /// The longest wait that a server can ask for.
@@ -20,9 +28,9 @@ const RETRY_AFTER_MAX_MS: u64 = 86_400_000;
 const UNUSED_AGE: Duration = Duration::from_secs(8 * 86_400);
 const STEM_PREFIX: &str = "url-";
 
-/// What the lookups of a source lack.
+/// What the lookups of a source lack, in order of urgency. The most urgent need sets the schedule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Need {
+pub(crate) enum Need {
     #[default]
     Nothing,
     /// A version that they do not refuse.
@@ -31,34 +39,14 @@ pub(super) enum Need {
     Entries,
 }
 
-/// A response with a body.
-pub(super) struct Download {
-    pub(super) body: Vec<u8>,
-    pub(super) etag: Option<String>,
-}
-
-/// Why a response is not used. The text has neither the token nor a URL's query.
-pub(super) struct Failure {
-    pub(super) why: String,
-    pub(super) retry_after: Option<Duration>,
-}
-
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Failure {
-            why,
-            retry_after: None,
-        }
-    }
-}
-
-/// `None` if the body has not changed.
+/// The HTTP client.
 #[cfg(feature = "client")]
 pub(super) use super::download::get;
 
+/// Stands in for the HTTP client in a build without one.
 #[cfg(not(feature = "client"))]
 pub(super) fn get(_: &Remote, _: Option<&str>, _: u64) -> Result<Option<Download>, Failure> {
-    Err(super::NO_CLIENT.to_owned().into())
+    Err(crate::NO_CLIENT.to_owned().into())
 }
 
 /// How polling has gone, for all processes. Times are in milliseconds since 1970.
@@ -83,6 +71,9 @@ fn version_of(body: &[u8]) -> String {
 }
 
 /// The pause after this many attempts that did not help. It doubles each time.
+///
+/// With `every: 1h` the pauses are 30 s, 60 s, 120 s and so on, up to an hour. A lookup without
+/// entries cannot limit as it should, so its pauses run from 2 s to 5 minutes.
 fn backoff_ms(attempts: u32, every_ms: u64, need: Need) -> u64 {
     let longest = every_ms.max(RETRY_MS);
     let (first, longest) = match need {
@@ -93,20 +84,24 @@ fn backoff_ms(attempts: u32, every_ms: u64, need: Need) -> u64 {
     first.min(every_ms).saturating_mul(factor).min(longest)
 }
 
+/// One process's view of a URL.
 pub(super) struct Poller {
     remote: Remote,
     max_bytes: u64,
     directory: Directory,
+    /// The name of the shared files, without their extension.
     stem: String,
-    saved_body: Watched,
-    saved_record: Watched,
+    saved_body: SharedFile,
+    saved_record: SharedFile,
     record: Record,
-    /// The body that has just come.
+    /// The body that this process has just downloaded, until the lookups have read it.
     fresh: Option<Vec<u8>>,
     started_ms: u64,
-    /// Whether any process has asked the server since this one started, and got an answer.
-    has_asked: bool,
+    /// Whether any process has polled the server since this poller started.
+    has_polled: bool,
+    /// Whether such a poll has succeeded.
     has_answered: bool,
+    /// Whether this process has polled since the last [`Poller::release`].
     has_just_polled: bool,
     /// This process's polls since its lookups last lacked nothing.
     retries: u32,
@@ -115,7 +110,8 @@ pub(super) struct Poller {
 impl Poller {
     pub(super) fn new(source: &Source, remote: &Remote) -> Poller {
         let directory = Directory::new(source.copy_dir.as_deref());
-        // Each of these can make a download fail.
+        // Each of these settings can make a download fail, so only pollers that agree on all of
+        // them share their result.
         let identity = hash([
             remote.url.as_bytes(),
             &absolute(remote.token_file.as_deref()),
@@ -134,7 +130,7 @@ impl Poller {
             record: Record::default(),
             fresh: None,
             started_ms: unix_ms(),
-            has_asked: false,
+            has_polled: false,
             has_answered: false,
             has_just_polled: false,
             retries: 0,
@@ -153,8 +149,9 @@ impl Poller {
         self.record.failure.as_deref()
     }
 
+    /// Whether the server has been polled, or has asked not to be polled yet.
     pub(super) fn is_tried(&self) -> bool {
-        self.has_asked || self.must_wait()
+        self.has_polled || self.must_wait()
     }
 
     pub(super) fn has_answered(&self) -> bool {
@@ -171,7 +168,7 @@ impl Poller {
             return;
         }
         if let Some(record) = self.saved_record.record_if_new::<Record>() {
-            self.has_asked |= record.attempted_ms >= self.started_ms;
+            self.has_polled |= record.attempted_ms >= self.started_ms;
             self.has_answered |= record.confirmed_ms >= self.started_ms;
             self.record = record;
         }
@@ -182,13 +179,22 @@ impl Poller {
         unix_ms().abs_diff(self.record.attempted_ms)
     }
 
+    /// Whether the server's `Retry-After` still applies. It is in the record, so it outlasts
+    /// reloads and restarts.
     fn must_wait(&self) -> bool {
         self.since_attempt_ms() < self.record.retry_after_ms
     }
 
+    /// Whether to poll now. Unless `Retry-After` forbids it, a poll is due:
+    ///
+    /// - at once after a start or a reload;
+    /// - after a backoff, if the last poll has failed;
+    /// - after the same backoff but within `every`, if a lookup has refused the body or has no
+    ///   entries;
+    /// - otherwise `every` after the last poll.
     pub(super) fn is_due(&self, need: Need) -> bool {
         let every_ms = self.remote.every_ns / 1_000_000;
-        let pause_ms = if !self.has_asked {
+        let pause_ms = if !self.has_polled {
             0
         } else if self.record.failure.is_some() {
             backoff_ms(self.record.failures, every_ms, need)
@@ -200,7 +206,8 @@ impl Poller {
         !self.must_wait() && self.since_attempt_ms() >= pause_ms
     }
 
-    /// Asks the server if that is due, unless another process does. Returns whether it has.
+    /// Polls the server if that is due, unless another process is doing so. Returns whether it has
+    /// polled.
     pub(super) fn poll(&mut self, need: Need) -> bool {
         if need == Need::Nothing {
             self.retries = 0;
@@ -212,11 +219,12 @@ impl Poller {
         if matches!(lock, Lock::Busy) {
             return false;
         }
+        // Another process may have polled before this one got the lock.
         self.adopt();
         if !self.is_due(need) {
             return false;
         }
-        self.ask();
+        self.download();
         if let Lock::Acquired(_held) = lock {
             // The lookups report a directory that cannot be written.
             let _ = self.save();
@@ -224,12 +232,13 @@ impl Poller {
         true
     }
 
-    fn ask(&mut self) {
+    /// Sends the request, and notes its outcome in the record.
+    fn download(&mut self) {
         let result = get(&self.remote, self.record.etag.as_deref(), self.max_bytes);
         let record = &mut self.record;
         record.attempted_ms = unix_ms();
         record.retry_after_ms = 0;
-        self.has_asked = true;
+        self.has_polled = true;
         self.has_just_polled = true;
         self.retries = self.retries.saturating_add(1);
         match result {
@@ -254,6 +263,8 @@ impl Poller {
         }
     }
 
+    /// Saves a new body and then the record, so that a process which sees the record finds its
+    /// body. The caller holds the lock.
     fn save(&mut self) -> io::Result<()> {
         if let Some(body) = &self.fresh {
             // A server without entity tags sends the same body at every poll.
@@ -268,23 +279,26 @@ impl Poller {
         Ok(())
     }
 
-    /// The body of the present version. If that is gone, the next poll asks for all of it.
+    /// The body of the present version. If the saved body is gone, the version is forgotten, so
+    /// that the next poll is due at once and is not conditional.
     pub(super) fn body(&mut self) -> Option<Vec<u8>> {
         let body = self.fresh.take().or_else(|| self.read_saved());
         if body.is_none() {
             self.record.version = None;
             self.record.etag = None;
-            self.has_asked = false;
+            self.has_polled = false;
         }
         body
     }
 
+    /// The saved body, if it is the one that the record describes.
     fn read_saved(&self) -> Option<Vec<u8>> {
         self.directory.check_owner().ok()?;
         let body = std::fs::read(self.saved_body.path()).ok()?;
         (self.version()? == version_of(&body)).then_some(body)
     }
 
+    /// Frees the downloaded body, once every lookup has read it.
     pub(super) fn release(&mut self) {
         self.fresh = None;
         self.has_just_polled = false;
