@@ -1,9 +1,13 @@
-//! Records who was a customer, so that an export can list those who have left. spec: use-7
+//! Records who was a customer, so that a usage export can list those who have left. spec: use-7
+//!
+//! A lookup's list maps keys, such as API keys, to values, such as plans. A rule is *billed* if it
+//! counts by those keys over a time that can be invoiced.
 //!
 //! A counter has only a hash of its key. An export finds the counters of the present list by
 //! hashing each entry, but it cannot turn a hash into a customer who has left. So a request under a
-//! billed rule writes its customer's *name*: the key and the value in the lookup, with the time.
-//! Names are gossiped and saved like counts. An export is then the present list plus the names.
+//! billed rule writes its customer's *name*: the key and the value in the lookup, with the time. It
+//! does so once in each *round*, which is the rule's period, or at least an hour. Names are
+//! gossiped and saved like counts. An export is then the present list plus the names.
 //!
 //! Callers without an entry and customers without a call write nothing, so neither a flood nor a
 //! large list takes memory here.
@@ -27,20 +31,51 @@ use std::time::Duration;
 
 use gabion_rule::billed::{self, Marks, Namer};
 use gabion_rule::{RuleIdx, RuleTable};
+use gabion_support::sync::lock;
 
 pub use departures::Departure;
 pub(crate) use exchange::exchange;
 pub use names::{Entry, FormerEntries};
+use store::Text;
 pub use store::{NAMES_BYTES, Names};
-pub use sweep::{Sweep, Sweeper};
-pub use tracked::is_billed;
-pub use tracked::{Tracked, billed_rules, counts_by};
+pub use tracked::{Tracked, billed_rules, counts_by, is_billed};
 
 /// The timer looks at the wall clock this often, in case that has been set.
 const CLOCK_CHECK_MS: u64 = 60_000;
 
-/// Has the requests of a policy's billed rules name their customers. Each period needs the names
-/// again, until the result is dropped.
+/// Calls [`Sweep::over`] with the active rules and their counters. The adapter supplies it, since
+/// this crate does not hold those.
+pub type Sweeper = Box<dyn Fn(Sweep<'_>) + Send>;
+
+/// Entries of one lookup, which are to be named if their counters show usage.
+pub struct Sweep<'a> {
+    names: &'a Names,
+    lookup: u64,
+    texts: &'a [Text<'a>],
+}
+
+impl Names {
+    /// Gives sweeps in this process access to the counters, or takes that away.
+    pub fn set_sweeper(&self, sweeper: Option<Sweeper>) {
+        *lock(&self.sweeper) = sweeper;
+    }
+
+    /// Names each of these entries that has usage.
+    fn sweep(&self, lookup: &Tracked, texts: &[Text<'_>]) {
+        if let Some(sweeper) = &*lock(&self.sweeper)
+            && !texts.is_empty()
+        {
+            sweeper(Sweep {
+                names: self,
+                lookup: lookup.id,
+                texts,
+            });
+        }
+    }
+}
+
+/// Has the requests of a policy's billed rules name their customers. A thread starts each new
+/// round, until the result is dropped. Returns `None` if no rule is billed.
 pub fn start(rules: &RuleTable, names: &Arc<Names>) -> Option<mpsc::Sender<()>> {
     let lookups = Vec::from_iter(Tracked::all(rules).map(Arc::new));
     let sizes = lookups
@@ -50,7 +85,8 @@ pub fn start(rules: &RuleTable, names: &Arc<Names>) -> Option<mpsc::Sender<()>> 
     let mut namers = BTreeMap::<RuleIdx, Vec<(&str, Namer)>>::new();
     for lookup in &lookups {
         for &rule in &lookup.naming_rules {
-            let (tracked, names) = (Arc::clone(lookup), Arc::clone(names));
+            let tracked = Arc::clone(lookup);
+            let names = Arc::clone(names);
             let namer = Box::new(move |key: &[u8]| names.note_count(&tracked, key));
             namers.entry(rule).or_default().push((&lookup.from, namer));
         }
@@ -70,8 +106,9 @@ pub fn start(rules: &RuleTable, names: &Arc<Names>) -> Option<mpsc::Sender<()>> 
     Some(stop)
 }
 
-/// Forgets the marks of requests at the end of each round, which spares requests the clock. That is
-/// done a little early, so that the first request of a period cannot find an old mark.
+/// A request *marks* a key that it has named, so that later requests skip the key. This forgets the
+/// marks at the end of each round, which spares requests a look at the clock. It does so a little
+/// early, so that the first request of a period cannot find an old mark.
 fn follow_rounds(lookups: &[Arc<Tracked>], names: &Names, stopped: &mpsc::Receiver<()>) {
     let mut known_end_s = None;
     loop {

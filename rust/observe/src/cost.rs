@@ -5,7 +5,8 @@ pub use gabion_rule::cost::parse;
 use gabion_rule::{RuleIdx, RuleTable};
 use gabion_support::throttle::Throttle;
 
-/// Implements [`gabion_pipeline::Rules::report_invalid_price`].
+/// Logs, throttled, that a request had no number for an attribute in a rule's price. Implements
+/// [`gabion_pipeline::Rules::report_invalid_price`].
 #[cold]
 pub fn report_invalid_price(rules: &RuleTable, rule: RuleIdx, attribute: &str) {
     static THROTTLE: Throttle = Throttle::new();

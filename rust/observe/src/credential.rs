@@ -1,6 +1,21 @@
-//! Recognises keys that are named or shaped like credentials. spec: ban-11, ban-15
+//! Recognises keys that are named or shaped like credentials. spec: ban-15
 //!
-//! A wrong yes only hides a key's text, so doubt counts as yes.
+//! Such keys are masked in logs and pages. And if the counter secret follows from the cluster id,
+//! so that anyone could derive it, a member does not send their text to its peers. A false positive
+//! only hides a key's text, so a doubtful value counts as a credential.
+//!
+//! A value may be a credential if:
+//!
+//! - Its attribute's name contains a word such as `auth`, `token`, `cookie` or `_key`, unless the
+//!   name ends in `_type`, `_user`, `author` or `authority`.
+//! - It has an authentication scheme, is Base64, or has a word of 16 characters with a digit or a
+//!   capital. A word that dashes or underscores split into short words and numbers, such as
+//!   `gpt-4o-mini-2024-07-18`, does not count.
+//! - It is a path or a URL with a login, or with a query parameter named `key` or like such an
+//!   attribute.
+//!
+//! An IP address or network never counts.
+// defines: ban-11
 
 use std::net::IpAddr;
 
@@ -34,7 +49,8 @@ const NUMBER_CHARS_MAX: usize = 8;
 /// The same for a mix, such as `v2` or `256gb`.
 const MIXED_CHARS_MAX: usize = 5;
 
-/// Takes a text of the form `name=value,name=value`. Does not allocate.
+/// Whether any value in a text of the form `name=value,name=value` may be a credential. Does not
+/// allocate.
 pub fn may_be_credential(text: &str) -> bool {
     text.split(',').any(|entry| {
         let (name, value) = entry.split_once('=').unwrap_or(("", entry));
@@ -113,7 +129,7 @@ fn is_password_name(name: &[u8]) -> bool {
 }
 
 pub(crate) fn is_credential_name(name: &[u8]) -> bool {
-    let is_harmless = HARMLESS.iter().any(|own| own.as_bytes() == name);
+    let is_harmless = HARMLESS.iter().any(|harmless| harmless.as_bytes() == name);
     let has_harmless_end = HARMLESS_ENDS
         .iter()
         .any(|end| name.ends_with(end.as_bytes()));

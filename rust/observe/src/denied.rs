@@ -1,4 +1,7 @@
-//! Records denials and bans for the admin API and for peers. See `docs/spec/bans.md`.
+//! Records a denial: in the table of denied keys, which the admin API lists and peers replicate,
+//! and in the member's history. A denial that starts a ban is also an event.
+//!
+//! The table stores a key's text encrypted, in the form that peers receive.
 
 use gabion_pipeline::bans::BanState;
 use gabion_pipeline::clients::Client;
@@ -13,6 +16,9 @@ use crate::history::Occasion;
 use crate::masking::{Disclosure, Name};
 use crate::sampling::text::Text;
 use crate::seal::seal;
+
+/// The `tracing` target under which this module was released, and by which users filter logs.
+const TARGET: &str = "gabion::denied";
 
 /// The most memory that denied keys and bans take: in their table, and to replicate or save them.
 pub fn memory_bound(rules: &RuleTable) -> (u64, u64) {
@@ -83,14 +89,13 @@ impl Denial<'_> {
                 now_ns: self.now_ns,
                 name: key_name,
             };
-            events.history().note_denial(
-                occasion,
-                self.finding,
-                banned_client.map(Client::network),
-            );
+            let network = banned_client.map(Client::network);
+            events
+                .history()
+                .note_denial(occasion, self.finding, network);
         }
-        if let (BanState::Began | BanState::Dropped, Some(rule)) =
-            (check.ban, table.rule(check.rule))
+        if matches!(check.ban, BanState::Began | BanState::Dropped)
+            && let Some(rule) = table.rule(check.rule)
         {
             if check.ban == BanState::Began {
                 keys.count_ban(name);
@@ -99,6 +104,7 @@ impl Denial<'_> {
         }
     }
 
+    /// Emits the event of a ban that has begun, or warns that the table had no space for the ban.
     #[cold]
     fn report(
         &self,
@@ -112,7 +118,7 @@ impl Denial<'_> {
         if check.ban == BanState::Dropped {
             if DROPPED.pass(self.now_ns) {
                 let text = "too many keys are banned, so this one is only limited; shorten ban";
-                tracing::warn!(event = "ban_dropped", rule = rule.name, "{text}");
+                tracing::warn!(target: TARGET, event = "ban_dropped", rule = rule.name, "{text}");
             }
             return;
         }
@@ -122,7 +128,8 @@ impl Denial<'_> {
             (Kind::Banned, "banned")
         };
         let key = key_name().map(|name| name.shown(check.key, rule));
-        // Members that begin a ban before they learn of each other's do so within moments.
+        // Members that begin a ban before they learn of each other's do so within moments. With
+        // only the second in the id, their events mostly get the same id. spec: evt-5
         let second = self.now_ns / 1_000_000_000;
         let event = Event::new(kind, message, self.now_ns, &check.key.to_bytes(), &[second])
             .about(&rule.domain, &rule.name, key.unwrap_or_default())

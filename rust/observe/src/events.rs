@@ -1,8 +1,18 @@
-//! The events of one member, for every adapter. See `docs/spec/events.md`.
+//! Logs the events of a member, such as thresholds, bans and reloads, and posts them to the
+//! policy's *receiver* (a webhook).
 //!
-//! Requests put thresholds and bans into queues, and a thread logs those. Every other event is
-//! logged by the thread that causes it. Each then waits in the outbox, from which another thread
-//! posts it. Neither thread exists until a policy needs it.
+//! A request must not block, so it puts thresholds and bans into queues, which the thread
+//! `gabion-events` logs. Any other event is logged by the thread that causes it. Each event then
+//! waits in the outbox, from which the thread `gabion-post` posts it. Neither thread exists until a
+//! policy needs it.
+//!
+//! In nginx, all workers of one master share the marks of reported thresholds, the texts of keys,
+//! the times of resets and the counts, and that memory outlives reloads. Each worker has its own
+//! queues and outbox. A worker that a reload replaces hands what it could not deliver to a worker
+//! that goes on. The master logs reloads, and relays them to a worker of the active configuration,
+//! which posts them. A worker that replaces a crashed worker forgets all marks, because the events
+//! behind them may have been lost in the crash.
+// defines: evt-9
 
 mod event;
 mod handover;
@@ -11,10 +21,10 @@ mod outbox;
 #[cfg(feature = "client")]
 mod post;
 mod queue;
-mod requests;
+mod rechecks;
 #[cfg(test)]
 mod tests;
-mod watches;
+mod thresholds;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,25 +35,25 @@ use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use gabion_driver::internal::{Billing, ResetListener};
+use gabion_pipeline::thresholds::Level;
+use gabion_pipeline::{Finding, Store};
 use gabion_rule::receiver::Receiver;
-use gabion_rule::{Key, KeyHasher, RuleIdx, RuleTable, notify};
+use gabion_rule::{Counted, Key, KeyHasher, RuleIdx, RuleTable, notify};
 use gabion_support::sync::lock;
 use gabion_table::RawMem;
 
-use super::billing::{self, Names, coverage, is_billed};
-use super::history::{HISTORY_BYTES, History};
-pub use event::Kind;
-pub use event::{Event, TARGET};
+use crate::billing::{self, Names, coverage, is_billed};
+use crate::history::{HISTORY_BYTES, History};
+use crate::masking::Name;
+pub use event::{Event, Kind, TARGET};
 use handover::Handover;
-pub use memory::MEMORY_BYTES;
-use memory::Memory;
-pub use memory::{Count, Failure};
+pub use memory::{Count, Failure, MEMORY_BYTES};
+use memory::{LastSeen, Memory};
 use outbox::Outbox;
 use queue::Queue;
-use requests::Crossing;
-pub use requests::Decided;
-use watches::Watches;
-pub use watches::{Look, Reader};
+use rechecks::Rechecks;
+pub use rechecks::{Look, Reader};
+use thresholds::{Candidate, Crossing};
 
 /// The longest that a member which stops waits for its receiver.
 pub const FLUSH_MAX: Duration = Duration::from_secs(2);
@@ -51,29 +61,43 @@ pub const FLUSH_MAX: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(50);
 /// How often the sockets of other processes are looked at otherwise.
 const SOCKET_POLL: Duration = Duration::from_millis(250);
-/// The most keys that are queued for a second look, in a member with many threads.
-const WATCHES_OF_MEMBER: usize = 1 << 16;
+/// The most keys that are queued for a recheck, in a member with many threads.
+const RECHECKS_OF_MEMBER: usize = 1 << 16;
 /// The same for one of several processes, each of which decides on one thread.
-const WATCHES_OF_WORKER: usize = 1 << 14;
+const RECHECKS_OF_WORKER: usize = 1 << 14;
 /// The most crossings that wait for the log.
 const CROSSINGS_MAX: usize = 3 << 16;
 const BANS_MAX: usize = 1 << 14;
-/// The texts of a ban's event, on the heap.
+/// An estimate of the heap memory for the texts of a ban's event.
 const BAN_TEXT_BYTES: usize = 400;
 const LOGGED_PER_STEP: usize = 256;
 const RELAYED_BYTES_MAX: usize = 4096;
 const MINUTE_NS: u64 = 60_000_000_000;
 
+/// A finding of a rule with `notify`.
+#[derive(Clone, Copy)]
+pub struct Decided<'a> {
+    /// The rules of its request.
+    pub rules: &'a Arc<RuleTable>,
+    /// The rule's verdict.
+    pub finding: Finding<'a>,
+    /// The exact time of the decision, which determines its period.
+    pub now_ns: u64,
+    /// Formats the key's text. It is `None` for a charge that ends a request, whose admission has
+    /// cached the text.
+    pub name: Option<&'a dyn Fn() -> Option<Name>>,
+}
+
 /// Takes the events of a member. Dropping it ends its threads.
 pub struct Events {
     shared: Arc<Shared>,
     names: Arc<Names>,
-    watches_max: usize,
+    rechecks_max: usize,
     logger: Mutex<Option<JoinHandle<()>>>,
     occurrences: Mutex<Occurrences>,
 }
 
-/// What its threads also use.
+/// The part of [`Events`] that its threads also use.
 struct Shared {
     memory: Memory,
     history: Arc<History>,
@@ -84,12 +108,12 @@ struct Shared {
     logging: Mutex<()>,
     logger: OnceLock<Thread>,
     /// Set while the thread that logs waits to be woken.
-    is_resting: AtomicBool,
+    is_asleep: AtomicBool,
     /// Events that another process has logged.
     relayed: Mutex<Option<UnixDatagram>>,
     handover: OnceLock<Handover>,
     outbox: Outbox,
-    watches: Watches,
+    rechecks: Rechecks,
     is_closed: AtomicBool,
 }
 
@@ -102,7 +126,7 @@ struct Occurrences {
 
 impl Default for Events {
     fn default() -> Self {
-        Self::new(Memory::private(), History::default(), WATCHES_OF_MEMBER)
+        Self::new(Memory::private(), History::default(), RECHECKS_OF_MEMBER)
     }
 }
 
@@ -113,7 +137,7 @@ impl fmt::Debug for Events {
 }
 
 impl Events {
-    fn new(memory: Memory, history: History, watches_max: usize) -> Self {
+    fn new(memory: Memory, history: History, rechecks_max: usize) -> Self {
         Events {
             shared: Arc::new(Shared {
                 memory,
@@ -122,28 +146,28 @@ impl Events {
                 bans: OnceLock::new(),
                 logging: Mutex::default(),
                 logger: OnceLock::new(),
-                is_resting: AtomicBool::new(false),
+                is_asleep: AtomicBool::new(false),
                 relayed: Mutex::default(),
                 handover: OnceLock::new(),
                 outbox: Outbox::default(),
-                watches: Watches::default(),
+                rechecks: Rechecks::default(),
                 is_closed: AtomicBool::new(false),
             }),
             names: Arc::default(),
-            watches_max,
+            rechecks_max,
             logger: Mutex::default(),
             occurrences: Mutex::default(),
         }
     }
 
-    /// Those of a member whose processes share two zeroed blocks of [`MEMORY_BYTES`]. The process
-    /// can fork until [`Events::configure`].
+    /// Creates the events of a member whose processes share two zeroed blocks of [`MEMORY_BYTES`].
+    /// The process can fork until [`Events::configure`], which starts threads.
     ///
     /// # Errors
     /// The system has no sockets left.
     pub fn of_processes(blocks: [RawMem; 2], history: History) -> std::io::Result<Self> {
         let handover = Handover::new()?;
-        let events = Self::new(Memory::shared(blocks), history, WATCHES_OF_WORKER);
+        let events = Self::new(Memory::shared(blocks), history, RECHECKS_OF_WORKER);
         events.shared.handover.get_or_init(|| handover);
         Ok(events)
     }
@@ -167,8 +191,8 @@ impl Events {
         billing::exchange(rules, hasher, hides_values, names, history)
     }
 
-    /// The customers whom it has counted. A member with several processes must give this shared
-    /// memory before it forks.
+    /// The customers that this member has counted. A member with several processes must give them
+    /// shared memory before it forks.
     pub fn names(&self) -> &Arc<Names> {
         &self.names
     }
@@ -184,7 +208,7 @@ impl Events {
         if any_notifies(rules) {
             shared.memory.allocate();
             shared.crossings.get_or_init(|| Queue::new(CROSSINGS_MAX));
-            shared.watches.allocate(self.watches_max);
+            shared.rechecks.allocate(self.rechecks_max);
             self.start_logger();
         }
         if rules.any_bans() {
@@ -193,17 +217,18 @@ impl Events {
         }
         let receiver = Receiver::of(rules.attributes().attributes());
         if shared.outbox.set_receiver(receiver, &shared.memory) {
-            self.start_poster();
+            #[cfg(feature = "client")]
+            self.spawn("gabion-post", post::run);
         }
     }
 
-    /// Has keys looked at again through `reader`, two heartbeats after their last request. It is
-    /// `None` for a member without peers.
+    /// Sets the `reader` through which a key's level is read again, two heartbeats after its last
+    /// request. It is `None` for a member without peers.
     pub fn look_again(&self, reader: Option<Reader>, heartbeat_ns: u64) {
-        let watches = &self.shared.watches;
-        watches.set_reader(reader, Duration::from_nanos(heartbeat_ns));
+        let rechecks = &self.shared.rechecks;
+        rechecks.set_reader(reader, Duration::from_nanos(heartbeat_ns));
         if self.shared.crossings.get().is_some() {
-            watches.allocate(self.watches_max);
+            rechecks.allocate(self.rechecks_max);
         }
     }
 
@@ -222,11 +247,6 @@ impl Events {
         self.shared.wake();
     }
 
-    fn start_poster(&self) {
-        #[cfg(feature = "client")]
-        self.spawn("gabion-post", post::run);
-    }
-
     fn spawn(&self, name: &str, run: fn(&Shared)) -> Option<JoinHandle<()>> {
         let shared = Arc::clone(&self.shared);
         let thread = thread::Builder::new().name(name.to_owned());
@@ -239,6 +259,44 @@ impl Events {
                 );
                 None
             }
+        }
+    }
+
+    /// Reports the thresholds that the finding's key has reached, unless this member already has.
+    #[inline(never)]
+    pub fn notify(&self, decided: Decided<'_>, store: &impl Store) {
+        let shared = &*self.shared;
+        let check = decided.finding.check;
+        let cached_name = || shared.memory.names()?.get(check.key);
+        let name = decided.name.unwrap_or(&cached_name);
+        let at_most = Level::at_most(decided.finding);
+        let limit = at_most.map_or(0, |level| level.limit);
+        // A check that only reads is charged when its request ends, and that charge needs the
+        // name. Rechecks use the same cache to find a key's first request in each second.
+        if (check.counted == Counted::Read || shared.rechecks.is_on())
+            && let Some(names) = shared.memory.names()
+            && let Some(name) = names.refresh(check.key, LastSeen::new(decided.now_ns, limit), name)
+            && limit > 0
+        {
+            shared.queue_recheck(decided, name, limit);
+        }
+        if let Some(at_most) = at_most {
+            let candidate = Candidate {
+                rules: decided.rules,
+                check,
+                at_most,
+                now_ns: decided.now_ns,
+                name,
+            };
+            shared.report(candidate, store);
+        }
+    }
+
+    /// Leaves the start of a ban to the thread that logs.
+    pub(crate) fn report_ban(&self, event: Event) {
+        match self.shared.bans.get() {
+            Some(queue) => _ = self.shared.push(queue, event),
+            None => self.emit(event),
         }
     }
 
@@ -256,8 +314,9 @@ impl Events {
         event.to_json()
     }
 
-    /// Gives an id to an event that every member has for itself, such as a reload. Members agree
-    /// on it if the same thing has happened to them in the same minute. spec: evt-5
+    /// Completes the id of an event that every member has for itself, such as a reload. The id
+    /// gains the minute, and how many such events this process has had in that minute. So members
+    /// that have seen the same thing agree on the id, but no member repeats one. spec: evt-5
     fn numbered(&self, mut event: Event) -> Event {
         if !event.kind.is_of_each_member() {
             return event;
@@ -276,17 +335,18 @@ impl Events {
 
     /// Notes that a key was reset at this cluster time, so that its thresholds are new again.
     pub fn note_reset(&self, key: Key, at_ms: u64) {
-        self.shared.memory.note_reset(key, at_ms);
+        self.shared.memory.resets().insert(key, at_ms);
     }
 
-    /// What tells it of the resets that a driver learns.
+    /// A callback that does [`Events::note_reset`] for the resets that a driver learns.
     pub fn reset_listener(&self) -> ResetListener {
         let shared = Arc::clone(&self.shared);
-        Box::new(move |key, at_ms| shared.memory.note_reset(key, at_ms))
+        Box::new(move |key, at_ms| shared.memory.resets().insert(key, at_ms))
     }
 
-    /// Notes that a process has started under some configuration. If it replaces one that has
-    /// crashed, keys report their thresholds again, since that may not have passed them on.
+    /// Notes that a worker has started. If the last worker with this number had the same
+    /// configuration, it has crashed, and may not have logged what it had queued. Keys then report
+    /// their thresholds again.
     pub fn note_worker(&self, number: usize, configuration: u64) {
         let memory = &self.shared.memory;
         if memory.replace_worker(number, configuration) == Some(configuration) {
@@ -294,6 +354,7 @@ impl Events {
         }
     }
 
+    /// One of the member's totals.
     pub fn count(&self, count: Count) -> u64 {
         self.shared.memory.count(count)
     }
@@ -303,13 +364,13 @@ impl Events {
         self.shared.memory.failure()
     }
 
-    /// Logs what requests have left, and waits up to `patience` for the receiver to take it all.
-    pub fn flush(&self, patience: Duration) {
-        Self::report_undelivered(self.deliver(patience));
+    /// Logs what requests have left, and waits up to `timeout` for the receiver to take it all.
+    pub fn flush(&self, timeout: Duration) {
+        Self::report_undelivered(self.deliver(timeout));
     }
 
-    /// As [`Events::flush`], for a process of this configuration. If another has replaced that,
-    /// its processes get what the receiver has not taken.
+    /// As [`Events::flush`], for a worker of this configuration. If a reload has replaced the
+    /// configuration, the new workers get what the receiver has not taken.
     pub fn retire(&self, configuration: u64) {
         let shared = &self.shared;
         let mut left = self.deliver(FLUSH_MAX);
@@ -323,15 +384,15 @@ impl Events {
         Self::report_undelivered(left);
     }
 
-    /// Returns how many events are left.
-    fn deliver(&self, patience: Duration) -> usize {
+    /// Logs what is queued, and waits for the receiver. Returns how many events are left.
+    fn deliver(&self, timeout: Duration) -> usize {
         if let Some(handover) = self.shared.handover.get() {
             handover.leave();
         }
         let start = Instant::now();
         while self.shared.work(true) && start.elapsed() < FLUSH_MAX {}
         self.shared.take_relayed();
-        self.shared.outbox.flush(start + patience.min(FLUSH_MAX))
+        self.shared.outbox.flush(start + timeout.min(FLUSH_MAX))
     }
 
     fn report_undelivered(left: usize) {
@@ -350,7 +411,7 @@ impl Events {
         self.shared.is_closed.store(true, Ordering::Relaxed);
         if let Some(logger) = lock(&self.logger).take() {
             logger.thread().unpark();
-            // That thread drops the member itself if it was looking at its counters.
+            // That thread can be the last owner of the member after a recheck, and so be here.
             if logger.thread().id() != thread::current().id() {
                 let _ = logger.join(); // a panic ended it: there is nothing more to end
             }
@@ -366,6 +427,7 @@ impl Drop for Events {
 }
 
 impl Shared {
+    /// The loop of the thread that logs.
     fn run(&self) {
         self.logger.get_or_init(thread::current);
         loop {
@@ -381,32 +443,32 @@ impl Shared {
             if let Some(handover) = self.handover.get() {
                 has_worked |= handover.accept(&self.outbox, &self.memory);
             }
-            if has_worked || !self.rest() {
+            if has_worked || !self.sleep() {
                 thread::park_timeout(POLL);
             }
         }
     }
 
     /// Sleeps until a request queues something. Returns false if anything waits already.
-    fn rest(&self) -> bool {
+    fn sleep(&self) -> bool {
         // SeqCst, like the queues: a request either sees the flag, or has its entry seen below.
-        self.is_resting.store(true, Ordering::SeqCst);
+        self.is_asleep.store(true, Ordering::SeqCst);
         let is_idle = self.crossings.get().is_none_or(Queue::is_empty)
             && self.bans.get().is_none_or(Queue::is_empty)
-            && self.watches.is_empty();
+            && self.rechecks.is_empty();
         let has_sockets = self.handover.get().is_some() || lock(&self.relayed).is_some();
         match (is_idle, has_sockets) {
             (false, _) => {}
             (true, true) => thread::park_timeout(SOCKET_POLL),
             (true, false) => thread::park(),
         }
-        self.is_resting.store(false, Ordering::SeqCst);
+        self.is_asleep.store(false, Ordering::SeqCst);
         is_idle
     }
 
     /// Only the first call after a pause in events makes a system call.
     fn wake(&self) {
-        if self.is_resting.swap(false, Ordering::SeqCst)
+        if self.is_asleep.swap(false, Ordering::SeqCst)
             && let Some(logger) = self.logger.get()
         {
             logger.unpark();
@@ -424,14 +486,15 @@ impl Shared {
         is_queued
     }
 
-    /// Returns whether there may be more to do. `is_last` if nothing can wait until it is due.
+    /// Returns whether there may be more to do. With `is_last`, rechecks do not wait until they are
+    /// due.
     fn work(&self, is_last: bool) -> bool {
-        let has_looked = self.look(is_last);
-        self.step() || has_looked
+        let has_rechecked = self.run_rechecks(is_last);
+        self.log_some() || has_rechecked
     }
 
     /// Logs some events. Returns whether there were any.
-    fn step(&self) -> bool {
+    fn log_some(&self) -> bool {
         let _logging = lock(&self.logging);
         let mut events = Vec::new();
         if let Some(queue) = self.crossings.get() {
@@ -462,6 +525,7 @@ impl Shared {
         }
     }
 
+    /// Adds an event to the history.
     fn remember(&self, event: &Event) {
         if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(event) {
             let time_s = event.time_ns / 1_000_000_000;
@@ -469,6 +533,7 @@ impl Shared {
         }
     }
 
+    /// Moves the events that nginx's master has logged to the outbox.
     fn take_relayed(&self) {
         let Some(socket) = &*lock(&self.relayed) else {
             return;
@@ -493,7 +558,7 @@ pub fn memory_bound(rules: &RuleTable, has_peers: bool) -> u64 {
     if any_notifies(rules) {
         bytes += of_notify + CROSSINGS_MAX * size_of::<Crossing>();
         if has_peers {
-            bytes += Watches::bytes_max(WATCHES_OF_MEMBER);
+            bytes += Rechecks::bytes_max(RECHECKS_OF_MEMBER);
         }
     }
     if rules.any_bans() {

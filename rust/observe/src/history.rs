@@ -1,7 +1,10 @@
 //! What a member remembers for operators: the last day's denials, delays and events, and its
-//! busiest networks. See `docs/spec/history.md`.
+//! busiest networks.
 //!
-//! All of it is in words that processes can share. Requests neither lock nor allocate.
+//! Nothing here is replicated or saved. To answer for the cluster, a member asks its peers. The
+//! memory has a fixed size of 9 MiB, of which only the pages in use are resident. It consists of
+//! atomic words, so requests record without a lock or an allocation, and all workers of an nginx
+//! can share it. It outlives reloads, but not a restart or a binary upgrade.
 
 mod addresses;
 mod journal;
@@ -12,7 +15,6 @@ mod tenants;
 #[cfg(test)]
 mod tests;
 
-use std::alloc::{Layout, handle_alloc_error};
 use std::time::SystemTime;
 
 use gabion_pipeline::bans::BanState;
@@ -26,6 +28,7 @@ use gabion_table::{Mem as _, RawMem};
 use crate::masking::Name;
 use crate::sampling::Samples;
 use crate::sampling::text::{FNV_START, fnv1a};
+use crate::words;
 pub(crate) use journal::Journal;
 pub use ledger::{Deed, Kind, Ledger, PAUSE_S, Row};
 pub use networks::{Networks, Ranking};
@@ -48,10 +51,15 @@ const STARTED_NS: usize = 0;
 
 /// The memory of one member. It outlives reloads.
 pub struct History {
+    /// The start time, and what sampled requests have shown about their clients' addresses.
     header: RawMem,
+    /// A few numbers for each rule.
     pub rules: RuleNotes,
+    /// The keys that were denied or slowed down.
     pub ledger: Ledger,
+    /// The events.
     pub journal: Journal,
+    /// The busiest networks of clients.
     pub networks: Networks,
 }
 
@@ -72,19 +80,17 @@ pub struct Occasion<'a> {
 
 impl Default for History {
     fn default() -> Self {
-        Self::new(HISTORY_BYTES.map(|bytes| match RawMem::private(bytes) {
-            Ok(memory) => memory,
-            Err(_) => handle_alloc_error(Layout::new::<u64>()),
-        }))
+        Self::new(HISTORY_BYTES.map(words::private))
     }
 }
 
-fn wall_ns() -> u64 {
+/// The time of the host, in nanoseconds since 1970.
+pub(crate) fn wall_ns() -> u64 {
     let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     elapsed.as_nanos().try_into().unwrap_or(0)
 }
 
-/// Identifies a rule across reloads.
+/// Identifies a rule across reloads. The lowest bit is set, since 0 marks an unused slot.
 pub fn rule_id(rules: &RuleTable, rule: RuleIdx) -> u64 {
     rules.counter_name(rule).unwrap_or(0) | 1
 }
@@ -92,35 +98,6 @@ pub fn rule_id(rules: &RuleTable, rule: RuleIdx) -> u64 {
 /// Identifies the rule of an event.
 fn id_of_name(name: &str) -> u64 {
     fnv1a(FNV_START, name.as_bytes()) | 1
-}
-
-/// Stores bytes in the words from `at`, and fills up `words` with zeros.
-fn store_bytes(memory: &RawMem, at: usize, words: usize, bytes: &[u8]) {
-    let mut chunks = bytes.chunks(8);
-    for word in at..at + words {
-        let mut padded = [0; 8];
-        let chunk = chunks.next().unwrap_or_default();
-        padded[..chunk.len()].copy_from_slice(chunk);
-        memory.swap(word, u64::from_le_bytes(padded));
-    }
-}
-
-/// The inverse of [`store_bytes`], for a text.
-fn load_text(memory: &RawMem, at: usize, words: usize) -> String {
-    let bytes = (at..at + words).flat_map(|word| memory.load(word).to_le_bytes());
-    let bytes = Vec::from_iter(bytes.take_while(|byte| *byte != 0));
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
-/// Raises a word to at least `value`.
-fn raise(memory: &RawMem, at: usize, value: u64) {
-    let mut old = memory.load(at);
-    while old < value {
-        match memory.cas(at, old, value) {
-            Ok(_) => return,
-            Err(newer) => old = newer,
-        }
-    }
 }
 
 impl History {
@@ -136,7 +113,7 @@ impl History {
         }
     }
 
-    /// When it began. That also tells one run of a member from another.
+    /// When this memory was created. That also tells one run of a member from another.
     pub fn started_ns(&self) -> u64 {
         self.header.load(STARTED_NS)
     }
@@ -186,10 +163,11 @@ impl History {
         self.note(occasion, Kind::Waited.into(), 0, waited_ns / 1_000_000);
     }
 
+    /// Adds a request to the ledger, and notes any record that was evicted for it.
     #[inline]
     fn note(&self, occasion: Occasion<'_>, deed: Deed, limit: u64, ms: u64) {
-        if let Some((rule, lost_s)) = self.ledger.add(occasion, deed, limit, ms) {
-            self.rules.note_loss(rule, lost_s);
+        if let Some(loss) = self.ledger.add(occasion, deed, limit, ms) {
+            self.rules.note_loss(loss.rule, loss.last_s);
         }
     }
 
@@ -203,7 +181,8 @@ impl History {
     /// See [`History::note_absent`].
     pub const ABSENT_STEP: u64 = ABSENT_STEP;
 
-    /// Counts a sampled request with these checks for its client's network. spec: srv-6
+    /// Takes a sampled request with these checks. Notes what it shows about its client's address,
+    /// and counts it for the client's network if a rule applies to it. spec: srv-6
     #[cold]
     pub fn note_client<'c>(
         &self,
@@ -233,7 +212,9 @@ impl History {
             return;
         }
         self.note_address(&caller, now_ns);
-        if let (Some(address), true) = (caller.client(), samples.lists_networks()) {
+        if let Some(address) = caller.client()
+            && samples.lists_networks()
+        {
             self.networks.record(address, samples.every, now_ns);
         }
     }

@@ -45,7 +45,7 @@ pub fn unambiguous(text: &str, key: Key) -> String {
 
 /// Whether a text ends in `#` and the id of this key.
 pub fn ends_in_id(text: &[u8], key: Key) -> bool {
-    id_in(text).is_some_and(|(_, own)| own == key)
+    id_in(text).is_some_and(|(_, id)| id == key)
 }
 
 /// Splits a text that ends in `#` and an id.

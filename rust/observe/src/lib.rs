@@ -1,12 +1,17 @@
 //! What a member records about its traffic, for operators and for invoices.
 //!
-//! The modules form layers, from the bottom:
+//! The modules form layers, and each uses only the layers below it. From the bottom:
 //!
-//! 1. [`sampling`] turns keys into text, and finds the busiest keys. [`credential`], [`masking`] and
-//!    [`seal`] keep the secrets in that text out of logs, pages and gossip.
-//! 2. [`history`] remembers the last day, and [`billing`] remembers who was a customer.
-//! 3. [`events`] logs and posts what has happened. It owns the history and the customers' names.
-//! 4. [`denied`] records a denial in all of these.
+//! 1. `stages` and `words` help to lay out shared memory.
+//! 2. [`sampling`] turns keys into text, and finds the busiest keys. [`credential`] recognises
+//!    secrets in that text, and [`key_id`] names a key without it. [`overrides`] chooses the
+//!    counter of a limit override.
+//! 3. [`masking`] and [`seal`] keep those secrets out of logs, pages and gossip. [`causes`],
+//!    [`cost`], [`unmatched`] and [`zero_hits`] explain requests that were not limited as meant.
+//! 4. [`history`] remembers the last day. [`recorder`] connects samples to the active rules.
+//! 5. [`billing`] remembers who was a customer.
+//! 6. [`events`] logs and posts what has happened. It owns the history and the customers' names.
+//! 7. [`denied`] records a denial in the history, and the start of a ban as an event.
 //!
 //! Unstable. Use the crate `gabion`, which re-exports the items that stay compatible.
 
@@ -28,4 +33,5 @@ pub mod sampling;
 pub mod seal;
 mod stages;
 pub mod unmatched;
+mod words;
 pub mod zero_hits;

@@ -1,7 +1,10 @@
-//! Masks values that look like credentials. spec: ban-15
+//! Replaces values that look like credentials with `***`, for logs, metric labels, events and the
+//! admin API. spec: ban-15
 //!
 //! Keys are stored whole, so that a reader with the admin token can see them. They are masked on
-//! their way out, so it does not matter which member or release has recorded them.
+//! their way out, so it does not matter which member or release has recorded them. A path keeps
+//! what precedes its credential. A masked key ends in `#` and its id, so that an operator can still
+//! name it in a command.
 
 mod rules;
 
@@ -18,8 +21,9 @@ use crate::credential::{
 use crate::key_id::{Id, id_in, unambiguous};
 pub use crate::sampling::disclosure::Disclosure;
 use crate::sampling::text::{FNV_START, Formatter, TEXT_BYTES, Text, fnv1a, name};
-pub use rules::masked_clauses;
-pub use rules::{mask_generated_names, masked_limiter, masked_rule, random_literal};
+pub use rules::{
+    mask_generated_names, masked_clauses, masked_limiter, masked_rule, random_literal,
+};
 
 /// What stands for a credential.
 pub const MASK: &str = "***";
@@ -70,8 +74,8 @@ fn masked_entries<'e>(
         let masked = masked_value(formatter, (key, value));
         has_credential |= masked.is_some();
         let shown = masked.as_ref().map_or(value, |text| text.as_bytes());
-        let (text, own_hash) = formatter.entries(std::iter::once((key, shown)));
-        hash = fnv1a(hash, &own_hash.to_le_bytes());
+        let (text, entry_hash) = formatter.entries(std::iter::once((key, shown)));
+        hash = fnv1a(hash, &entry_hash.to_le_bytes());
         if all.len() <= TEXT_BYTES {
             let comma = if all.is_empty() { "" } else { "," };
             all.push_str(comma);
@@ -116,12 +120,14 @@ pub fn masked_text(text: &str, is_name: impl Fn(&str) -> bool) -> Option<String>
     for part in text.split(',') {
         let (name, value) = part.split_once('=').unwrap_or(("", part));
         let is_entry = parts.is_empty() || is_name(name);
+        // This part follows a comma inside a credential, and is masked with it.
         if is_in_credential && !is_entry {
             continue;
         }
         let start = match credential_start(name.as_bytes(), value.as_bytes()) {
             Some(start) => Some(part.len() - value.len() + start),
             None if is_entry => None,
+            // The `=` may belong to the previous value, so the whole part is judged too.
             None => credential_start(b"", part.as_bytes()),
         };
         is_in_credential = start.is_some();
@@ -146,7 +152,7 @@ pub fn has_unmasked_credential(text: &str) -> bool {
 /// Masks a key's stored text, and appends its id; `None` if it has no credential. `is_secret` if
 /// its only entry is to be judged as if it were named like one.
 pub fn masked_key(text: &str, key: Key, rule: Option<&Rule>, is_secret: bool) -> Option<String> {
-    let without_id = id_in(text.as_bytes()).filter(|(_, own)| *own == key);
+    let without_id = id_in(text.as_bytes()).filter(|(_, id)| *id == key);
     let text = without_id.as_ref().map_or(text, |(rest, _)| rest);
     let masked = if is_secret {
         let (name, value) = text.split_once('=')?;

@@ -1,4 +1,8 @@
-//! Chooses the counter of a limit override. spec: rule-37
+//! Chooses the counter of a *limit override*: a descriptor that brings its own limit, as Envoy can
+//! send. spec: rule-37
+//!
+//! Release 0.2 hashes the limit into the counter's key, and later releases do not. Members of both
+//! must count on the same key during a rolling upgrade, so each request chooses between the two.
 
 use gabion_pipeline::Entry;
 use gabion_rule::{Key, KeyHasher, OverrideUnit, RuleIdx, overrides};

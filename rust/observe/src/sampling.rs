@@ -44,11 +44,17 @@ impl Samples {
     }
 
     /// Whether the networks of clients are sampled too.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn lists_networks(&self) -> bool {
         self.keys.is_some() && self.formatter.shows_values()
     }
 
     /// Records the key of a sampled finding, which is made of `entries`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn record_key(&self, rules: &impl Rules, found: Finding<'_>, entries: &[Entry<'_>]) {
         let Some(keys) = &self.keys else { return };
         let sample = KeySample {

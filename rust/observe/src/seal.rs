@@ -1,4 +1,10 @@
-//! Encrypts the text of a denied key under the counter secret. spec: ban-9, ban-11
+//! Encrypts (*seals*) the text of a denied key under the counter secret, for peers and for the
+//! state file. spec: ban-9, ban-11
+//!
+//! The cipher is AES-128-GCM-SIV, with a key derived from the secret, and the counter key as the
+//! nonce. A sealed text is the ciphertext followed by the tag. If the secret follows from the
+//! cluster id, anyone could decrypt that. A text that may be a credential then gets the prefix
+//! [`UNSENT`], which keeps it on this member.
 
 use aes_gcm_siv::aead::AeadInPlace as _;
 use aes_gcm_siv::{Aes128GcmSiv, KeyInit as _};
@@ -43,14 +49,11 @@ pub fn seal(hasher: &KeyHasher, key: Key, text: &str) -> Option<Sealed> {
 
 /// The inverse of [`seal`], also for what release 0.2 seals; `None` for anything else.
 pub fn unseal(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<String> {
-    let text = open(hasher, key, sealed).or_else(|| open_of_0_2(hasher, key, sealed))?;
+    let encrypted = sealed.strip_prefix(UNSENT).unwrap_or(sealed);
+    let text = decrypt(hasher, key, encrypted).or_else(|| open_of_0_2(hasher, key, sealed))?;
     String::from_utf8(text)
         .ok()
         .filter(|text| !text.contains(is_unprintable))
-}
-
-fn open(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
-    decrypt(hasher, key, sealed.strip_prefix(UNSENT).unwrap_or(sealed))
 }
 
 /// Encrypts any bytes, whole.
@@ -73,7 +76,8 @@ pub fn decrypt(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
     Some(text)
 }
 
-/// Six bytes of a keyed hash of the text, then the text XOR a stream of such hashes.
+/// Decrypts the form of release 0.2: six bytes of a keyed hash of the text, then the text XOR a
+/// stream of such hashes.
 fn open_of_0_2(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
     let (check, text) = sealed.split_first_chunk::<6>()?;
     let key = key.to_bytes();

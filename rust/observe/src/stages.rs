@@ -36,8 +36,9 @@ mod tests {
     fn filled(buckets: usize, entries: u64) -> Vec<usize> {
         let mut counts = vec![0; buckets];
         for entry in 0..entries {
-            let hash = crate::events::event::digest(b"", &[entry]).to_le_bytes();
-            let hash = u64::from_le_bytes(hash[..8].try_into().unwrap());
+            // The hash of events, which is private to that module.
+            let hasher = siphasher::sip128::SipHasher13::new_with_key(b"gabion event id1");
+            let hash = hasher.hash(&entry.to_le_bytes()).h1;
             let last = buckets_of(hash, buckets, |bucket| counts[bucket] >= 8).last();
             counts[last.unwrap()] += 1;
         }

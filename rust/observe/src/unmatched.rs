@@ -1,6 +1,8 @@
 //! Reports requests that no rule can match, since a misspelt name switches a limit off.
 //!
-//! A request that only has other values than a rule selects is normal, and is not reported.
+//! The report names the nearest rule, and the keys that it needs. A request that only has other
+//! values than a rule selects is normal, and is not reported. Clients can choose names, so the log
+//! is bounded: each set of names is examined once in ten minutes, and at most 32 sets in that time.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -77,6 +79,7 @@ impl Seen {
             .chain(request.attributes())
             .fold(fnv1a(FNV_START, request.domain), fnv1a)
             | 1;
+        // Only the thread that takes an unused slot for this hash logs.
         let mut slots = self.hashes.iter();
         let Some(slot) = slots.find(|slot| [0, hash].contains(&slot.load(Relaxed))) else {
             return;
@@ -107,6 +110,7 @@ impl Unmatched<'_> {
         filled.map(|(name, _)| *name)
     }
 
+    /// The names of the request, as this rule sees them.
     fn names_for(&self, rule: &Rule) -> Vec<&[u8]> {
         if rule.matching == Matching::Request && self.sender == Sender::Program {
             self.attributes().collect()
@@ -115,6 +119,7 @@ impl Unmatched<'_> {
         }
     }
 
+    /// Finds the rule that the request was probably meant for, and logs what it needs.
     #[cold]
     fn log(&self, table: &RuleTable, stats: StatsOf<'_>) {
         let text = String::from_utf8_lossy(self.domain);
@@ -127,14 +132,15 @@ impl Unmatched<'_> {
         };
         let rules = table.rules().iter().enumerate();
         let rules = rules.filter(|(_, rule)| meant.is_none_or(|meant| rule.domain == meant));
-        let Some((at, rule)) = rules.min_by_key(|(_, rule)| self.misfits(table, rule)) else {
+        let Some((index, rule)) = rules.min_by_key(|(_, rule)| self.mismatches(table, rule)) else {
             return;
         };
-        let Some(stats) = stats(at) else {
+        let Some(stats) = stats(index) else {
             return;
         };
         let has_matched = stats.last_match_s().is_some();
-        let is_normal = self.misfits(table, rule) == 0
+        // A proxy's request can lack a header, which is no fault once the rule has matched others.
+        let is_normal = self.mismatches(table, rule) == 0
             || rule.mode == Mode::Disabled
             || has_matched && self.sender != Sender::Program;
         if is_known && is_normal {
@@ -162,7 +168,10 @@ impl Unmatched<'_> {
         if rule.matching != Matching::Request {
             return keys.collect();
         }
-        let clauses = rule.only_if.iter().flat_map(|each| &each.clauses);
+        let clauses = rule
+            .only_if
+            .iter()
+            .flat_map(|alternative| &alternative.clauses);
         let mut names: BTreeSet<&[u8]> = clauses
             .map(|clause| &*clause.key)
             .filter(|name| is_always_tested(rule, name))
@@ -176,8 +185,8 @@ impl Unmatched<'_> {
         names
     }
 
-    /// The names that are missing for the rule, or that it cannot ignore.
-    fn misfits(&self, table: &RuleTable, rule: &Rule) -> usize {
+    /// How many names the request lacks for the rule, plus those that the rule cannot ignore.
+    fn mismatches(&self, table: &RuleTable, rule: &Rule) -> usize {
         let needs = self.needs(table, rule);
         let names = BTreeSet::from_iter(self.names_for(rule));
         if rule.matching == Matching::Request || self.sender == Sender::Attributes {
@@ -191,7 +200,7 @@ impl Unmatched<'_> {
 /// Whether every alternative of the rule's `only_if` tests this attribute.
 fn is_always_tested(rule: &Rule, name: &[u8]) -> bool {
     let mut alternatives = rule.only_if.iter();
-    alternatives.all(|each| each.clauses.iter().any(|clause| clause.key == name))
+    alternatives.all(|alternative| alternative.clauses.iter().any(|clause| clause.key == name))
 }
 
 /// The warning about a rule whose key was missing in each of its first requests.

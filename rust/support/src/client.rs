@@ -30,7 +30,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// A signature covers a URL as it is written, so it is normalised only if it must be.
+    /// Pairs a parsed URL with its `written` text. The signature of a signed URL covers it as it is
+    /// written, so the text is normalised only if it must be.
     pub fn new(url: Url, written: &str) -> Result<Target, String> {
         let uri = match written.parse::<Uri>() {
             Ok(uri) if uri.scheme_str() == Some(url.scheme()) && uri.host() == url.host_str() => {
@@ -68,7 +69,8 @@ pub fn retry_after(response: &Response<Incoming>) -> Option<Duration> {
         .ok()
 }
 
-/// The file is read for each request, so that the token can be rotated.
+/// The `Authorization` header for the token in a file. The file is read for each request, so that
+/// the token can be rotated.
 pub fn bearer(path: &Path) -> Result<HeaderValue, String> {
     read_bearer(path).map_err(|why| format!("token_file {}: {why}", path.display()))
 }
@@ -116,7 +118,7 @@ fn cause<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'stati
     }
 }
 
-/// The innermost cause, since the outer ones only name a layer.
+/// The text of the innermost cause of an error, since the outer causes only name a layer.
 pub fn describe(mut error: &(dyn Error + 'static)) -> String {
     while let Some(inner) = cause(error) {
         error = inner;

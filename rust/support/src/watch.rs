@@ -133,19 +133,19 @@ fn poll(paths: &[PathBuf]) -> Vec<Fingerprint> {
             continue;
         }
         if let Ok(entries) = std::fs::read_dir(path) {
-            let mut files: Vec<PathBuf> = entries
-                .filter_map(|entry| Some(entry.ok()?.path()))
-                .collect();
+            let mut files = Vec::from_iter(entries.flatten().map(|entry| entry.path()));
             files.sort();
-            fingerprints.extend(files.into_iter().map(|file| {
+            for file in files {
                 let metadata = std::fs::metadata(&file).ok();
-                (file, metadata.as_ref().map(fingerprint))
-            }));
+                fingerprints.push((file, metadata.as_ref().map(fingerprint)));
+            }
         }
     }
     fingerprints
 }
 
+/// The metadata that changes when a file is written or replaced: its device, inode, size, and times
+/// of modification and of change.
 pub fn fingerprint(metadata: &Metadata) -> [u64; 6] {
     // A directory's size and times also change with files outside the configuration.
     if metadata.is_dir() {

@@ -1,5 +1,18 @@
 //! Agrees with the peers and the state file on the time since which each billed rule has been
-//! counted, so that an export can say that it lacks the start of a period. spec: use-9
+//! counted, so that a usage export can say that it lacks a part of a period. spec: use-9
+//!
+//! Each rule has up to three replicated registers, each with a pair of numbers. The greater pair
+//! wins, so a time is inverted (`!`) where the earliest must win.
+//!
+//! - Its *start* has the inverted second since which it is counted, and 1 if a state file had
+//!   failed to load then.
+//! - Its *interruption* exists once another rule has replaced it at some member. It has the start
+//!   of that successor, and the inverted second at which a member with the old rule first saw that.
+//!   The old rule lacks hits between the two.
+//! - Its *overlap* has the last second at which a member still had the replaced rule. The successor
+//!   lacks that member's hits until then.
+//!
+//! The results are copied to [`RuleNotes`], where every worker can read them.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +30,8 @@ pub(crate) fn begin(rules: &RuleTable, notes: &RuleNotes) {
     }
 }
 
+/// What the start register has in place of a lookup's name. It tells by which attribute the rule
+/// counts.
 fn name_of(tracked: &Tracked) -> u64 {
     flag_name(&format!("counted by {}", tracked.from))
 }
@@ -29,20 +44,20 @@ fn interruption_id(start: Key) -> Key {
     Key::new(!start.a, start.b)
 }
 
-/// Names the last time at which a member still had a rule that others have replaced.
+/// The id of the register with the last time at which a member still had a replaced rule.
 fn overlap_id(start: Key) -> Key {
     Key::new(start.a, !start.b)
 }
 
-/// One exchange of the registers of a policy's rules.
-pub(super) struct Round<'a> {
+/// The registers of a policy's rules, for one exchange with the node.
+pub(super) struct Registers<'a> {
     pub(super) lookups: &'a [Tracked],
     pub(super) notes: &'a RuleNotes,
     pub(super) pairs: Pairs<'a>,
     pub(super) has_lost_state: bool,
 }
 
-impl Round<'_> {
+impl Registers<'_> {
     pub(super) fn run(mut self) {
         for tracked in self.lookups {
             let gone = self.gone(tracked);
@@ -50,16 +65,12 @@ impl Round<'_> {
                 self.exchange_interruption(tracked, rule);
                 let (since_s, mut origin) = self.exchange_start(tracked, rule);
                 let mut overlap_s = 0;
+                // A rule that began earlier and has gone is taken to be replaced by this rule.
                 for (id, _) in gone.iter().filter(|(_, began_s)| *began_s < since_s) {
                     origin = Origin::RuleChanged;
                     let (last_s, _) = self.pairs.get(overlap_id(*id)).unwrap_or_default();
                     overlap_s = overlap_s.max(last_s);
-                    self.pairs.raise(
-                        tracked.kept_s,
-                        INTERRUPTED,
-                        interruption_id(*id),
-                        (since_s, 0),
-                    );
+                    self.raise(tracked, interruption_id(*id), (since_s, 0));
                 }
                 self.notes.set_overlap(rule, overlap_s);
                 self.notes.set_origin(rule, origin);
@@ -67,32 +78,43 @@ impl Round<'_> {
         }
     }
 
-    /// The rules that have gone, and when each began. One whose attribute has gone too may have
-    /// counted the keys of any lookup.
+    /// Merges a pair into the register of an interruption or an overlap, and returns the winner.
+    fn raise(&mut self, tracked: &Tracked, id: Key, pair: (u64, u64)) -> (u64, u64) {
+        self.pairs.raise(tracked.kept_s, INTERRUPTED, id, pair)
+    }
+
+    /// The start registers of rules that the policy no longer has, each with its time. A rule whose
+    /// attribute has gone too may have counted the keys of any lookup.
     fn gone(&self, tracked: &Tracked) -> Vec<(Key, u64)> {
-        let rules = self.lookups.iter().flat_map(|own| &own.rules);
+        let rules = self.lookups.iter().flat_map(|lookup| &lookup.rules);
         let present = BTreeSet::from_iter(rules.copied().map(start_id));
-        let others = self.lookups.iter().filter(|own| own.from != tracked.from);
+        let others = self
+            .lookups
+            .iter()
+            .filter(|other| other.from != tracked.from);
         let unrelated = Vec::from_iter(others.map(name_of).chain([INTERRUPTED, LAPSES, VERSIONS]));
         self.pairs
             .node
             .former_keys()
-            .filter(|own| {
-                own.left_s == 0 && !unrelated.contains(&own.lookup) && !present.contains(&own.id)
+            .filter(|register| {
+                register.left_s == 0
+                    && !unrelated.contains(&register.lookup)
+                    && !present.contains(&register.id)
             })
-            .filter_map(|own| Some((own.id, !pair_of(own)?.0)))
+            .filter_map(|register| Some((register.id, !pair_of(register)?.0)))
             .collect()
     }
 
+    /// Merges this member's start of a rule with the cluster's, and returns the earliest.
     fn exchange_start(&mut self, tracked: &Tracked, rule: u64) -> (u64, Origin) {
         let noted_s = self
             .notes
             .coverage(rule)
-            .map_or(self.pairs.now_s, |own| own.since_s);
-        let own = (!noted_s.min(self.pairs.now_s), self.has_lost_state.into());
+            .map_or(self.pairs.now_s, |coverage| coverage.since_s);
+        let local = (!noted_s.min(self.pairs.now_s), self.has_lost_state.into());
         let (inverted_s, lost) =
             self.pairs
-                .raise(tracked.kept_s, name_of(tracked), start_id(rule), own);
+                .raise(tracked.kept_s, name_of(tracked), start_id(rule), local);
         self.notes.extend_coverage(rule, !inverted_s);
         let origin = if lost == 0 {
             Origin::FirstStart
@@ -102,22 +124,18 @@ impl Round<'_> {
         (!inverted_s, origin)
     }
 
+    /// If a peer has replaced this rule, records when this member learnt of it, and that the member
+    /// still has the rule.
     fn exchange_interruption(&mut self, tracked: &Tracked, rule: u64) {
         let id = interruption_id(start_id(rule));
         if let Some((replaced_s, _)) = self.pairs.get(id) {
-            let (_, inverted_s) = self.pairs.raise(
-                tracked.kept_s,
-                INTERRUPTED,
-                id,
-                (replaced_s, !self.pairs.now_s),
-            );
+            let (_, inverted_s) = self.raise(tracked, id, (replaced_s, !self.pairs.now_s));
             self.notes.set_interruption(rule, replaced_s, !inverted_s);
             let id = overlap_id(start_id(rule));
             let now_s = self.pairs.now_s;
             let (known_s, _) = self.pairs.get(id).unwrap_or_default();
             if tracked.is_later(now_s, known_s) {
-                self.pairs
-                    .raise(tracked.kept_s, INTERRUPTED, id, (now_s, 0));
+                self.raise(tracked, id, (now_s, 0));
             }
         }
     }

@@ -1,5 +1,11 @@
-//! Translates between names and the *departures* of release 0.4, which records a key only when it
-//! leaves a list. That keeps exports right in a rolling upgrade and after a rollback. spec: use-12
+//! Translates between names and the *departures* of release 0.4. That keeps usage exports right in
+//! a rolling upgrade and after a rollback. spec: use-12
+//!
+//! This release records a *name* for each customer that it counts. Release 0.4 instead records a
+//! departure, in a replicated register, when a key leaves a list. So this module reads each
+//! departure as a name, and writes a departure for each named entry that the list lacks. A
+//! register's text is the encrypted entry, unless its writer withholds that because it may be a
+//! credential.
 
 use std::collections::BTreeSet;
 
@@ -22,16 +28,18 @@ const RETURNED: u8 = 253;
 /// that were assumed.
 const TAGS: [Option<u8>; 4] = [None, Some(RETURNED), Some(254), Some(255)];
 /// Stands for a withheld text, where release 0.4 writes none. That release cannot open it either,
-/// and this one can tell that a name has the same news.
+/// and this one can tell that a name has the same information.
 const WITHHELD: [u8; 1] = [0];
 /// A new customer's name can reach the gossip thread this much sooner than the list that has it.
 const LIST_LAG_S: u64 = 5;
 
 /// What release 0.4 knows of an entry that has left.
 pub struct Departure {
+    /// The entry.
     pub entry: Entry,
+    /// When it left, in seconds since 1970.
     pub left_s: u64,
-    /// One of [`TAGS`].
+    /// The first byte of its text, if that tells its kind. See `TAGS`.
     pub tag: Option<u8>,
 }
 
@@ -51,6 +59,7 @@ impl Names {
     }
 }
 
+/// The id of a departure's register, as release 0.4 computes it.
 fn id_of(lookup: &Tracked, hasher: &KeyHasher, (key, value): Text<'_>, tag: Option<u8>) -> Key {
     let parts: [(&[u8], &[u8]); 4] = [
         (b"lookup", lookup.name.as_bytes()),
@@ -64,20 +73,19 @@ fn id_of(lookup: &Tracked, hasher: &KeyHasher, (key, value): Text<'_>, tag: Opti
 /// Encrypts the length of the key, the key and the value, if they fit a register.
 fn seal(hasher: &KeyHasher, id: Key, entry: &Entry) -> Option<Vec<u8>> {
     let length = u8::try_from(entry.key.len()).ok()?;
-    let sealed = encrypt(
-        hasher,
-        id,
-        &[&[length], &*entry.key, &*entry.value].concat(),
-    )?;
+    let plain = [&[length], &*entry.key, &*entry.value].concat();
+    let sealed = encrypt(hasher, id, &plain)?;
     (sealed.len() <= FormerKey::SEALED_BYTES_MAX).then_some(sealed)
 }
 
+/// Decrypts a register: an optional tag, the length of the key, the key and the value.
 fn open(hasher: &KeyHasher, register: &FormerKey) -> Option<Departure> {
     let text = decrypt(hasher, register.id, &register.sealed)?;
     let tag = text.first().copied().filter(|first| *first >= RETURNED);
     let (length, rest) = text.strip_prefix(tag.as_slice())?.split_first()?;
     let (key, value) = rest.split_at_checked((*length).into())?;
-    let (entry, left_s) = (Entry::new(key, value), register.left_s);
+    let entry = Entry::new(key, value);
+    let left_s = register.left_s;
     Some(Departure { entry, left_s, tag })
 }
 
@@ -92,13 +100,16 @@ fn read(sealer: &Sealer, lookup: &Tracked, node: &Node) -> u64 {
     for register in node.former_keys().filter(|register| register.left_s > 0) {
         if register.sealed.is_empty() && register.lookup == name {
             withheld.insert(register.id);
-        } else if !others.contains(&register.lookup) {
-            open(hasher, register).inspect(|departure| names.import(lookup, departure));
+        } else if !others.contains(&register.lookup)
+            && let Some(departure) = open(hasher, register)
+        {
+            names.import(lookup, &departure);
         }
     }
     if withheld.is_empty() {
         return 0;
     }
+    // A withheld departure is recognised by computing the id of each entry that is known here.
     names.each(|name| {
         let Some(text) = name.text.filter(|_| lookup.owns(name.id.lookup)) else {
             return;
@@ -126,6 +137,7 @@ fn write(sealer: &Sealer, lookup: &Tracked, node: &mut Node, since_s: u64) -> Op
     for (entry, former) in &former {
         let id = id_of(lookup, hasher, (&entry.key, &entry.value), None);
         let left_s = former.time_s;
+        // Unless a member saw the entry leave, it may be a new customer that this list still lacks.
         let is_certain = left_s == former.last_s || left_s + LIST_LAG_S < now_s;
         let known_s = node.former_key(id).map_or(0, |known| known.left_s);
         if is_certain && lookup.is_later(left_s, known_s) {

@@ -1,5 +1,11 @@
-//! Exchanges names, and what an export may lack, with the gossip node, which replicates and saves
-//! them. It runs on the gossip thread. spec: use-8
+//! Connects billing to the gossip node, which replicates and saves it. It runs on the gossip
+//! thread. spec: use-8
+//!
+//! Each call merges the customers' names that peers have sent, and gives the node the names that
+//! have changed here. Less often, a *review* brings the node's registers up to date. Those record
+//! what a usage export may lack: lost names, lapses, the start of each rule, and what release 0.4
+//! needs to know. A review is due when a list or a register has changed, after a sweep or a miss,
+//! at the start of each period, and otherwise once a minute.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -14,7 +20,7 @@ use super::lapses::{Misses, exchange_lost_names, exchange_unsaved};
 use super::pairs::Pairs;
 use super::sealing::Sealer;
 use super::store::{Names, Word};
-use super::tracked::Tracked;
+use super::tracked::{Tracked, longest_kept_s};
 use super::upgrade::Versions;
 use super::{coverage, departures};
 use crate::history::{History, SECOND_NS};
@@ -25,7 +31,7 @@ const REVIEW_S: u64 = 60;
 struct Exchange {
     sealer: Arc<Sealer>,
     history: Arc<History>,
-    /// Of every list, since a price can come from one that is not exported.
+    /// The misses of every list, since a price can come from a list that is not exported.
     misses: Vec<Misses>,
     /// [`Word::Changes`] when the node was last told of them.
     changes: u64,
@@ -76,6 +82,7 @@ impl Billing for Exchange {
         for sealed in received {
             sealer.merge(&sealed);
         }
+        // A node that is new to this source needs every name, not only the changes.
         let is_new_node = node.set_name_source(Arc::clone(&sealer) as _);
         let known = match sealer.lookups[..] {
             [] => Some(Vec::new()),
@@ -96,8 +103,9 @@ impl Exchange {
         lookups.filter_map(|lookup| Some((lookup, lookup.whole_entries()?.digest())))
     }
 
-    /// Sweeps once a member has its counts, and again when peers that write no names come or go.
-    /// Returns whether it has.
+    /// Names the customers that were counted without a name: once the member has its counts, when a
+    /// list first loads, and when peers that write no names come or go. Returns whether it has
+    /// swept.
     fn sweep_if_due(&self, node: &mut Node, now: &Circumstances) -> bool {
         let names = &self.sealer.names;
         let Some(earlier_peers) = now.earlier_peers else {
@@ -105,39 +113,29 @@ impl Exchange {
         };
         let now_s = now.cluster_ns / SECOND_NS;
         let is_final = earlier_peers == 0;
-        let occasion = (earlier_peers as u64) << 32 | self.loaded().count() as u64;
+        let circumstances = (earlier_peers as u64) << 32 | self.loaded().count() as u64;
         let closes_gap = |(lookup, digest)| {
-            let pairs = Pairs { node, now_s };
-            is_final
-                && Versions {
-                    pairs,
-                    lookup,
-                    digest,
-                }
-                .has_unseen()
+            is_final && Versions::new(Pairs { node, now_s }, lookup, digest).has_unseen()
         };
-        if names.get(Word::Swept) == occasion && !self.loaded().any(closes_gap) {
+        if names.get(Word::Swept) == circumstances && !self.loaded().any(closes_gap) {
             return false;
         }
-        names.set(Word::Swept, occasion);
+        names.set(Word::Swept, circumstances);
         for (lookup, digest) in self.loaded() {
             names.sweep_all(lookup);
-            let pairs = Pairs { node, now_s };
-            Versions {
-                pairs,
-                lookup,
-                digest,
-            }
-            .take_over(is_final);
+            Versions::new(Pairs { node, now_s }, lookup, digest).take_over(is_final);
         }
         true
     }
 
+    /// Returns what is known of the former keys of each lookup, or `None` if no review was due.
     fn review_if_due(&mut self, node: &mut Node, now: &Circumstances) -> Option<Vec<KnownKeys>> {
         let now_s = now.cluster_ns / SECOND_NS;
         let has_swept = self.sweep_if_due(node, now);
-        let (sealer, history) = (&*self.sealer, &*self.history);
-        let (lookups, notes) = (&sealer.lookups[..], &history.rules);
+        let sealer = &*self.sealer;
+        let lookups = &sealer.lookups[..];
+        let history = &*self.history;
+        let notes = &history.rules;
         exchange_lost_names(&mut Pairs { node, now_s }, lookups, &sealer.names);
         let digests = lookups
             .iter()
@@ -153,12 +151,7 @@ impl Exchange {
             return None;
         }
         for (lookup, digest) in self.loaded() {
-            let pairs = Pairs { node, now_s };
-            let mut versions = Versions {
-                pairs,
-                lookup,
-                digest,
-            };
+            let mut versions = Versions::new(Pairs { node, now_s }, lookup, digest);
             // Before the first sweep, the latest version is still needed as release 0.4 left it.
             if (has_swept || has_new_list) && sealer.names.get(Word::Swept) != 0 {
                 versions.announce();
@@ -170,13 +163,13 @@ impl Exchange {
             .map(|lookup| departures::exchange(sealer, lookup, node));
         let known = Vec::from_iter(known);
         let mut pairs = Pairs { node, now_s };
-        let kept_s = lookups.iter().map(|lookup| lookup.kept_s).fold(0, u64::max);
+        let kept_s = longest_kept_s(lookups);
         exchange_unsaved(&mut pairs, now.loss.unsaved_s.as_ref(), kept_s, history);
         for misses in &mut self.misses {
             misses.exchange(&mut pairs, lookups, notes);
         }
         let has_lost_state = now.loss.is_rejected;
-        coverage::Round {
+        coverage::Registers {
             lookups,
             notes,
             pairs,

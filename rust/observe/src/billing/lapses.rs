@@ -1,5 +1,10 @@
-//! Tells the peers and the state file of the times at which hits were not counted or not saved.
-//! spec: use-14
+//! Shares *lapses* with the peers and the state file. A lapse is a time whose hits were not counted
+//! or not saved, so that a usage export of it is incomplete. spec: use-14
+//!
+//! There are two causes. A request *misses* if it finds no entry because the member lacks a part of
+//! a list. And hits are *unsaved* if a member could not write its state file before it stopped.
+//! Each lapse is a replicated register with its last and its first second. The greater pair wins,
+//! so a lapse that goes on grows.
 
 use std::ops::RangeInclusive;
 
@@ -7,10 +12,11 @@ use gabion_rule::{Key, flag_name};
 
 use super::pairs::{LAPSES, Pairs, pair_of};
 use super::store::{Names, Word};
-use super::tracked::Tracked;
+use super::tracked::{Tracked, longest_kept_s};
 use crate::history::{History, Lapse, RuleNotes, SECOND_NS};
 
-/// Takes the place of the start of a lapse that has lost nothing.
+/// Takes the place of the first second of a lapse that has lost nothing. As the greatest number, it
+/// wins every merge.
 const VOID: u64 = u64::MAX;
 /// A miss takes up to this long to reach the gossip thread.
 const NOTICE_S: u64 = 2;
@@ -21,7 +27,7 @@ fn publish(pairs: &Pairs<'_>, lapse: Lapse<'_>, notes: &RuleNotes) {
     notes.set_lapses(lapse, spans.collect());
 }
 
-/// The end and the start of each.
+/// The last and the first second of each lapse of one kind.
 fn all<'p>(
     pairs: &'p Pairs<'_>,
     lapse: Lapse<'_>,
@@ -29,11 +35,12 @@ fn all<'p>(
     let subject = id_of(lapse, 0).a;
     let registers = pairs.node.former_keys();
     registers
-        .filter(move |own| own.lookup == LAPSES && own.id.a == subject)
+        .filter(move |register| register.lookup == LAPSES && register.id.a == subject)
         .filter_map(pair_of)
         .filter(|(_, from_s)| *from_s != VOID)
 }
 
+/// The register of the lapse that this second identifies.
 fn id_of(lapse: Lapse<'_>, at_s: u64) -> Key {
     Key::new(lapse.id(), at_s)
 }
@@ -45,7 +52,7 @@ pub(super) struct Misses {
     first_s: Option<u64>,
     last_s: u64,
     /// The end of the lapse that the node has.
-    told_s: u64,
+    shared_s: u64,
 }
 
 impl Misses {
@@ -56,42 +63,39 @@ impl Misses {
         }
     }
 
-    /// Takes note of new ones.
+    /// Takes any miss that requests have noted since the last call.
     pub(super) fn collect(&mut self, notes: &RuleNotes, now_s: u64) {
         let Some(age_s) = notes.take_miss(&self.lookup) else {
             return;
         };
-        // Each time that a list was stale is a lapse of its own.
+        // Each time that a list was stale is a lapse of its register.
         if age_s > 0 || self.first_s.is_none() {
             self.first_s = Some(now_s.saturating_sub(age_s + NOTICE_S));
-            self.told_s = 0;
+            self.shared_s = 0;
         }
         self.last_s = now_s;
     }
 
     /// Whether the exports of a lookup need the node to learn of them now.
     pub(super) fn is_due(&self, tracked: &Tracked) -> bool {
-        tracked.is_later(self.last_s, self.told_s)
+        tracked.is_later(self.last_s, self.shared_s)
     }
 
+    /// Gives the node the current lapse if that is due, and publishes all lapses of the lookup.
     pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, all: &[Tracked], notes: &RuleNotes) {
         let lapse = Lapse::WithoutList(&self.lookup);
         let is_due = all.iter().any(|tracked| self.is_due(tracked));
-        if let (Some(first_s), true) = (self.first_s, is_due) {
-            let kept_s = all.iter().map(|tracked| tracked.kept_s).fold(0, u64::max);
-            pairs.raise(
-                kept_s,
-                LAPSES,
-                id_of(lapse, first_s),
-                (self.last_s, first_s),
-            );
-            self.told_s = self.last_s;
+        if is_due && let Some(first_s) = self.first_s {
+            let id = id_of(lapse, first_s);
+            pairs.raise(longest_kept_s(all), LAPSES, id, (self.last_s, first_s));
+            self.shared_s = self.last_s;
         }
         publish(pairs, lapse, notes);
     }
 }
 
-/// `found` is the time whose hits this member's state file lacks.
+/// Records and publishes the lapses of unsaved hits. `found` is the time whose hits this member's
+/// state file lacks.
 pub(super) fn exchange_unsaved(
     pairs: &mut Pairs<'_>,
     found: Option<&RangeInclusive<u64>>,
@@ -100,12 +104,8 @@ pub(super) fn exchange_unsaved(
 ) {
     let id = |until_s| id_of(Lapse::Unsaved, until_s);
     if let Some(span) = found {
-        pairs.raise(
-            kept_s,
-            LAPSES,
-            id(*span.end()),
-            (*span.end(), *span.start()),
-        );
+        let until_s = *span.end();
+        pairs.raise(kept_s, LAPSES, id(until_s), (until_s, *span.start()));
     }
     for (until_s, _) in Vec::from_iter(all(pairs, Lapse::Unsaved)) {
         // A member that has run since then still has those hits.
@@ -125,8 +125,7 @@ pub(super) fn exchange_lost_names(pairs: &mut Pairs<'_>, lookups: &[Tracked], na
         .iter()
         .any(|lookup| lookup.is_later(lost_s, known_s))
     {
-        let kept_s = lookups.iter().map(|lookup| lookup.kept_s).fold(0, u64::max);
-        pairs.raise(kept_s, LAPSES, id, (lost_s, lost_s));
+        pairs.raise(longest_kept_s(lookups), LAPSES, id, (lost_s, lost_s));
     } else if known_s > lost_s {
         names.set(Word::LostS, known_s);
     }

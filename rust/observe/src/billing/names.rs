@@ -1,4 +1,14 @@
-//! When a name is written, and what an export learns from the names. spec: use-7
+//! Decides when a customer's name is written, and tells a usage export what the names say.
+//! spec: use-7
+//!
+//! A *name* is an entry of a lookup (a key and its value) with a time. A request writes it once in
+//! each *round*, which is the rule's period or at least an hour, so the name stands for usage until
+//! the end of that round. A member that sees a named entry leave its list gives the name that time
+//! instead. An export lists the present entries, and then the named entries that the list no longer
+//! has.
+//!
+//! A peer can *withhold* the text of a name, as for a credential, and send only its hashes. Such a
+//! name is explained by any entry with the same hashes. Otherwise the export reports a gap.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +25,7 @@ const SLACK_S: u64 = 3_600;
 const LAG_S: u64 = 60;
 /// For how long an entry that has left without a name is kept, in case one is on its way.
 const UNCOUNTED_KEPT_S: u64 = 600;
-/// How many of those are kept from one change. A purge of dormant keys must not take memory.
+/// How many such entries are kept from one change. A purge of dormant keys must not take memory.
 const UNCOUNTED_MAX: usize = 1_024;
 /// The same before the first sweep, which may find that an earlier release has counted them.
 const UNCOUNTED_MAX_AT_START: usize = 65_536;
@@ -23,11 +33,14 @@ const UNCOUNTED_MAX_AT_START: usize = 65_536;
 /// A key of a lookup with a value that it has had.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
+    /// The key, such as an API key.
     pub key: Box<[u8]>,
+    /// The value, such as a plan.
     pub value: Box<[u8]>,
 }
 
 impl Entry {
+    /// Copies a key and its value.
     pub fn new(key: &[u8], value: &[u8]) -> Self {
         let (key, value) = (key.into(), value.into());
         Entry { key, value }
@@ -46,12 +59,14 @@ pub struct Former {
 /// The named entries that a lookup no longer has.
 #[derive(Default)]
 pub struct FormerEntries {
+    /// Those whose text this member has.
     pub all: BTreeMap<Entry, Former>,
     /// The last second in which one may have been counted whose text this member lacks, or 0.
     pub withheld_s: u64,
 }
 
 impl Tracked {
+    /// The stamp for a name of this time, which lasts as long as an export can need it.
     pub(super) fn stamp(&self, time_s: u64, has_left: bool) -> Stamp {
         let until_s = time_s.saturating_add(self.kept_s + SLACK_S);
         Stamp {
@@ -61,7 +76,8 @@ impl Tracked {
         }
     }
 
-    /// A name stands for the rest of its round, unless a member saw the entry leave.
+    /// When an entry with this stamp was in use. A name stands for the rest of its round, unless a
+    /// member saw the entry leave.
     pub(super) fn former(&self, stamp: Stamp) -> Former {
         let time_s = stamp.time_s;
         let last_s = if stamp.has_left {
@@ -87,6 +103,7 @@ impl Names {
         self.update(Id::of(lookup.id, text), Some(text), |known| match known {
             // The key has returned, which may be within the second in which it left.
             Some(left) if left.has_left => Some(lookup.stamp(time_s.max(left.time_s + 1), false)),
+            // It has a name for this round already.
             Some(named) if lookup.round_end_s(named.time_s) > time_s => None,
             _ => Some(lookup.stamp(time_s, false)),
         });
@@ -106,10 +123,8 @@ impl Names {
                 .is_none_or(|known| known.time_s == 0)
         };
         let gone = texts(old).filter(|(key, _)| new.get(key).is_none());
-        self.sweep(
-            lookup,
-            &Vec::from_iter(arrived.chain(gone.filter(is_unnamed))),
-        );
+        let to_sweep = Vec::from_iter(arrived.chain(gone.filter(is_unnamed)));
+        self.sweep(lookup, &to_sweep);
         let now_s = self.now_s();
         let uncounted = Stamp {
             until_s: now_s + UNCOUNTED_KEPT_S,
@@ -132,6 +147,7 @@ impl Names {
             left += 1;
             self.update(Id::of(lookup.id, text), Some(text), |known| {
                 match known.filter(|known| known.time_s > 0) {
+                    // It has no name yet, but its text may explain a name that a peer withholds.
                     None => (left <= uncounted_max).then_some(uncounted),
                     // This member has started with an old copy of the list.
                     Some(known) if known.has_left && known.time_s + LAG_S < now_s => None,
@@ -172,6 +188,7 @@ impl Names {
         });
         if !withheld.is_empty() {
             let identity_of = |text: Text<'_>| identity(Id::of(lookup.id, text));
+            // Former and present entries with the same hashes explain withheld names.
             for (entry, known) in &mut former.all {
                 let other = withheld.remove(&identity_of((&entry.key, &entry.value)));
                 *known = other.unwrap_or_default().max(*known);

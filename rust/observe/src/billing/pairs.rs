@@ -1,15 +1,22 @@
-//! Pairs of numbers that members replicate and save as they do former keys. The greater pair wins,
-//! so a time that must fall is inverted.
+//! Registers that hold a pair of numbers, which members replicate and save.
+//!
+//! The gossip node has a log of registers for keys that have left a lookup ([`FormerKey`]). Billing
+//! uses the same log for its other shared facts, such as since when a rule is counted. Such a
+//! register has a `left_s` of 0, and two big-endian numbers as its text. The greater pair wins a
+//! merge, so a time of which the earliest must win is stored inverted.
 
 use gabion_node::Node;
 use gabion_rule::Key;
 use gabion_wire::internal::FormerKey;
 
-/// Stand for the lookup in the registers of a rule's interruptions, of a lookup's versions and
-/// new entries, and of lapses.
+/// In place of a lookup's name, these constants say what kind of register it is. This kind records
+/// that one rule has replaced another.
 pub(super) const INTERRUPTED: u64 = u64::from_be_bytes(*b"replaced");
+/// The versions of a lookup's list.
 pub(super) const VERSIONS: u64 = u64::from_be_bytes(*b"versions");
+/// A lookup's new entries, which only release 0.4 writes.
 pub(super) const ARRIVALS: u64 = u64::from_be_bytes(*b"arrivals");
+/// The times whose hits may be missing.
 pub(super) const LAPSES: u64 = u64::from_be_bytes(*b"a lapse ");
 
 pub(super) fn pair_of(register: &FormerKey) -> Option<(u64, u64)> {
@@ -37,17 +44,18 @@ impl Pairs<'_> {
         kept_s: u64,
         lookup: u64,
         id: Key,
-        own: (u64, u64),
+        pair: (u64, u64),
     ) -> (u64, u64) {
         let register = self.node.former_key(id);
         let needed_s = self.now_s + kept_s;
         let shared = register.and_then(pair_of).unwrap_or_default();
-        let winner = shared.max(own);
-        if winner != shared || register.is_none_or(|own| own.until_s < needed_s) {
+        let winner = shared.max(pair);
+        if winner != shared || register.is_none_or(|known| known.until_s < needed_s) {
             self.node.merge_former_keys(vec![FormerKey {
                 lookup,
                 id,
                 left_s: 0,
+                // The margin spares the register a renewal at every call.
                 until_s: needed_s + kept_s / 4,
                 sealed: [winner.0.to_be_bytes(), winner.1.to_be_bytes()].concat(),
             }]);

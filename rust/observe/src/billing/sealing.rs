@@ -1,4 +1,9 @@
-//! Encodes and encrypts names for peers and for the state file. spec: wire-103
+//! Encodes and encrypts the names of customers, for peers and for the state file. spec: wire-103
+//!
+//! A *name* is a key and a value of a lookup, with the time at which that customer was counted.
+//! Names are sent in batches, each encrypted under the counter secret. If that secret is public, a
+//! key that may be a credential is *withheld*: peers get only its hashes. The state file always has
+//! the full text.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -57,48 +62,33 @@ fn decode<'b>(bytes: &mut &'b [u8]) -> Option<Name<'b>> {
     let stamp = Stamp::from_word(u64::from_le_bytes(take(bytes)?));
     let key_bytes = usize::from(u16::from_le_bytes(take(bytes)?));
     let value_bytes = usize::from(u16::from_le_bytes(take(bytes)?));
-    if key_bytes == 0 {
+    let (id, text) = if key_bytes == 0 {
         let key = u64::from_le_bytes(take(bytes)?);
         let value = u32::from_le_bytes(take(bytes)?);
-        let id = Id { lookup, key, value };
-        return Some(Name {
-            id,
-            stamp,
-            text: None,
-        });
-    }
-    let text = (
-        bytes.split_off(..key_bytes)?,
-        bytes.split_off(..value_bytes)?,
-    );
-    let id = Id::of(lookup, text);
-    Some(Name {
-        id,
-        stamp,
-        text: Some(text),
-    })
+        (Id { lookup, key, value }, None)
+    } else {
+        let key = bytes.split_off(..key_bytes)?;
+        let value = bytes.split_off(..value_bytes)?;
+        (Id::of(lookup, (key, value)), Some((key, value)))
+    };
+    Some(Name { id, stamp, text })
 }
 
 impl Sealer {
     /// Whether peers must not learn this key of a lookup. spec: ban-11
     pub(super) fn withholds(&self, lookup: u64, key: &[u8]) -> bool {
-        let may_be_secret = || {
+        if self.hides_values || !secret::is_public(&self.hasher) {
+            return self.hides_values;
+        }
+        let Some(tracked) = self.lookups.iter().find(|known| known.has_keys_of(lookup)) else {
             // Without the attribute's name, there is no telling what its values are.
-            let tracked = self
-                .lookups
-                .iter()
-                .find(|tracked| tracked.has_keys_of(lookup));
-            tracked.is_none_or(|tracked| {
-                may_be_credential(&format!(
-                    "{}={}",
-                    tracked.from,
-                    String::from_utf8_lossy(key)
-                ))
-            })
+            return true;
         };
-        self.hides_values || secret::is_public(&self.hasher) && may_be_secret()
+        let key = String::from_utf8_lossy(key);
+        may_be_credential(&format!("{}={key}", tracked.from))
     }
 
+    /// Encrypts a batch, and puts the nonce before it. The nonce is a keyed hash of the batch.
     fn seal(&self, plain: &[u8]) -> Vec<u8> {
         if plain.is_empty() {
             return Vec::new();
@@ -122,9 +112,12 @@ impl Sealer {
 }
 
 impl NameSource for Sealer {
+    /// Encodes as many of the names at `places` as fit in `room` bytes. Also returns how many
+    /// places it has dealt with.
     fn for_peers(&self, places: &mut dyn Iterator<Item = u32>, room: usize) -> (Vec<u8>, usize) {
         let room = room - SEAL_BYTES;
-        let (mut plain, mut buffer) = (Vec::new(), Vec::new());
+        let mut plain = Vec::new();
+        let mut buffer = Vec::new();
         let mut used = 0;
         for place in places {
             if let Some(mut name) = self.names.at(place, &mut buffer) {

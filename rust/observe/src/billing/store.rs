@@ -1,22 +1,25 @@
-//! The names of one member, in words that processes can share. spec: use-7
+//! Stores the *names* of one member, in words that processes can share. A name says that a
+//! customer, which is a key and a value of a lookup, was counted at some time. A usage export needs
+//! it to list a customer who has left the lookup. spec: use-7
 //!
 //! Requests write here, so nothing locks or allocates, and a worker that crashes leaves nothing
-//! stuck. *Records* are appended to an arena, and an index of buckets finds them by their id. Only
-//! a record's stamp changes, until the record has expired and another name takes its place.
+//! stuck. *Records* are appended to an arena, and an index of buckets finds them by their id. A
+//! record's *place* is the index of its first word. Only a record's [`Stamp`], which has its times,
+//! changes, until the record has expired and another name takes its place.
 //!
-//! Two writers can each add a record for the same name. Readers take the later time of the two,
-//! and the one that is not renewed expires.
+//! Two writers can each add a record for the same name. Readers take the later time of the two, and
+//! the record that is not renewed expires.
 
 use std::fmt;
 use std::hash::Hasher as _;
 use std::sync::{Mutex, OnceLock};
-use std::time::SystemTime;
 
 use gabion_table::limits::HUGE_FROM_BYTES;
 use gabion_table::{Mem as _, RawMem};
 use siphasher::sip::SipHasher13;
 
-use super::sweep::Sweeper;
+use super::Sweeper;
+use crate::history::wall_ns;
 use crate::stages::buckets_of;
 
 /// The size of the store, for about 1.3 million names. Pages that are never touched cost nothing.
@@ -41,7 +44,8 @@ pub(super) enum Word {
     ClockOffsetMs,
     /// When a name last found no room, at this member or at a peer.
     LostS,
-    /// Under which circumstances the last sweep was made; 0 before the first.
+    /// The circumstances of the last sweep: the number of peers of earlier releases, above that of
+    /// loaded lookups. It is 0 before the first sweep.
     Swept,
 }
 
@@ -70,6 +74,7 @@ pub(super) struct Id {
 /// A key and its value.
 pub(super) type Text<'t> = (&'t [u8], &'t [u8]);
 
+/// The upper and the lower half of a word.
 fn halves(word: u64) -> (u32, u32) {
     let [a, b, c, d, e, f, g, h] = word.to_be_bytes();
     (
@@ -105,7 +110,7 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
-    /// The later of each time, so that members agree whatever the order of their news.
+    /// The later of each time, so that members agree whatever the order of their updates.
     fn join(self, other: Stamp) -> Stamp {
         let (time_s, has_left) = (self.time_s, self.has_left).max((other.time_s, other.has_left));
         let until_s = self.until_s.max(other.until_s);
@@ -151,6 +156,10 @@ impl Record<'_> {
         self.place as usize + word
     }
 
+    fn store(self, word: usize, value: u64) {
+        self.memory.swap(self.at(word), value);
+    }
+
     fn load(self, word: usize) -> u64 {
         self.memory.load(self.at(word))
     }
@@ -176,13 +185,13 @@ impl Record<'_> {
         }
     }
 
-    /// Those of the key and the value. No key is empty, unless it is withheld.
+    /// The lengths of the key and the value. No key is empty, unless it is withheld.
     fn lengths(self) -> (usize, usize) {
         let (_, lengths) = halves(self.load(VALUE));
         ((lengths >> 16) as usize, (lengths & 0xffff) as usize)
     }
 
-    /// Takes it for a text of this many words, if it has expired.
+    /// Takes the record for a text of this many words, if it has expired and is large enough.
     fn claim(self, words: usize, now_s: u64) -> bool {
         let word = self.load(STAMP);
         let is_free = word != BUSY && Stamp::from_word(word).until_s <= now_s;
@@ -196,21 +205,19 @@ impl Record<'_> {
     fn write(self, name: Name<'_>) {
         let (key, value) = name.text.unwrap_or_default();
         let lengths = (key.len() << 16 | value.len()) as u64;
-        self.memory.swap(self.at(LOOKUP), name.id.lookup);
-        self.memory.swap(self.at(KEY), name.id.key);
-        self.memory
-            .swap(self.at(VALUE), u64::from(name.id.value) << 32 | lengths);
+        self.store(LOOKUP, name.id.lookup);
+        self.store(KEY, name.id.key);
+        self.store(VALUE, u64::from(name.id.value) << 32 | lengths);
         let mut bytes = key.iter().chain(value).copied();
         for word in 0..(key.len() + value.len()).div_ceil(8) {
             let chunk = std::array::from_fn(|_| bytes.next().unwrap_or(0));
-            self.memory
-                .swap(self.at(TEXT + word), u64::from_le_bytes(chunk));
+            self.store(TEXT + word, u64::from_le_bytes(chunk));
         }
         // Last, because it makes the record live.
-        self.memory
-            .swap(self.at(STAMP), name.stamp.to_word() | CHANGED);
+        self.store(STAMP, name.stamp.to_word() | CHANGED);
     }
 
+    /// Copies a live record, with its text in `buffer`.
     fn read(self, now_s: u64, buffer: &mut Vec<u8>) -> Option<Name<'_>> {
         loop {
             let word = self.live_stamp(now_s)?;
@@ -248,8 +255,7 @@ impl fmt::Debug for Names {
 }
 
 pub(super) fn unix_ms() -> u64 {
-    let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    elapsed.as_millis().try_into().unwrap_or(u64::MAX)
+    wall_ns() / 1_000_000
 }
 
 impl Names {
@@ -279,10 +285,8 @@ impl Names {
 
     /// Dates names by a cluster clock that shows `now_ns`.
     pub fn set_clock(&self, now_ns: u64) {
-        self.set(
-            Word::ClockOffsetMs,
-            (now_ns / 1_000_000).wrapping_sub(unix_ms()),
-        );
+        let offset_ms = (now_ns / 1_000_000).wrapping_sub(unix_ms());
+        self.set(Word::ClockOffsetMs, offset_ms);
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -293,7 +297,8 @@ impl Names {
         self.now_ms() / 1_000
     }
 
-    /// When some member last had no room for a name; 0 for never.
+    /// When some member last had no space for a name; 0 for never. A member without the memory is
+    /// losing names now.
     pub fn lost_s(&self) -> u64 {
         self.memory
             .get()
@@ -305,8 +310,9 @@ impl Names {
         Some(Stamp::from_word(word))
     }
 
-    /// Merges the stamp that `next` gives for the one that is known. A known name gains its text
-    /// even if `next` gives none.
+    /// Calls `next` with the stamp that the name has, if any, and merges the result into the name.
+    /// A name that was stored without its text gains `text`, even if `next` returns `None`. It
+    /// retries if another writer gets in between.
     pub(super) fn update(
         &self,
         id: Id,
@@ -323,12 +329,15 @@ impl Names {
             let Some(stamp) = known.into_iter().chain(next(known)).reduce(Stamp::join) else {
                 return;
             };
+            // A record without a text has no space for one, so the text needs a new record.
             match found.filter(|(record, _)| text.is_none() || record.lengths().0 > 0) {
                 Some((_, word)) if word & !CHANGED == stamp.to_word() => return,
                 Some((record, word)) if record.replace_stamp(word, stamp.to_word() | CHANGED) => {}
+                // Another writer has changed the stamp.
                 Some(_) => continue,
                 None if stamp.until_s <= now_s => return,
                 None if insert(memory, Name { id, stamp, text }, now_s) => {}
+                // The store is full, so exports must report a gap.
                 None => return self.set(Word::LostS, stamp.time_s.max(self.get(Word::LostS))),
             }
             // A swap, unlike an addition, publishes the record to whoever reads this word.
@@ -337,16 +346,16 @@ impl Names {
         }
     }
 
+    /// Scans the arena. It steps word by word over a record whose header is not written yet.
     fn records(&self) -> impl Iterator<Item = Record<'_>> {
         let used = self.get(Word::Used).try_into().unwrap_or(usize::MAX);
         let end = ARENA.saturating_add(used).min(NAMES_BYTES / 8);
         let mut next = ARENA;
         std::iter::from_fn(move || {
             while next < end {
-                let record = Record {
-                    memory: self.memory.get()?,
-                    place: next.try_into().ok()?,
-                };
+                let memory = self.memory.get()?;
+                let place = next.try_into().ok()?;
+                let record = Record { memory, place };
                 let capacity = record.capacity();
                 next += capacity.map_or(1, |words| TEXT + words);
                 if capacity.is_some() {
@@ -359,22 +368,23 @@ impl Names {
 
     /// Visits every name.
     pub(super) fn each(&self, mut visit: impl FnMut(Name<'_>)) {
-        let (now_s, mut buffer) = (self.now_s(), Vec::new());
+        let now_s = self.now_s();
+        let mut buffer = Vec::new();
         for record in self.records() {
-            record.read(now_s, &mut buffer).map(&mut visit);
+            if let Some(name) = record.read(now_s, &mut buffer) {
+                visit(name);
+            }
         }
     }
 
     /// The name at a place that [`Names::take_changes`] has given, unless it has expired.
     pub(super) fn at<'b>(&self, place: u32, buffer: &'b mut Vec<u8>) -> Option<Name<'b>> {
-        Record {
-            memory: self.memory.get()?,
-            place,
-        }
-        .read(self.now_s(), buffer)
+        let memory = self.memory.get()?;
+        Record { memory, place }.read(self.now_s(), buffer)
     }
 
     /// The places of the names that have changed since the last call, or with `all` of every name.
+    /// Names that were never counted are left out, since peers do not need them.
     pub(super) fn take_changes(&self, all: bool) -> Vec<u32> {
         let now_s = self.now_s();
         let is_due = |record: &Record<'_>| {
@@ -414,7 +424,8 @@ fn find(memory: &RawMem, id: Id, now_s: u64) -> Option<(Record<'_>, u64)> {
     live.min_by_key(|(record, _)| record.lengths().0 == 0)
 }
 
-/// Returns whether there was room.
+/// Adds a record, preferably by reusing an expired record in the name's buckets. Returns whether
+/// there was space.
 fn insert(memory: &RawMem, name: Name<'_>, now_s: u64) -> bool {
     let hash = name.id.hash();
     let entry_of = |record: Record<'_>| hash >> 32 << 32 | u64::from(record.place);
@@ -451,14 +462,13 @@ fn insert(memory: &RawMem, name: Name<'_>, now_s: u64) -> bool {
 /// A new record with room for a text of this many words.
 fn append(memory: &RawMem, words: usize) -> Option<Record<'_>> {
     let start = ARENA as u64 + memory.fetch_add(Word::Used as usize, (TEXT + words) as u64);
-    let record = Record {
-        memory,
-        place: start.try_into().ok()?,
-    };
-    (record.at(TEXT + words) <= NAMES_BYTES / 8).then(|| {
-        memory.swap(record.at(0), start << 32 | words as u64);
-        record
-    })
+    let place = start.try_into().ok()?;
+    let record = Record { memory, place };
+    if record.at(TEXT + words) > NAMES_BYTES / 8 {
+        return None;
+    }
+    record.store(0, start << 32 | words as u64);
+    Some(record)
 }
 
 #[cfg(test)]

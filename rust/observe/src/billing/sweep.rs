@@ -1,5 +1,16 @@
-//! Names the entries that were counted without a name. An earlier release counts so, and so does
-//! any member until its list has a customer who has just signed up. spec: use-11
+//! Sweeps: names the entries of a lookup that have usage, but no name for it.
+//!
+//! A request normally records its customer's *name* (the entry and the time), so that a usage
+//! export can list the customer after it has left the list. But an earlier release counts without
+//! names, and so does any member until its list has a customer who has just signed up. A *sweep*
+//! repairs that. It computes the counter key of each given entry, and names the entry if that
+//! counter exists.
+//!
+//! A member sweeps the keys that arrive in a list or leave it, since a customer may have called
+//! before the list had it. It sweeps all entries when it first has its counts, and again when the
+//! number of its peers of earlier releases changes. That includes the entries that have left in the
+//! last ten minutes, such as those in its old copy of the list.
+// defines: use-11
 
 use std::collections::BTreeSet;
 
@@ -7,65 +18,45 @@ use gabion_pipeline::{Rules, Store};
 use gabion_rule::attributes::given::with_given;
 use gabion_rule::own_limits::rows;
 use gabion_rule::{Key, Matching, RuleIdx};
-use gabion_support::sync::lock;
 
+use super::Sweep;
 use super::names::{Entry, texts};
 use super::store::{Id, Names, Text};
 use super::tracked::{Tracked, periods_of};
 use crate::history::SECOND_NS;
 
-/// Calls [`Sweep::over`] with the active rules and their counters.
-pub type Sweeper = Box<dyn Fn(Sweep<'_>) + Send>;
-
-/// Entries of one lookup, whose usage is to be looked for.
-pub struct Sweep<'a> {
-    names: &'a Names,
-    lookup: u64,
-    texts: &'a [Text<'a>],
-}
-
 impl Names {
-    /// Gives sweeps in this process access to the counters, or takes that away.
-    pub fn set_sweeper(&self, sweeper: Option<Sweeper>) {
-        *lock(&self.sweeper) = sweeper;
-    }
-
-    /// Names each of these entries that has usage.
-    pub(super) fn sweep(&self, lookup: &Tracked, texts: &[Text<'_>]) {
-        if let (Some(sweeper), [_, ..]) = (&*lock(&self.sweeper), texts) {
-            let (names, lookup) = (self, lookup.id);
-            sweeper(Sweep {
-                names,
-                lookup,
-                texts,
-            });
-        }
-    }
-
-    /// The same for all entries of a lookup, and for those that have just left it.
+    /// Sweeps all entries of a lookup, and the entries that have just left it without a name.
     pub(super) fn sweep_all(&self, lookup: &Tracked) {
         let Some(entries) = lookup.entries() else {
             return;
         };
         let mut uncounted = Vec::new();
         self.each(|name| {
-            if let (Some((key, value)), 0) = (name.text, name.stamp.time_s) {
-                uncounted.extend(lookup.owns(name.id.lookup).then(|| Entry::new(key, value)));
+            if let Some((key, value)) = name.text
+                && name.stamp.time_s == 0
+                && lookup.owns(name.id.lookup)
+            {
+                uncounted.push(Entry::new(key, value));
             }
         });
         let left = uncounted.iter().map(|entry| (&*entry.key, &*entry.value));
         self.sweep(lookup, &Vec::from_iter(texts(&entries).chain(left)));
     }
 
-    /// The same for the `values` of a policy, in a process that has not seen them change.
+    /// Sweeps the lookups whose `values` are written in the policy, for a process that has not seen
+    /// them change.
     pub fn sweep_values(&self, rules: &gabion_rule::RuleTable) {
         let written = Tracked::all(rules).filter(Tracked::is_written);
         written.for_each(|lookup| self.sweep_all(&lookup));
     }
 }
 
+/// The key of the counter that a request with this entry would use under a rule.
 fn counter_of(rules: &impl Rules, index: RuleIdx, lookup: &Tracked, text: Text<'_>) -> Option<Key> {
-    let (table, hasher, generation) = (rules.table(), rules.hasher(), rules.generation(index));
+    let table = rules.table();
+    let hasher = rules.hasher();
+    let generation = rules.generation(index);
     let given = [
         (lookup.from.as_bytes(), text.0),
         (lookup.name.as_bytes(), text.1),
@@ -88,6 +79,7 @@ impl Sweep<'_> {
         }
     }
 
+    /// Names the entries that have a counter under one rule. Returns `None` if it has no counters.
     fn name_used(
         &self,
         member: &(impl Rules + Store),
@@ -95,20 +87,18 @@ impl Sweep<'_> {
         lookup: &Tracked,
     ) -> Option<()> {
         let rule = member.table().rule(index)?;
-        let (zone, at) = member.locate(index);
+        let (zone, index_in_zone) = member.locate(index);
         let table = member.counters(zone)?;
         // All rows of a counter have the first half of its key.
         let mut counted = BTreeSet::new();
-        table.each_key(at, u64::MAX, |key| _ = counted.insert(key.a));
+        table.each_key(index_in_zone, u64::MAX, |key| _ = counted.insert(key.a));
         counted.first()?;
         let now_ns = self.names.now_ms() * 1_000_000;
         let period = periods_of(rule).map(|periods| periods.span_ns(periods.at(now_ns)));
         // Before it had a value, a key may have had a counter of its own under a `fallback`.
-        let has_own_fallback = rule.descriptors.iter().any(|part| part.fallback.is_some())
-            && rule
-                .descriptors
-                .iter()
-                .any(|part| part.key == lookup.from.as_bytes());
+        let parts = &rule.descriptors;
+        let has_own_fallback = parts.iter().any(|part| part.fallback.is_some())
+            && parts.iter().any(|part| part.key == lookup.from.as_bytes());
         for &text @ (key, value) in self.texts {
             let values = [value]
                 .into_iter()
@@ -116,7 +106,8 @@ impl Sweep<'_> {
             let counters =
                 values.filter_map(|value| counter_of(member, index, lookup, (key, value)));
             for counter in counters.filter(|counter| counted.contains(&counter.a)) {
-                let used = rows::used(&table.rows_at(at, now_ns), counter, rule.unit());
+                let used = rows::used(&table.rows_at(index_in_zone, now_ns), counter, rule.unit());
+                // A counter without usage in this period was used in the previous one.
                 let time_s = match &period {
                     Some(period) if used == 0 => period.start.saturating_sub(1) / SECOND_NS,
                     _ => now_ns / SECOND_NS,

@@ -1,4 +1,10 @@
-//! Finds the lookups under whose keys a rule counts what may be billed. spec: use-7
+//! Finds the lookups whose keys are customers, and the rules that bill them. spec: use-7
+//!
+//! A rule is *billed* by a lookup if it counts by the lookup's keys alone, or by what follows from
+//! them, and if it has periods, has a limit by key, or lasts an hour or more. A usage export lists
+//! such rules. Their requests record a *name*, which is the customer's entry and the time, so that
+//! the export can still list a customer who has left. [`Tracked`] has what that needs to know about
+//! one lookup.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -17,6 +23,7 @@ const SAME_TIME_S: u64 = 5;
 
 /// A lookup under whose keys some rule counts what may be billed.
 pub struct Tracked {
+    /// The lookup's name.
     pub name: String,
     /// The attribute whose values are its keys.
     pub(crate) from: String,
@@ -41,7 +48,8 @@ pub struct Tracked {
     pub(super) counts_by_value: bool,
 }
 
-/// A hash of the attribute that has a lookup's keys, above one of the lookup's name.
+/// 32 bits of the hash of the attribute that has a lookup's keys, above 32 of the hash of the
+/// lookup's name. So the upper half survives a renaming of the lookup.
 fn lookup_id(attribute: &Attribute) -> u64 {
     let from = attribute.derivation.inputs().next().unwrap_or_default();
     flag_name(from) << 32 | flag_name(&attribute.name) >> 32
@@ -79,6 +87,7 @@ pub fn counts_by(rules: &RuleTable, rule: &Rule, name: &str) -> bool {
     parts.any(|part| rules.scope(rule).follows(&part.key, name.as_bytes()))
 }
 
+/// Whether a rule is billed by the values of the attribute `from`.
 fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
     let mut keys = rule.descriptors.iter().map(|descriptor| &descriptor.key);
     !rule.descriptors.is_empty()
@@ -103,6 +112,8 @@ impl Tracked {
         attributes.filter_map(|attribute| Tracked::of(rules, attribute))
     }
 
+    /// Returns `None` unless the attribute is a lookup of keys, not networks, by which some rule is
+    /// billed.
     pub fn of(rules: &RuleTable, attribute: &Attribute) -> Option<Tracked> {
         if !is_lookup(attribute) || list_of(attribute).is_some_and(|list| list.has_networks) {
             return None;
@@ -119,6 +130,7 @@ impl Tracked {
                 counts_by_value |=
                     is_billed_by(rules, rule, &attribute.name) || has_value && has_periods(rule);
             } else if has_value && is_billed_above(rules, rule, from) {
+                // The rule is billed by another lookup, whose values are this lookup's keys.
                 counts_by_value = true;
             } else {
                 continue;
@@ -165,7 +177,7 @@ impl Tracked {
         }
     }
 
-    /// The same, unless they are only the good rows of a faulty list.
+    /// Its present entries, unless they are only the good rows of a faulty list.
     pub(super) fn whole_entries(&self) -> Option<Arc<Snapshot>> {
         self.entries().filter(|entries| !entries.is_partial())
     }
@@ -181,6 +193,7 @@ impl Tracked {
         self.has_keys_of(id) && !self.others.contains(&id)
     }
 
+    /// Whether the lookup with this id takes its keys from the same attribute.
     pub(super) fn has_keys_of(&self, id: u64) -> bool {
         id >> 32 == self.id >> 32
     }
@@ -211,6 +224,11 @@ pub fn billed_rules(rules: &RuleTable) -> BTreeSet<u64> {
     Tracked::all(rules)
         .flat_map(|tracked| tracked.rules)
         .collect()
+}
+
+/// For how long the export of any of these lookups can need a name.
+pub(super) fn longest_kept_s(lookups: &[Tracked]) -> u64 {
+    lookups.iter().map(|lookup| lookup.kept_s).fold(0, u64::max)
 }
 
 /// Whether any request under this policy names a customer.

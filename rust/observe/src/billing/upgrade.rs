@@ -1,9 +1,14 @@
-//! Keeps the one gap that names cannot close: the list has changed between the last member of
-//! release 0.4 and the first sweep, so nobody can name the keys that have left. spec: use-13
+//! Reports the one gap in usage exports that an upgrade from release 0.4 can leave. spec: use-13
 //!
-//! That release has a register with the digest of a lookup's latest version, and one for each
-//! version that nobody has compared with a later one. This release keeps the first of those
-//! current, or a member would report a change that it has not seen after a rollback.
+//! That release counts customers without recording their names. After the upgrade, a *sweep* names
+//! the entries of the list that have usage. But if the list has changed between the last member of
+//! release 0.4 and the first sweep, nobody can name the keys that have left. That version of the
+//! list is then *unseen*, and exports report a gap.
+//!
+//! Release 0.4 has a replicated register with the digest of a lookup's latest version, and a
+//! register for each unseen version. This release keeps the first of those current, or a member
+//! would report a change that it has not seen after a rollback. It also writes a copy of that
+//! register. If the two differ, release 0.4 has written last.
 
 use gabion_rule::{Key, flag_name};
 
@@ -14,17 +19,26 @@ use super::tracked::Tracked;
 /// The second number in the register of a version. The first is when it was last in use.
 const UNSEEN: u64 = 0;
 const COMPARED: u64 = 1;
-/// Below these bits, a sequence number counts changes. Above them is its inverted start.
+/// The register of the latest version has a sequence number and the digest. These lower bits of the
+/// number count changes, and the bits above have the inverted time at which the sequence began.
 const CHANGE_BITS: u32 = 20;
 
 /// The registers of one lookup, at a member whose entries have `digest`.
 pub(super) struct Versions<'a> {
-    pub(super) pairs: Pairs<'a>,
-    pub(super) lookup: &'a Tracked,
-    pub(super) digest: u64,
+    pairs: Pairs<'a>,
+    lookup: &'a Tracked,
+    digest: u64,
 }
 
-impl Versions<'_> {
+impl<'a> Versions<'a> {
+    pub(super) fn new(pairs: Pairs<'a>, lookup: &'a Tracked, digest: u64) -> Self {
+        Self {
+            pairs,
+            lookup,
+            digest,
+        }
+    }
+
     fn id_of(&self, version: u64) -> Key {
         Key::new(flag_name(&self.lookup.name), version)
     }
@@ -54,28 +68,31 @@ impl Versions<'_> {
         self.own_ids().iter().any(|id| self.unseen_s(*id).is_some())
     }
 
-    /// When any other such version was last in use; 0 for never.
+    /// When any unseen version other than this member's was last in use; 0 for never.
     pub(super) fn last_unseen_s(&self) -> u64 {
-        let own = self.own_ids();
+        let ids = self.own_ids();
         let registers = self.pairs.node.former_keys();
-        let others = registers.filter(|other| other.id.a == own[0].a && !own.contains(&other.id));
+        let others = registers.filter(|other| other.id.a == ids[0].a && !ids.contains(&other.id));
         let unseen = others
             .filter_map(pair_of)
             .filter(|(_, state)| *state == UNSEEN);
         unseen.map(|(used_s, _)| used_s).fold(0, u64::max)
     }
 
-    /// Follows a sweep. `is_final` if no member of an earlier release is counting.
+    /// Call it after a sweep. Marks the latest version of release 0.4 as unseen if this member has
+    /// never had it. With `is_final`, when no member of an earlier release is counting, it also
+    /// clears that mark from this member's version.
     pub(super) fn take_over(&mut self, is_final: bool) {
         let [latest, copy] = self.latest_ids().map(|id| self.pairs.get(id));
-        if let Some((_, version)) = latest.filter(|_| latest != copy)
+        if let Some((_, version)) = latest
+            && latest != copy
             && version != self.digest
             && !self.lookup.has_replaced(version)
         {
             self.raise(self.id_of(version), (self.pairs.now_s, UNSEEN));
         }
         for id in self.own_ids() {
-            if let (Some(used_s), true) = (self.unseen_s(id), is_final) {
+            if is_final && let Some(used_s) = self.unseen_s(id) {
                 self.raise(id, (used_s, COMPARED));
             }
         }

@@ -1,7 +1,10 @@
-//! One event: its fields, its id, and its forms in the log and in JSON. spec: evt-5, evt-6
+//! One event: its fields, its id, and its forms in the log and in JSON.
+//!
+//! Each event is logged once, at a level that its host shows by default, and only failures can be
+//! throttled. Credentials in keys are masked, and so are the random words of a posted message.
+// defines: evt-6
 
 use std::hash::Hasher as _;
-use std::time::SystemTime;
 
 use gabion_rule::RuleTable;
 use jiff::Timestamp;
@@ -9,6 +12,7 @@ use serde::{Serialize, Serializer};
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 use tracing::Level;
 
+use crate::history::wall_ns;
 use crate::masking::masked_message;
 use crate::sampling::text::name;
 
@@ -20,25 +24,39 @@ const MESSAGE_BYTES_MAX: usize = 2048;
 /// What has happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
+    /// A key has reached a percentage in `notify`.
     #[default]
     ThresholdReached,
+    /// A rule has banned a key.
     Banned,
+    /// A dry run would have banned a key.
     WouldBan,
+    /// An operator has banned a key or a network.
     BannedByHand,
+    /// An operator has ended a ban.
     BanLifted,
+    /// An operator has exempted a key or a network.
     Exempted,
+    /// An operator has ended an exemption.
     ExemptionLifted,
+    /// An operator has reset a key's counter.
     KeyReset,
+    /// An operator has reset all counters of a limiter.
     LimiterReset,
+    /// An operator has changed a flag.
     FlagSet,
+    /// A new configuration is active.
     Reloaded,
+    /// A new configuration was refused.
     ReloadRefused,
+    /// A lookup's list could not be loaded.
     LookupFailed,
+    /// A lookup's list has loaded after a failure.
     LookupRecovered,
 }
 
 impl Kind {
-    /// Its `type`.
+    /// The event's `type` in JSON.
     fn name(self) -> &'static str {
         match self {
             Kind::ThresholdReached => "threshold_reached",
@@ -58,7 +76,8 @@ impl Kind {
         }
     }
 
-    /// Its `event` in the log, where a recovery has a released name.
+    /// The field `event` in the log. It differs from the type only where that log line was released
+    /// under another name.
     fn logged_name(self) -> &'static str {
         match self {
             Kind::LookupRecovered => "lookup_loaded",
@@ -86,8 +105,10 @@ pub struct Event {
     pub(super) time_ns: u64,
     #[serde(serialize_with = "as_masked")]
     pub(super) message: String,
+    /// The domain of the rule or limiter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub domain: Option<String>,
+    /// The limiter that was reset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limiter: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,8 +116,10 @@ pub struct Event {
     /// Masked already.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key: Option<String>,
+    /// The address or network of a command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
+    /// The reason that an operator gave.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -113,19 +136,25 @@ pub struct Event {
     pub(crate) seconds: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dry_run: Option<bool>,
+    /// The new reset generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub era: Option<u32>,
+    /// The flag that was set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flag: Option<String>,
+    /// The share of keys for which the flag is on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<String>,
+    /// How far the command has spread.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reach: Option<&'static str>,
+    /// The name of the lookup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lookup: Option<String>,
 }
 
-/// Users match the released lines, so their fields keep their order.
+/// Logs an event. This is a macro because `tracing` needs a constant level. Users match the
+/// released lines, so the fields keep their order.
 macro_rules! log_at {
     ($level:expr, $event:ident) => {
         tracing::event!(
@@ -158,8 +187,9 @@ macro_rules! log_at {
 }
 
 impl Event {
-    /// An event whose id follows from its kind, its `subject` and the `numbers`. A key is named by
-    /// its hash, never by its text.
+    /// An event whose id is a hash of its kind, its `subject` and the `numbers`. Members that see
+    /// the same thing give it the same id, so that a receiver can drop repeats. A key enters the id
+    /// as its hash, never as its text, which members may show differently. spec: evt-5
     pub(crate) fn new(
         kind: Kind,
         message: impl Into<String>,
@@ -176,10 +206,10 @@ impl Event {
         }
     }
 
-    /// An event of this moment. A command is given at one member, so its id has the exact time.
+    /// An event of this moment. A command is given at one member, so its id has the exact time. The
+    /// id of a reload or a lookup is completed when the event is emitted.
     pub fn now(kind: Kind, message: impl Into<String>, subject: &[u8]) -> Event {
-        let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let time_ns = elapsed.as_nanos().try_into().unwrap_or(u64::MAX);
+        let time_ns = wall_ns();
         let moment = if kind.is_of_each_member() { 0 } else { time_ns };
         Event::new(kind, message, time_ns, subject, &[moment])
     }
@@ -211,26 +241,14 @@ impl Event {
 
     pub(super) fn log(&self) {
         match self.kind {
-            Kind::ReloadRefused | Kind::LookupFailed => self.log_error(),
+            Kind::ReloadRefused | Kind::LookupFailed => log_at!(Level::ERROR, self),
             Kind::KeyReset
             | Kind::LimiterReset
             | Kind::FlagSet
             | Kind::Reloaded
-            | Kind::LookupRecovered => self.log_info(),
-            _ => self.log_warning(),
+            | Kind::LookupRecovered => log_at!(Level::INFO, self),
+            _ => log_at!(Level::WARN, self),
         }
-    }
-
-    fn log_error(&self) {
-        log_at!(Level::ERROR, self);
-    }
-
-    fn log_warning(&self) {
-        log_at!(Level::WARN, self);
-    }
-
-    fn log_info(&self) {
-        log_at!(Level::INFO, self);
     }
 
     pub(super) fn to_json(&self) -> String {

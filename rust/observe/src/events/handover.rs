@@ -1,4 +1,10 @@
-//! Passes undelivered events from a process that stops to one that goes on. spec: evt-9
+//! Passes undelivered events from an nginx worker that a reload has replaced to a worker that goes
+//! on. spec: evt-9
+//!
+//! The master creates a socket pair before it forks, so every worker has both ends. The old worker
+//! sends its outbox in datagrams, called *parcels*, and whichever worker reads a parcel first posts
+//! its events. A count in shared memory says how many parcels are unread. It spares the readers a
+//! system call, and tells the sender when it is done.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -34,7 +40,7 @@ impl Handover {
         })
     }
 
-    /// This process takes no more.
+    /// Stops accepting parcels, because this process is about to end.
     pub(super) fn leave(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
@@ -52,6 +58,7 @@ impl Handover {
         }
         let mut parcel = vec![0; PARCEL_BYTES_MAX];
         while let Ok(length) = self.receiver.recv(&mut parcel) {
+            // The addition wraps, and so subtracts 1.
             memory.add(Count::HandedOver, u64::MAX);
             let text = String::from_utf8_lossy(&parcel[..length]);
             outbox.push(text.lines().map(str::to_owned).collect(), memory);
@@ -66,13 +73,14 @@ impl Handover {
         for parcel in events.chunks(PARCEL_EVENTS) {
             let text = parcel.join("\n");
             let fits = text.len() <= PARCEL_BYTES_MAX;
-            if !fits || !comes_true(|| self.sender.send(text.as_bytes()).is_ok()) {
+            if !fits || !wait_until(|| self.sender.send(text.as_bytes()).is_ok()) {
                 break;
             }
             memory.add(Count::HandedOver, 1);
             sent += parcel.len();
         }
-        if !comes_true(|| memory.count(Count::HandedOver) == 0) {
+        if !wait_until(|| memory.count(Count::HandedOver) == 0) {
+            // No other worker has read the parcels, so this worker takes them back.
             self.receive(outbox, memory);
         }
         let unsent = events.into_iter().skip(sent);
@@ -80,7 +88,8 @@ impl Handover {
     }
 }
 
-fn comes_true(mut attempt: impl FnMut() -> bool) -> bool {
+/// Repeats `attempt` until it succeeds, for at most [`FLUSH_MAX`]. Returns whether it has.
+fn wait_until(mut attempt: impl FnMut() -> bool) -> bool {
     let start = Instant::now();
     while !attempt() {
         if start.elapsed() >= FLUSH_MAX {

@@ -1,30 +1,40 @@
-//! What requests know about events: which thresholds are reported, when keys were reset, and the
-//! texts of keys that are charged later. All of it is in words that processes can share, and that
-//! a crash cannot leave locked. Each part is a cache of buckets, whose oldest entry gives way.
+//! The state that requests consult to report thresholds, and the member's counts of events.
+//!
+//! The state is kept in atomic words, so that nginx's workers can share it and a worker that
+//! crashes cannot leave it locked. Besides the counts, it holds three caches:
+//!
+//! - [`MarkCache`] has the highest threshold that each key has reported in its period.
+//! - [`ResetCache`] has the time of each key's last reset, which makes its thresholds new again.
+//! - [`NameCache`] has the texts of keys, for charges that come when their request is gone.
+//!
+//! Each cache is set-associative: a key hashes to a bucket of eight entries (ways), and a full
+//! bucket evicts its oldest entry.
 
-use std::alloc::{Layout, handle_alloc_error};
+use std::ops::Range;
 use std::sync::OnceLock;
 
 use gabion_rule::Key;
 use gabion_table::{Mem as _, RawMem};
 
 use super::event::digest;
-use crate::masking::Disclosure;
-use crate::masking::Name;
+use crate::masking::{Disclosure, Name};
 use crate::sampling::text::{TEXT_BYTES, Text};
 use crate::stages::buckets_of;
+use crate::words;
 
 const WAYS: usize = 8;
 
 // The first block, which every member has. The counts are at its start.
+/// The result of the last post. See [`Memory::set_failure`].
 const FAILURE: usize = 6;
 /// Part of every mark, so that a change forgets them all.
 const SALT: usize = 7;
+/// For each worker number, the configuration under which that worker last started.
 const WORKERS: usize = 8;
 const WORKERS_MAX: usize = 1024;
 const RESETS: usize = WORKERS + WORKERS_MAX;
 const RESET_BUCKETS: usize = 1 << 12;
-/// A reset is 22 bits of its key, and then its time.
+/// A reset's word has a tag of 22 bits from its key's hash, above this many bits of milliseconds.
 const RESET_MS_BITS: u32 = 42;
 
 // The second block, which only `notify` touches. The marks are at its start.
@@ -32,7 +42,8 @@ const MARK_BUCKETS: usize = 1 << 17;
 const NAMES: usize = MARK_BUCKETS * WAYS;
 const NAME_BUCKETS: usize = 1 << 13;
 const TEXT_WORDS: usize = TEXT_BYTES.div_ceil(8);
-/// A bucket has the tags of its names, then their stamps, and then a header and a text for each.
+/// A bucket has the tags of its names, then a [`LastSeen`] for each, and then a header and a text
+/// for each.
 const NAME_BUCKET_WORDS: usize = WAYS * (3 + TEXT_WORDS);
 
 /// The sizes of the two blocks. Pages that are never touched cost nothing.
@@ -44,13 +55,15 @@ pub const MEMORY_BYTES: [usize; 2] = [
 /// A total of the member, and the index of its word.
 #[derive(Clone, Copy, Debug)]
 pub enum Count {
+    /// Events that were logged.
     Emitted,
+    /// Events that the receiver has accepted.
     Delivered,
-    /// A request found no space for it.
+    /// Entries that a request could not add, because their queue was full.
     RingFull,
-    /// The receiver was too far behind.
+    /// Events that were dropped, because the receiver was too far behind.
     BacklogFull,
-    /// Its process has stopped, or its receiver was removed.
+    /// Events that were dropped, because their process stopped or their receiver was removed.
     Abandoned,
     /// Parcels that a process has handed over, and none has taken yet. Wraps to count down.
     HandedOver,
@@ -59,65 +72,16 @@ pub enum Count {
 /// Why a post has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
+    /// The request could not be sent, or it timed out.
     NoAnswer,
+    /// The receiver answered with this HTTP status.
     Status(u16),
 }
 
-/// Where the highest threshold that a key has reported in a period is kept.
-///
-/// Its word is 32 bits of the hash, 24 of the period's end in units of 2^38 ns (275 s), and 8 of
-/// the threshold: `0xaabbccdd_00ffff_50` is 80%.
-#[derive(Clone, Copy)]
-pub(super) struct Mark {
-    at: usize,
-    /// What that word held, which may be another key's mark.
-    found: u64,
-    /// The word without its threshold.
-    own: u64,
-}
-
-impl Mark {
-    fn time_of(ns: u64) -> u64 {
-        ns >> 38 & 0xff_ffff
-    }
-
-    /// When the period of the word that was found ends; 0 for an unused word.
-    fn found_end(self) -> u64 {
-        self.found >> 8 & 0xff_ffff
-    }
-
-    /// The threshold; 0 if none was reported.
-    pub(super) fn reported(self) -> u8 {
-        let [.., percent] = self.found.to_be_bytes();
-        if self.found >> 8 == self.own >> 8 {
-            percent
-        } else {
-            0
-        }
-    }
-}
-
-/// When a key was last met, in units of 2^30 ns (about a second), and then a hash of its limit.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Stamp(u64);
-
-impl Stamp {
-    pub(super) fn new(now_ns: u64, limit: u64) -> Stamp {
-        const PRIME_BELOW_2_30: u64 = (1 << 30) - 35;
-        Stamp((now_ns >> 30 << 30) + limit % PRIME_BELOW_2_30)
-    }
-}
-
+/// The two blocks of memory, whose sizes are [`MEMORY_BYTES`].
 pub(super) struct Memory {
     always: RawMem,
     of_notify: OnceLock<RawMem>,
-}
-
-fn private(bytes: usize) -> RawMem {
-    match RawMem::private(bytes) {
-        Ok(memory) => memory,
-        Err(_) => handle_alloc_error(Layout::new::<u64>()),
-    }
 }
 
 /// One of `buckets`, by the low bits of a hash.
@@ -132,7 +96,7 @@ fn halves(hash: u128) -> [u64; 2] {
 impl Memory {
     pub(super) fn private() -> Memory {
         Memory {
-            always: private(MEMORY_BYTES[0]),
+            always: words::private(MEMORY_BYTES[0]),
             of_notify: OnceLock::new(),
         }
     }
@@ -146,7 +110,8 @@ impl Memory {
 
     /// Adds the memory that `notify` needs.
     pub(super) fn allocate(&self) {
-        self.of_notify.get_or_init(|| private(MEMORY_BYTES[1]));
+        self.of_notify
+            .get_or_init(|| words::private(MEMORY_BYTES[1]));
     }
 
     pub(super) fn add(&self, count: Count, events: u64) {
@@ -157,6 +122,7 @@ impl Memory {
         self.always.load(count as usize)
     }
 
+    /// Stores the HTTP status, `u64::MAX` for no answer, or 0 after a success.
     pub(super) fn set_failure(&self, failure: Option<Failure>) {
         let word = match failure {
             None => 0,
@@ -187,127 +153,233 @@ impl Memory {
         self.always.load(WORKERS)
     }
 
-    /// The words that can hold a key's reset, and the bits that stand for the key there.
-    fn reset_place(key: Key) -> (std::ops::Range<usize>, u64) {
-        let hash = key.slot_id();
-        let first = RESETS + bucket_of(hash, RESET_BUCKETS) * WAYS;
-        (first..first + WAYS, hash >> RESET_MS_BITS)
-    }
-
-    fn reset_time(word: u64) -> u64 {
-        word % (1 << RESET_MS_BITS)
-    }
-
-    /// Only one thread resets keys at a time.
-    pub(super) fn note_reset(&self, key: Key, at_ms: u64) {
-        if at_ms <= self.reset_ms(key) {
-            return;
-        }
-        let (words, tag) = Self::reset_place(key);
-        let best = words.min_by_key(|at| {
-            let word = self.always.load(*at);
-            (word >> RESET_MS_BITS != tag, Self::reset_time(word))
-        });
-        if let Some(at) = best {
-            let word = tag << RESET_MS_BITS | Self::reset_time(at_ms);
-            self.always.swap(at, word);
-        }
-    }
-
-    /// The cluster time of a key's last reset; 0 if none is known.
-    pub(super) fn reset_ms(&self, key: Key) -> u64 {
-        let (words, tag) = Self::reset_place(key);
-        let all = words.map(|at| self.always.load(at));
-        let own = all.filter(|word| word >> RESET_MS_BITS == tag);
-        own.map(Self::reset_time).max().unwrap_or(0)
-    }
-
     /// Has every key report its thresholds again.
     pub(super) fn forget_reported(&self) {
         self.always.fetch_add(SALT, 1);
     }
 
-    /// The mark of a key's period, by a hash of both. Without one, it is the first place whose
-    /// period is over, or else the place whose period ends first.
-    pub(super) fn mark(&self, hash: u128, end_ns: u64, now_ns: u64) -> Option<Mark> {
+    pub(super) fn resets(&self) -> ResetCache<'_> {
+        ResetCache(&self.always)
+    }
+
+    /// `None` until a policy has `notify`.
+    pub(super) fn marks(&self) -> Option<MarkCache<'_>> {
         let memory = self.of_notify.get()?;
+        let salt = self.always.load(SALT);
+        Some(MarkCache { memory, salt })
+    }
+
+    /// `None` until a policy has `notify`.
+    pub(super) fn names(&self) -> Option<NameCache<'_>> {
+        self.of_notify.get().map(NameCache)
+    }
+}
+
+/// The time of each key's last reset, in one word per key.
+pub(super) struct ResetCache<'m>(&'m RawMem);
+
+impl ResetCache<'_> {
+    /// The words that can hold a key's reset, and the tag that stands for the key there.
+    fn bucket(key: Key) -> (Range<usize>, u64) {
+        let hash = key.slot_id();
+        let first = RESETS + bucket_of(hash, RESET_BUCKETS) * WAYS;
+        (first..first + WAYS, hash >> RESET_MS_BITS)
+    }
+
+    fn time_ms(word: u64) -> u64 {
+        word % (1 << RESET_MS_BITS)
+    }
+
+    /// Records a reset, unless a later one is known. Only one thread resets keys at a time.
+    pub(super) fn insert(&self, key: Key, at_ms: u64) {
+        if at_ms <= self.last_ms(key) {
+            return;
+        }
+        let (bucket, tag) = Self::bucket(key);
+        // The key's own word comes first, and then the oldest.
+        let victim = bucket.min_by_key(|index| {
+            let word = self.0.load(*index);
+            (word >> RESET_MS_BITS != tag, Self::time_ms(word))
+        });
+        if let Some(index) = victim {
+            let word = tag << RESET_MS_BITS | Self::time_ms(at_ms);
+            self.0.swap(index, word);
+        }
+    }
+
+    /// The cluster time of a key's last reset; 0 if none is known.
+    pub(super) fn last_ms(&self, key: Key) -> u64 {
+        let (bucket, tag) = Self::bucket(key);
+        let words = bucket.map(|index| self.0.load(index));
+        let matching = words.filter(|word| word >> RESET_MS_BITS == tag);
+        matching.map(Self::time_ms).max().unwrap_or(0)
+    }
+}
+
+/// One entry of the [`MarkCache`]. An unused entry is 0.
+///
+/// ```text
+/// 0xaabbccdd_00ffff_50
+///   |        |      8 bits: the highest threshold that was reported, here 80%
+///   |        24 bits: the end of the period, in units of 2^38 ns (275 s)
+///   32 bits: a tag, from the hash of the key and its period
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct MarkWord(u64);
+
+impl MarkWord {
+    /// The word of a key that has reported nothing yet.
+    fn new(tag: u64, period_end_ns: u64) -> Self {
+        Self(tag << 32 | Self::coarse_time(period_end_ns) << 8)
+    }
+
+    fn coarse_time(ns: u64) -> u64 {
+        ns >> 38 & 0xff_ffff
+    }
+
+    /// In the units of [`MarkWord::coarse_time`].
+    fn period_end(self) -> u64 {
+        self.0 >> 8 & 0xff_ffff
+    }
+
+    fn percent(self) -> u8 {
+        self.0.to_le_bytes()[0]
+    }
+
+    fn with_percent(self, percent: u8) -> Self {
+        Self(self.0 & !0xff | u64::from(percent))
+    }
+}
+
+/// The entry in which a key's mark is or would be, as a request has read it.
+#[derive(Clone, Copy)]
+pub(super) struct Mark {
+    index: usize,
+    /// What the entry held, which may be another key's mark.
+    found: MarkWord,
+    /// The key's word, without a threshold.
+    wanted: MarkWord,
+}
+
+impl Mark {
+    /// The highest threshold that the key has reported in this period; 0 for none.
+    pub(super) fn reported(self) -> u8 {
+        if self.found.with_percent(0) == self.wanted {
+            self.found.percent()
+        } else {
+            0
+        }
+    }
+}
+
+/// The highest threshold that each key has reported in its period, which is called its *mark*.
+/// A key whose mark is evicted reports its thresholds again, with the same ids.
+pub(super) struct MarkCache<'m> {
+    memory: &'m RawMem,
+    salt: u64,
+}
+
+impl MarkCache<'_> {
+    /// Finds a mark by the hash of its key and period. If there is none, returns the entry to
+    /// evict: the first whose period is over, or else the entry whose period ends first.
+    pub(super) fn find(&self, hash: u128, period_end_ns: u64, now_ns: u64) -> Option<Mark> {
         let [high, low] = halves(hash);
-        let tag = (high >> 32).wrapping_add(self.always.load(SALT));
-        let own = tag << 32 | Mark::time_of(end_ns) << 8;
-        let is_full = |bucket| (0..WAYS).all(|way| memory.load(bucket * WAYS + way) != 0);
+        let wanted = MarkWord::new((high >> 32).wrapping_add(self.salt), period_end_ns);
+        let is_full = |bucket| (0..WAYS).all(|way| self.memory.load(bucket * WAYS + way) != 0);
         let marks = buckets_of(low, MARK_BUCKETS, is_full).flat_map(|bucket| {
             (0..WAYS).map(move |step| {
                 // Keys start at different ways, so that two do not take turns in a full bucket.
-                let at = bucket * WAYS + (bucket_of(high, WAYS) + step) % WAYS;
-                let found = memory.load(at);
-                Mark { at, found, own }
+                let index = bucket * WAYS + (bucket_of(high, WAYS) + step) % WAYS;
+                Mark {
+                    index,
+                    found: MarkWord(self.memory.load(index)),
+                    wanted,
+                }
             })
         });
-        let over = Mark::time_of(now_ns).saturating_sub(1);
-        marks.min_by_key(|mark| (mark.reported() == 0, mark.found_end().max(over)))
+        // All periods that are over rank alike, so the first of them is chosen.
+        let past = MarkWord::coarse_time(now_ns).saturating_sub(1);
+        marks.min_by_key(|mark| (mark.reported() == 0, mark.found.period_end().max(past)))
     }
 
     /// Raises a mark. Returns false if another request has changed it since it was read.
     pub(super) fn raise(&self, mark: Mark, percent: u8) -> bool {
-        let word = mark.own | u64::from(percent);
-        let memory = self.of_notify.get();
-        memory.is_some_and(|memory| memory.cas(mark.at, mark.found, word).is_ok())
+        let raised = mark.wanted.with_percent(percent);
+        self.memory.cas(mark.index, mark.found.0, raised.0).is_ok()
     }
 
-    /// Undoes [`Memory::raise`]. The word must not become unused, or a search would end there.
+    /// Undoes [`MarkCache::raise`]. The word must not become unused, or a search would end there.
     pub(super) fn restore(&self, mark: Mark) {
-        if let Some(memory) = self.of_notify.get() {
-            memory.swap(mark.at, mark.found.max(1));
-        }
+        self.memory.swap(mark.index, mark.found.0.max(1));
     }
+}
 
-    /// Keeps a key's name for [`Memory::name`], and returns it, unless it is kept with this stamp.
-    pub(super) fn keep_name(
-        &self,
+/// When a key last had a request, and under which limit.
+///
+/// The upper 34 bits are the time in units of 2^30 ns, and the lower 30 a hash of the limit. So
+/// the requests of about one second have the same value, unless the key's limit changes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LastSeen(u64);
+
+impl LastSeen {
+    pub(super) fn new(now_ns: u64, limit: u64) -> Self {
+        const PRIME_BELOW_2_30: u64 = (1 << 30) - 35;
+        Self((now_ns >> 30 << 30) + limit % PRIME_BELOW_2_30)
+    }
+}
+
+/// The texts of 65,536 keys. The charge that ends a request has only the hash of its key, so the
+/// admission of the request leaves the text here.
+#[derive(Clone, Copy)]
+pub(super) struct NameCache<'m>(&'m RawMem);
+
+impl<'m> NameCache<'m> {
+    /// Stores a key's name and returns it. Returns `None`, without formatting the name, if the key
+    /// is stored with this `seen` already. So a busy key is written about once a second.
+    pub(super) fn refresh(
+        self,
         key: Key,
-        stamp: Stamp,
+        seen: LastSeen,
         name: &dyn Fn() -> Option<Name>,
     ) -> Option<Name> {
-        let names = self.names_of(key)?;
-        let found = names.clone().find(NamePlace::is_own);
-        if found.is_some_and(|place| place.stamp() == stamp) {
+        let entries = self.entries(key);
+        let found = entries.clone().find(NameEntry::has_key);
+        if found.is_some_and(|entry| entry.last_seen() == seen) {
             return None;
         }
         let name = name()?;
-        let place = found.or_else(|| names.min_by_key(NamePlace::stamp))?;
-        place.write(&name, stamp);
+        let entry = found.or_else(|| entries.min_by_key(NameEntry::last_seen))?;
+        entry.write(&name, seen);
         Some(name)
     }
 
-    /// The stamp with which a key's name is kept.
-    pub(super) fn stamp(&self, key: Key) -> Option<Stamp> {
-        Some(self.names_of(key)?.find(NamePlace::is_own)?.stamp())
+    pub(super) fn last_seen(self, key: Key) -> Option<LastSeen> {
+        Some(self.entries(key).find(NameEntry::has_key)?.last_seen())
     }
 
-    pub(super) fn name(&self, key: Key) -> Option<Name> {
-        self.names_of(key)?.find(NamePlace::is_own)?.read()
+    pub(super) fn get(self, key: Key) -> Option<Name> {
+        self.entries(key).find(NameEntry::has_key)?.read()
     }
 
-    /// The places where a key's name can be.
-    fn names_of(&self, key: Key) -> Option<impl Iterator<Item = NamePlace<'_>> + Clone> {
-        let memory = self.of_notify.get()?;
-        let places = move |bucket| {
-            let first = NAMES + bucket * NAME_BUCKET_WORDS;
-            (0..WAYS).map(move |way| NamePlace {
-                memory,
-                first,
+    /// The entries that can hold a key's name.
+    fn entries(self, key: Key) -> impl Iterator<Item = NameEntry<'m>> + Clone {
+        let ways = move |bucket| {
+            (0..WAYS).map(move |way| NameEntry {
+                memory: self.0,
+                first: NAMES + bucket * NAME_BUCKET_WORDS,
                 way,
                 key,
             })
         };
-        let is_full = move |bucket| places(bucket).all(|place| place.tag() != 0);
-        Some(buckets_of(key.slot_id(), NAME_BUCKETS, is_full).flat_map(places))
+        let is_full = move |bucket| ways(bucket).all(|entry| entry.tag() != 0);
+        buckets_of(key.slot_id(), NAME_BUCKETS, is_full).flat_map(ways)
     }
 }
 
-/// A place for one key's name. A checksum exposes a text that two writers have mixed.
+/// An entry that may hold the name of `key`. Writers take no lock, so a checksum in the entry's
+/// header exposes a text that two writers have mixed.
 #[derive(Clone, Copy)]
-struct NamePlace<'m> {
+struct NameEntry<'m> {
     memory: &'m RawMem,
     /// The first word of its bucket.
     first: usize,
@@ -315,17 +387,17 @@ struct NamePlace<'m> {
     key: Key,
 }
 
-impl NamePlace<'_> {
+impl NameEntry<'_> {
     fn tag(&self) -> u64 {
         self.memory.load(self.first + self.way)
     }
 
-    fn is_own(&self) -> bool {
+    fn has_key(&self) -> bool {
         self.tag() == self.key.slot_id()
     }
 
-    fn stamp(&self) -> Stamp {
-        Stamp(self.memory.load(self.first + WAYS + self.way))
+    fn last_seen(&self) -> LastSeen {
+        LastSeen(self.memory.load(self.first + WAYS + self.way))
     }
 
     fn header_at(&self) -> usize {
@@ -339,7 +411,7 @@ impl NamePlace<'_> {
     }
 
     /// The text is padded with zeros, which it cannot contain.
-    fn write(&self, name: &Name, stamp: Stamp) {
+    fn write(&self, name: &Name, seen: LastSeen) {
         let mut bytes = [[0; 8]; TEXT_WORDS];
         bytes.as_flattened_mut()[..name.text.len()].copy_from_slice(name.text.as_bytes());
         let words = bytes.map(u64::from_le_bytes);
@@ -347,11 +419,9 @@ impl NamePlace<'_> {
         let flags = u64::from(is_masked) << 1 | u64::from(name.is_secret);
         let at = self.header_at();
         self.memory.swap(self.first + self.way, self.key.slot_id());
-        self.memory.swap(self.first + WAYS + self.way, stamp.0);
+        self.memory.swap(self.first + WAYS + self.way, seen.0);
         self.memory.swap(at, self.header(&words, flags));
-        for (step, word) in words.into_iter().enumerate() {
-            self.memory.swap(at + 1 + step, word);
-        }
+        words::store_bytes(self.memory, at + 1, TEXT_WORDS, name.text.as_bytes());
     }
 
     fn read(&self) -> Option<Name> {
@@ -365,7 +435,7 @@ impl NamePlace<'_> {
         let text = str::from_utf8(bytes.as_flattened()).ok()?;
         Some(Name {
             text: Text::from(text.trim_end_matches('\0')).ok()?,
-            // Neither of the other two changes a stored text.
+            // `Hashed` is read as `Shown`, since neither changes a stored text.
             disclosure: if header & 0b10 == 0 {
                 Disclosure::Shown
             } else {

@@ -1,4 +1,15 @@
-//! The events that wait for their receiver, in bounded memory. spec: evt-7, evt-8
+//! Holds the events that wait to be posted to the policy's receiver, in bounded memory.
+//!
+//! Events are posted in order, as JSON arrays, and again with exponential backoff until the
+//! receiver answers 2xx. If a reload changes the receiver, the waiting events go to the new one. If
+//! a reload removes the receiver, they are dropped.
+//!
+//! The thread that posts takes a [`Batch`], and holds no lock while it waits for the answer. So a
+//! slow receiver delays neither the log, nor a request, nor a reload. A full backlog drops its
+//! oldest events. A process that stops logs what is in its queues, and waits at most 2 s for the
+//! receiver. Every dropped event is counted. After a loss, the member forgets which thresholds it
+//! has reported, so that keys report them again.
+// defines: evt-8
 #![cfg_attr(not(feature = "client"), allow(dead_code))]
 
 use std::collections::VecDeque;
@@ -18,6 +29,7 @@ pub(super) const BYTES_MAX: usize = BACKLOG_BYTES_MAX + BACKLOG_BYTES_MAX / 8;
 const BODY_BYTES_MAX: usize = 96_000;
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// How often a lasting failure is logged.
 const REPEAT_LOG: Duration = Duration::from_secs(60);
 const TOO_LARGE: Failure = Failure::Status(413);
 
@@ -30,22 +42,25 @@ pub(super) struct Outbox {
 #[derive(Default)]
 struct State {
     receiver: Option<Receiver>,
+    /// Whether the thread that posts has been started.
     has_poster: bool,
     /// As JSON, from the oldest.
     waiting: VecDeque<Box<str>>,
     waiting_bytes: usize,
     /// Those that are being posted.
     in_flight: Vec<Box<str>>,
-    /// How often the size of a body was halved for this receiver.
+    /// How often the size of a body was halved, because this receiver answered 413.
     halvings: u32,
     /// Set while posts fail.
     retry: Option<Retry>,
     /// Whether any were dropped since the backlog was last empty.
     has_dropped: bool,
+    /// Set while the process is stopping, when retries do not back off.
     is_flushing: bool,
     is_closed: bool,
 }
 
+/// The backoff after a failed post.
 #[derive(Clone, Copy)]
 struct Retry {
     failed: Instant,
@@ -80,6 +95,7 @@ impl State {
         Some(event)
     }
 
+    /// Drops the oldest events until the backlog is within its bound.
     fn trim(&mut self, memory: &Memory) {
         while self.waiting_bytes > BACKLOG_BYTES_MAX && self.pop().is_some() {
             memory.add(Count::BacklogFull, 1);
@@ -105,6 +121,7 @@ impl State {
         Some(pause.saturating_sub(retry.failed.elapsed()))
     }
 
+    /// Moves the oldest events that fit one body to `in_flight`. It always takes at least one.
     fn take(&mut self) -> Option<Batch> {
         let receiver = self.receiver.clone()?;
         let mut events = Vec::from_iter(self.pop());
@@ -120,6 +137,7 @@ impl State {
         Some(Batch { receiver, events })
     }
 
+    /// Drops everything that is not delivered.
     fn abandon(&mut self, memory: &Memory) {
         let count = self.undelivered();
         if count > 0 {
@@ -148,12 +166,14 @@ impl State {
         }
         if self.waiting.is_empty() {
             self.waiting.shrink_to_fit();
+            // Keys report again only now, when the backlog has space for their events.
             if std::mem::take(&mut self.has_dropped) {
                 memory.forget_reported();
             }
         }
     }
 
+    /// Puts a batch back at the front of the backlog, and schedules the next attempt.
     fn refused(&mut self, batch: Batch, refusal: &Refusal, memory: &Memory) {
         let can_be_split = batch.events.len() > 1;
         for event in batch.events.into_iter().rev() {
@@ -161,6 +181,7 @@ impl State {
             self.waiting.push_front(event);
         }
         self.trim(memory);
+        // The failure of a receiver that has been replaced must not delay the new one.
         if self.receiver.as_ref() != Some(&batch.receiver) {
             return;
         }
@@ -271,10 +292,10 @@ impl Outbox {
         let mut state = lock(&self.state);
         state.is_flushing = true;
         self.changed.notify_all();
-        let patience = deadline.saturating_duration_since(Instant::now());
+        let timeout = deadline.saturating_duration_since(Instant::now());
         let woken = self
             .changed
-            .wait_timeout_while(state, patience, |state| state.undelivered() > 0);
+            .wait_timeout_while(state, timeout, |state| state.undelivered() > 0);
         let (mut state, _) = woken.unwrap_or_else(PoisonError::into_inner);
         state.is_flushing = false;
         state.undelivered()

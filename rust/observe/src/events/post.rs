@@ -1,4 +1,10 @@
-//! Posts events to their receiver, with the HTTP client of lookups. spec: evt-7
+//! The thread that posts events to the policy's receiver, with the HTTP client that lookups use.
+//!
+//! It takes batches from the outbox, in order, and posts each as a JSON array. Only a 2xx answer
+//! counts as delivered, and the outbox retries anything else. Redirects are not followed. The token
+//! and the URL beyond its port are never logged or shown, since either can be a secret. The outbox
+//! describes what happens to waiting events at a reload.
+// defines: evt-7
 
 use std::time::Duration;
 
@@ -27,6 +33,7 @@ struct Session {
     runtime: Runtime,
 }
 
+/// Posts batches until the outbox is closed.
 pub(super) fn run(shared: &Shared) {
     while shared.outbox.wait() {
         let mut session = None;
@@ -38,7 +45,7 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
-/// Reads the files that a post needs.
+/// Reads the files that a post needs, so that a fault in them shows before the first event.
 pub(super) fn check(receiver: &Receiver) -> Result<(), String> {
     let url = Url::parse(&receiver.url).map_err(|error| describe(&error))?;
     client::<Full<Bytes>>(receiver.ca_file.as_deref(), &url)?;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use gabion::runtime::{Resources, Ruleset};
-use gabion::specs::TableSpecs;
-use gabion_pipeline::{Batch, Descriptor};
+use gabion_pipeline::{Batch, Check, Descriptor, Rules};
 use gabion_rule::policy::parse_limits;
+use gabion_rule::{FlagIdx, Share};
+use gabion_table::{SubSpec, Table};
 
 use super::*;
 use crate::masking::Disclosure;
@@ -13,6 +13,43 @@ use crate::sampling::text::name;
 
 const DAY_NS: u64 = 86_400_000_000_000;
 const NOON_NS: u64 = 20_000 * DAY_NS + DAY_NS / 2;
+
+/// A policy with its counters.
+struct Ruleset {
+    rules: Arc<RuleTable>,
+    hasher: KeyHasher,
+    counters: Table<RawMem>,
+}
+
+impl Rules for Ruleset {
+    fn table(&self) -> &RuleTable {
+        &self.rules
+    }
+
+    fn hasher(&self) -> &KeyHasher {
+        &self.hasher
+    }
+
+    fn generation(&self, _rule: RuleIdx) -> u32 {
+        0
+    }
+
+    fn flag(&self, _flag: FlagIdx) -> Option<Share> {
+        None
+    }
+}
+
+impl Store for Ruleset {
+    type Mem = RawMem;
+
+    fn counters(&self, _zone: u16) -> Option<&Table<RawMem>> {
+        Some(&self.counters)
+    }
+
+    fn legacy_key(&self, _check: &Check) -> Option<Key> {
+        None
+    }
+}
 
 struct Member {
     ruleset: Ruleset,
@@ -34,23 +71,17 @@ impl Member {
                     notify: [50%, 80%, 100%]}]";
         let policy = parse_limits("test", text).unwrap();
         let rules = RuleTable::with_attributes(policy.rules, &policy.attributes).unwrap();
-        let specs = TableSpecs::of(&rules);
-        let table = gabion_table::Table::private(32 << 20, &specs.table).unwrap();
-        let resources = Resources {
-            hasher: gabion_rule::KeyHasher::new([7; 16]),
-            counters: Some(table.into()),
-            registry: Arc::default(),
-            slot_memory: gabion::in_flight::SlotMemory::new(1 << 20).into(),
-            denied_keys: None,
+        let spec = SubSpec::of(&rules.rules()[0]).extended(rules.extensions(0));
+        let ruleset = Ruleset {
+            rules: rules.into(),
+            hasher: KeyHasher::new([7; 16]),
+            counters: Table::private(32 << 20, &[spec]).unwrap(),
         };
         let events = Events::new(Memory::private(), History::default(), queued_max);
         events.shared.memory.allocate();
         let queue = &events.shared.crossings;
         queue.get_or_init(|| Queue::new(queued_max));
-        Member {
-            ruleset: Ruleset::new(rules.into(), Vec::new(), resources),
-            events,
-        }
+        Member { ruleset, events }
     }
 
     fn hit(&self, key: &str, hits: u64, now_ns: u64) {
@@ -169,13 +200,13 @@ fn only_a_worker_that_replaces_a_crashed_one_forgets_the_marks() {
 #[test]
 fn a_name_comes_back_whole_and_only_for_its_key() {
     let memory = Member::new(1).events.shared.clone();
-    let memory = &memory.memory;
+    let names = memory.memory.names().unwrap();
     let long = "ü".repeat(60);
     for (number, text) in (1..).zip(["", "k=a", &long]) {
         let key = Key::new(number, 9);
-        assert!(memory.name(key).is_none());
-        memory.keep_name(key, memory::Stamp::new(NOON_NS, 1), &|| named(text));
-        assert_eq!(&*memory.name(key).unwrap().text, text);
+        assert!(names.get(key).is_none());
+        names.refresh(key, LastSeen::new(NOON_NS, 1), &|| named(text));
+        assert_eq!(&*names.get(key).unwrap().text, text);
     }
 }
 

@@ -1,5 +1,15 @@
-//! Notes what sampled requests have said about their clients, since a command about a network can
-//! miss those, or hit their proxy instead. spec: ban-21, ban-22
+//! Notes what sampled requests have shown about their clients' addresses, in order to warn an
+//! operator who bans or exempts a network. spec: ban-21, ban-22
+//!
+//! Such a command can miss its target, as when requests name no client. It can also hit a *proxy*:
+//! an address that counts as the client, although its requests forward other addresses. Each sample
+//! therefore records some facts, which hold for ten minutes. [`History::caveat`] turns them into a
+//! warning.
+//!
+//! A fact is one word of the history's header block. It has the second at which the fact expires,
+//! above a prefix length of 8 bits. So `700 << 8 | 24` means "until second 700, a /24". Since the
+//! time is in the upper bits, raising the word renews the fact. Some facts are followed by an
+//! address in two words.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Range;
@@ -11,24 +21,33 @@ use gabion_table::Mem as _;
 
 use super::{History, SECOND_NS};
 use crate::sampling::text::{FNV_START, fnv1a};
+use crate::words::{raise, store_bytes};
 
-// Words of the header. Each has the second until which it holds, then a prefix length in 8 bits.
+// The facts about any recent request.
+/// A request named no client.
 const NO_ADDRESS: usize = 1;
+/// A request named its client only as a network, whose prefix length the word has.
 const MASKED_IPV4: usize = 2;
 const MASKED_IPV6: usize = 3;
 const PROXY_ADDRESS: usize = 4;
 const PRIVATE_ADDRESS: usize = 5;
 const PUBLIC_ADDRESS: usize = 6;
+/// A request named a list of addresses.
 const SEVERAL_ADDRESSES: usize = 7;
 // Pairs of words with the address that last raised one of those. They only serve messages.
 const LATEST_PROXY: usize = 8;
 const LATEST_PRIVATE: usize = 10;
 /// Set from a reload until the next sample.
 const IS_OUTDATED: usize = 12;
-// Hash tables of such a word and pair. An address replaces the one in its slot.
+// Hash tables of a fact and its address. An address replaces the one in its slot. Their order
+// matters, since searches and the reset after a reload go over ranges of them.
+/// Clients whose requests met no enforced rule.
 const UNENFORCED: usize = 16;
+/// Addresses that were forwarded, but not taken as the client.
 const IGNORED: usize = UNENFORCED + SLOTS * SLOT_WORDS;
+/// Proxies that were taken as the client.
 const PROXIES: usize = IGNORED + SLOTS * SLOT_WORDS;
+/// The later addresses in a list that bans go by.
 const HOPS: usize = PROXIES + SLOTS * SLOT_WORDS;
 pub(super) const HEADER_WORDS: usize = HOPS + SLOTS * SLOT_WORDS;
 
@@ -57,7 +76,8 @@ fn octets_of(address: Network) -> [u8; 16] {
 }
 
 impl History {
-    /// Returns the word for what a sample shows. Proxies stay proxies after a reload.
+    /// Returns the word for a fact that is seen now. The first sample after a reload clears the old
+    /// facts, except for proxies and hops, which a reload does not change.
     fn begin_sample(&self, mono_ns: u64) -> u64 {
         if self.is_outdated() {
             for at in (NO_ADDRESS..PROXIES).filter(|at| self.header.load(*at) != 0) {
@@ -78,17 +98,18 @@ impl History {
         }
     }
 
+    /// Notes a request to which a rule applies.
     pub(super) fn note_address(&self, caller: &Caller, mono_ns: u64) {
         let until = self.begin_sample(mono_ns);
         for hop in caller.hops() {
-            super::raise(&self.header, SEVERAL_ADDRESSES, until);
+            raise(&self.header, SEVERAL_ADDRESSES, until);
             self.note_in(HOPS, *hop, until);
         }
         for address in caller.ignored() {
             self.note_in(IGNORED, *address, until);
         }
         let Some(client) = caller.client() else {
-            return super::raise(&self.header, NO_ADDRESS, until);
+            return raise(&self.header, NO_ADDRESS, until);
         };
         if caller.is_proxy() {
             self.note_in(PROXIES, client, until);
@@ -97,14 +118,16 @@ impl History {
         if client.is_private() {
             self.note_latest(PRIVATE_ADDRESS, LATEST_PRIVATE, client, until);
         } else {
-            super::raise(&self.header, PUBLIC_ADDRESS, until);
+            raise(&self.header, PUBLIC_ADDRESS, until);
         }
+        // The client is a network, not a single address.
         if client != client.first().into() {
             let word = until | u64::from(client.length());
-            super::raise(&self.header, masked_at(client), word);
+            raise(&self.header, masked_at(client), word);
         }
     }
 
+    /// Puts an address into the hash table that starts at the word `table`.
     fn note_in(&self, table: usize, address: Network, until: u64) {
         let [low, high, ..] = fnv1a(FNV_START, &octets_of(address)).to_le_bytes();
         let at = table + usize::from(u16::from_le_bytes([low, high])) % SLOTS * SLOT_WORDS;
@@ -116,10 +139,11 @@ impl History {
         if self.header.load(at) >= until {
             return;
         }
-        super::store_bytes(&self.header, address_at, 2, &octets_of(address));
-        super::raise(&self.header, at, until);
+        store_bytes(&self.header, address_at, 2, &octets_of(address));
+        raise(&self.header, at, until);
     }
 
+    /// The address in the words from `address_at`, if the fact in the word `at` still holds.
     fn latest(&self, at: usize, address_at: usize) -> Option<Network> {
         self.recent(at)?;
         let halves = [address_at, address_at + 1].map(|at| self.header.load(at).to_le_bytes());
@@ -127,11 +151,11 @@ impl History {
         Some(IpAddr::from(Ipv6Addr::from(octets)).into())
     }
 
-    /// An address of `network` in some hash tables.
+    /// A recent address that overlaps `network`, from the hash tables in this range of words.
     fn find_in(&self, tables: Range<usize>, network: Network) -> Option<Network> {
         let slots = tables.step_by(SLOT_WORDS);
         let mut all = slots.filter_map(|at| self.latest(at, at + 1));
-        all.find(|own| own.overlaps(network))
+        all.find(|address| address.overlaps(network))
     }
 
     /// Starts over with the next sample, since a new configuration may find its clients otherwise.
@@ -163,21 +187,22 @@ impl History {
         Some(why.to_owned())
     }
 
-    /// Says that a network has a proxy, as a phrase that follows its name.
+    /// Says that a network covers a proxy, as a phrase that follows the name of the network.
     pub fn doubt(&self, kind: Kind, network: Network) -> Option<String> {
         // The exemption of a hop frees none of the clients before it.
         let tables = match kind {
             Kind::Ban => PROXIES..HEADER_WORDS,
             Kind::Exemption => PROXIES..HOPS,
         };
-        let own = self.find_in(tables, network)?;
+        let proxy = self.find_in(tables, network)?;
         Some(format!(
-            "covers {own}, which forwards other addresses (if that is a proxy, this affects all \
+            "covers {proxy}, which forwards other addresses (if that is a proxy, this affects all \
              clients behind it)"
         ))
     }
 
-    /// Says that no network matches a sampled request, in the same form.
+    /// Says that no network can match the sampled requests, as a phrase like that of
+    /// [`History::doubt`].
     pub fn futility(&self) -> Option<String> {
         let why = self.why_all_are_missed()?;
         Some(format!(
@@ -194,6 +219,7 @@ impl History {
         Some(caveat)
     }
 
+    /// The first warning that applies.
     fn sampled_caveat(&self, kind: Kind, network: Network) -> Option<String> {
         let masked_length = self.recent(masked_at(network));
         if let Some(length) = masked_length.filter(|length| *length < network.length()) {
@@ -204,7 +230,9 @@ impl History {
         if let Some(doubt) = self.doubt(kind, network).or_else(|| self.futility()) {
             return Some(format!("it {doubt}"));
         }
-        if let (Some(client), Kind::Ban) = (self.find_in(UNENFORCED..IGNORED, network), kind) {
+        if kind == Kind::Ban
+            && let Some(client) = self.find_in(UNENFORCED..IGNORED, network)
+        {
             return Some(format!(
                 "some requests of {client} at this member may meet no enforced rule, as in a dry \
                  run or without a key, and those still pass"
@@ -231,6 +259,7 @@ impl History {
                        if all of those are";
             return Some(why.to_owned());
         }
+        // If every client is private, they may all be a proxy that forwards no address.
         let private = self.latest(PRIVATE_ADDRESS, LATEST_PRIVATE)?;
         let is_covered = network.overlaps(private);
         if self.recent(PUBLIC_ADDRESS).is_some() || (network.is_private() && !is_covered) {

@@ -1,11 +1,19 @@
-//! The events of the last day, as JSON in rings. The thresholds and bans of each rule have a ring
-//! of their own, so that they displace neither commands nor each other. spec: his-3
+//! The events of the last day, as JSON in ring buffers.
+//!
+//! An event is kept until a day after it, or after the end of the ban or exemption that it gives. A
+//! ring holds 256 events, and then overwrites its oldest. There are several rings, so that a flood
+//! of one rule's events evicts neither commands nor the events of other rules. Commands have one
+//! ring, and reloads and lookups another. The thresholds and bans of the first nine rules that have
+//! any get a ring each, and all other rules share one. The time of the latest event that was lost
+//! is kept, so that a search can say from when its answer is complete.
+// defines: his-3
 
 use gabion_table::{Mem as _, RawMem};
 use serde_json::{Map, Value};
 
-use super::{DAY_S, id_of_name, load_text, raise, store_bytes};
+use super::{DAY_S, id_of_name};
 use crate::sampling::text::name;
+use crate::words::{load_text, raise, store_bytes};
 
 /// Ring 0 has the commands, and ring 1 the member's own events. Rules take the others as they
 /// come, and share the last.
@@ -15,7 +23,9 @@ const JSON_WORDS: usize = 94;
 const MESSAGE_BYTES: usize = 160;
 
 // The words of a ring's head. The heads come first.
+/// The id of the rule that has claimed the ring, or 0.
 const OWNER: usize = 0;
+/// How many events were ever written to it.
 const WRITTEN: usize = 1;
 const LOST_S: usize = 2;
 const HEAD_WORDS: usize = 4;
@@ -30,17 +40,19 @@ const SLOT_WORDS: usize = JSON + JSON_WORDS;
 /// An event's fields as a receiver gets them, and `unix_s`.
 pub(crate) type Fields = Map<String, Value>;
 
+/// The rings, in memory that processes can share.
 pub struct Journal(pub(super) RawMem);
 
 fn slot(ring: usize, index: usize) -> usize {
     RINGS * HEAD_WORDS + (ring * SLOTS + index) * SLOT_WORDS
 }
 
-/// As JSON that fits a slot. The fields that matter least give way.
+/// The event as JSON that fits a slot. The least important fields are removed until it does.
 fn fitted(mut event: Fields) -> Option<String> {
     if let Some(Value::String(message)) = event.get_mut("message") {
         *message = name::<MESSAGE_BYTES>(message).to_string();
     }
+    // The empty name gives the event one more try after the last removal.
     for field in ["period_start", "period_end", "message", "domain", "key", ""] {
         let text = serde_json::to_string(&event).ok()?;
         if text.len() <= 8 * JSON_WORDS {
@@ -54,6 +66,7 @@ fn fitted(mut event: Fields) -> Option<String> {
 impl Journal {
     pub(super) const BYTES: usize = 8 * RINGS * (HEAD_WORDS + SLOTS * SLOT_WORDS);
 
+    /// The ring for an event. A rule's first event claims a ring for the rule.
     fn ring_of(&self, event: &Fields) -> usize {
         let rule = event.get("rule").and_then(Value::as_str);
         let rule = match event.get("type").and_then(Value::as_str) {
@@ -71,7 +84,7 @@ impl Journal {
         RINGS - 1
     }
 
-    /// Not for requests, since it allocates.
+    /// Stores an event. Not for requests, since it allocates.
     pub(crate) fn add(&self, mut event: Fields, now_s: u64) {
         event.insert("unix_s".to_owned(), now_s.into());
         let ring = self.ring_of(&event);
@@ -82,6 +95,7 @@ impl Journal {
         };
         let number = self.0.fetch_add(head + WRITTEN, 1);
         let at = slot(ring, usize::try_from(number % SLOTS as u64).unwrap_or(0));
+        // An event that has not expired is about to be overwritten.
         if let Some(old) = self.read(at, now_s) {
             let old_s = old.get("unix_s").and_then(Value::as_u64);
             raise(&self.0, head + LOST_S, old_s.unwrap_or(now_s));
@@ -92,6 +106,8 @@ impl Journal {
         self.0.swap(at + NUMBER, number + 1);
     }
 
+    /// The event in the slot that starts at the word `at`, unless it has expired or is being
+    /// overwritten.
     fn read(&self, at: usize, now_s: u64) -> Option<Fields> {
         let number = self.0.load(at + NUMBER);
         if number == 0 || self.0.load(at + END_S) + DAY_S < now_s {
@@ -104,7 +120,7 @@ impl Journal {
         serde_json::from_str(&text).ok()
     }
 
-    /// In no order.
+    /// The events that have not expired, in no order.
     pub fn events(&self, now_s: u64) -> impl Iterator<Item = Fields> + '_ {
         let slots = (0..RINGS).flat_map(|ring| {
             let written = self.0.load(ring * HEAD_WORDS + WRITTEN);

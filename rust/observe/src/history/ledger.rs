@@ -1,5 +1,21 @@
-//! The keys that were denied or slowed down in the last day: a set-associative table with a row for
-//! each spell of a key. spec: his-1, his-2
+//! The keys that were denied or slowed down in the last day.
+//!
+//! The ledger has a row for each *spell*: a run of requests of one key under one rule, with one
+//! result ([`Kind`]) and at most one banned network, and without a pause of more than an hour. A
+//! row has the first and the last second, the exact count, the limit or the sum of the delays, and
+//! that network. It is kept until a day after its end. Recording neither locks nor allocates, and a
+//! request that is simply allowed records nothing. gabiond with `observe.keys: false`, and a
+//! `Limiter` without `sample_keys`, record denials only under rules with `ban`.
+//!
+//! The table is set-associative: it has 16,384 rows in sets of 16, and a key's hash chooses its
+//! set. In a full set, a new spell replaces a spell of a banned network, or else the oldest spell
+//! of the rule that would have the most rows there. So once a flood has an equal share, it evicts
+//! the spells of its own rule. For each rule, the member keeps the end of the latest spell that it
+//! has lost, so that a search can say from when its answer is complete.
+//!
+//! A writer takes a row by changing its tag to `WRITING`, fills the row, and then stores the real
+//! tag. A reader discards what it has read if the tag has changed meanwhile.
+// defines: his-1, his-2
 
 use std::fmt::Write as _;
 
@@ -9,10 +25,11 @@ use gabion_rule::network::Network;
 use gabion_table::{Mem as _, RawMem};
 use serde::{Deserialize, Serialize};
 
-use super::{DAY_S, Occasion, SECOND_NS, load_text, rule_id, store_bytes};
+use super::{DAY_S, Occasion, SECOND_NS, rule_id};
 use crate::key_id::id;
 use crate::overrides::OVERRIDE_DOMAIN;
 use crate::sampling::text::{TEXT_BYTES, name};
+use crate::words::{load_text, store_bytes};
 
 /// After a longer pause, a key begins another spell.
 pub const PAUSE_S: u64 = 3_600;
@@ -48,20 +65,26 @@ const BODY_WORDS: usize = NETWORK + NETWORK_BYTES / 8;
 /// This bit of a rule's id is cleared in the rows of banned networks.
 const NOT_OF_NETWORK: u64 = 1;
 
-// Other tags have their highest bit set, and this one is 0 in an unused row.
+// The special tags. An unused row has 0, and the tag of a current spell has its highest bit set.
 const WRITING: u64 = 1;
+/// A spell that a pause has ended. Readers still see it, but requests no longer find it.
 const ENDED: u64 = 2;
 
 /// What a rule has done to requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
+    /// Denied by its limit.
     Denied,
     /// Denied because of a ban.
     Banned,
+    /// A dry run would have denied them.
     WouldDeny,
+    /// Delayed to keep to the rate.
     Delayed,
+    /// A dry run would have delayed them.
     WouldDelay,
+    /// They have waited in a queue.
     Waited,
 }
 
@@ -96,18 +119,25 @@ impl From<Kind> for Deed {
 /// One spell of a key under one rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
+    /// The rule's domain.
     pub domain: String,
+    /// The rule's name.
     pub rule: String,
+    /// The key's id.
     pub id: String,
+    /// What the rule has done.
     pub kind: Kind,
+    /// The time of its first request, in seconds since 1970.
     pub first_s: u64,
+    /// The time of its last request.
     pub last_s: u64,
+    /// The number of its requests.
     pub count: u64,
     /// The limit at its latest denial.
     pub limit: u64,
     /// The sum of its delays or waits.
     pub total_ms: u64,
-    /// Empty if it is not known.
+    /// The key's text; empty if it is not known.
     pub text: String,
     /// See [`crate::masking::Name::is_secret`].
     pub is_secret: bool,
@@ -116,20 +146,27 @@ pub struct Row {
     pub network: String,
 }
 
+/// The table of spells.
 pub struct Ledger(pub(super) RawMem);
 
-/// Way 0 of every set comes first, so that few keys touch few pages.
+/// The first word of a row's body. Way 0 of every set comes first, so that few keys touch few
+/// pages.
 fn body(row: usize) -> usize {
     BODIES + (row % WAYS * SETS + row / WAYS) * BODY_WORDS
 }
 
-/// A rule, and the time of the latest request that was forgotten early.
-type Loss = (u64, u64);
+/// A spell that was evicted before its day was over, or that found no row.
+pub(super) struct Loss {
+    /// Its [`rule_id`].
+    pub(super) rule: u64,
+    /// The time of its last request.
+    pub(super) last_s: u64,
+}
 
 impl Ledger {
     pub(super) const BYTES: usize = 8 * (BODIES + ROWS * BODY_WORDS);
 
-    /// Counts a request.
+    /// Counts a request in its spell. Returns any spell that was lost.
     #[inline]
     pub(super) fn add(
         &self,
@@ -148,13 +185,20 @@ impl Ledger {
         let tag = (key.a ^ network ^ u64::from(occasion.rule) << 8 ^ deed.kind as u64) | 1 << 63;
         let first = usize::try_from(key.b % SETS as u64).unwrap_or(0) * WAYS;
         let (row, loss) = match self.find(first, tag) {
+            // A row that was used in this second needs only its count raised.
             Some(row) if self.0.load(LASTS + row) == now_s => (row, None),
             _ => match self.claim(first, tag, occasion, deed) {
                 Some((row, loss)) => {
                     self.0.swap(body(row) + LIMIT, limit);
                     (row, loss)
                 }
-                None => return Some((rule_id(occasion.rules, occasion.rule), now_s)),
+                None => {
+                    let rule = rule_id(occasion.rules, occasion.rule);
+                    return Some(Loss {
+                        rule,
+                        last_s: now_s,
+                    });
+                }
             },
         };
         self.0.fetch_add(body(row) + COUNT, 1);
@@ -169,8 +213,8 @@ impl Ledger {
         (first..first + WAYS).find(|row| self.0.load(*row) == tag)
     }
 
-    /// The row of a key's present spell. Requests that race may each begin one, and readers join
-    /// those.
+    /// Finds or starts the row of a key's current spell, in the set that starts at row `first`.
+    /// Requests that race may each start a row, and readers join those.
     #[inline(never)]
     fn claim(
         &self,
@@ -202,20 +246,25 @@ impl Ledger {
             self.describe(body(row), occasion, deed);
             self.0.swap(row, tag);
             let is_early = old != 0 && old_s + DAY_S >= now_s;
-            return Some((row, is_early.then_some((old_rule | NOT_OF_NETWORK, old_s))));
+            let loss = Loss {
+                rule: old_rule | NOT_OF_NETWORK,
+                last_s: old_s,
+            };
+            return Some((row, is_early.then_some(loss)));
         }
         None
     }
 
-    /// A row that is unused or has expired, with its tag. Otherwise one of a banned network, or
-    /// the oldest of the rule that would have the most rows in the set, so that a flood displaces
-    /// its own.
+    /// Chooses the row for a new spell, and returns it with its tag. An unused or expired row comes
+    /// first. Otherwise the rank decides: the row of a banned network, then a row of the rule that
+    /// would have the most rows in the set, then the oldest.
     fn victim(&self, first: usize, rule: u64, now_s: u64) -> Option<(usize, u64)> {
         let rules: [u64; WAYS] = std::array::from_fn(|way| self.0.load(RULES + first + way));
         let mut best = None;
-        // A flood has few rules in a set, and mostly in runs.
-        let mut counted = (0, 0);
-        for (row, own) in (first..).zip(rules) {
+        // In a flood, neighbouring rows mostly have the same rule, so its count is reused.
+        let mut counted_rule = 0;
+        let mut held = 0;
+        for (row, row_rule) in (first..).zip(rules) {
             let tag = self.0.load(row);
             let last_s = self.0.load(LASTS + row);
             if tag == WRITING {
@@ -224,13 +273,13 @@ impl Ledger {
             if tag == 0 || last_s + DAY_S < now_s {
                 return Some((row, tag));
             }
-            if counted.0 != own {
-                counted = (own, rules.iter().filter(|other| **other == own).count());
+            if counted_rule != row_rule {
+                counted_rule = row_rule;
+                held = rules.iter().filter(|other| **other == row_rule).count();
             }
-            let (_, held) = counted;
             let rank = (
-                own & NOT_OF_NETWORK == 0,
-                held + usize::from(own == rule),
+                row_rule & NOT_OF_NETWORK == 0,
+                held + usize::from(row_rule == rule),
                 u64::MAX - last_s,
             );
             best = best.max(Some((rank, row, tag)));
@@ -238,6 +287,7 @@ impl Ledger {
         best.map(|(_, row, tag)| (row, tag))
     }
 
+    /// Writes the body of a new row, which starts at the word `at`.
     fn describe(&self, at: usize, occasion: Occasion<'_>, deed: Deed) {
         let key = occasion.key;
         let named = (occasion.name)();
@@ -246,7 +296,7 @@ impl Ledger {
             (TOTAL_MS, 0),
             (FIRST_S, occasion.now_ns / SECOND_NS),
             (KIND, deed.kind as u64),
-            (IS_SECRET, named.is_some_and(|own| own.is_secret).into()),
+            (IS_SECRET, named.is_some_and(|name| name.is_secret).into()),
             (KEY_A, key.a),
             (KEY_B, key.b),
         ] {
@@ -255,7 +305,7 @@ impl Ledger {
         let rule = occasion.rules.rule(occasion.rule);
         let domain = name::<DOMAIN_BYTES>(rule.map_or(OVERRIDE_DOMAIN, |rule| &rule.domain));
         let rule = name::<NAME_BYTES>(rule.map_or("override", |rule| &rule.name));
-        let text = named.as_ref().map_or("", |own| &own.text);
+        let text = named.as_ref().map_or("", |name| &name.text);
         store_bytes(&self.0, at + DOMAIN, DOMAIN_BYTES / 8, domain.as_bytes());
         store_bytes(&self.0, at + RULE_NAME, NAME_BYTES / 8, rule.as_bytes());
         store_bytes(&self.0, at + TEXT, TEXT_BYTES / 8, text.as_bytes());

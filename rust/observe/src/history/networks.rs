@@ -1,4 +1,14 @@
-//! The busiest networks of clients, in a sketch of their own. spec: srv-6
+//! Finds the busiest networks of clients, so that an operator can see which one to ban.
+//!
+//! A sampled request to which a rule applies counts once for its client's /24, or /48 in IPv6. The
+//! client is the address that a ban of a network is compared with. The networks have a sketch of
+//! their own ([`KeySketches`]) with 128 entries, whose counts halve every minute. A member that
+//! samples no keys, or hashes values, samples no networks.
+//!
+//! For the whole cluster, each member sends its 30 busiest networks. They are ranked by the sum of
+//! their certain counts, which exclude what an entry has inherited from the network that it
+//! evicted.
+// defines: srv-6
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -12,10 +22,11 @@ use siphasher::sip::SipHasher13;
 use crate::sampling::text::Text;
 use crate::sampling::{KEYS_PER_RULE, KeySample, KeySketches};
 
-/// What the sketch takes for its one rule.
+/// The sketches are kept by rule, so the networks pose as one rule with this identity.
 const IDENTITY: CounterIdentity = CounterIdentity(*b"client networks ");
 const GROUPS: Prefixes = Prefixes { ipv4: 24, ipv6: 48 };
 
+/// The sketch of one member.
 pub struct Networks(KeySketches);
 
 /// The recent requests of one member, estimated from samples.
@@ -34,8 +45,10 @@ impl Networks {
         Self(KeySketches::new(memory))
     }
 
+    /// Counts a sample that stands for `weight` requests.
     pub(super) fn record(&self, client: Network, weight: u32, now_ns: u64) {
         let network = GROUPS.network(client.first());
+        // A client that is known only by a wider network keeps that length.
         let network = Network::of(client.first(), client.length().min(network.length()));
         // Neighbouring networks must spread over the sets, which the second half of a key chooses.
         let hash = match network.first() {
@@ -58,11 +71,15 @@ impl Networks {
         });
     }
 
-    /// A new key inherits the count of the one that it replaces, so the counts add up to the total.
+    /// The `most` busiest networks. A new entry inherits the count of the entry that it evicts, so
+    /// the counts of the sketch add up to the total.
     pub fn ranking(&self, most: usize, now_ns: u64) -> Ranking {
         let all = self.0.top(&IDENTITY, 0, KEYS_PER_RULE, now_ns).keys;
         let total = all.iter().map(|used| used.hits).sum();
-        let mut busiest = Vec::from_iter(all.into_iter().map(|u| (u.text, u.hits, u.hits_error)));
+        let mut busiest = Vec::from_iter(
+            all.into_iter()
+                .map(|key| (key.text, key.hits, key.hits_error)),
+        );
         busiest.sort_by_key(|(_, hits, error)| std::cmp::Reverse(hits.saturating_sub(*error)));
         busiest.truncate(most);
         Ranking { total, busiest }

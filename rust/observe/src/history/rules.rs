@@ -1,5 +1,10 @@
 //! A few numbers for each rule: its delays, the requests that lacked its key, since when it is
-//! counted, and what the history has forgotten of it. Billed lookups have a slot too.
+//! counted, and what the history has forgotten of it.
+//!
+//! They are kept in a hash table with linear probing, in memory that processes share. A slot has 16
+//! words, of which the first is the id of its owner. The owner is usually a rule, by its `rule_id`,
+//! but queues and billed lookups have slots too. A slot is claimed by the first write and never
+//! freed. If 32 probes find no slot, the write is dropped, and reads give 0.
 
 mod lapses;
 mod presence;
@@ -7,7 +12,7 @@ mod presence;
 use gabion_rule::flag_name;
 use gabion_table::{Mem as _, RawMem};
 
-use super::raise;
+use crate::words::raise;
 pub use lapses::Lapse;
 pub use presence::left_out;
 
@@ -39,8 +44,9 @@ const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
 /// How far back the cluster's counts of a rule reach. spec: use-9
 #[derive(Clone, Copy)]
 pub struct Coverage {
+    /// When counting began, in seconds since 1970.
     pub since_s: u64,
-    /// `None` until a driver has looked.
+    /// Why it began then; `None` until the gossip thread has found out.
     pub origin: Option<Origin>,
     /// When another rule last took its place at some member; 0 for never.
     pub replaced_s: u64,
@@ -53,6 +59,7 @@ pub struct Coverage {
 /// Why counting began.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
+    /// No earlier counts are known.
     FirstStart = 1,
     /// A rule that has gone counted before.
     RuleChanged,
@@ -60,8 +67,10 @@ pub enum Origin {
     StateLost,
 }
 
+/// The table of those numbers.
 pub struct RuleNotes(pub(super) RawMem);
 
+/// The first word of each slot that can belong to this id.
 fn probes(rule: u64) -> impl Iterator<Item = usize> {
     let first = usize::try_from((rule >> 1) % SLOTS as u64).unwrap_or(0);
     (first..first + PROBES).map(|slot| slot % SLOTS * SLOT_WORDS)
@@ -70,6 +79,7 @@ fn probes(rule: u64) -> impl Iterator<Item = usize> {
 impl RuleNotes {
     pub(super) const BYTES: usize = 8 * (OTHERS_LOST_S + 1);
 
+    /// The first word of the slot of this id, which takes an unused slot if it has none.
     fn claim(&self, rule: u64) -> Option<usize> {
         for at in probes(rule) {
             let mut owner = self.0.load(at + OWNER);
@@ -83,12 +93,21 @@ impl RuleNotes {
         None
     }
 
+    /// One word of the slot of this id; 0 if it has no slot.
     fn get(&self, rule: u64, word: usize) -> u64 {
         let mut used = probes(rule).take_while(|at| self.0.load(at + OWNER) != 0);
         let at = used.find(|at| self.0.load(at + OWNER) == rule);
         at.map_or(0, |at| self.0.load(at + word))
     }
 
+    /// Sets one word of the slot of this id, if it has a slot or can claim one.
+    fn set(&self, rule: u64, word: usize, value: u64) {
+        if let Some(at) = self.claim(rule) {
+            self.0.swap(at + word, value);
+        }
+    }
+
+    /// Notes that the ledger has lost a record of the rule, which ended at `at_s`.
     pub(super) fn note_loss(&self, rule: u64, at_s: u64) {
         let at = self.claim(rule).map_or(OTHERS_LOST_S, |at| at + LOST_S);
         raise(&self.0, at, at_s);
@@ -99,7 +118,7 @@ impl RuleNotes {
         self.get(rule, LOST_S).max(self.0.load(OTHERS_LOST_S))
     }
 
-    /// Keeps the earliest time that it is given.
+    /// Notes that the rule has been counted since this time. The earliest time wins.
     pub(crate) fn extend_coverage(&self, rule: u64, since_s: u64) {
         if let Some(at) = self.claim(rule) {
             raise(&self.0, at + COUNTED_SINCE_S, !since_s);
@@ -107,22 +126,16 @@ impl RuleNotes {
     }
 
     pub(crate) fn set_origin(&self, rule: u64, origin: Origin) {
-        if let Some(at) = self.claim(rule) {
-            self.0.swap(at + ORIGIN, origin as u64);
-        }
+        self.set(rule, ORIGIN, origin as u64);
     }
 
     pub(crate) fn set_interruption(&self, rule: u64, replaced_s: u64, resumed_s: u64) {
-        if let Some(at) = self.claim(rule) {
-            self.0.swap(at + REPLACED_S, replaced_s);
-            self.0.swap(at + RESUMED_S, resumed_s);
-        }
+        self.set(rule, REPLACED_S, replaced_s);
+        self.set(rule, RESUMED_S, resumed_s);
     }
 
     pub(crate) fn set_overlap(&self, rule: u64, overlap_s: u64) {
-        if let Some(at) = self.claim(rule) {
-            self.0.swap(at + OVERLAP_S, overlap_s);
-        }
+        self.set(rule, OVERLAP_S, overlap_s);
     }
 
     /// `None` unless the rule counts what may be billed.
@@ -134,7 +147,7 @@ impl RuleNotes {
             0 => None,
             inverted => Some(Coverage {
                 since_s: !inverted,
-                origin: origins.into_iter().find(|own| *own as u64 == origin),
+                origin: origins.into_iter().find(|known| *known as u64 == origin),
                 replaced_s: self.get(rule, REPLACED_S),
                 resumed_s: self.get(rule, RESUMED_S),
                 overlap_s: self.get(rule, OVERLAP_S),
@@ -143,9 +156,7 @@ impl RuleNotes {
     }
 
     pub(crate) fn set_unseen_s(&self, lookup: &str, unseen_s: u64) {
-        if let Some(at) = self.claim(flag_name(lookup)) {
-            self.0.swap(at + UNSEEN_S, unseen_s);
-        }
+        self.set(flag_name(lookup), UNSEEN_S, unseen_s);
     }
 
     /// When an earlier release last had a version of a lookup whose keys nobody has named; 0 for
@@ -161,12 +172,12 @@ impl RuleNotes {
         }
     }
 
-    /// The requests that it has delayed, and the sum of their delays in milliseconds.
+    /// The number of requests that a rule has delayed, and the sum of their delays in milliseconds.
     pub fn delays(&self, rule: u64) -> (u64, u64) {
         (self.get(rule, DELAYS), self.get(rule, DELAYED_MS))
     }
 
-    /// Returns the new [`RuleNotes::without_tenant`].
+    /// Counts a request that has waited in a queue. Returns the new [`RuleNotes::without_tenant`].
     pub(super) fn add_waiter(&self, queue: u64, has_tenant: bool) -> u64 {
         let Some(at) = self.claim(queue) else {
             return 0;
@@ -188,6 +199,8 @@ impl RuleNotes {
         self.get(queue, HAS_HAD_TENANT) != 0
     }
 
+    /// Counts [`ABSENT_STEP`] requests that lacked the rule's key. The count starts over if the
+    /// rule has matched since the last call.
     pub(super) fn add_absent(&self, rule: u64, last_match_s: u64) {
         let Some(at) = self.claim(rule) else {
             return;

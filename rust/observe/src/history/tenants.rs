@@ -1,4 +1,9 @@
-//! Notices a `fair_by` for which no request has a value, as when it is misspelt. spec: que-15
+//! Notices a queue whose `fair_by` has no value for any request, as when it is misspelt.
+//!
+//! Such a queue serves its waiters in one line, instead of in turns for each tenant. A rule is
+//! reported as not fair if its first ten waiters at this member, or its last hundred, had no value.
+//! The member then logs `queue_not_fair`, and the console warns until a waiter has a value.
+// defines: que-15
 
 use gabion_rule::queue::{Tenant, fair_by};
 use gabion_rule::{RuleIdx, RuleTable};
@@ -30,6 +35,7 @@ impl History {
             return;
         };
         let queue = queue_id(rules, rule, attribute);
+        // Only the waiter that reaches the minimum logs, so the line appears once.
         if self.rules.add_waiter(queue, tenant != Tenant::NONE) != self.waiters_min(queue) {
             return;
         }

@@ -1,4 +1,9 @@
-//! Masks the credentials that a rule names literally. Each value is judged as it would be in a key.
+//! Masks the credentials that a rule names literally, such as an API key in `except_if`, wherever
+//! the rule is shown. Each value is judged as it would be in a key.
+//!
+//! A rule's description is formatted elsewhere. This module formats the pieces that hold values
+//! once more, as [`Fragment`]s, finds them in the description, and replaces them with their masked
+//! form.
 
 use std::collections::BTreeSet;
 
@@ -145,6 +150,7 @@ pub fn mask_generated_names(policy: &mut Policy) {
         if name == rule.name {
             continue;
         }
+        // Two names can be equal once they are masked, but names must be unique.
         while !taken.insert((rule.domain.clone(), name.clone())) {
             name.push('~');
         }
@@ -170,6 +176,8 @@ pub fn random_literal(part: &DescriptorPattern) -> Option<&[u8]> {
     (*value != part.key && has_random_word(value)).then_some(value)
 }
 
+/// A rule's name, with each random value in it replaced by the mask and a fingerprint. A name that
+/// was cut short has only the start of the value.
 fn masked_name(rule: &Rule) -> String {
     let mut name = rule.name.clone();
     for part in &rule.descriptors {

@@ -1,7 +1,14 @@
-//! The busiest keys of each rule: set-associative space-saving sketches.
+//! Finds the busiest keys of each rule in fixed memory, with a space-saving sketch.
 //!
-//! A new key replaces the least used one of its set and inherits that count as its possible error,
-//! so a heavy key is never missed. Counts halve every minute. A race drops the sample.
+//! A rule's sketch has 128 slots in sets of 16, and a key's hash chooses its set. A new key
+//! replaces the least used key of its set, and inherits that count as its possible error. So a
+//! heavy key is never missed. For example, a key that replaces a key with 7 hits, and then has 3,
+//! shows 10 hits with an error of 7.
+//!
+//! Counts halve every minute, so that they show recent use. No timer does that: the first sample
+//! after a half-life halves the stored counts, and a reader applies the halvings that are still
+//! due. The memory is atomic words, which processes can share. A sample that loses a race is
+//! dropped.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -13,6 +20,7 @@ use gabion_table::{Mem, RawMem};
 use gabion_wire::internal::Question;
 
 use super::text::{TEXT_BYTES, Text};
+use crate::words::{store_bytes, text_of};
 
 /// Counts are halved this often, in seconds.
 pub const HALF_LIFE_S: u64 = 60;
@@ -80,10 +88,15 @@ pub struct KeyUse {
 }
 
 /// A key of any sketch.
+///
+/// Unstable.
+#[doc(hidden)]
 pub struct Busy {
     /// The short form of its rule's counter identity.
     pub counters: u64,
+    /// The rule's reset generation.
     pub generation: u32,
+    /// The key and its counts.
     pub used: KeyUse,
 }
 
@@ -100,7 +113,8 @@ pub struct TopKeys {
 #[derive(Debug)]
 pub struct KeySketches(Arc<RawMem>);
 
-/// The whole half-lives from `first_ns` to `now_ns`; none for a sketch that has had no sample.
+/// The whole half-lives from `first_ns` to `now_ns`. `first_ns` is stored plus 1, so that 0 can
+/// mean a sketch that has had no sample.
 fn halvings(first_ns: u64, now_ns: u64) -> u64 {
     first_ns
         .checked_sub(1)
@@ -111,6 +125,7 @@ fn halved(count: u64, times: u64) -> u64 {
     count >> times.min(63)
 }
 
+/// The first word of each of these slots of a sketch.
 fn slots(sketch: usize, range: Range<usize>) -> impl Iterator<Item = usize> + Clone {
     range.map(move |slot| SLOTS + (sketch * KEYS_PER_RULE + slot) * SLOT_WORDS)
 }
@@ -128,6 +143,9 @@ impl KeySketches {
     }
 
     /// Another handle to the same sketches.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn share(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
@@ -147,11 +165,13 @@ impl KeySketches {
         self.0.swap(at + LIMIT, sample.limit.into());
     }
 
+    /// The sketch of the rule `owner`, after any halvings that are due. A rule without a sketch
+    /// takes an unused or an idle one.
     fn claim_sketch(&self, owner: u64, now_ns: u64) -> Option<usize> {
         let mem = &*self.0;
-        let own = self.find_or_claim_unused(owner);
+        let owned = self.find_or_claim_unused(owner);
         let is_idle = |sketch: &usize| halvings(mem.load(PERIODS + sketch), now_ns) >= IDLE_PERIODS;
-        let sketch = own.or_else(|| (0..KEY_RULES).find(is_idle))?;
+        let sketch = owned.or_else(|| (0..KEY_RULES).find(is_idle))?;
         let last = mem.load(PERIODS + sketch);
         let due = halvings(last, now_ns);
         let next = if last == 0 {
@@ -160,14 +180,15 @@ impl KeySketches {
             last + due * HALF_LIFE_NS
         };
         if next == last {
-            return own;
+            return owned;
         }
+        // Of the samples that race, only the one that advances the time halves the counts.
         let has_advanced = mem.cas(PERIODS + sketch, last, next).is_ok();
         if !has_advanced || due == 0 {
-            return own;
+            return owned;
         }
         // A sketch that is taken from an idle rule is cleared.
-        let times = if own.is_some() { due } else { u64::MAX };
+        let times = if owned.is_some() { due } else { u64::MAX };
         for at in slots(sketch, 0..KEYS_PER_RULE).filter(|at| mem.load(at + HITS) > 0) {
             for word in [HITS, ERROR, OVER] {
                 mem.swap(at + word, halved(mem.load(at + word), times));
@@ -182,10 +203,7 @@ impl KeySketches {
         for sketch in 0..KEY_RULES {
             let mut found = self.0.load(OWNERS + sketch);
             if found == 0 {
-                found = match self.0.cas(OWNERS + sketch, 0, owner) {
-                    Ok(_) => owner,
-                    Err(winner) => winner,
-                };
+                found = self.0.cas(OWNERS + sketch, 0, owner).err().unwrap_or(owner);
             }
             if found == owner {
                 return Some(sketch);
@@ -203,6 +221,7 @@ impl KeySketches {
         }
     }
 
+    /// The first word of the key's slot. A new key evicts the least used key of its set.
     fn claim_slot(
         &self,
         sketch: usize,
@@ -221,12 +240,8 @@ impl KeySketches {
             .map(|(at, tag)| (self.hits_in(at, sample.generation), at, tag))
             .min_by_key(|(hits, ..)| *hits)?;
         let text = text();
-        let mut bytes = [0; TEXT_BYTES];
-        bytes[..text.len()].copy_from_slice(text.as_bytes());
         mem.cas(at + TAG, tag, WRITING).ok()?;
-        for (word, chunk) in (at + TEXT..).zip(bytes.chunks(8)) {
-            mem.swap(word, chunk.try_into().map_or(0, u64::from_le_bytes));
-        }
+        store_bytes(mem, at + TEXT, TEXT_BYTES / 8, text.as_bytes());
         mem.swap(at + KEY_B, key.b);
         mem.swap(at + GENERATION, sample.generation.into());
         mem.swap(at + HITS, inherited);
@@ -279,7 +294,11 @@ impl KeySketches {
         TopKeys { keys, held }
     }
 
-    /// The keys that a question asks for, busiest first, of each rule's latest reset generation.
+    /// The keys that a question asks for, busiest first, of each rule's latest reset generation. It
+    /// leaves out the rules in `skipped`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn busiest(&self, question: &Question, skipped: &BTreeSet<u64>, now_ns: u64) -> Vec<Busy> {
         let mut all = Vec::new();
         for sketch in 0..KEY_RULES {
@@ -327,11 +346,9 @@ impl KeySketches {
         if words[TAG] == WRITING || words[TAG] != self.0.load(at + TAG) {
             return None;
         }
-        let text = words[TEXT..].iter().flat_map(|word| word.to_le_bytes());
-        let text: Vec<u8> = text.take_while(|byte| *byte != 0).collect();
         let used = KeyUse {
             key: Key::new(words[TAG], words[KEY_B]),
-            text: String::from_utf8_lossy(&text).into_owned(),
+            text: text_of(words[TEXT..].iter().copied()),
             hits: halved(words[HITS], halvings),
             hits_error: halved(words[ERROR], halvings),
             over: halved(words[OVER], halvings),

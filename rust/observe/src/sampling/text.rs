@@ -20,7 +20,11 @@ pub type Text = ArrayString<TEXT_BYTES>;
 pub struct Formatter {
     /// `Some`: values are hidden behind a hash that differs from process to process.
     hashed: Option<RandomState>,
-    /// Its own methods do not mask credentials, since their text is also what is stored.
+    /// How much of a key is to be shown. The formatter's own methods do not mask credentials, since
+    /// their text is also what is stored.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub disclosure: Disclosure,
 }
 

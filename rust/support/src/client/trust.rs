@@ -1,4 +1,9 @@
-//! Verifies the certificate of a lookup's server. spec: lkp-3
+//! Verifies the certificate of a server from which a lookup is downloaded, or to which events are
+//! posted. spec: lkp-3
+//!
+//! The client trusts the certificates in `ca_file`, or else the system's roots. Unlike plain
+//! rustls, it also accepts the self-signed certificate that `openssl req -x509` makes, if `ca_file`
+//! has that very certificate.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,13 +29,14 @@ const CA_BYTES_MAX: u64 = 4 << 20;
 #[derive(Debug)]
 struct Verifier {
     standard: Arc<WebPkiServerVerifier>,
+    /// The certificates in `ca_file`.
     named: Vec<CertificateDer<'static>>,
 }
 
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
@@ -38,16 +44,16 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         let result = self
             .standard
-            .verify_server_cert(own, intermediates, name, ocsp, now);
+            .verify_server_cert(certificate, intermediates, name, ocsp, now);
         // The library checks a certificate's dates before that mark, which has no variant.
-        let is_marked = matches!(
+        let is_marked_as_ca = matches!(
             result,
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
         );
-        if !is_marked || !self.named.contains(own) {
+        if !is_marked_as_ca || !self.named.contains(certificate) {
             return result;
         }
-        match verify_server_name(&ParsedCertificate::try_from(own)?, name) {
+        match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
             Ok(()) => Ok(ServerCertVerified::assertion()),
             // Without `-addext` it has only a common name, which the library does not read.
             Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
@@ -61,21 +67,21 @@ impl ServerCertVerifier for Verifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         self.standard
-            .verify_tls12_signature(message, own, signature)
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         self.standard
-            .verify_tls13_signature(message, own, signature)
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -97,10 +103,8 @@ fn verifier(
     } else {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
-    match (
-        WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build(),
-        ca_file,
-    ) {
+    let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build();
+    match (standard, ca_file) {
         (Ok(standard), _) => Ok(Verifier { standard, named }),
         (Err(_), Some(path)) => Err(format!("ca_file {} has no PEM certificate", path.display())),
         (Err(_), None) => Err("this system has no CA certificates; set ca_file".to_owned()),

@@ -1,4 +1,9 @@
-//! The times whose hits an invoice may lack. Each kind has a slot. spec: use-14
+//! Stores *lapses*: the times whose hits a usage export may lack. spec: use-14
+//!
+//! Each cause of lapses has a slot in [`RuleNotes`], through which requests and the gossip thread
+//! talk to each other. A request notes a *miss* there if it finds no entry in an incomplete list.
+//! The gossip thread takes the misses, merges them with the lapses of its peers, and writes back
+//! the spans of time that exports read.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -7,9 +12,10 @@ use gabion_table::Mem as _;
 
 use super::{RuleNotes, SLOT_WORDS};
 
-/// One more than the age of a miss, until the gossip thread has noticed it.
+/// The word with the age of a miss plus 1, or 0 once the gossip thread has taken the miss.
 const HAS_MISSED: usize = 1;
-/// Each has the first second in its upper half, and the last in its lower.
+/// The words with the spans. Each has the first second in its upper half, and the last in its
+/// lower.
 const SPANS: Range<usize> = 2..SLOT_WORDS;
 
 /// Why hits may be missing.
@@ -33,18 +39,17 @@ impl Lapse<'_> {
 impl RuleNotes {
     /// Notes that a request has found no entry for lack of the whole list, up to `age_s` ago.
     pub fn note_miss(&self, lookup: &str, age_s: u64) {
-        if let Some(at) = self.claim(Lapse::WithoutList(lookup).id()) {
-            self.0.swap(at + HAS_MISSED, age_s + 1);
-        }
+        self.set(Lapse::WithoutList(lookup).id(), HAS_MISSED, age_s + 1);
     }
 
-    /// The age of one that was noted since the last call.
+    /// The age of any miss that was noted since the last call.
     pub(crate) fn take_miss(&self, lookup: &str) -> Option<u64> {
         let at = self.claim(Lapse::WithoutList(lookup).id())?;
         self.0.swap(at + HAS_MISSED, 0).checked_sub(1)
     }
 
-    /// Joins the spans that overlap or adjoin, and then the latest if there are too many.
+    /// Stores the spans of one cause. Spans that overlap or adjoin are joined. If there are still
+    /// too many, the latest become one span, which can only overstate the lapses.
     pub(crate) fn set_lapses(&self, lapse: Lapse<'_>, mut spans: Vec<RangeInclusive<u64>>) {
         let Some(at) = self.claim(lapse.id()) else {
             return;
@@ -67,7 +72,7 @@ impl RuleNotes {
         }
     }
 
-    /// In seconds since 1970.
+    /// The spans of one cause, in seconds since 1970.
     pub fn lapses(&self, lapse: Lapse<'_>) -> Vec<RangeInclusive<u64>> {
         let id = lapse.id();
         let words = SPANS.map(|word| self.get(id, word));

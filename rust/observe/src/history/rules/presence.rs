@@ -1,30 +1,35 @@
-//! How often requests had a rule's key, which must outlast the statistics of a replaced zone.
+//! Counts the requests that had a rule's key, and those that lacked it, so that the console can
+//! tell when a key has stopped arriving.
+//!
+//! The counts come from the rule's statistics. Those start over when a reload replaces an nginx
+//! zone, so the totals up to then are carried over in a slot of [`RuleNotes`].
 
 use gabion_pipeline::stats::{LEFT_OUT, RuleCounts};
-use gabion_table::Mem as _;
 
 use super::RuleNotes;
 use crate::history::History;
 
-/// Tells these slots from the others.
+/// Mixed into the id, which tells these slots from the other slots of the same rule.
 const TAG: u64 = u64::from_be_bytes(*b"presence");
 const WITH_KEY: usize = 1;
 const WITHOUT_KEY: usize = 2;
 
 /// A rule's requests at this member.
 pub struct Presence {
+    /// The requests that the rule has decided.
     pub with_key: u64,
+    /// The requests that it has left out for lack of its key.
     pub without_key: u64,
 }
 
 /// The requests that a rule has left out for one of the reasons in [`LEFT_OUT`].
 pub fn left_out(counts: &RuleCounts, reason: &str) -> Option<u64> {
     let mut all = LEFT_OUT.into_iter().zip(counts.left_out);
-    all.find_map(|(own, count)| (own == reason).then_some(count))
+    all.find_map(|(name, count)| (name == reason).then_some(count))
 }
 
 impl RuleNotes {
-    /// Those in `counts`, and those that were carried over for the counters with this name.
+    /// The requests in `counts`, plus those that were carried over for the counters with this name.
     pub fn presence(&self, name: u64, counts: &RuleCounts) -> Presence {
         let absent = left_out(counts, "absent");
         let decided = counts.allowed + counts.denied + counts.would_deny;
@@ -36,12 +41,10 @@ impl RuleNotes {
 }
 
 impl History {
-    /// Call it when the statistics of the counters with this name start over.
+    /// Saves the totals. Call it when the statistics of the counters with this name start over.
     pub fn carry_over(&self, name: u64, counts: &RuleCounts) {
         let total = self.rules.presence(name, counts);
-        if let Some(at) = self.rules.claim(name ^ TAG) {
-            self.rules.0.swap(at + WITH_KEY, total.with_key);
-            self.rules.0.swap(at + WITHOUT_KEY, total.without_key);
-        }
+        self.rules.set(name ^ TAG, WITH_KEY, total.with_key);
+        self.rules.set(name ^ TAG, WITHOUT_KEY, total.without_key);
     }
 }

@@ -1,0 +1,189 @@
+//! Reads a key's level again, once the counts of peers have arrived.
+//!
+//! Requests at several members can reach a threshold together, without any of those members seeing
+//! it. So in a member with gossip, a key's first request in each 2^30 ns (about a second), or under
+//! a new limit, queues a *recheck*. The thread that logs runs the recheck that long and two
+//! heartbeats later, and reports thresholds as a request would. It skips the recheck if a later
+//! request has queued another.
+//!
+//! Rechecks run early when the member stops, or when 131,072 of them wait. A recheck does nothing
+//! if the period or the rule has changed, or if the rule has limits by key and a list has changed,
+//! since the limit that it has recorded may then be wrong.
+// defines: evt-10
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use gabion_pipeline::thresholds::{Level, Period};
+use gabion_pipeline::{Check, Store};
+use gabion_rule::RuleTable;
+use gabion_rule::lists::revision;
+use gabion_support::sync::lock;
+
+use super::memory::LastSeen;
+use super::queue::Queue;
+use super::thresholds::Candidate;
+use super::{Decided, Shared};
+use crate::masking::Name;
+
+/// When this many rechecks wait, the oldest run early.
+const WAITING_MAX: usize = 1 << 17;
+const RECHECKS_PER_STEP: usize = 256;
+/// A recheck stands for all requests with the same [`LastSeen`], which can come this much later.
+const LAST_SEEN_UNIT: Duration = Duration::from_nanos(1 << 30);
+
+/// Calls [`Look::at`] with the active rules, their counters and the cluster's time. The adapter
+/// supplies it, since this crate does not hold those.
+pub type Reader = Box<dyn Fn(Look<'_>) + Send>;
+
+/// A key whose level is to be read again, with what its request knew.
+struct Recheck {
+    rules: Arc<RuleTable>,
+    check: Check,
+    name: Name,
+    limit: u64,
+    /// The revision of the lookups' lists, from which the limit may have come.
+    revision: u64,
+    now_ns: u64,
+}
+
+/// Requests add to a lock-free queue. The thread that logs moves the entries from there to
+/// `State::waiting`, where they wait until they are due.
+#[derive(Default)]
+pub(super) struct Rechecks {
+    /// Set once the member has both `notify` and peers.
+    queue: OnceLock<Queue<Recheck>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    reader: Option<Reader>,
+    delay: Duration,
+    /// Each with the time at which it is due.
+    waiting: VecDeque<(Instant, Recheck)>,
+}
+
+/// A recheck that is due.
+pub struct Look<'a> {
+    shared: &'a Shared,
+    recheck: &'a Recheck,
+}
+
+impl Look<'_> {
+    /// Reports what the key has reached, unless its limit may have changed since its request.
+    pub fn at(self, rules: &Arc<RuleTable>, store: &impl Store, now_ns: u64) {
+        let recheck = self.recheck;
+        let check = &recheck.check;
+        let Some(rule) = recheck.rules.rule(check.rule) else {
+            return;
+        };
+        let is_same_rule =
+            Arc::ptr_eq(rules, &recheck.rules) || rules.rule(check.rule) == Some(rule);
+        let has_same_limit =
+            rule.tiers.is_none() || recheck.revision == revision_of(&recheck.rules);
+        let is_same_period = Period::of(rule, now_ns) == Period::of(rule, recheck.now_ns);
+        if !is_same_rule || !has_same_limit || !is_same_period {
+            return;
+        }
+        let candidate = Candidate {
+            rules,
+            check,
+            // There is no decision to bound the level, so the counter alone decides.
+            at_most: Level {
+                used: u64::MAX,
+                limit: recheck.limit,
+                is_exhausted: false,
+            },
+            now_ns,
+            name: &|| Some(recheck.name),
+        };
+        self.shared.report(candidate, store);
+    }
+}
+
+fn revision_of(rules: &RuleTable) -> u64 {
+    revision(rules.attributes().attributes())
+}
+
+impl Rechecks {
+    /// Waits for any recheck that is running, so the old reader is not in use afterwards.
+    pub(super) fn set_reader(&self, reader: Option<Reader>, heartbeat: Duration) {
+        let mut state = lock(&self.state);
+        state.reader = reader;
+        state.delay = LAST_SEEN_UNIT + 2 * heartbeat;
+    }
+
+    /// Adds the queue, unless the member has no peers.
+    pub(super) fn allocate(&self, queued_max: usize) {
+        if lock(&self.state).reader.is_some() {
+            self.queue.get_or_init(|| Queue::new(queued_max));
+        }
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.queue.get().is_some()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.get().is_none_or(Queue::is_empty) && lock(&self.state).waiting.is_empty()
+    }
+
+    /// The most memory that rechecks take, if `queued_max` can be in the queue.
+    pub(super) fn bytes_max(queued_max: usize) -> usize {
+        (queued_max + WAITING_MAX) * size_of::<(Instant, Recheck)>()
+    }
+}
+
+impl Shared {
+    /// Queues a recheck of the key. Takes no lock.
+    pub(super) fn queue_recheck(&self, decided: Decided<'_>, name: Name, limit: u64) {
+        let Some(queue) = self.rechecks.queue.get() else {
+            return;
+        };
+        let recheck = Recheck {
+            rules: Arc::clone(decided.rules),
+            check: *decided.finding.check,
+            name,
+            limit,
+            revision: revision_of(decided.rules),
+            now_ns: decided.now_ns,
+        };
+        self.push(queue, recheck);
+    }
+
+    /// Runs some of the rechecks that are due, or any if the member is stopping (`is_last`).
+    /// Returns whether there were any.
+    pub(super) fn run_rechecks(&self, is_last: bool) -> bool {
+        let Some(queue) = self.rechecks.queue.get() else {
+            return false;
+        };
+        let state = &mut *lock(&self.rechecks.state);
+        let now = Instant::now();
+        let space = WAITING_MAX - state.waiting.len();
+        let new = queue.drain().map(|recheck| (now + state.delay, recheck));
+        state.waiting.extend(new.take(space));
+        let is_early = is_last || state.waiting.len() == WAITING_MAX;
+        let first = state.waiting.iter().take(RECHECKS_PER_STEP);
+        let count = first.filter(|(due, _)| is_early || *due <= now).count();
+        for (_, recheck) in state.waiting.drain(..count) {
+            let names = self.memory.names();
+            let latest = names.and_then(|names| names.last_seen(recheck.check.key));
+            if latest.is_some_and(|seen| seen != LastSeen::new(recheck.now_ns, recheck.limit)) {
+                // A later request has queued a recheck of its own.
+                continue;
+            }
+            if let Some(reader) = &state.reader {
+                reader(Look {
+                    shared: self,
+                    recheck: &recheck,
+                });
+            }
+        }
+        if state.waiting.is_empty() {
+            state.waiting.shrink_to_fit();
+        }
+        count > 0
+    }
+}
