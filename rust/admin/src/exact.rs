@@ -1,66 +1,96 @@
-//! What pages derive from the state of exact rules.
+//! Describes the rules with `pace: exact`, for the status, the metrics and explanations.
+//!
+//! Under such a rule each key has an *owner*: the one member that decides its requests. The adapter
+//! publishes the owners and each rule's state as JSON ([`json()`]). This module reads that back, and
+//! says whether a rule is exact at present and which member owns a key.
 
 mod snapshot;
 
 use gabion_node::ownership::rank;
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{Key, RuleIdx, RuleTable};
 use serde_json::{Value, json};
 
+/// Unstable.
+#[doc(hidden)]
+pub use crate::exact::snapshot::{ExactReport, LimiterReport, OwnerReport};
 pub use crate::exact::snapshot::{decisions, json};
 use crate::instance::Instance;
+use crate::reply::{self, Explained, ExplainedRule};
 
-/// One exact rule in a [`json`] object.
+/// One exact rule in a member's report.
 pub(crate) struct Exactness<'e> {
-    exact: &'e Value,
+    /// `None` for a member without a cluster, which is the only owner of its keys.
+    report: Option<&'e ExactReport>,
+    /// `None` until the driver has reported on the rule.
+    state: Option<&'e LimiterReport>,
     name: u64,
 }
 
 impl<'e> Exactness<'e> {
     /// `None` unless the rule asks owners.
-    pub(crate) fn of(instance: &'e impl Instance, rule: usize) -> Option<Self> {
-        let name = instance.rules().exact_name(RuleIdx::try_from(rule).ok()?)?;
-        let exact = instance.exact();
-        Some(Self { exact, name })
+    pub(crate) fn of(
+        rules: &RuleTable,
+        report: Option<&'e ExactReport>,
+        rule: usize,
+    ) -> Option<Self> {
+        let name = rules.exact_name(RuleIdx::try_from(rule).ok()?)?;
+        let state = report.and_then(|report| report.limiters.get(&format!("{name:016x}")));
+        Some(Self {
+            report,
+            state,
+            name,
+        })
     }
 
-    fn state(&self) -> &'e Value {
-        &self.exact["limiters"][format!("{:016x}", self.name)]
-    }
-
-    /// Why the rule is not exact at present. A member without a cluster has no [`json`].
+    /// Why the rule is not exact at present, if it is not.
     pub(crate) fn reason(&self) -> Option<&'e str> {
-        match self.state() {
-            Value::Null if !self.exact.is_null() => Some("starting"),
-            state => state["reason"].as_str(),
+        match self.state {
+            Some(state) => state.reason.as_deref(),
+            None => self.report.map(|_| "starting"),
         }
     }
 
-    fn owners(&self) -> impl Iterator<Item = &'e Value> + use<'e> {
-        let all = self.exact["owners"].as_array().into_iter().flatten();
-        let without = self.state()["without"].as_array();
+    /// The members that have the rule, and so share its keys.
+    fn owners(&self) -> impl Iterator<Item = &'e OwnerReport> + use<'e> {
+        let all = self.report.into_iter().flat_map(|report| &report.owners);
+        let without = self.state.and_then(|state| state.without.as_ref());
         all.enumerate()
-            .filter(move |&(at, _)| without.is_some_and(|without| !without.contains(&at.into())))
+            .filter(move |(position, _)| without.is_some_and(|without| !without.contains(position)))
             .map(|(_, owner)| owner)
+    }
+
+    fn owner_count(&self) -> u64 {
+        match self.report {
+            Some(_) => self.owners().count() as u64,
+            None => 1,
+        }
     }
 
     /// The `exact` field of a rule's status.
     pub(crate) fn json(&self) -> Value {
-        let owners = self.owners().count().max(self.exact.is_null().into());
-        json!({"active": self.reason().is_none(), "reason": self.reason(), "owners": owners})
+        json!({
+            "active": self.reason().is_none(),
+            "reason": self.reason(),
+            "owners": self.owner_count(),
+        })
     }
 
-    /// The node id and address of a key's owner; the address is null for this member.
-    fn owner(&self, key: Key) -> Option<Value> {
+    /// A key's owner: the member that ranks highest for it.
+    fn owner(&self, key: Key) -> Option<reply::Owner> {
         let owner = self.owners().max_by_key(|owner| {
-            let member = u64::from_str_radix(owner["member"].as_str()?, 16).ok()?;
+            let member = u64::from_str_radix(&owner.member, 16).ok()?;
             Some(rank(member, (self.name, key)))
         })?;
-        Some(json!({"node": owner["node"], "address": owner["address"]}))
+        Some(reply::Owner {
+            node: owner.node.clone(),
+            address: owner.address.clone(),
+        })
     }
 }
 
 /// Adds `exact`, with the key's `owner`, to each exact rule that applies in an explanation.
 pub fn name_owners(explanation: &mut Value, instance: &impl Instance) {
+    let report = ExactReport::of(instance);
     let domain = explanation["domain"].as_str().unwrap_or("").to_owned();
     let Some(descriptors) = explanation
         .get_mut("descriptors")
@@ -70,20 +100,55 @@ pub fn name_owners(explanation: &mut Value, instance: &impl Instance) {
     };
     for descriptor in descriptors {
         for rule in descriptor["rules"].as_array_mut().into_iter().flatten() {
-            if let Some(exact) = describe_rule(rule, &domain, instance) {
-                rule["exact"] = exact;
+            if let (Some(name), Some(key)) = (rule["rule"].as_str(), rule["key"].as_str())
+                && let Some(exact) = describe(instance.rules(), report.as_ref(), &domain, name, key)
+            {
+                rule["exact"] = json!(exact);
             }
         }
     }
 }
 
+/// As [`name_owners`], for an explanation that has been parsed.
+pub(crate) fn add_owners(explained: &mut Explained, instance: &impl Instance) {
+    let report = ExactReport::of(instance);
+    let domain = &explained.domain;
+    for rule in explained
+        .descriptors
+        .iter_mut()
+        .flat_map(|descriptor| &mut descriptor.rules)
+    {
+        if let ExplainedRule::Applied(applied) = rule
+            && let Some(exact) = describe(
+                instance.rules(),
+                report.as_ref(),
+                domain,
+                &applied.rule,
+                &applied.key,
+            )
+        {
+            applied.exact = Some(exact);
+        }
+    }
+}
+
 /// The `exact` field for one rule of an explanation, or `None` if the rule is not exact.
-fn describe_rule(rule: &Value, domain: &str, instance: &impl Instance) -> Option<Value> {
-    let index = instance.rules().by_name(domain, rule["rule"].as_str()?)?;
-    let key = u128::from_str_radix(rule["key"].as_str()?, 16).ok()?;
+fn describe(
+    rules: &RuleTable,
+    report: Option<&ExactReport>,
+    domain: &str,
+    rule: &str,
+    key_id: &str,
+) -> Option<reply::Exactness> {
+    let index = rules.by_name(domain, rule)?;
+    // An id is the key's 12 bytes in hexadecimal, so they are the last 12 of these 16.
+    let key = u128::from_str_radix(key_id, 16).ok()?;
     let key = Key::from_bytes(key.to_be_bytes()[4..].try_into().ok()?);
-    let exactness = Exactness::of(instance, index.into())?;
-    let mut exact = exactness.json();
-    exact["owner"] = exactness.owner(key).into();
-    Some(exact)
+    let exactness = Exactness::of(rules, report, index.into())?;
+    Some(reply::Exactness {
+        active: exactness.reason().is_none(),
+        reason: exactness.reason().map(str::to_owned),
+        owners: exactness.owner_count(),
+        owner: exactness.owner(key),
+    })
 }

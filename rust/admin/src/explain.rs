@@ -70,7 +70,8 @@ impl Explanation<'_> {
                 continue;
             }
             let mut findings = self.summary.findings();
-            let own = findings.find(|own| own.check.descriptor == at && own.check.rule == index);
+            let own = findings
+                .find(|finding| finding.check.descriptor == at && finding.check.rule == index);
             if let Some(finding) = own {
                 let applied = self.applies(rule, Descriptor(entries), finding);
                 rules.push(ExplainedRule::Applied(Box::new(applied)));
@@ -158,7 +159,7 @@ impl Explanation<'_> {
         AppliedRule {
             rule: rule.name.clone(),
             r#as: self.rules.extensions(check.rule).describe(rule),
-            key: crate::api::known::id(check.key),
+            key: gabion_observe::key_id::id(check.key),
             counts_by: descriptor.with_key(self.rules, check.rule, text),
             hits: check.hits,
             limit: finding.limit(),

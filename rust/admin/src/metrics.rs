@@ -10,12 +10,14 @@ mod rules;
 
 use std::fmt;
 
+use gabion_driver::internal::GossipStatus;
 use gabion_observe::sampling::{BOUNDS_NS, Samples};
 use gabion_pipeline::stats::Cause;
 use gabion_table::TableStats;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
+use crate::exact::ExactReport;
 use crate::instance::{Instance, Limit, State, Summary};
 pub use label::{LABEL_BYTES, label, values_label};
 pub use page::Page;
@@ -64,13 +66,22 @@ impl Scrape {
         let summary = instance.summary();
         let rows = summary.tables.iter().map(|(_, stats)| stats.rows).sum();
         let slots = instance.slots();
-        let series = rules::gather(instance, slots.as_ref(), &summary.gossip, rules_max, rows);
+        let status = GossipStatus::read(&summary.gossip);
+        let exact = ExactReport::of(instance);
+        let series = rules::gather(
+            instance,
+            slots.as_ref(),
+            &status,
+            exact.as_ref(),
+            rules_max,
+            rows,
+        );
         let keys = Limit::all(instance).find_map(|limit| limit.denied_keys());
         let dropped = keys.map_or(0, |keys| keys.bans_dropped());
         let count = instance.rules().rules().len();
         let repeat = I::REPEATS_GOSSIP_EVENTS;
-        let exact = instance.exact().clone();
-        let lookups = gabion_lists::json(instance.rules(), &summary.gossip);
+
+        let lookups = gabion_lists::statuses(instance.rules(), &status);
         let totals = instance.events().map(events::Totals::of);
         let totals = totals.unwrap_or_default();
         Self(vec![samples(instance.samples())]).with(move |page| {
@@ -83,13 +94,13 @@ impl Scrape {
             rules::write_settlements(&series, page)?;
             queues::write(&rules::queues(&series), page)?;
             rules::write_bans(&series, dropped, page)?;
-            rules::write_exact(&series, &exact, page)?;
+            rules::write_exact(&series, exact.as_ref(), page)?;
             lookups::write(&lookups, page)?;
             totals.write(page)?;
             tables(&summary.tables, page)?;
             state_file(&summary, page)?;
-            gossip::write(&summary.gossip, peers_max, page)?;
-            gossip::events(&summary.gossip, repeat, page)
+            gossip::write(&status, peers_max, page)?;
+            gossip::events(&status, repeat, page)
         })
     }
 

@@ -1,4 +1,8 @@
-//! What a member does and reports about the queues of its rules. See `docs/spec/queues.md`.
+//! Reports the queues in which requests wait for a slot or for quota, for the status, the metrics
+//! and the console.
+//!
+//! The totals of finished waits come from the shared table. The number of waiting requests comes
+//! from the report on exact rules, because the keys of a queue have owners too.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +11,7 @@ use gabion_rule::queue::{self, Queue};
 use gabion_rule::{RuleIdx, RuleTable};
 use serde_json::{Value, json};
 
+use crate::exact::ExactReport;
 use crate::instance::{Instance, Limit};
 
 /// The wire names of the rules whose requests can wait. Their keys have owners.
@@ -30,8 +35,12 @@ struct Fairness {
     obstacle: Option<&'static str>,
 }
 
-fn obstacle(instance: &impl Instance, rule: RuleIdx) -> Option<&'static str> {
-    if instance.exact()["has_unfair_peer"] == true {
+fn obstacle(
+    instance: &impl Instance,
+    exact: Option<&ExactReport>,
+    rule: RuleIdx,
+) -> Option<&'static str> {
+    if exact.is_some_and(|exact| exact.has_unfair_peer) {
         return Some("peer_of_earlier_release");
     }
     let history = instance.events()?.history();
@@ -41,23 +50,27 @@ fn obstacle(instance: &impl Instance, rule: RuleIdx) -> Option<&'static str> {
 
 impl State {
     /// `None` unless the rule has a queue.
-    pub(crate) fn of<I: Instance>(instance: &I, limit: &Limit<'_, I::Mem>) -> Option<State> {
+    pub(crate) fn of<I: Instance>(
+        instance: &I,
+        exact: Option<&ExactReport>,
+        limit: &Limit<'_, I::Mem>,
+    ) -> Option<State> {
         let rule = RuleIdx::try_from(limit.index).ok()?;
         let extensions = instance.rules().extensions(rule);
         let queue = Queue::of(extensions)?;
         let fairness = queue::fair_by(extensions).map(|by| Fairness {
             by: by.clone(),
-            obstacle: obstacle(instance, rule),
+            obstacle: obstacle(instance, exact, rule),
         });
         let name = limit.counter_name;
-        let waiting = &instance.exact()["waiters"][format!("{name:016x}")];
+        let waiting = exact.map_or(0, |exact| exact.waiters.get(&format!("{name:016x}")));
         let totals = limit
             .denied_keys()
             .map(|keys| QueueTotals::read(keys, name));
         Some(State {
             queue,
             fairness,
-            waiting: waiting.as_u64().unwrap_or(0),
+            waiting,
             totals: totals.unwrap_or_default(),
         })
     }

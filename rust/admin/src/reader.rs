@@ -1,13 +1,30 @@
-//! What a reader of the admin API sees of keys and of the values in rules. spec: ban-15, ban-16
+//! Decides what a caller of the admin API sees of keys, and of the values in rules.
+//!
+//! A key can be a credential (see [`gabion_observe::credential`]). Unless `observe.values` is
+//! `shown`, such a value is replaced by `***` in logs, in metric labels, and in answers to requests
+//! without the token, except those of `/usage`. A path keeps what precedes the credential. The
+//! values in a rule's description are judged alike, and the key of an nginx zone by the names of
+//! its variables. Texts are stored whole and masked by the member that shows them, so this also
+//! covers keys that come from peers of earlier releases.
+//!
+//! A masked key ends in `#` and its id, which is the key's hash. A command with that text means the
+//! key of that id, also under another rule, unless the member lacks the whole text. A mask without
+//! an id is refused.
+//!
+//! A web page can point its own host name at a member (DNS rebinding). So a request without the
+//! token, for a name that anyone could register and that the member does not know as its own, gets
+//! each key as `id=#` and its id. A JSON reply with such an id has a `note` that says how to get
+//! the keys.
+// defines: ban-15, ban-16
 
+use gabion_observe::key_id::id_text;
 use gabion_observe::masking::{Disclosure, masked_key, masked_limiter, masked_rule};
 use gabion_rule::{Extensions, Key, Rule};
 use serde_json::{Map, Value};
 
-use crate::api::access::is_local;
-use crate::api::known::id_text;
-use crate::api::{Access, Admin, Request, Response};
 use crate::instance::{Instance, Limit};
+use crate::service::access::{Access, is_local};
+use crate::service::{Admin, Request, Response};
 
 /// With this header, a request's host name counts as the member's own. Browsers let no page set a
 /// header that starts with `Sec-`.
@@ -53,7 +70,7 @@ impl Reader {
     }
 
     /// What it sees in place of a key's text; `None` if it sees the text.
-    pub(super) fn substitute<A: Admin>(
+    pub(crate) fn substitute<A: Admin>(
         self,
         admin: &A,
         limit: &Limit<'_, A::Mem>,
@@ -71,7 +88,7 @@ impl Reader {
     }
 
     /// Adds a `note` on how to get the keys to a JSON object that has ids in their place.
-    pub(super) fn annotated(self, page: Response) -> Response {
+    pub(crate) fn annotated(self, page: Response) -> Response {
         if self != Self::Foreign || !page.body.contains("id=#") {
             return page;
         }

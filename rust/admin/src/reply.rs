@@ -37,6 +37,7 @@ pub struct KeyList {
     pub values: Option<String>,
 }
 
+/// The listed keys of one rule, with the totals before the list was cut.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RuleKeys {
     pub rule: String,
@@ -47,6 +48,7 @@ pub struct RuleKeys {
     pub keys: Vec<ListedKey>,
 }
 
+/// One key in a list.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ListedKey {
     pub key: String,
@@ -151,6 +153,7 @@ pub struct UsageGap {
     pub message: String,
 }
 
+/// Why a page of usage may be incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GapReason {
@@ -172,6 +175,7 @@ pub enum GapReason {
     Other,
 }
 
+/// One row of `/usage`: a key under one rule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeyUsage {
     pub key: String,
@@ -200,6 +204,7 @@ pub struct LimiterReset {
     pub message: String,
 }
 
+/// A limiter's reset in one domain. `era` is its new reset generation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DomainReset {
     pub domain: String,
@@ -217,6 +222,7 @@ pub struct KeyReset {
     pub message: String,
 }
 
+/// A key's reset under one rule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CounterReset {
     pub domain: String,
@@ -244,6 +250,7 @@ pub struct ManualChange {
     pub message: String,
 }
 
+/// A counter that a ban or an exemption applies to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChangedCounter {
     pub domain: String,
@@ -272,6 +279,7 @@ pub struct Explained {
     pub client: Option<HeldClient>,
 }
 
+/// The response that an explained request would get.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
     pub code: String,
@@ -279,6 +287,7 @@ pub struct Answer {
     pub headers: Vec<Vec<String>>,
 }
 
+/// What each rule would do with one descriptor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ExplainedDescriptor {
     pub descriptor: String,
@@ -286,6 +295,7 @@ pub struct ExplainedDescriptor {
     pub rules_omitted: u64,
 }
 
+/// A rule that does not apply, with the reason.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SkippedRule {
     pub rule: String,
@@ -295,7 +305,7 @@ pub struct SkippedRule {
     pub unknown: Option<bool>,
 }
 
-/// A limit override lacks the fields that can be omitted.
+/// The verdict of a rule that applies. A limit override lacks the fields that can be omitted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AppliedRule {
     pub rule: String,
@@ -329,6 +339,7 @@ pub struct AppliedRule {
     pub exact: Option<Exactness>,
 }
 
+/// The state of a rule with `pace: exact`, and the owner of the explained key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Exactness {
     pub active: bool,
@@ -337,6 +348,7 @@ pub struct Exactness {
     pub owner: Option<Owner>,
 }
 
+/// The member that decides a key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Owner {
     pub node: String,
@@ -364,6 +376,7 @@ pub struct Status {
     pub fail_open: BTreeMap<String, u64>,
 }
 
+/// The totals of a member's decisions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Decisions {
     pub allowed: u64,
@@ -383,6 +396,7 @@ pub struct RuleStatus {
     pub over_admission: Option<Bound>,
 }
 
+/// The totals of one rule's decisions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Counts {
     pub allowed: u64,

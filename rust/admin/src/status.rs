@@ -10,7 +10,7 @@ use gabion_table::TableStats;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Value, json};
 
-use crate::exact::Exactness;
+use crate::exact::{ExactReport, Exactness};
 use crate::instance::{FlagState, Instance, Limit};
 use crate::metrics::table_counters;
 use crate::queues;
@@ -96,7 +96,10 @@ pub(crate) fn snapshot_for(
         "exact": instance.exact(),
         "slots": instance.slots().map(|slots| slots.json()),
     });
-    let rules = Streamed((0..count).filter_map(move |index| rule_for(instance, index, reader)));
+    let exact = ExactReport::of(instance);
+    let rules = Streamed(
+        (0..count).filter_map(move |index| rule_for(instance, exact.as_ref(), index, reader)),
+    );
     Snapshot {
         common: merged(status, others),
         extra,
@@ -106,10 +109,23 @@ pub(crate) fn snapshot_for(
 
 /// One rule with its counts, masked as in [`snapshot`].
 pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
-    rule_for(instance, index, Reader::Anonymous.at(instance))
+    let exact = ExactReport::of(instance);
+    rule_for(
+        instance,
+        exact.as_ref(),
+        index,
+        Reader::Anonymous.at(instance),
+    )
 }
 
-pub(crate) fn rule_for(instance: &impl Instance, index: usize, reader: Reader) -> Option<Value> {
+/// The status of one rule as `reader` may see it. `exact` is the member's report, which callers
+/// read once for all rules.
+pub(crate) fn rule_for(
+    instance: &impl Instance,
+    exact: Option<&ExactReport>,
+    index: usize,
+    reader: Reader,
+) -> Option<Value> {
     let limit = Limit::at(instance, index)?;
     let rule = limit.rule?;
     let rules = instance.rules();
@@ -147,11 +163,11 @@ pub(crate) fn rule_for(instance: &impl Instance, index: usize, reader: Reader) -
         "limit": rule.full_limit(),
         "rate": (!rule.is_concurrency()).then(|| rule.rate_text()),
         "in_flight": slots.and_then(|slots| slots.of_rule(rules, at)),
-        "queue": queues::State::of(instance, &limit).map(|queue| queue.json()),
+        "queue": queues::State::of(instance, exact, &limit).map(|queue| queue.json()),
         "window_ms": window.map(|(ns, _)| ns / 1_000_000),
         "bucket_ms": window.map(|(_, ns)| ns / 1_000_000),
         "pace": extensions.pace_word(rule),
-        "exact": Exactness::of(instance, index).map(|exact| exact.json()),
+        "exact": Exactness::of(rules, exact, index).map(|exact| exact.json()),
         "overdraft": extensions.overdraft != Overdraft::Off,
         "error_budget_ppm": rule.error_budget_ppm,
         "capacity_keys": limit.capacity(),

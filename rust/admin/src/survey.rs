@@ -1,10 +1,16 @@
-//! What adapters need to list the busiest keys of the whole cluster. spec: srv-1 to srv-4
+//! The adapters' side of a *survey*, in which a member asks its peers for their busiest keys.
+//!
+//! Each member samples only its own requests, so a list of the cluster's busiest keys needs the
+//! peers. The driver sends the questions. [`reporter`] gives the driver this member's answer: the
+//! keys of each rule's latest reset generation, with encrypted texts, and none of a rule that
+//! counts alone (spec: srv-2). In nginx only one worker runs gossip, so [`encode`] and [`decode`]
+//! carry the result to the worker that serves the page.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use gabion_driver::internal::{Gap, Reporter};
+use gabion_driver::internal::{Gap, GossipStatus, Reporter};
 pub use gabion_driver::internal::{Responder, Survey};
 use gabion_observe::sampling::Samples;
 use gabion_observe::seal::seal;
@@ -15,13 +21,14 @@ use gabion_wire::internal::{BusyKey, Parcel, Surveying};
 use serde_json::{Value, json};
 
 use crate::instance::Instance;
+use crate::reply::Coverage;
 
-/// Each reason for which a peer's keys can be missing, with its name.
-pub(crate) const GAPS: [(Gap, &str); 4] = [
-    (Gap::NoAnswer, "no_answer"),
-    (Gap::EarlierRelease, "earlier_release"),
-    (Gap::NoSamples, "no_samples"),
-    (Gap::OtherSecret, "other_secret"),
+/// The reasons for which a peer's answer can be missing. [`encode`] writes their positions.
+const GAPS: [Gap; 4] = [
+    Gap::NoAnswer,
+    Gap::EarlierRelease,
+    Gap::NoSamples,
+    Gap::OtherSecret,
 ];
 
 /// What the peers are asked.
@@ -62,9 +69,8 @@ pub fn reporter(
 
 /// Stands in for a survey that could not be taken, because gossip is busy or restarting.
 pub fn unanswered(instance: &impl Instance) -> Survey {
-    let gossip = instance.summary().gossip;
-    let peers = gossip["peers"].as_array().into_iter().flatten();
-    let peers = peers.filter_map(|peer| peer["address"].as_str()?.parse().ok());
+    let peers = GossipStatus::read(&instance.summary().gossip).peers;
+    let peers = peers.iter().filter_map(|peer| peer.address.parse().ok());
     let gaps = Vec::from_iter(peers.map(|addr| (addr, Gap::NoAnswer)));
     Survey {
         peers: gaps.len(),
@@ -72,16 +78,6 @@ pub fn unanswered(instance: &impl Instance) -> Survey {
         gaps,
         ..Survey::default()
     }
-}
-
-/// The peers that a survey lacks, by reason, with the number of members.
-pub(crate) fn coverage(survey: &Survey) -> Value {
-    let mut coverage = json!({ "count": survey.peers + 1 });
-    for (gap, name) in GAPS {
-        let peers = survey.gaps.iter().filter(|(_, own)| *own == gap);
-        coverage[name] = peers.map(|(addr, _)| addr.to_string()).collect();
-    }
-    coverage
 }
 
 /// A survey as text for another process. The least busy keys are left out to fit `bytes_max`,
@@ -93,7 +89,7 @@ pub fn encode(mut survey: Survey, bytes_max: usize) -> String {
         let keys = BASE64_STANDARD.encode(bytes);
         let replies = survey.replies.iter().map(|(addr, reply)| match reply {
             Ok(bytes) => json!([addr, BASE64_STANDARD.encode(bytes)]),
-            Err(gap) => json!([addr, GAPS.iter().position(|(own, _)| own == gap)]),
+            Err(gap) => json!([addr, GAPS.iter().position(|known| known == gap)]),
         });
         let replies = Vec::from_iter(replies);
         let text = json!([coverage(&survey), survey.lacking, keys, replies]).to_string();
@@ -114,24 +110,28 @@ pub fn encode(mut survey: Survey, bytes_max: usize) -> String {
 
 /// The inverse of [`encode`].
 pub fn decode(text: &str) -> Option<Survey> {
-    let (coverage, lacking, keys, replies): (Value, _, String, Vec<(_, Value)>) =
+    let (coverage, lacking, keys, replies): (Coverage, _, String, Vec<(_, Value)>) =
         serde_json::from_str(text).ok()?;
     let mut survey = Survey {
-        peers: usize::try_from(coverage["count"].as_u64()?.checked_sub(1)?).ok()?,
+        peers: usize::try_from(coverage.count.checked_sub(1)?).ok()?,
         lacking,
         ..Survey::default()
     };
-    for (gap, name) in GAPS {
-        for addr in coverage[name].as_array()? {
-            survey.gaps.push((addr.as_str()?.parse().ok()?, gap));
+    let peers = [
+        coverage.no_answer,
+        coverage.earlier_release,
+        coverage.no_samples,
+        coverage.other_secret,
+    ];
+    for (gap, peers) in GAPS.into_iter().zip(peers) {
+        for addr in peers {
+            survey.gaps.push((addr.parse().ok()?, gap));
         }
     }
     for (addr, reply) in replies {
         let reply = match reply.as_str() {
             Some(text) => Ok(BASE64_STANDARD.decode(text).ok()?),
-            None => Err(GAPS
-                .get(usize::try_from(reply.as_u64()?).ok()?)
-                .map(|(gap, _)| *gap)?),
+            None => Err(GAPS.get(usize::try_from(reply.as_u64()?).ok()?).copied()?),
         };
         survey.replies.push((addr, reply));
     }
@@ -141,6 +141,23 @@ pub fn decode(text: &str) -> Option<Survey> {
         }
     }
     Some(survey)
+}
+
+/// The peers that a survey lacks, by reason, with the number of members.
+pub(crate) fn coverage(survey: &Survey) -> Coverage {
+    Coverage {
+        count: survey.peers as u64 + 1,
+        no_answer: peers_with(survey, Gap::NoAnswer),
+        earlier_release: peers_with(survey, Gap::EarlierRelease),
+        no_samples: peers_with(survey, Gap::NoSamples),
+        other_secret: peers_with(survey, Gap::OtherSecret),
+    }
+}
+
+/// The addresses of the peers whose keys are missing for this reason.
+pub(crate) fn peers_with(survey: &Survey, gap: Gap) -> Vec<String> {
+    let peers = survey.gaps.iter().filter(|(_, reason)| *reason == gap);
+    peers.map(|(address, _)| address.to_string()).collect()
 }
 
 #[cfg(test)]

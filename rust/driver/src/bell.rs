@@ -1,4 +1,8 @@
-//! Lets other processes wake a resting driver, through shared memory and a pipe. spec: pmp-18
+//! Lets other processes wake a resting driver. An idle driver rests: it stops polling the table.
+//!
+//! In nginx, requests are served by workers that do not run the driver. Each request notes itself
+//! in shared memory, and only the request that ends a rest writes a byte to a pipe, on which the
+//! driver's event loop waits. spec: pmp-18
 
 use std::io::{self, PipeReader, PipeWriter, Write as _};
 use std::os::fd::OwnedFd;

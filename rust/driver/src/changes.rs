@@ -1,5 +1,8 @@
-//! Notices the changes that can give a waiter another limit, or none: flags and resets, bans and
-//! exemptions by hand, and the entries of lookups. spec: que-8
+//! Notices the changes after which a request that waits in a queue may have another limit, or none:
+//! flags and resets, manual bans and exemptions, and the entries of lookups.
+//!
+//! Each of these has a number that moves with every change, so the loop only compares three
+//! numbers. If one has moved, the loop has the waiting requests decided again. spec: que-8
 
 use gabion_node::Node;
 use gabion_pump::Counters;

@@ -16,6 +16,7 @@ use gabion_rule::attributes::Attributes;
 use gabion_rule::{CounterIdentity, Key, KeyHasher, RuleIdx, Share};
 use gabion_table::SubSpec;
 use gabion_wire::internal::Question;
+use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
@@ -321,18 +322,16 @@ impl DriverHandle {
         *shared.unwrap_or_else(std::sync::PoisonError::into_inner) = Some(billing);
     }
 
-    /// Adds to the JSON of a [`DriverSnapshot`] what that type has no field for.
+    /// Adds the lookup differences, the state of exports and the largest limits to the JSON of a
+    /// [`DriverSnapshot`], which has no fields for them.
     ///
     /// Unstable.
     #[doc(hidden)]
     pub fn complete_status(&self, status: &mut serde_json::Value) {
-        for (name, part) in [
-            ("lookup_differences", &self.shared.lookup_differences),
-            ("exports", &self.shared.exports),
-            ("largest_limits", &self.shared.largest_limits),
-        ] {
-            status[name] = (**part.load()).clone();
-        }
+        let shared = &self.shared;
+        status["lookup_differences"] = json!(**shared.lookup_differences.load());
+        status["exports"] = json!(shared.exports.load().as_deref());
+        status["largest_limits"] = json!(shared.largest_limits.load().as_deref());
     }
 
     /// Whether gossip is authenticated.

@@ -1,4 +1,9 @@
-//! Carries the commands of `pace: exact` to the driver's loop, and its rulings back.
+//! Connects the adapter's request threads with the loop, for `pace: exact`.
+//!
+//! Under such a rule one member, the key's *owner*, decides each request. The adapter parks the
+//! request and queues a command through [`ExactLink`]. In each turn [`Exact`] passes the commands
+//! to [`Grants`], which asks the owners. Their decisions, the *rulings*, go to the adapter's
+//! callback with the ticket of the parked request.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

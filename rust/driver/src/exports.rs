@@ -1,5 +1,15 @@
-//! Finds out what an export of usage from this member may lack: the counts of peers, and keys that
-//! have left a lookup. spec: use-5, use-8
+//! Tracks what an export of usage from this member may lack: the counts of peers, and keys that
+//! have left a lookup (spec: use-8). The admin API reads the result in the status.
+//!
+//! An export lacks a peer that is up or listed by discovery, unless its link is caught up and has
+//! carried a frame within 2.5 keepalives, or the peer has announced its stop (spec: use-15). A peer
+//! that has timed out and is no longer listed may only be cut off, so it is missing for an hour
+//! too.
+//!
+//! For each peer this keeps the time up to which its counts have arrived. For the previous period,
+//! a peer is missing only if it was not caught up at any time from 750 ms after the period's end.
+//! The hits that a crashed member had neither published nor saved are not known to be missing.
+// defines: use-5
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,7 +18,8 @@ use std::ops::RangeInclusive;
 use gabion_node::internal::{Source, Standing};
 use gabion_node::{Node, Now};
 use gabion_wire::internal::RELEASE_WITH_NAMES;
-use serde_json::{Value, json};
+
+use crate::status::{Departure, ExportStatus, FormerKeys, Lag, PeerBehind};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const MS_NS: u64 = 1_000_000;
@@ -119,13 +130,13 @@ impl Peer {
         self
     }
 
-    fn reason(&self) -> Option<&'static str> {
+    fn lag(&self) -> Option<Lag> {
         match self.source.standing {
             Standing::Current => None,
-            Standing::EarlierRelease => Some("earlier_release"),
-            Standing::CatchingUp => Some("catching_up"),
-            Standing::Unreachable | Standing::Stopped => Some("unreachable"),
-            Standing::OtherSecret => Some("other_secret"),
+            Standing::EarlierRelease => Some(Lag::EarlierRelease),
+            Standing::CatchingUp => Some(Lag::CatchingUp),
+            Standing::Unreachable | Standing::Stopped => Some(Lag::Unreachable),
+            Standing::OtherSecret => Some(Lag::OtherSecret),
         }
     }
 }
@@ -170,38 +181,36 @@ impl Exports {
         self.peers.values().any(|peer| peer.has_vanished)
     }
 
-    /// The `exports` object of the status. `is_writing`: the table lacks counts of the node.
-    pub(crate) fn json(&self, is_writing: bool) -> Value {
-        let mut behind = Vec::from_iter(self.peers.iter().filter(|(_, p)| p.reason().is_some()));
-        behind.sort_by_key(|(_, peer)| peer.through_ns);
-        let behind = behind.iter().take(SHOWN_MAX).map(|(addr, peer)| {
-            json!({
-                "address": addr,
-                "reason": peer.reason(),
-                "has_stopped": peer.source.standing == Standing::Stopped,
-                "release": peer.source.release,
-                "through_unix_ms": peer.through_ns / MS_NS,
+    /// The `exports` object of the status. The caller knows the two fields that it passes.
+    pub(crate) fn status(&self, is_loading: bool, unsettled_lookups: Vec<String>) -> ExportStatus {
+        let mut peers = Vec::from_iter(&self.peers);
+        peers.sort_by_key(|(_, peer)| peer.through_ns);
+        let behind = peers.iter().filter_map(|(addr, peer)| {
+            Some(PeerBehind {
+                reason: peer.lag()?,
+                address: addr.to_string(),
+                has_stopped: peer.source.standing == Standing::Stopped,
+                release: Some(peer.source.release),
+                through_unix_ms: peer.through_ns / MS_NS,
             })
         });
-        let former = self.former.iter().map(|known| {
-            json!({
-                "lookup": known.lookup,
-                "since_unix_s": known.since_s,
-                "count": known.count,
-                "unnamed_unix_s": known.unnamed_s,
-            })
+        let former = self.former.iter().map(|known| FormerKeys {
+            lookup: known.lookup.clone(),
+            since_unix_s: known.since_s,
+            count: known.count,
+            unnamed_unix_s: known.unnamed_s,
         });
-        let departed = self
-            .departed
-            .map(|(addr, at_ns)| json!({"address": addr, "unix_s": at_ns.div_ceil(SECOND_NS)}));
-        let through_ms = self.peers.values().map(|peer| peer.through_ns / MS_NS);
-        json!({
-            "through_unix_ms": through_ms.min(),
-            "peers_behind": Vec::from_iter(behind),
-            "last_departure": departed,
-            "is_loading": is_writing,
-            "former_keys": Vec::from_iter(former),
-        })
+        ExportStatus {
+            through_unix_ms: peers.first().map(|(_, peer)| peer.through_ns / MS_NS),
+            peers_behind: behind.take(SHOWN_MAX).collect(),
+            last_departure: self.departed.map(|(addr, at_ns)| Departure {
+                address: addr.to_string(),
+                unix_s: at_ns.div_ceil(SECOND_NS),
+            }),
+            is_loading,
+            former_keys: former.collect(),
+            unsettled_lookups,
+        }
     }
 }
 
@@ -228,11 +237,10 @@ mod tests {
             cluster_ns: at_s * SECOND_NS,
         };
         exports.observe(sources.iter().copied(), now);
-        let status = exports.json(false);
-        let behind = status["peers_behind"].as_array().unwrap().iter();
-        let behind = behind.map(|peer| {
-            let port = peer["address"].as_str().unwrap().replace("127.0.0.1:", "");
-            (port, peer["through_unix_ms"].as_u64().unwrap() / 1_000)
+        let behind = exports.status(false, Vec::new()).peers_behind;
+        let behind = behind.iter().map(|peer| {
+            let port = peer.address.replace("127.0.0.1:", "");
+            (port, peer.through_unix_ms / 1_000)
         });
         behind.collect()
     }

@@ -34,6 +34,7 @@ mod snapshots;
 mod socket;
 mod state;
 mod stats;
+mod status;
 mod survey;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,8 @@
 //! Compares this member's lookups with its peers', and reports the differences that last.
-//! spec: lkp-7
+//!
+//! Each member reads its lists by itself, so two members can give one client different limits. They
+//! gossip a digest of each list. Members poll at different times, so a difference is reported only
+//! after a grace period and two polling intervals. spec: lkp-7
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,8 +12,8 @@ use gabion_rule::attributes::Attributes;
 use gabion_rule::flag_name;
 use gabion_rule::lists::{Followed, Source, followed};
 use gabion_wire::internal::LookupDigest;
-use serde_json::{Value, json};
 
+use crate::status::LookupDifference;
 use crate::view::hex;
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -55,7 +58,12 @@ fn digests_of(attributes: &Attributes) -> Vec<(LookupDigest, Followed<'_>)> {
 
 impl Comparison {
     /// Gives the node this member's digests, and returns the differences that have lasted.
-    pub(crate) fn run(&mut self, attributes: &Attributes, node: &mut Node, now_ns: u64) -> Value {
+    pub(crate) fn run(
+        &mut self,
+        attributes: &Attributes,
+        node: &mut Node,
+        now_ns: u64,
+    ) -> Vec<LookupDifference> {
         let own = digests_of(attributes);
         node.set_lookups(own.iter().map(|(digest, _)| *digest).collect());
         let before = std::mem::take(&mut self.differences);
@@ -64,7 +72,7 @@ impl Comparison {
         for (peer, LookupDigest { name, digest }) in node.lookups_of_peers() {
             let Some((own, lookup)) = own
                 .iter()
-                .find(|(own, _)| own.name == name && own.digest != digest)
+                .find(|(ours, _)| ours.name == name && ours.digest != digest)
             else {
                 continue;
             };
@@ -83,13 +91,13 @@ impl Comparison {
             let for_ns = now_ns - difference.since_ns;
             if for_ns >= GRACE_NS + 2 * lookup.source.every_ns().unwrap_or(0) {
                 self.log(lookup, peer, now_ns);
-                lasting.push(json!({
-                    "lookup": lookup.name,
-                    "digest": hex(own.digest),
-                    "peer": peer,
-                    "peer_digest": hex(digest),
-                    "for_s": for_ns / SECOND_NS,
-                }));
+                lasting.push(LookupDifference {
+                    lookup: lookup.name.to_owned(),
+                    digest: hex(own.digest),
+                    peer: peer.to_string(),
+                    peer_digest: hex(digest),
+                    for_s: for_ns / SECOND_NS,
+                });
             }
         }
         lasting.into_iter().take(SHOWN_MAX).collect()

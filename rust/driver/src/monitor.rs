@@ -74,6 +74,7 @@ impl Default for Hosting {
     }
 }
 
+/// Whether a peer hears this member, has announced its leave, or has been unreached since a time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Peer {
     Reached,

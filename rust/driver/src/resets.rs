@@ -1,10 +1,9 @@
 //! Tells the adapter when keys were reset, which the ids of its events depend on. spec: evt-3
 
+use arc_swap::ArcSwapOption;
 use gabion_node::Node;
 use gabion_rule::Key;
 use gabion_wire::Tombstone;
-
-use crate::shared::Shared;
 
 /// Takes a key, and the cluster time of its reset in milliseconds. That is equal at all members.
 pub type ResetListener = Box<dyn Fn(Key, u64) + Send + Sync>;
@@ -17,11 +16,11 @@ pub(crate) struct ResetCursor {
 
 impl ResetCursor {
     /// Call it after the pump, so that the rows no longer hold what was forgiven.
-    pub(crate) fn publish(&mut self, node: &Node, shared: &Shared) {
+    pub(crate) fn publish(&mut self, node: &Node, listener: &ArcSwapOption<ResetListener>) {
         if node.orders_head() == self.position {
             return;
         }
-        let Some(listener) = shared.reset_listener.load_full() else {
+        let Some(listener) = listener.load_full() else {
             return;
         };
         for tombstone in node.tombstones_since(self.position) {

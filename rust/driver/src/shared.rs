@@ -1,12 +1,15 @@
-//! What the driver's loop and its handle share.
+//! The state that the driver's loop and its [`crate::DriverHandle`] share.
+//!
+//! The handle stores the adapter's settings and callbacks here, and the loop stores its status.
+//! Nearly every field is an atomic or an [`ArcSwap`], so that neither thread waits for the other.
+//! It outlives restarts of the loop.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use gabion_rule::attributes::Attributes;
-use serde_json::Value;
 
 use crate::exports::Billing;
 use crate::monitor::Hosting;
@@ -14,6 +17,7 @@ use crate::orders::Registers;
 use crate::resets::ResetListener;
 use crate::snapshots::Snapshots;
 use crate::stats::DriverSnapshot;
+use crate::status::{ExportStatus, LookupDifference};
 use crate::survey::{Reporter, Responder};
 use crate::wake::HitWaker;
 
@@ -23,9 +27,9 @@ pub(crate) struct Shared {
     pub(crate) hosting: ArcSwap<Hosting>,
     pub(crate) attributes: ArcSwap<Attributes>,
     pub(crate) deferrable: ArcSwap<BTreeSet<u64>>,
-    pub(crate) lookup_differences: ArcSwap<Value>,
-    pub(crate) exports: ArcSwap<Value>,
-    pub(crate) largest_limits: ArcSwap<Value>,
+    pub(crate) lookup_differences: ArcSwap<Vec<LookupDifference>>,
+    pub(crate) exports: ArcSwapOption<ExportStatus>,
+    pub(crate) largest_limits: ArcSwapOption<BTreeMap<String, u64>>,
     pub(crate) billing: Mutex<Option<Box<dyn Billing>>>,
     pub(crate) problem: ArcSwapOption<String>,
     pub(crate) reporter: ArcSwapOption<Reporter>,
@@ -51,9 +55,9 @@ impl Shared {
             hosting: ArcSwap::default(),
             attributes: ArcSwap::default(),
             deferrable: ArcSwap::default(),
-            lookup_differences: ArcSwap::from_pointee(Value::Array(Vec::new())),
-            exports: ArcSwap::default(),
-            largest_limits: ArcSwap::default(),
+            lookup_differences: ArcSwap::default(),
+            exports: ArcSwapOption::empty(),
+            largest_limits: ArcSwapOption::empty(),
             billing: Mutex::default(),
             problem: ArcSwapOption::empty(),
             reporter: ArcSwapOption::empty(),

@@ -1,8 +1,13 @@
-//! The state file: a member's counts, resets and flags on disk, so that they survive a restart.
+//! The state file: a member's counts, resets, bans and flags on disk, so that they survive a
+//! restart of all members.
 //!
-//! The file acts as a peer. It holds counts by origin and is merged by maximum, so it can be loaded
-//! at any time and any number of times. One thread does all disk I/O and exchanges small batches
-//! with the driver's loop. `docs/spec/state.md` specifies format and behaviour.
+//! The file acts as a peer. It holds every count that the member replicates, by origin, and is
+//! merged by maximum, so it can be loaded at any time and any number of times (spec: state-1). A
+//! member without gossip runs the driver without a socket, only to keep the file.
+//!
+//! One thread, the [`worker`], does all disk I/O. It exchanges small batches with the driver's loop
+//! through [`access`] and [`transfer`]. `format` has the bytes, which `docs/spec/state.md`
+//! specifies, and [`store`] the file operations.
 
 mod access;
 mod format;
@@ -61,13 +66,21 @@ impl StateFile {
     }
 
     /// The generated key secret that an earlier run stored. A member without a shared secret must
-    /// reuse it, or the saved keys would match no client. spec: state-5
+    /// reuse it, or the saved keys would match no client.
     pub fn stored_secret(&self) -> Option<[u8; 16]> {
         store::stored_secret(&self.path)
     }
 }
 
 /// The secret that counter keys are hashed with.
+///
+/// Saved keys match clients only under the same secret. So a member with neither gossip nor a
+/// counter secret generates a secret, stores it in the file and reuses it. Any other secret is
+/// stored as a fingerprint only. Without a counter secret file, the secret changes with the cluster
+/// id, and when gossip is turned on or off. Keys cannot be rehashed, so a file under another secret
+/// is reported as `foreign`. At a start or reload it is renamed to `FILE.old1`, or the next free
+/// number.
+// defines: state-5
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum KeySecret {

@@ -1,5 +1,19 @@
-//! Asks the peers for their busiest keys, and answers their questions. Nothing is sent unless an
-//! operator looks. spec: srv-1 to srv-5
+//! Runs *surveys*: asks the peers for their busiest keys, and answers their questions. Each member
+//! samples only its own requests, and nothing is sent unless an operator looks.
+//!
+//! A survey asks every peer for the keys of one rule or of all. A peer is asked for at most 255
+//! keys, and at most 2,048 divided by the number of peers, but at least 16. The asker adds up the
+//! hits of each key and keeps the 255 busiest, to which the admin API adds the member's own
+//! samples. A key that is among the busiest of no member is missed.
+//!
+//! Datagrams can be lost, so a peer whose answer is incomplete is asked again every 150 ms. After
+//! 600 ms the survey ends, and names each missing peer with its [`Gap`]. A member runs one survey
+//! at a time, and starts at most ten a second. Callers with the same question share a survey. A
+//! member answers 40 questions a second, with a burst of 8, and drops the rest (spec: srv-2).
+//!
+//! A survey can also carry an *inquiry*, whose bytes only the adapters read. [`desk`] has it
+//! answered (spec: srv-5).
+// defines: srv-1, srv-3
 
 mod desk;
 
@@ -90,6 +104,7 @@ struct Answer {
     reply_gap: Option<Gap>,
 }
 
+/// The survey in progress. `token` tells its answers from those of earlier surveys.
 struct Running {
     token: u64,
     question: Question,
@@ -293,7 +308,7 @@ impl Surveyor {
             message,
         }) = node.next_survey_arrival()
         {
-            let running = self.running.as_mut().filter(|own| own.token == token);
+            let running = self.running.as_mut().filter(|survey| survey.token == token);
             if let Surveying::Question(question) = message {
                 if self.may_answer(now_ns) {
                     let parts = report(&question).map(Surveying::parts);
@@ -305,7 +320,7 @@ impl Surveyor {
                 if self.may_answer(now_ns) {
                     self.desk.take(node, (from, token), room, body);
                 }
-            } else if let Some(answer) = running.and_then(|own| own.answers.get_mut(&from)) {
+            } else if let Some(answer) = running.and_then(|survey| survey.answers.get_mut(&from)) {
                 answer.take(message);
             }
         }
@@ -316,15 +331,21 @@ impl Surveyor {
         }
         if let Some(running) = self
             .running
-            .take_if(|own| now_ns >= own.end_ns || own.is_complete())
+            .take_if(|survey| now_ns >= survey.end_ns || survey.is_complete())
         {
             running.finish(node);
-        } else if let Some(running) = self.running.as_mut().filter(|own| now_ns >= own.repeat_ns) {
+        } else if let Some(running) = self
+            .running
+            .as_mut()
+            .filter(|survey| now_ns >= survey.repeat_ns)
+        {
             running.repeat_ns = now_ns + REPEAT_NS;
             running.ask(node);
         }
     }
 
+    /// A rate limit on answers. Each answer moves `answered_until_ns` on by 25 ms, and none is
+    /// given that would move it more than eight answers ahead of the clock.
     fn may_answer(&mut self, now_ns: u64) -> bool {
         let next_ns = self.answered_until_ns.max(now_ns) + ANSWER_EVERY_NS;
         let has_room = next_ns <= now_ns + ANSWER_BURST * ANSWER_EVERY_NS;

@@ -321,10 +321,12 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             self.pump_if_due(true);
             let done = self.node.reset_keys(&reset.keys, self.now());
             self.pump_if_due(true);
-            self.reset_cursor.publish(&self.node, self.shared);
+            self.reset_cursor
+                .publish(&self.node, &self.shared.reset_listener);
             let _ = reset.answer.send(done.map_err(Into::into));
         }
-        self.reset_cursor.publish(&self.node, self.shared);
+        self.reset_cursor
+            .publish(&self.node, &self.shared.reset_listener);
     }
 
     /// Publishes resets and flag changes to the adapter.

@@ -6,6 +6,9 @@ use gabion_node::{PeerView, RuleBound};
 use serde_json::{Value, json};
 
 use crate::stats::{DriverSnapshot, DriverStats};
+use crate::status::{
+    DiscoveryStatus, GossipStatus, NamedCounts, PeerStatus, RuleDifference, UnknownRule,
+};
 
 /// 64-bit identifiers are strings, because JSON numbers would round them.
 pub(crate) fn hex(n: u64) -> String {
@@ -23,13 +26,13 @@ const ALIASES: [(&str, &str); 7] = [
     ("spread_rounds", "forwarding_rounds"),
 ];
 
-fn named<'n>(counters: impl Iterator<Item = (&'n str, u64)>) -> Value {
+fn named<'n>(counters: impl Iterator<Item = (&'n str, u64)>) -> NamedCounts {
     let counters = counters.flat_map(|(name, count)| {
         let alias = ALIASES.iter().find(|(old, _)| *old == name);
         let names = [name].into_iter().chain(alias.map(|(_, alias)| *alias));
-        names.map(move |name| (name.to_owned(), Value::from(count)))
+        names.map(move |name| (name.to_owned(), count))
     });
-    Value::Object(counters.collect())
+    NamedCounts(counters.collect())
 }
 
 impl DriverStats {
@@ -59,33 +62,36 @@ impl DriverStats {
 impl DriverSnapshot {
     /// As JSON, with at most `peers_max` peers; `peers_left_off` counts the others.
     pub fn json(&self, peers_max: usize) -> Value {
-        let peers: Vec<Value> = self.peers.iter().take(peers_max).map(peer_json).collect();
-        let differences = self.peers.iter().take(peers_max);
-        let differences = differences.flat_map(|peer| self.differences(peer));
+        let peers = self.peers.iter().take(peers_max);
+        let omitted = self.peers.len().saturating_sub(peers_max) as u64;
+        let fallback_for = self.stands_in_for.map(|addr| addr.to_string());
         let (receive_buffer_bytes, send_buffer_bytes) = self.socket_buffers;
-        json!({
-            "node": hex(self.node),
-            "incarnation": hex(self.incarnation),
-            "session": self.session,
-            "running": self.running,
-            "bound": self.local_addr,
-            "stands_in_for": self.stands_in_for,
-            "fallback_for": self.stands_in_for,
-            "receive_buffer_bytes": receive_buffer_bytes,
-            "send_buffer_bytes": send_buffer_bytes,
-            "discovered_peers": self.discovered,
-            "discovery": self.sources.iter().map(source_json).collect::<Vec<_>>(),
-            "peers_left_off": self.peers.len().saturating_sub(peers_max),
-            "peers_omitted": self.peers.len().saturating_sub(peers_max),
-            "peers": peers,
-            "differences": differences.collect::<Vec<_>>(),
-            "members": self.bounds.members,
-            "unreachable_peers": self.bounds.unreachable,
-            "clock_correction_ns": self.clock_correction_ns,
-            "node_counters": named(self.node_stats.named()),
-            "pump_counters": named(self.pump_stats.named()),
-            "driver_counters": named(self.stats.named()),
-        })
+        let status = GossipStatus {
+            node: Some(hex(self.node)),
+            incarnation: Some(hex(self.incarnation)),
+            session: self.session,
+            running: self.running,
+            bound: self.local_addr.map(|addr| addr.to_string()),
+            stands_in_for: fallback_for.clone(),
+            fallback_for,
+            receive_buffer_bytes,
+            send_buffer_bytes,
+            discovered_peers: self.discovered.map(|count| count as u64),
+            discovery: self.sources.iter().map(source_status).collect(),
+            peers_left_off: omitted,
+            peers_omitted: omitted,
+            peers: peers.clone().map(peer_status).collect(),
+            differences: peers.flat_map(|peer| self.differences(peer)).collect(),
+            members: Some(self.bounds.members),
+            unreachable_peers: self.bounds.unreachable,
+            clock_correction_ns: self.clock_correction_ns,
+            node_counters: named(self.node_stats.named()),
+            pump_counters: named(self.pump_stats.named()),
+            driver_counters: named(self.stats.named()),
+            ..GossipStatus::default()
+        };
+        // A `Value` has its keys sorted, which is the order that users see.
+        json!(status)
     }
 
     /// The bounds of the first `rules_max` limiters as compact arrays. [`unpacked`] decodes one.
@@ -104,17 +110,17 @@ impl DriverSnapshot {
     }
 
     /// The rules for which a peer has a different limit.
-    fn differences<'s>(&'s self, peer: &'s PeerView) -> impl Iterator<Item = Value> + 's {
+    fn differences<'s>(&'s self, peer: &'s PeerView) -> impl Iterator<Item = RuleDifference> + 's {
         let differing = peer.differences.differing.iter();
         differing.filter_map(move |(limiter, theirs)| {
             let rule = self.rules.get(usize::from(*limiter))?;
-            Some(json!({
-                "rule": rule.text,
-                "digest": hex(rule.digest),
-                "peer": peer.addr,
-                "peer_node": peer.identity.map(|(node, _)| hex(node)),
-                "peer_digest": hex(*theirs),
-            }))
+            Some(RuleDifference {
+                rule: rule.text.clone(),
+                digest: hex(rule.digest),
+                peer: peer.addr.to_string(),
+                peer_node: peer.identity.map(|(node, _)| hex(node)),
+                peer_digest: hex(*theirs),
+            })
         })
     }
 }
@@ -141,35 +147,37 @@ pub fn unpacked(packed: &Value) -> Option<RuleBound> {
     })
 }
 
-fn source_json(source: &HealthView) -> Value {
-    json!({
-        "source": source.source,
-        "peers": source.peers,
-        "age_s": source.age_s,
-        "errors": named(source.errors.iter().copied()),
-    })
+fn source_status(source: &HealthView) -> DiscoveryStatus {
+    DiscoveryStatus {
+        source: source.source.to_owned(),
+        peers: source.peers,
+        age_s: source.age_s,
+        errors: named(source.errors.iter().copied()),
+    }
 }
 
-fn peer_json(peer: &PeerView) -> Value {
+fn peer_status(peer: &PeerView) -> PeerStatus {
     let not_here = peer.differences.not_here.iter();
-    let not_here =
-        not_here.map(|(short, digest)| json!({ "short": hex(*short), "digest": hex(*digest) }));
-    json!({
-        "address": peer.addr,
-        "node": peer.identity.map(|(node, _)| hex(node)),
-        "incarnation": peer.identity.map(|(_, incarnation)| hex(incarnation)),
-        "up": peer.up,
-        "configured": peer.configured,
-        "hears_us": peer.hears_us,
-        "rtt_ns": peer.rtt_ns,
-        "clock_offset_ns": peer.offset_ns,
-        "last_heard_ms_ago": peer.silent_ns / 1_000_000,
-        "staleness_ns": peer.staleness_ns,
-        "frames_in_flight": peer.in_flight,
-        "backlog": peer.backlog,
-        "rules_not_here": not_here.collect::<Vec<_>>(),
-        "differences_left_off": peer.differences.left_off,
-    })
+    let not_here = not_here.map(|(short, digest)| UnknownRule {
+        short: hex(*short),
+        digest: hex(*digest),
+    });
+    PeerStatus {
+        address: peer.addr.to_string(),
+        node: peer.identity.map(|(node, _)| hex(node)),
+        incarnation: peer.identity.map(|(_, incarnation)| hex(incarnation)),
+        up: peer.up,
+        configured: peer.configured,
+        hears_us: Some(peer.hears_us),
+        rtt_ns: peer.rtt_ns,
+        clock_offset_ns: peer.offset_ns,
+        last_heard_ms_ago: Some(peer.silent_ns / 1_000_000),
+        staleness_ns: Some(peer.staleness_ns),
+        frames_in_flight: peer.in_flight,
+        backlog: peer.backlog,
+        rules_not_here: not_here.collect(),
+        differences_left_off: peer.differences.left_off,
+    }
 }
 
 #[cfg(test)]
@@ -180,7 +188,7 @@ mod tests {
     fn every_alias_repeats_an_existing_counter() {
         let (node, driver) = (gabion_node::NodeStats::default(), DriverStats::default());
         let names = node.named().chain(driver.named()).map(|(name, _)| name);
-        let json = named(names.zip(1..));
+        let json = json!(named(names.zip(1..)));
         for (name, alias) in ALIASES {
             assert!(json[name].is_u64() && json[name] == json[alias], "{name}");
         }

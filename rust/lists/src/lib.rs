@@ -60,7 +60,8 @@ pub use handoff::{Handback, Handoff};
 pub use inheritance::inherit;
 pub use log::WITHOUT_COPY;
 pub use once::{Loaded, Sources, load_once, problems};
-pub use report::{failures, json, report_invalid_limit};
+use reader::Reader;
+pub use report::{LookupStatus, failures, json, report_invalid_limit, statuses};
 use staleness::Staleness;
 
 /// How often a thread checks its source and the copies on disk.

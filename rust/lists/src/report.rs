@@ -2,36 +2,73 @@
 
 use std::time::SystemTime;
 
+use gabion_driver::internal::GossipStatus;
 use gabion_driver::monotonic_ns;
 use gabion_observe::masking::masked_message;
 use gabion_rule::lists::followed;
 use gabion_rule::{RuleError, RuleIdx, RuleTable};
 use gabion_support::throttle::Throttle;
+use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The state of each lookup that follows a source. `gossip` is that of the status.
-pub fn json(rules: &RuleTable, gossip: &Value) -> Value {
-    let now_s = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |d| d.as_secs());
-    let differences = gossip["lookup_differences"].as_array();
+/// The state of one lookup that follows a file or a URL, as the status shows it.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct LookupStatus {
+    /// The lookup's name.
+    pub name: String,
+    /// Its file or URL, with credentials masked.
+    pub source: String,
+    /// Whether this member has a copy of the list.
+    pub loaded: bool,
+    /// Whether that copy has only the good rows of a faulty list.
+    pub partial: bool,
+    /// The number of keys in the copy.
+    pub keys: u64,
+    /// The digest of the copy, by which members compare their copies.
+    pub digest: Option<String>,
+    /// The time since the source was last found good.
+    pub age_s: Option<u64>,
+    /// Why the last attempt to read the source failed, if it did.
+    pub error: Option<String>,
+    /// The doubts about its entries.
+    pub warnings: Vec<String>,
+    /// The peers whose copies have differed for some time.
+    pub differs_at: Vec<String>,
+}
+
+/// The state of each lookup that follows a source.
+pub fn statuses(rules: &RuleTable, gossip: &GossipStatus) -> Vec<LookupStatus> {
+    let now_s = SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |time| time.as_secs());
     let all = followed(rules.attributes().attributes()).map(|lookup| {
         let copy = lookup.list.snapshot();
         let status = lookup.list.status();
-        let own = differences.into_iter().flatten();
-        let own = own.filter(|difference| difference["lookup"] == lookup.name);
-        json!({
-            "name": lookup.name,
-            "source": masked_message(&lookup.source.shown()),
-            "loaded": copy.is_some(),
-            "partial": copy.as_ref().is_some_and(|copy| copy.is_partial()),
-            "keys": copy.as_ref().map_or(0, |copy| copy.count()),
-            "digest": copy.map(|copy| format!("{:016x}", copy.digest())),
-            "age_s": status.confirmed_unix_s.map(|at_s| now_s.saturating_sub(at_s)),
-            "error": status.error,
-            "warnings": status.warnings,
-            "differs_at": own.map(|difference| difference["peer"].clone()).collect::<Value>(),
-        })
+        let differences = gossip.lookup_differences.iter();
+        let differences = differences.filter(|difference| difference.lookup == lookup.name);
+        LookupStatus {
+            name: lookup.name.to_owned(),
+            source: masked_message(&lookup.source.shown()),
+            loaded: copy.is_some(),
+            partial: copy.as_ref().is_some_and(|copy| copy.is_partial()),
+            keys: copy.as_ref().map_or(0, |copy| copy.count()),
+            digest: copy.map(|copy| format!("{:016x}", copy.digest())),
+            age_s: status
+                .confirmed_unix_s
+                .map(|at_s| now_s.saturating_sub(at_s)),
+            error: status.error.clone(),
+            warnings: status.warnings.clone(),
+            differs_at: differences
+                .map(|difference| difference.peer.clone())
+                .collect(),
+        }
     });
     all.collect()
+}
+
+/// [`statuses`] as the `lookups` array of the status. `gossip` is the object of that name.
+pub fn json(rules: &RuleTable, gossip: &Value) -> Value {
+    json!(statuses(rules, &GossipStatus::read(gossip)))
 }
 
 /// A warning for each lookup that does not have the present version of its source.

@@ -1,48 +1,110 @@
 //! The state of exact rules as JSON, which can cross processes.
 
+use std::collections::BTreeMap;
+
+use gabion_driver::internal::{NamedCounts, read_leniently};
 use gabion_node::internal::{has_unfair_peer, waiters};
 use gabion_node::ownership::{ExactStatus, Owner};
 use gabion_pipeline::exact::Waited;
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::instance::Instance;
+
+/// The `exact` object of the snapshot. Rules are named by their wire names, in hexadecimal.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ExactReport {
+    /// The requests that have waited for an owner, by result.
+    pub decisions: NamedCounts,
+    /// How long a request now waits for one owner.
+    pub timeout_ms: u64,
+    /// The members that own keys, including this member.
+    pub owners: Vec<OwnerReport>,
+    /// The state of each exact rule.
+    pub limiters: BTreeMap<String, LimiterReport>,
+    /// The requests that wait in each rule's queue.
+    pub waiters: NamedCounts,
+    /// Whether a peer is of a release whose queues lack `fair_by`.
+    pub has_unfair_peer: bool,
+    /// The gauges of peers that there was no memory for.
+    pub dropped_gauges: u64,
+    /// How often a peer has fallen silent, so that its keys moved.
+    pub peer_timeouts: u64,
+}
+
+/// A member that owns keys.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OwnerReport {
+    /// The id by which it is ranked for a key, in hexadecimal.
+    pub member: String,
+    /// Its node id.
+    pub node: String,
+    /// Its gossip address; `None` for this member.
+    pub address: Option<String>,
+}
+
+/// The state of one exact rule.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LimiterReport {
+    /// Why the rule is not exact at present, if it is not.
+    pub reason: Option<String>,
+    /// The positions in [`ExactReport::owners`] of the members that lack the rule.
+    pub without: Option<Vec<usize>>,
+}
+
+impl ExactReport {
+    /// Reads [`Instance::exact`]; `None` unless the member asks owners. Call it once for a page.
+    pub fn of(instance: &impl Instance) -> Option<Self> {
+        let json = instance.exact();
+        (!json.is_null()).then(|| read_leniently(json))
+    }
+}
 
 /// The `exact` object of the snapshot. `waited` is by [`Waited::index`].
 pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: u64) -> Value {
-    let mut limiters = Map::new();
+    let mut limiters = BTreeMap::new();
     for (name, rule) in &status.rules {
         let owners = status.owners.iter().enumerate();
         let without = owners.filter(|(_, owner)| !owner.rules.contains(name));
-        let state = json!({
-            "reason": rule.inexact.map(|why| why.name()),
-            "without": without.map(|(at, _)| at).collect::<Value>(),
-        });
+        let state = LimiterReport {
+            reason: rule.inexact.map(|why| why.name().to_owned()),
+            without: Some(without.map(|(position, _)| position).collect()),
+        };
         limiters.insert(format!("{name:016x}"), state);
     }
-    let waiters: Value = waiters(status)
+    let waiters = waiters(status)
         .iter()
-        .map(|(name, count)| (format!("{name:016x}"), *count))
-        .collect();
-    json!({
-        "decisions": decisions(waited),
-        "timeout_ms": timeout_ns.div_ceil(1_000_000),
-        "owners": status.owners.iter().map(owner_json).collect::<Value>(),
-        "limiters": limiters,
-        "waiters": waiters,
-        "has_unfair_peer": has_unfair_peer(status),
-        "dropped_gauges": status.dropped_gauges,
-        "peer_timeouts": status.peer_timeouts,
-    })
+        .map(|(name, count)| (format!("{name:016x}"), *count));
+    let report = ExactReport {
+        decisions: by_result(waited),
+        timeout_ms: timeout_ns.div_ceil(1_000_000),
+        owners: status.owners.iter().map(owner_report).collect(),
+        limiters,
+        waiters: NamedCounts(waiters.collect()),
+        has_unfair_peer: has_unfair_peer(status),
+        dropped_gauges: status.dropped_gauges,
+        peer_timeouts: status.peer_timeouts,
+    };
+    json!(report)
 }
 
-fn owner_json(owner: &Owner) -> Value {
-    json!({
-        "member": format!("{:016x}", owner.member),
-        "node": format!("{:016x}", owner.node),
-        "address": owner.addr.map(|addr| addr.to_string()),
-    })
+fn owner_report(owner: &Owner) -> OwnerReport {
+    OwnerReport {
+        member: format!("{:016x}", owner.member),
+        node: format!("{:016x}", owner.node),
+        address: owner.addr.map(|addr| addr.to_string()),
+    }
 }
 
 /// The `decisions` field of [`json`].
 pub fn decisions(waited: [u64; Waited::ALL.len()]) -> Value {
-    let names = Waited::ALL.into_iter().map(|(_, name)| name);
-    names.zip(waited).collect()
+    json!(by_result(waited))
+}
+
+fn by_result(waited: [u64; Waited::ALL.len()]) -> NamedCounts {
+    let names = Waited::ALL.into_iter().map(|(_, name)| name.to_owned());
+    NamedCounts(names.zip(waited).collect())
 }

@@ -1,44 +1,72 @@
-//! Gossip metrics. Every family is exported even without gossip, so that alerts can rely on it.
+//! Gossip metrics, from the driver's status.
+//!
+//! Every family is exported even without gossip, so that alerts can rely on it. [`write()`] has the
+//! gauges and the most useful counters, which get families of their own. [`events`] exports every
+//! other counter of the node, the pump and the driver by its name, so that a new counter needs no
+//! change here.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use gabion_driver::DriverStats;
+use gabion_driver::internal::{DiscoveryStatus, GossipStatus, NamedCounts, PeerStatus};
 use gabion_node::NodeStats;
 use gabion_pump::PumpStats;
 use gabion_wire::WireError;
-use serde_json::Value;
 
-use super::Page;
+use super::{Page, seconds};
 
-/// Name after `gabion_gossip_`, JSON pointer into the driver's status, and help.
+/// The node's statistics that are gauges: the name after `gabion_gossip_`, the node's own name for
+/// the value, and the help text.
 #[rustfmt::skip]
-const GAUGES: [(&str, &str, &str); 7] = [
-    ("peers_unreachable", "/unreachable_peers", "Unreachable peers that may be counting alone"),
-    ("peers_discovered", "/discovered_peers", "Peers in the latest discovery result"),
-    ("cells", "/node_counters/cells", "Replicated counters held outside the counter table"),
-    ("cell_bytes", "/node_counters/cell_bytes", "Memory of the replicated counters"),
-    ("epochs", "/node_counters/shelves", "(limiter, epoch) pairs held"),
-    ("origins", "/node_counters/origins", "Known origins of replicated counts"),
-    ("registers", "/node_counters/registers", "Reset generations and flags held"),
+const NODE_GAUGES: [(&str, &str, &str); 5] = [
+    ("cells", "cells", "Replicated counters held outside the counter table"),
+    ("cell_bytes", "cell_bytes", "Memory of the replicated counters"),
+    ("epochs", "shelves", "(limiter, epoch) pairs held"),
+    ("origins", "origins", "Known origins of replicated counts"),
+    ("registers", "registers", "Reset generations and flags held"),
 ];
 
-/// Like [`GAUGES`], for durations named `gabion_NAME_seconds`.
+/// The name in `gabion_peer_NAME_seconds`, the help text, and a peer's value if it is known.
+type PeerTime = (&'static str, &'static str, fn(&PeerStatus) -> Option<f64>);
+
 #[rustfmt::skip]
-const TIMES: [(&str, &str, &str); 3] = [
-    ("clock_correction", "/clock_correction_ns", "Cluster time minus this host's clock"),
-    ("gossip_staleness", "/node_counters/staleness_ns", "Age of the oldest unreplicated update"),
-    ("gossip_state_age", "/age_ms", "Age of the gossip state published by another process"),
+const PEER_TIMES: [PeerTime; 4] = [
+    ("round_trip", "Smoothed round-trip time to the peer",
+        |peer| (peer.rtt_ns > 0).then(|| seconds(peer.rtt_ns))),
+    ("clock_offset", "The peer's cluster clock minus this member's",
+        |peer| Some(peer.clock_offset_ns? as f64 / 1e9)),
+    ("staleness", "Age of the oldest update the peer has not acknowledged",
+        |peer| peer.staleness_ns.map(seconds)),
+    ("silent", "Time since the peer's last frame",
+        |peer| Some(peer.last_heard_ms_ago? as f64 / 1e3)),
 ];
 
-/// Like [`TIMES`], for `gabion_peer_NAME_seconds`. Pointers are relative to one peer.
-#[rustfmt::skip]
-const PEER_TIMES: [(&str, &str, &str); 4] = [
-    ("round_trip", "/rtt_ns", "Smoothed round-trip time to the peer"),
-    ("clock_offset", "/clock_offset_ns", "The peer's cluster clock minus this member's"),
-    ("staleness", "/staleness_ns", "Age of the oldest update the peer has not acknowledged"),
-    ("silent", "/last_heard_ms_ago", "Time since the peer's last frame"),
-];
+/// A component that keeps counters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    Node,
+    Pump,
+    Driver,
+}
+
+impl Part {
+    fn name(self) -> &'static str {
+        match self {
+            Part::Node => "node",
+            Part::Pump => "pump",
+            Part::Driver => "driver",
+        }
+    }
+
+    fn counters(self, status: &GossipStatus) -> &NamedCounts {
+        match self {
+            Part::Node => &status.node_counters,
+            Part::Pump => &status.pump_counters,
+            Part::Driver => &status.driver_counters,
+        }
+    }
+}
 
 /// Each value of a label, with its field in the status.
 type Fields = &'static [(&'static str, &'static str)];
@@ -48,8 +76,8 @@ struct Family {
     name: &'static str,
     help: &'static str,
     label: &'static str,
-    /// The object of the status that has its fields.
-    part: &'static str,
+    /// The component whose counters it shows.
+    part: Part,
     fields: Fields,
 }
 
@@ -58,35 +86,35 @@ const COUNTERS: [Family; 5] = [
         name: "gabion_gossip_frames",
         help: "Datagrams by direction",
         label: "direction",
-        part: "driver_counters",
+        part: Part::Driver,
         fields: &[("in", "received"), ("out", "sent")],
     },
     Family {
         name: "gabion_gossip_bytes",
         help: "Bytes of datagrams by direction",
         label: "direction",
-        part: "driver_counters",
+        part: Part::Driver,
         fields: &[("in", "received_bytes"), ("out", "sent_bytes")],
     },
     Family {
         name: "gabion_gossip_rows",
         help: "Rows by direction",
         label: "direction",
-        part: "node_counters",
+        part: Part::Node,
         fields: &[("in", "rows_in"), ("out", "rows_out")],
     },
     Family {
         name: "gabion_clock_changes",
         help: "Changes of the cluster clock by kind",
         label: "kind",
-        part: "node_counters",
+        part: Part::Node,
         fields: &[("step", "clock_steps"), ("slew", "clock_slews")],
     },
     Family {
         name: "gabion_gossip_errors",
         help: "Socket and gossip loop errors by kind",
         label: "kind",
-        part: "driver_counters",
+        part: Part::Driver,
         fields: &[
             ("send", "send_errors"),
             ("send_wait", "send_waits"),
@@ -99,119 +127,111 @@ const COUNTERS: [Family; 5] = [
     },
 ];
 
-fn count(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(0)
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// Reads a duration in nanoseconds if the field ends in `_ns`, and otherwise in milliseconds.
-fn seconds(object: &Value, pointer: &str) -> Option<f64> {
-    let per_second = if pointer.ends_with("_ns") { 1e9 } else { 1e3 };
-    let time = object.pointer(pointer)?.as_f64()?;
-    let unmeasured = pointer == "/rtt_ns" && time == 0.0;
-    (!unmeasured).then_some(time / per_second)
-}
-
-pub(super) fn write(state: &Value, peers_max: usize, page: &mut Page<'_, '_>) -> fmt::Result {
-    let peers = list(&state["peers"]);
-    let unlisted = count(&state["peers_left_off"]);
-    let known = peers.len() as u64 + unlisted;
-    let up = peers.iter().filter(|peer| peer["up"] == true);
-    let one_way = up.clone().filter(|peer| peer["hears_us"] == false).count() as u64;
-    let up = match unlisted {
+/// Writes the gauges, the labelled families of [`COUNTERS`], and the series of discovery and peers.
+pub(super) fn write(
+    status: &GossipStatus,
+    peers_max: usize,
+    page: &mut Page<'_, '_>,
+) -> fmt::Result {
+    let peers = &status.peers;
+    let known = peers.len() as u64 + status.peers_left_off;
+    let up = peers.iter().filter(|peer| peer.up);
+    let one_way = up
+        .clone()
+        .filter(|peer| peer.hears_us == Some(false))
+        .count() as u64;
+    let up = match status.peers_left_off {
         0 => up.count() as u64,
-        _ => count(&state["node_counters"]["peers_up"]),
+        _ => status.node_counters.get("peers_up"),
     };
     let hidden = known - peers.len().min(peers_max) as u64;
-    let running = u64::from(state["running"] == true && state["bound"].is_string());
-    let configured = u64::from(!state.is_null());
-    let differing = list(&state["differences"]).len() as u64;
-    let derived = [
+    let running = u64::from(status.running && status.bound.is_some());
+    let configured = u64::from(status.is_configured);
+    let differing = status.differences.len() as u64;
+    let unreachable = status.unreachable_peers;
+    let discovered = status.discovered_peers.unwrap_or(0);
+    #[rustfmt::skip]
+    let gauges = [
         ("configured", configured, "1 when gossip is configured"),
         ("up", running, "1 while gossip runs and has its socket"),
         ("peers_known", known, "Known peers"),
         ("peers_up", up, "Peers that sent a frame recently"),
-        (
-            "peers_deaf",
-            one_way,
-            "Peers not receiving from this member",
-        ),
-        (
-            "peers_without_series",
-            hidden,
-            "Peers without their own series",
-        ),
+        ("peers_deaf", one_way, "Peers not receiving from this member"),
+        ("peers_without_series", hidden, "Peers without their own series"),
         ("rule_differences", differing, "Rules that differ on a peer"),
+        ("peers_unreachable", unreachable, "Unreachable peers that may be counting alone"),
+        ("peers_discovered", discovered, "Peers in the latest discovery result"),
     ];
-    let read = GAUGES.map(|(name, at, help)| (name, state.pointer(at).map_or(0, count), help));
-    for (name, value, help) in derived.into_iter().chain(read) {
+    let of_node =
+        NODE_GAUGES.map(|(name, field, help)| (name, status.node_counters.get(field), help));
+    for (name, value, help) in gauges.into_iter().chain(of_node) {
         page.gauge(&format!("gabion_gossip_{name}"), help, value)?;
     }
-    for (name, pointer, help) in TIMES {
-        let value = seconds(state, pointer).unwrap_or(0.0);
-        page.gauge(&format!("gabion_{name}_seconds"), help, value)?;
-    }
+    let correction = status.clock_correction_ns as f64 / 1e9;
+    let help = "Cluster time minus this host's clock";
+    page.gauge("gabion_clock_correction_seconds", help, correction)?;
+    let staleness = seconds(status.node_counters.get("staleness_ns"));
+    let help = "Age of the oldest unreplicated update";
+    page.gauge("gabion_gossip_staleness_seconds", help, staleness)?;
+    let age = status.age_ms.unwrap_or(0) as f64 / 1e3;
+    let help = "Age of the gossip state published by another process";
+    page.gauge("gabion_gossip_state_age_seconds", help, age)?;
     for family in &COUNTERS {
-        let counters = &state[family.part];
+        let counters = family.part.counters(status);
         let series = family
             .fields
             .iter()
-            .map(|&(value, field)| ([(family.label, value)], count(&counters[field])));
+            .map(|&(value, field)| ([(family.label, value)], counters.get(field)));
         page.counters(family.name, family.help, series)?;
     }
-    discovery(list(&state["discovery"]), page)?;
+    discovery(&status.discovery, page)?;
     each_peer(peers, peers_max, page)
 }
 
-fn discovery(sources: &[Value], page: &mut Page<'_, '_>) -> fmt::Result {
+fn discovery(sources: &[DiscoveryStatus], page: &mut Page<'_, '_>) -> fmt::Result {
     let sources = sources
         .iter()
-        .filter_map(|s| Some((("source", s["source"].as_str()?), s)));
+        .map(|status| (("source", status.source.as_str()), status));
     page.gauges(
         "gabion_discovery_peers",
         "Peers in a discovery source's latest result",
         sources
             .clone()
-            .filter_map(|(label, source)| Some(([label], source["peers"].as_u64()?))),
+            .filter_map(|(label, source)| Some(([label], source.peers?))),
     )?;
     page.gauges(
         "gabion_discovery_age_seconds",
         "Time since a discovery source last confirmed its peers",
         sources
             .clone()
-            .filter_map(|(label, source)| Some(([label], source["age_s"].as_f64()?))),
+            .filter_map(|(label, source)| Some(([label], source.age_s?))),
     )?;
     let errors = sources.flat_map(|(label, source)| {
-        let errors = source["errors"].as_object().into_iter().flatten();
-        errors.map(move |(kind, n)| ([label, ("kind", kind.as_str())], count(n)))
+        let errors = source.errors.0.iter();
+        errors.map(move |(kind, n)| ([label, ("kind", kind.as_str())], *n))
     });
     page.counters("gabion_discovery_errors", "Discovery errors", errors)
 }
 
-fn each_peer(peers: &[Value], peers_max: usize, page: &mut Page<'_, '_>) -> fmt::Result {
+fn each_peer(peers: &[PeerStatus], peers_max: usize, page: &mut Page<'_, '_>) -> fmt::Result {
     // Sorted by address, so that the same peers keep their series between scrapes.
     let labelled = peers
         .iter()
         .rev()
-        .filter_map(|peer| Some(([("peer", peer["address"].as_str()?)], peer)));
+        .map(|peer| ([("peer", peer.address.as_str())], peer));
     let sorted: BTreeMap<_, _> = labelled.collect();
     let peers: Vec<_> = sorted.into_iter().take(peers_max).collect();
     let up = peers
         .iter()
-        .map(|(label, peer)| (*label, u64::from(peer["up"] == true)));
+        .map(|(label, peer)| (*label, u64::from(peer.up)));
     page.gauges("gabion_peer_up", "1 while the peer is up", up)?;
-    for (name, pointer, help) in PEER_TIMES {
+    for (name, help, value) in PEER_TIMES {
         let series = peers
             .iter()
-            .filter_map(|(label, peer)| Some((*label, seconds(peer, pointer)?)));
+            .filter_map(|(label, peer)| Some((*label, value(peer)?)));
         page.gauges(&format!("gabion_peer_{name}_seconds"), help, series)?;
     }
-    let backlog = peers
-        .iter()
-        .map(|(label, peer)| (*label, count(&peer["backlog"])));
+    let backlog = peers.iter().map(|(label, peer)| (*label, peer.backlog));
     page.gauges("gabion_peer_backlog_rows", "Rows not yet sent", backlog)
 }
 
@@ -219,6 +239,7 @@ fn is_frame_drop(name: &str) -> bool {
     name == "drop_unproven" || WireError::ALL.iter().any(|cause| cause.name() == name)
 }
 
+/// Whether one of the node's counters is about rows that it did not accept.
 fn is_row_drop(name: &str) -> bool {
     match name.split_once('_') {
         Some(("drop", what)) => what != "unproven",
@@ -229,42 +250,40 @@ fn is_row_drop(name: &str) -> bool {
     }
 }
 
+/// Whether one of the node's statistics is a level, and so is not exported as a counter.
 fn is_gauge(name: &str) -> bool {
-    let mut exported = GAUGES.iter().chain(&TIMES);
-    ["cells_max", "peers_up"].contains(&name)
-        || exported.any(|(_, pointer, _)| pointer.strip_prefix("/node_counters/") == Some(name))
+    ["cells_max", "peers_up", "staleness_ns"].contains(&name)
+        || NODE_GAUGES.iter().any(|(_, field, _)| *field == name)
 }
 
-fn has_own_family(part: &str, name: &str) -> bool {
-    let families = COUNTERS
-        .iter()
-        .filter(|family| family.part.starts_with(part));
+fn has_own_family(part: Part, name: &str) -> bool {
+    let families = COUNTERS.iter().filter(|family| family.part == part);
     let mut fields = families.flat_map(|family| family.fields);
     let traffic = "frames_in frames_out bytes_in bytes_out rows_resent frames_lost";
     let of_node = is_frame_drop(name) || is_row_drop(name) || traffic.split(' ').any(|n| n == name);
-    fields.any(|(_, field)| *field == name) || (part == "node" && of_node)
+    fields.any(|(_, field)| *field == name) || (part == Part::Node && of_node)
 }
 
 /// One counter of the status.
 struct Event {
-    part: &'static str,
+    part: Part,
     name: &'static str,
     count: u64,
 }
 
 /// Reads those counters of one part that `zeros` names.
 fn read_events(
-    state: &Value,
-    part: &'static str,
+    state: &GossipStatus,
+    part: Part,
     zeros: impl IntoIterator<Item = (&'static str, u64)>,
 ) -> Vec<Event> {
-    let counters = &state[format!("{part}_counters")];
+    let counters = part.counters(state);
     zeros
         .into_iter()
         .map(|(name, _)| Event {
             part,
             name,
-            count: count(&counters[name]),
+            count: counters.get(name),
         })
         .collect()
 }
@@ -277,25 +296,34 @@ fn by_cause(
     causes.map(|event| ([("cause", event.name)], event.count))
 }
 
-pub(super) fn events(state: &Value, repeat: bool, page: &mut Page<'_, '_>) -> fmt::Result {
-    let mut all = read_events(state, "node", NodeStats::default().named());
+/// Writes the remaining counters. With `repeat`, `gabion_gossip_events` also has those with their
+/// own family.
+pub(super) fn events(state: &GossipStatus, repeat: bool, page: &mut Page<'_, '_>) -> fmt::Result {
+    let mut all = read_events(state, Part::Node, NodeStats::default().named());
     all.retain(|event| !is_gauge(event.name));
     for (name, help) in [
         ("rows_resent", "Rows sent again after a loss"),
         ("frames_lost", "Lost frames, detected by gaps in acks"),
     ] {
-        let value = count(&state["node_counters"][name]);
+        let value = state.node_counters.get(name);
         page.counter(&format!("gabion_gossip_{name}"), help, value)?;
     }
     let frames = by_cause(&all, is_frame_drop);
     let rows = by_cause(&all, is_row_drop);
     page.counters("gabion_gossip_frames_dropped", "Frames dropped", frames)?;
     page.counters("gabion_gossip_rows_dropped", "Rows not accepted", rows)?;
-    all.extend(read_events(state, "pump", PumpStats::default().named()));
-    all.extend(read_events(state, "driver", DriverStats::default().named()));
+    all.extend(read_events(state, Part::Pump, PumpStats::default().named()));
+    all.extend(read_events(
+        state,
+        Part::Driver,
+        DriverStats::default().named(),
+    ));
     all.retain(|event| repeat || !has_own_family(event.part, event.name));
-    let series = all
-        .iter()
-        .map(|event| ([("event", event.name), ("part", event.part)], event.count));
+    let series = all.iter().map(|event| {
+        (
+            [("event", event.name), ("part", event.part.name())],
+            event.count,
+        )
+    });
     page.counters("gabion_gossip_events", "Other gossip counters", series)
 }

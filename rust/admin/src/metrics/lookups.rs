@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use serde_json::Value;
+use gabion_lists::LookupStatus;
 
 use super::label::label;
 use super::page::Page;
 
 /// The name and help of each gauge, and its value in the status of one lookup.
-type Gauge = (&'static str, &'static str, fn(&Value) -> Option<u64>);
+type Gauge = (&'static str, &'static str, fn(&LookupStatus) -> Option<u64>);
 
 const GAUGES: [Gauge; 5] = [
     (
@@ -19,30 +19,30 @@ const GAUGES: [Gauge; 5] = [
     (
         "gabion_lookup_keys",
         "Keys in the lookup's copy",
-        |lookup| lookup["keys"].as_u64(),
+        |lookup| Some(lookup.keys),
     ),
     (
         "gabion_lookup_age_seconds",
         "Time since the lookup's source was last found good",
-        |lookup| lookup["age_s"].as_u64(),
+        |lookup| lookup.age_s,
     ),
     (
         "gabion_lookup_failing",
         "1 if the last attempt to read the lookup's source failed",
-        |lookup| Some(lookup["error"].is_string().into()),
+        |lookup| Some(lookup.error.is_some().into()),
     ),
     (
         "gabion_lookup_differing_peers",
         "Peers whose copy of the lookup has differed for some time",
-        |lookup| Some(lookup["differs_at"].as_array()?.len() as u64),
+        |lookup| Some(lookup.differs_at.len() as u64),
     ),
 ];
 
 /// Lookups of one name would repeat a series. spec: attr-15
-fn worst_of_each_name(lookups: &[Value]) -> Vec<&Value> {
-    let mut kept = Vec::<&Value>::new();
+fn worst_of_each_name(lookups: &[LookupStatus]) -> Vec<&LookupStatus> {
+    let mut kept = Vec::<&LookupStatus>::new();
     for lookup in lookups {
-        match kept.iter_mut().find(|own| own["name"] == lookup["name"]) {
+        match kept.iter_mut().find(|other| other.name == lookup.name) {
             Some(other) if severity(lookup) > severity(other) => *other = lookup,
             Some(_) => {}
             None => kept.push(lookup),
@@ -51,32 +51,24 @@ fn worst_of_each_name(lookups: &[Value]) -> Vec<&Value> {
     kept
 }
 
-fn severity(lookup: &Value) -> impl Ord + use<> {
-    (
-        !is_loaded(lookup),
-        lookup["error"].is_string(),
-        lookup["age_s"].as_u64(),
-    )
+fn severity(lookup: &LookupStatus) -> impl Ord + use<> {
+    (!is_loaded(lookup), lookup.error.is_some(), lookup.age_s)
 }
 
-fn is_loaded(lookup: &Value) -> bool {
-    lookup["loaded"] == true && lookup["partial"] != true
+fn is_loaded(lookup: &LookupStatus) -> bool {
+    lookup.loaded && !lookup.partial
 }
 
-/// Writes the families of the lookups in a result of [`gabion_lists::json`].
-pub(super) fn write(lookups: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
-    let lookups = lookups.as_array().map_or(&[][..], Vec::as_slice);
+/// Writes the families of the lookups , if there are any.
+pub(super) fn write(lookups: &[LookupStatus], page: &mut Page<'_, '_>) -> fmt::Result {
     if lookups.is_empty() {
         return Ok(());
     }
     let lookups = worst_of_each_name(lookups);
     for (name, help, value) in &GAUGES {
-        let series = lookups.iter().filter_map(|lookup| {
-            Some((
-                [("lookup", label(lookup["name"].as_str()?))],
-                value(lookup)?,
-            ))
-        });
+        let series = lookups
+            .iter()
+            .filter_map(|lookup| Some(([("lookup", label(&lookup.name))], value(lookup)?)));
         page.gauges(name, help, series)?;
     }
     Ok(())

@@ -34,11 +34,11 @@ pub(super) fn write(all: &[(Labels<'_>, &Queues)], page: &mut Page<'_, '_>) -> f
     page.gauges(
         "gabion_rule_queue_waiting",
         "Requests that wait in a queue at this member",
-        all.iter().map(|(labels, own)| (*labels, own.waiting)),
+        all.iter().map(|(labels, queues)| (*labels, queues.waiting)),
     )?;
-    let outcomes = all.iter().flat_map(|([domain, rule], own)| {
+    let outcomes = all.iter().flat_map(|([domain, rule], queues)| {
         let labels = QueueOutcome::ALL.map(|(_, name)| [*domain, *rule, ("result", name)]);
-        labels.into_iter().zip(own.totals.outcomes)
+        labels.into_iter().zip(queues.totals.outcomes)
     });
     let help = "Requests that found no free slot or no quota, by what became of them";
     page.counters("gabion_rule_queue_requests", help, outcomes)?;
@@ -46,6 +46,6 @@ pub(super) fn write(all: &[(Labels<'_>, &Queues)], page: &mut Page<'_, '_>) -> f
         "gabion_rule_queue_wait_seconds",
         "The time that those requests waited",
         all.iter()
-            .map(|(labels, own)| (*labels, own.totals.waited_us as f64 / 1e6)),
+            .map(|(labels, queues)| (*labels, queues.totals.waited_us as f64 / 1e6)),
     )
 }

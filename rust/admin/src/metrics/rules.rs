@@ -1,21 +1,25 @@
-//! Metrics per rule. The first rules have their own series; the rest share one.
+//! Metrics per rule.
+//!
+//! A policy can have thousands of rules, so only the first rules have their own series, and the
+//! rest are summed into one. [`gather`] reads every value at the time of the scrape, and the
+//! `write` functions render them later. Families of features that no rule uses are left out.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use gabion_driver::internal::GossipStatus;
 use gabion_observe::overrides::OVERRIDE_DOMAIN;
 use gabion_pipeline::exact::Waited;
 use gabion_pipeline::prices::Settlements;
 use gabion_pipeline::stats::{LEFT_OUT, RuleCounts};
-use gabion_rule::{Rate, Rule};
+use gabion_rule::denied::Scope;
+use gabion_rule::{CounterIdentity, Rate, Rule};
 use gabion_table::Mem;
-use serde_json::Value;
 
 use super::queues::Queues;
 use super::{OTHERS, Page, label, seconds};
-use crate::api::known::Listed;
-use crate::exact::Exactness;
+use crate::exact::{ExactReport, Exactness};
 use crate::instance::{Instance, Limit, override_name};
 use crate::slots::{LEASE_RESULTS, Usage};
 
@@ -113,22 +117,30 @@ impl Series {
     }
 
     /// Adds a rule's reservations and its queue.
-    fn add_flights<I: Instance>(&mut self, instance: &I, limit: &Limit<'_, I::Mem>) {
+    fn add_flights<I: Instance>(
+        &mut self,
+        instance: &I,
+        exact: Option<&ExactReport>,
+        limit: &Limit<'_, I::Mem>,
+    ) {
         if let Some(own) = crate::instance::settlements(instance, limit) {
             let sum = self.settlements.get_or_insert_default();
             sum.by_cost += own.by_cost;
             sum.by_estimate += own.by_estimate;
         }
-        if let Some(queue) = crate::queues::State::of(instance, limit) {
+        if let Some(queue) = crate::queues::State::of(instance, exact, limit) {
             self.queues.get_or_insert_default().add(&queue);
         }
     }
 }
 
+/// Reads every rule into its series. Limit overrides, and the first `series_max` rules, have their
+/// own.
 pub(super) fn gather(
     instance: &impl Instance,
     slots: Option<&Usage>,
-    gossip: &Value,
+    gossip: &GossipStatus,
+    exact: Option<&ExactReport>,
     series_max: usize,
     table_rows: u64,
 ) -> Vec<Series> {
@@ -141,7 +153,7 @@ pub(super) fn gather(
     taken.extend(units.map(|unit| (OVERRIDE_DOMAIN.to_owned(), override_name(*unit))));
     let mut all = Vec::new();
     let mut shared = None;
-    let listed = OnceCell::new();
+    let banned = OnceCell::new();
     for (limit, index) in Limit::all(instance).zip(0..=u16::MAX) {
         let domain = label(limit.domain);
         let name = label(&limit.name);
@@ -155,28 +167,27 @@ pub(super) fn gather(
         };
         let series = if has_own_series {
             all.push(Series::named(domain, name));
-            let largest = &gossip["largest_limits"][format!("{:016x}", limit.identity.short())];
-            all[next].settings = limit.rule.map(|rule| Settings::of(rule, largest.as_u64()));
+            let largest = largest_limit(gossip, limit.identity);
+            all[next].settings = limit.rule.map(|rule| Settings::of(rule, largest));
             &mut all[next]
         } else {
             shared.get_or_insert_with(|| Series::named(OTHERS.to_owned(), OTHERS.to_owned()))
         };
         series.add_totals(&limit);
         series.live += limit.live_keys(now_ns, rows_max);
-        if let Some(exact) = Exactness::of(instance, limit.index) {
+        if let Some(exact) = Exactness::of(rules, exact, limit.index) {
             series.is_exact = Some(series.is_exact != Some(false) && exact.reason().is_none());
         }
         if let Some(held) = slots.and_then(|slots| slots.of_rule(rules, index)) {
             *series.in_flight.get_or_insert(0) += held;
         }
-        series.add_flights(instance, &limit);
+        series.add_flights(instance, exact, &limit);
         if limit.may_ban(rules)
             && let Some(keys) = limit.denied_keys()
         {
             let bans = series.bans.get_or_insert_default();
-            bans.keys += listed
-                .get_or_init(|| Listed::of(instance))
-                .banned(limit.scope());
+            let banned = banned.get_or_init(|| banned_by_scope(instance));
+            bans.keys += banned.get(&limit.scope()).unwrap_or(&0);
             bans.started += keys.bans_started(limit.counter_name);
         }
         series.conditional |= limit.rule.is_some_and(|rule| {
@@ -239,24 +250,24 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
     page.gauges(
         "gabion_rule_limit_hits",
         "The rule's limit in its window, or its burst",
-        settings.clone().map(|(labels, own)| (labels, own.limit)),
+        settings.clone().map(|(labels, rule)| (labels, rule.limit)),
     )?;
     page.gauges(
         "gabion_rule_largest_limit_hits",
         "The largest limit under which a key was charged, which the bound is for",
-        (settings.clone()).filter_map(|(labels, own)| Some((labels, own.largest_limit?))),
+        (settings.clone()).filter_map(|(labels, rule)| Some((labels, rule.largest_limit?))),
     )?;
     page.gauges(
         "gabion_rule_error_budget_ratio",
         "Fraction of the limit by which members' counts may differ",
         settings
             .clone()
-            .map(|(labels, own)| (labels, own.error_budget)),
+            .map(|(labels, rule)| (labels, rule.error_budget)),
     )?;
     page.gauges(
         "gabion_rule_refill_hits_per_second",
         "Refill rate of the rule's token bucket",
-        settings.filter_map(|(labels, own)| Some((labels, own.refill_per_second?))),
+        settings.filter_map(|(labels, rule)| Some((labels, rule.refill_per_second?))),
     )
 }
 
@@ -317,28 +328,51 @@ pub(super) fn write_bans(all: &[Series], dropped: u64, page: &mut Page<'_, '_>) 
 }
 
 /// Writes the families of `pace: exact`, if any rule asks owners.
-pub(super) fn write_exact(all: &[Series], exact: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
+pub(super) fn write_exact(
+    all: &[Series],
+    exact: Option<&ExactReport>,
+    page: &mut Page<'_, '_>,
+) -> fmt::Result {
     let rules = all
         .iter()
         .filter_map(|s| Some((s.labels(), u64::from(s.is_exact?))));
     if rules.clone().next().is_some() {
         let help = "1 if the rule is exact at present; the snapshot says why not";
         page.gauges("gabion_rule_exact", help, rules)?;
-    } else if exact.is_null() {
+    } else if exact.is_none() {
         return Ok(());
     }
     let results = Waited::ALL.map(|(_, name)| {
-        let count = exact["decisions"][name].as_u64().unwrap_or(0);
+        let count = exact.map_or(0, |exact| exact.decisions.get(name));
         ([("result", name)], count)
     });
     let help = "Requests that waited for owners; all but granted and denied were decided locally";
     page.counters("gabion_exact_decisions", help, results)?;
-    let timeouts = exact["peer_timeouts"].as_u64().unwrap_or(0);
+    let timeouts = exact.map_or(0, |exact| exact.peer_timeouts);
     let help = "Times that a peer fell silent, so that its keys may have had two owners";
     page.counter("gabion_exact_peer_timeouts", help, timeouts)?;
-    let owners = exact["owners"].as_array().map_or(1, Vec::len) as u64;
+    let owners = exact.map_or(1, |exact| exact.owners.len()) as u64;
     page.gauge("gabion_exact_owners", "Members that own keys", owners)?;
-    let timeout = exact["timeout_ms"].as_f64().unwrap_or(0.0) / 1e3;
+    let timeout = exact.map_or(0, |exact| exact.timeout_ms) as f64 / 1e3;
     let help = "How long a request now waits for one owner";
     page.gauge("gabion_exact_timeout_seconds", help, timeout)
+}
+
+/// Counts the keys that rules have banned. This scans the table of denied keys.
+fn banned_by_scope(instance: &impl Instance) -> BTreeMap<Scope, u64> {
+    let now_ms = instance.now_ns() / 1_000_000;
+    let mut counts = BTreeMap::new();
+    if let Some(keys) = Limit::all(instance).find_map(|limit| limit.denied_keys()) {
+        for entry in keys.entries(now_ms) {
+            *counts.entry(entry.own.scope.base()).or_default() +=
+                u64::from(entry.banned_for_ms(now_ms).is_some());
+        }
+    }
+    counts
+}
+
+/// The largest limit under which any member has charged a key of a rule.
+fn largest_limit(gossip: &GossipStatus, identity: CounterIdentity) -> Option<u64> {
+    let all = gossip.largest_limits.as_ref()?;
+    all.get(&format!("{:016x}", identity.short())).copied()
 }

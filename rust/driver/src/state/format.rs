@@ -233,7 +233,9 @@ impl Trailer {
         let mut all = Vec::new();
         input.read_to_end(&mut all)?;
         let mut trailer = Trailer::default();
-        let mut records = all.split_last_chunk::<8>().map_or(&[][..], |(own, _)| own);
+        let mut records = all
+            .split_last_chunk::<8>()
+            .map_or(&[][..], |(records, _)| records);
         while let [tag @ (MANUAL | FORMER | LATER_MANUAL | NAMES), rest @ ..] = records {
             let mut rest = rest;
             let length = usize::try_from(read_u64(&mut rest)?).ok();

@@ -1,6 +1,11 @@
-//! Without a state file, carries the counts of one node to the next through an anonymous file in
-//! memory. Counts of departed members exist only in nodes, so a reload of all members at once would
-//! otherwise lose them. spec: state-10
+//! Carries counts over a reload of nginx when there is no state file.
+//!
+//! The counts of departed members exist only in nodes, and in nginx a reload replaces the node. A
+//! reload of all members at once would therefore lose them. So on Linux, the old node is written in
+//! the state file's format to an anonymous file in memory, which the master process holds. The next
+//! node merges and empties that file. A leader that is killed leaves nothing, and its successor
+//! catches up from its peers.
+// defines: state-10
 
 use std::fs::File;
 use std::io::{self, ErrorKind::Interrupted, Seek as _};

@@ -88,7 +88,12 @@ impl StateStatus {
     }
 
     /// Blocks until the expected load has reached the table or failed, for at most 30 seconds.
-    // spec: state-4
+    ///
+    /// At start-up, requests and gossip wait for this, or they would see empty quotas. Connections
+    /// wait in the listen queue meanwhile. After a reload or a change of nginx's leader the table
+    /// is intact, so no load is expected: the file is merged in the background, always before the
+    /// next save.
+    // defines: state-4
     pub fn wait_until_loaded(&self) {
         let started = Instant::now();
         while self.is_loading() {

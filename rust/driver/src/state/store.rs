@@ -92,7 +92,8 @@ fn open_lock_file(path: &Path) -> Result<OwnedFd, Errno> {
     rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)
 }
 
-/// Excludes other writers of `path` until the result is dropped. spec: state-6
+/// Excludes other writers of `path` until the result is dropped. It locks `FILE.lock`, since each
+/// save replaces the file itself. spec: state-6
 pub(super) fn lock(path: &Path) -> io::Result<File> {
     if let Ok(existing) = fs::metadata(path) {
         require_regular(&existing)?;
@@ -123,7 +124,8 @@ pub(super) fn lock(path: &Path) -> io::Result<File> {
     Ok(file.into())
 }
 
-/// Replaces `path` with what `fill` writes, or leaves it as it was. spec: state-3
+/// Replaces `path` with what `fill` writes, or leaves it as it was. It writes `FILE.tmp` with mode
+/// 0600, syncs and renames that, and then syncs the directory. spec: state-3
 pub(super) fn replace(path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
     let temporary = with_suffix(path, ".tmp");
     let _ = fs::remove_file(&temporary); // left by a killed writer
@@ -153,7 +155,7 @@ pub(super) fn mark_unsaved(lock: &File, unix_s: u64) -> io::Result<()> {
 
 /// When a save failed, unless a later one has succeeded.
 pub(super) fn unsaved_s(path: &Path) -> Option<u64> {
-    let locks = candidates(path).map(|own| fs::metadata(with_suffix(&own, ".lock")));
+    let locks = candidates(path).map(|file| fs::metadata(with_suffix(&file, ".lock")));
     let marked = locks.into_iter().flatten().filter(|lock| lock.len() > 0);
     marked.map(|lock| lock.mtime()).max()?.try_into().ok()
 }

@@ -74,6 +74,8 @@ fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejec
     }
 }
 
+/// Writes the node's state in batches. The loop runs between them, so each batch is preceded by the
+/// tombstones that have appeared since the last.
 pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
     let mut encoder = Encoder::new(file, header);
     let mut cursor = Some(0);

@@ -1,9 +1,29 @@
-//! The state thread: merges the file into each new node, and saves that node periodically and when
-//! its loop ends. Without a state file, it runs [`super::handoff`] instead.
+//! The state thread: merges the file into each new node, and saves that node. Without a state file,
+//! it runs [`super::handoff`] instead.
 //!
-//! Several processes may share a file, so a save first locks it and merges what the others saved. A
-//! rejected file is not overwritten; saves go to a recovery file beside it. One that was written
-//! under a different secret is moved aside, if it is found before the first save.
+//! A save happens after each load, once the pump has made its first pass over the table. After that
+//! it happens at each interval, reload and shutdown, if anything has changed. A key reset waits for
+//! the next interval like a hit, and SIGKILL loses the hits since the start of the last completed
+//! save. The thread takes about 2,048 counts from the loop per turn, and [`store::replace`] makes
+//! the save atomic. A save by an nginx leader that has been replaced lacks the latest hits, so it
+//! does not advance `gabion_state_file_saved_timestamp_seconds`.
+//!
+//! Several processes may share a file, so a save first locks it and merges what the others have
+//! saved (spec: state-6).
+//!
+//! No failure stops a member from serving. Each failure raises `gabion_state_file_errors_total`,
+//! sets `gabion_state_file_failing` while it lasts, and is logged at most once a minute per cause.
+//! The checksum is verified before anything is merged. A rejected file stays in place: saves go to
+//! `FILE.recovery`, or to `FILE.recovery2` if that is rejected too, and move back once the rejected
+//! file is removed. Only a file under another secret is moved aside (see [`super::KeySecret`]).
+//! These are the causes:
+//!
+//! - `corrupt` (truncated, or a wrong checksum), `foreign` (not a state file, or under another
+//!   secret) and `newer` (a higher version) are retried when the file changes.
+//! - `clock` (dated over an hour ahead, with counts that are not live; the live counts are merged),
+//!   `read` (an I/O error, or the timeout at start-up) and `write` (an I/O error such as a full
+//!   disk, after which the previous file stays) are retried at each interval.
+// defines: state-3, state-7, state-9
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -357,7 +377,7 @@ impl Worker {
         self.status.set(Word::Failing, failing.into());
     }
 
-    // spec: state-7
+    /// Counts and logs a file that cannot be loaded, with advice for its cause.
     fn report_rejection(&mut self, path: &Path, rejection: &Rejection) {
         let cause = match rejection {
             Rejection::Corrupt => Word::Corrupt,

@@ -1,5 +1,9 @@
-//! Has the adapter answer the inquiries of peers, on a thread that exists only meanwhile.
-//! spec: srv-5
+//! Has the adapter answer the inquiries of peers, such as a search of its history.
+//!
+//! A reply can take long to make, and the gossip thread must not wait. So inquiries queue here, and
+//! are answered one at a time on a thread that exists only meanwhile. The asker repeats an inquiry
+//! until its reply is complete, so the latest replies are kept. An empty reply means that this
+//! member cannot answer. spec: srv-5
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -46,11 +50,11 @@ impl Desk {
         room: u16,
         body: Vec<u8>,
     ) {
-        if let Some((_, reply)) = self.replies.iter().find(|(own, _)| *own == asker) {
+        if let Some((_, reply)) = self.replies.iter().find(|(served, _)| *served == asker) {
             return send(node, asker, reply);
         }
-        let is_known = self.working.iter().any(|(own, _)| *own == asker)
-            || self.waiting.iter().any(|own| own.asker == asker);
+        let is_known = self.working.iter().any(|(current, _)| *current == asker)
+            || self.waiting.iter().any(|inquiry| inquiry.asker == asker);
         if !is_known && self.waiting.len() < HELD_MAX {
             self.waiting.push_back(Inquiry { asker, room, body });
         }

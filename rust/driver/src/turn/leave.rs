@@ -1,4 +1,8 @@
-//! How the loop ends: it hands leases and counts over to the peers, and sends its last frames.
+//! How the loop ends without losing counts.
+//!
+//! Hits that no peer has yet would vanish with this member, so [`Loop::hand_over`] keeps gossiping
+//! until the peers have acknowledged them, or the time that the shutdown allows is up.
+//! [`Loop::flush`] then sends the last frames, and is also used before a pause for a reload.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,4 +1,8 @@
-//! Publishes the loop's readiness and status, and logs what is amiss.
+//! The loop's periodic review: it logs what is amiss, compares this member with its peers, and
+//! publishes readiness and the status.
+//!
+//! The review runs every 200 ms, or less often with very many rules. A snapshot costs more, so the
+//! review takes one only if a reader waits, or once a second for the monitor.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -97,9 +101,9 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     }
 
     fn publish_exports(&self) {
-        let mut status = self.exports.json(self.is_loading());
-        status["unsettled_lookups"] = self.lookups.unsettled.iter().cloned().collect();
-        self.shared.exports.store(Arc::new(status));
+        let unsettled = self.lookups.unsettled.iter().cloned().collect();
+        let status = self.exports.status(self.is_loading(), unsettled);
+        self.shared.exports.store(Some(Arc::new(status)));
     }
 
     /// Does the periodic checks, and publishes a snapshot if a reader waits or the monitor needs
@@ -131,10 +135,10 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         let Origin { node, incarnation } = self.node.origin();
         let bounds = self.node.bounds(self.now());
         let largest = self.node.largest_limits();
-        let largest = largest.map(|(name, limit)| (hex(name), limit));
+        let largest = largest.map(|(name, limit)| (hex(name), u64::from(limit)));
         self.shared
             .largest_limits
-            .store(Arc::new(largest.collect()));
+            .store(Some(Arc::new(largest.collect())));
         let snapshot = DriverSnapshot {
             bounds,
             node,

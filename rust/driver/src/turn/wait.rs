@@ -1,4 +1,8 @@
 //! Sleeps between the turns of the loop.
+//!
+//! The sleep lasts until the next poll of the table or the next deadline, unless a datagram or
+//! another thread ends it. An idle driver *rests*: it stops polling, and the next request wakes it.
+//! In a burst the next poll is due too soon for tokio's timers, so the thread blocks instead.
 
 use std::pin::pin;
 use std::time::Duration;

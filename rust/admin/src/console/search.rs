@@ -1,0 +1,176 @@
+//! The console's search box: the state of one key under every rule that could count it.
+//!
+//! The text can be a whole key, a bare value, one entry of a longer key, or the input of a lookup.
+//! Rules that have counted the key come first. The others are listed too, so that a key can be
+//! banned before it has been seen. If the text is an address, the answer also has the ban or
+//! exemption of its network.
+
+use gabion_rule::network::Network;
+use gabion_table::Mem;
+use serde_json::{Value, json};
+
+use super::clients::Clients;
+use super::lists::Row;
+use crate::instance::Limit;
+use crate::keys::derived::keys_from;
+use crate::keys::known::{Known, Listed};
+use crate::keys::target::{Counter, Target, borrowed, is_counted, is_masked, sought};
+use crate::reader::Reader;
+use crate::reply::merged;
+use crate::service::query::Query;
+use crate::service::{Admin, Request, Response};
+use crate::usage::Meters;
+
+/// The most rules in one response.
+const ROWS_MAX: usize = 20;
+
+/// Whether a key's text has this entry, or one with this value.
+fn has_entry(key: &str, sought: &[u8]) -> bool {
+    key.split(',').any(|entry| {
+        let value = entry.split_once('=').map_or("", |(_, value)| value);
+        [entry, value].iter().any(|part| part.as_bytes() == sought)
+    })
+}
+
+/// A counter that the search has found.
+struct Found<'a, M: Mem> {
+    counter: Counter<'a, M>,
+    /// Whether its rule has counted or listed the key, rather than only being able to.
+    is_known: bool,
+}
+
+struct Search<'a, A> {
+    admin: &'a A,
+    listed: Listed,
+    meters: Meters<'a, A>,
+    reader: Reader,
+}
+
+impl<'a, A: Admin> Search<'a, A> {
+    fn find(&self, target: Target<'_>, rule: usize) -> Option<Found<'a, A::Mem>> {
+        let limit = Limit::at(self.admin, rule)?;
+        let counter = target.counter(self.admin, &self.listed, limit, false)?;
+        let is_known = counter.is_listed || is_counted(self.admin, &counter.limit, counter.key);
+        Some(Found { counter, is_known })
+    }
+
+    /// The counter of one rule that `text` names, or else those that have it as one entry.
+    fn under(&self, limit: &Limit<'_, A::Mem>, text: &[u8]) -> Vec<Found<'a, A::Mem>> {
+        let whole = self.find(Target::of_text(text), limit.index).or_else(|| {
+            let bare = self.find(Target::of_value(text), limit.index);
+            bare.filter(|found| found.is_known)
+        });
+        if whole.is_some() || limit.rule.is_none_or(|rule| rule.descriptors.len() <= 1) {
+            return Vec::from_iter(whole);
+        }
+        self.listed
+            .keys(self.admin, limit)
+            .into_iter()
+            .filter(|known| has_entry(&known.text, text))
+            .take(ROWS_MAX)
+            .filter_map(|known| self.find(Target::of_text(known.text.as_bytes()), limit.index))
+            .collect()
+    }
+
+    /// The counters in use whose keys the policy derives from `text`.
+    fn derived(&self, text: &[u8]) -> Vec<Found<'a, A::Mem>> {
+        let rules = self.admin.rules();
+        let mut all = Vec::new();
+        for rule in 0..rules.rules().len() {
+            let targets = keys_from(rules, rule, text).into_iter();
+            all.extend(targets.filter_map(|target| self.find(target, rule)));
+        }
+        all.retain(|found| found.is_known);
+        all
+    }
+
+    fn row(&self, found: &Found<'_, A::Mem>) -> Value {
+        let Counter { limit, key, .. } = &found.counter;
+        let mut all = self.listed.keys(self.admin, limit).into_iter();
+        let known = all.find(|known| known.key == *key).unwrap_or_else(|| {
+            let mut unlisted = Known::new(*key, found.counter.text.clone(), 0);
+            unlisted.hide_from(self.reader, self.admin, limit);
+            unlisted
+        });
+        let mut row = Row::of(self.admin, limit, &known, &self.listed);
+        let usage = self
+            .meters
+            .row(limit, *key, &borrowed(&found.counter.entries));
+        // What was typed can tell the plan of a key that the member knows no plan of.
+        let has_default = limit
+            .rule
+            .is_some_and(|rule| row.limit == Some(rule.full_limit()));
+        if known.limit == 0 && has_default {
+            row.item.used = Some(usage.used);
+            row.limit = usage.limit;
+        }
+        row.why_no_ban = found.counter.why_ban_is_idle(self.admin);
+        merged(
+            json!({"reset_s": usage.reset_s, "is_known": found.is_known}),
+            row.json(),
+        )
+    }
+}
+
+pub(crate) fn page(
+    admin: &impl Admin,
+    request: &Request,
+    reader: Reader,
+) -> Result<Response, Response> {
+    let query = Query::parse(request, &["key"], "key=VALUE or key=NAME=VALUE")?;
+    let text = query.all("key").next().filter(|text| !text.is_empty());
+    let text = text.ok_or_else(|| query.error("which key?"))?;
+    let search = Search {
+        admin,
+        listed: Listed::of(admin).seen_by(reader),
+        meters: Meters::of(admin, reader),
+        reader,
+    };
+    let text = &*sought(admin, &search.listed, reader, text);
+    let mut all = Vec::new();
+    for limit in Limit::all(admin) {
+        if limit.rule.is_none_or(|rule| !rule.descriptors.is_empty()) {
+            all.extend(search.under(&limit, text));
+        }
+    }
+    // A mask, such as a metric's label, is no key that a rule could count in future.
+    if is_masked(text) {
+        all.retain(|found| found.is_known);
+    }
+    let network = str::from_utf8(text).unwrap_or_default().parse::<Network>();
+    let client = network.ok().map(|network| {
+        let mut held = Clients::of(admin, Reader::Trusted).covering(network);
+        if reader == Reader::Foreign
+            && let Some(held) = &mut held
+        {
+            // As with `explain`, it learns the state of the address that it has named.
+            held.network = network.to_string();
+            held.reason = None;
+        }
+        json!({"client": network.to_string(), "held": held})
+    });
+    // A proxy may take that value for no client's address, and then only the ban of a key works.
+    let is_other_key = all.iter().any(|Found { counter, is_known }| {
+        *is_known
+            && !admin.counts_by_client(counter.limit.index)
+            && counter.why_ban_is_idle(admin).is_none()
+    });
+    for found in search.derived(text) {
+        if all
+            .iter()
+            .all(|other| other.counter.key != found.counter.key)
+        {
+            all.push(found);
+        }
+    }
+    all.sort_by_key(|found| !found.is_known);
+    let rows = all.iter().take(ROWS_MAX).map(|found| search.row(found));
+    let page = json!({
+        "keys": rows.collect::<Value>(),
+        "total": all.len(),
+        "client": client,
+        "is_client_first": !is_other_key,
+        "now_unix_s": admin.now_ns() / 1_000_000_000,
+    });
+    Ok(Response::json(200, &page))
+}

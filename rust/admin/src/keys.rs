@@ -1,0 +1,142 @@
+//! Connects the keys that operators read and type with the counters in the table.
+//!
+//! The table holds only a hash of each key, which is shown as its *id*. A key's text, such as
+//! `user=alice`, is known only from samples, denials and commands. [`known`] gathers those texts,
+//! and [`target`] goes the other way, from a typed text to a counter. [`quota`] finds a key's
+//! limit, [`effect`] judges what a ban would do, and [`clients`] reads the bans of networks.
+//!
+//! This module selects the rules that a query names, and reads how much one key has used.
+
+pub(crate) mod clients;
+pub(crate) mod derived;
+pub(crate) mod effect;
+pub(crate) mod known;
+pub(crate) mod quota;
+pub(crate) mod shared_key;
+pub(crate) mod spelling;
+pub(crate) mod target;
+
+use gabion_observe::masking::masked_limiter;
+use gabion_pipeline::lifecycle::Plans;
+use gabion_rule::denied::Scope;
+use gabion_rule::own_limits::rows::{self, Tally};
+use gabion_rule::policy::yaml::nearest;
+use gabion_rule::{Key, Rule, own_limits};
+use gabion_table::Mem;
+
+use crate::instance::{Instance, Limit};
+use crate::reply::ListedKey;
+use crate::service::error::ErrorCode;
+use crate::service::query::Query;
+use crate::service::{Admin, Response};
+use crate::slots::Usage;
+use known::Known;
+use quota::{Quota, limit_of_listed};
+
+/// A rule whose name is masked also answers to the whole one, which is that of its limiter.
+fn is_named(rule: &Rule, name: &str) -> bool {
+    rule.name == name || (rule.limiter == name && masked_limiter(rule) != name)
+}
+
+/// The limits that a query selects. Overrides belong to every domain, and are selected by name.
+pub(crate) fn select<'a, I: Instance>(
+    instance: &'a I,
+    query: &'a Query,
+    overrides: bool,
+) -> Result<impl Iterator<Item = Limit<'a, I::Mem>> + Clone, Response> {
+    let name = query.one("rule")?;
+    let domain = query.one("domain")?;
+    let selected = Limit::all(instance).filter(move |limit| match limit.rule {
+        Some(rule) => {
+            name.is_none_or(|name| is_named(rule, name))
+                && domain.is_none_or(|domain| domain == rule.domain)
+        }
+        None => overrides && name.map_or(domain.is_none(), |name| name == limit.name),
+    });
+    if name.or(domain).is_none() || selected.clone().next().is_some() {
+        return Ok(selected);
+    }
+    let names = instance.rules().rules().iter().map(|rule| &*rule.name);
+    let hint = name.and_then(|name| nearest(name, names).filter(|near| *near != name));
+    let hint = hint.map_or(String::new(), |name| format!(", did you mean `{name}`?"));
+    let advice = if name.is_some_and(|name| name.starts_with("override:")) {
+        "limit overrides are under `overrides` in GET /snapshot"
+    } else {
+        "GET /rules lists all"
+    };
+    let error = format!("no rule has that name and domain{hint}; {advice}");
+    Err(Response::coded(404, ErrorCode::UnknownRule, error))
+}
+
+/// A key's hits after refunds, plus what requests in flight hold. `scale` is that of its rate, if
+/// its bucket counts parts.
+pub(crate) fn used(
+    limit: &Limit<'_, impl Mem>,
+    slots: Option<&Usage>,
+    key: Key,
+    scale: Option<u32>,
+    now_ns: u64,
+) -> Option<u64> {
+    let (table, at) = limit.state.table?;
+    if let Some(plans) = plans_of(limit, key, scale, now_ns) {
+        return Some(plans.used(|row| held(slots, row)));
+    }
+    let unit = limit.rule.map_or(1, Rule::unit);
+    let held = held(slots, key) * u64::from(unit) + held(slots, Tally::Fine.key(key));
+    Some(rows::used(&table.rows_at(at, now_ns), key, unit).saturating_add(held))
+}
+
+fn held(slots: Option<&Usage>, row: Key) -> u64 {
+    slots.map_or(0, |slots| slots.of_key(row))
+}
+
+/// A key's buckets, if its rule counts parts. Without a `scale`, its largest plan is read.
+pub(crate) fn plans_of<'l, M: Mem>(
+    limit: &Limit<'l, M>,
+    key: Key,
+    scale: Option<u32>,
+    now_ns: u64,
+) -> Option<Plans<'l, M>> {
+    let (table, at) = limit.state.table?;
+    let rule = limit.rule.filter(|rule| own_limits::is_scaled(rule))?;
+    let mut scale = scale.filter(|scale| (1..u32::MAX).contains(scale));
+    if scale.is_none() {
+        table.each_plan(at, key, now_ns, &mut |plan, _| {
+            scale = Some(scale.map_or(plan.scale, |least| least.min(plan.scale)));
+        });
+    }
+    let scale = scale.unwrap_or_else(|| own_limits::default_scale(rule));
+    Some(Plans::find(table, at, key, scale, now_ns))
+}
+
+pub(crate) fn item<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    known: &Known,
+    now_ms: u64,
+) -> ListedKey {
+    let quota = Quota::of(limit_of_listed(admin, limit, known)).unwrap_or(Quota::UNLIMITED);
+    let age_s = now_ms.saturating_sub(known.denied_ms) / 1_000;
+    let slots = admin.slots();
+    ListedKey {
+        key: known.text.clone(),
+        hits: known.hits.max(known.denials),
+        hits_error: known.hits_error,
+        over_limit: known.denials,
+        last_denied_s: (known.denials > 0).then_some(age_s),
+        banned_s: known.banned_for_ms.map(|ms| ms.div_ceil(1_000)),
+        exempt_s: known.exempt_for_ms.map(|ms| ms.div_ceil(1_000)),
+        by_hand: Some(known.is_manual),
+        since_unix_s: known.is_manual.then_some(known.given_ms / 1_000),
+        reason: known.reason.clone(),
+        dry_run: known.scope.is_some_and(Scope::is_dry_run),
+        used: used(
+            limit,
+            slots.as_ref(),
+            known.key,
+            quota.scale,
+            admin.now_ns(),
+        ),
+        limit: quota.most,
+    }
+}

@@ -1,0 +1,137 @@
+//! Reads the bans and exemptions of clients. A *client* is an address or a network, and its ban
+//! holds under every rule, unlike the ban of a key.
+//!
+//! Of the networks that contain an address the longest decides. A manual ban of either the client
+//! or the key comes before an exemption of the other. [`crate::writes::client`] gives and lifts
+//! them. spec: ban-17
+
+use std::cmp::Reverse;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use gabion_observe::key_id::id_text;
+use gabion_rule::KeyHasher;
+use gabion_rule::manual::{Kind, Manual, Topic};
+use gabion_rule::network::{Network, network_in};
+use gabion_table::denied::DeniedKeys;
+
+use crate::instance::Limit;
+use crate::keys::known::reason_of;
+use crate::reader::Reader;
+use crate::reply::{HeldClient, ListedClient};
+use crate::service::Admin;
+use crate::service::query::Descriptor;
+
+/// A member's networks at one moment.
+pub(crate) struct Clients<'a> {
+    pub(crate) keys: &'a DeniedKeys,
+    pub(crate) hasher: KeyHasher,
+    pub(crate) now_ms: u64,
+}
+
+impl<'a> Clients<'a> {
+    /// `None` without rules.
+    pub(crate) fn of(admin: &'a impl Admin) -> Option<Self> {
+        Limit::all(admin).find_map(|limit| {
+            let (hasher, _) = admin.locate(limit.index)?;
+            Some(Clients {
+                keys: limit.denied_keys()?,
+                hasher,
+                now_ms: admin.now_ns() / 1_000_000,
+            })
+        })
+    }
+
+    /// Those that are active, newest first.
+    pub(crate) fn active(&self) -> Vec<(Network, Manual)> {
+        let all = self.keys.all_manual(Topic::Client, self.now_ms).into_iter();
+        let mut all = Vec::from_iter(all.filter_map(|manual| Some((manual.network()?, manual))));
+        all.sort_by_key(|(network, manual)| (Reverse(manual.term.at_ms()), *network));
+        all
+    }
+
+    fn item(&self, network: Network, manual: &Manual, reader: Reader) -> ListedClient {
+        let left_ms = manual.term.until_ms().saturating_sub(self.now_ms);
+        let (client, reason) = match reader {
+            Reader::Foreign => (id_text(manual.key), None),
+            _ => (
+                network.to_string(),
+                reason_of(self.keys, &self.hasher, manual),
+            ),
+        };
+        ListedClient {
+            client,
+            left_s: left_ms.div_ceil(1_000),
+            since_unix_s: manual.term.at_ms() / 1_000,
+            reason,
+        }
+    }
+
+    /// Returns when requests see the change. That waits only for another writer.
+    pub(crate) fn refresh(&self) {
+        let start = Instant::now();
+        let mut waited_ms = 0;
+        while !self.keys.refresh_clients(self.now_ms + waited_ms) {
+            std::thread::sleep(Duration::from_millis(1));
+            waited_ms = start.elapsed().as_millis().try_into().unwrap_or(0);
+        }
+    }
+}
+
+/// The banned or the exempt networks, newest first.
+pub(crate) fn listed(admin: &impl Admin, kind: Kind, reader: Reader) -> Vec<ListedClient> {
+    let Some(clients) = Clients::of(admin) else {
+        return Vec::new();
+    };
+    let all = clients.active();
+    let of_kind = all.iter().filter(|(_, manual)| manual.kind == kind);
+    of_kind
+        .map(|(network, manual)| clients.item(*network, manual, reader))
+        .collect()
+}
+
+/// The ban or the exemption that holds for an address.
+pub(crate) fn holding(admin: &impl Admin, address: IpAddr, reader: Reader) -> Option<HeldClient> {
+    let clients = Clients::of(admin)?;
+    let hold = clients.keys.client(address, clients.now_ms)?;
+    let network = Network::of(address, hold.length);
+    let mut all = clients.active().into_iter();
+    let (_, manual) =
+        all.find(|(listed, manual)| (*listed, manual.kind) == (network, hold.kind))?;
+    let item = clients.item(network, &manual, reader);
+    Some(HeldClient {
+        address: address.to_canonical().to_string(),
+        network: item.client,
+        state: state_of(hold.kind).to_owned(),
+        left_s: item.left_s,
+        reason: item.reason,
+    })
+}
+
+/// The banned network that has the address in a key.
+pub(crate) fn ban_around(admin: &impl Admin, entries: &Descriptor) -> Option<String> {
+    let network = entries.iter().find_map(|(_, value)| network_in(value))?;
+    let held = holding(admin, network.first(), Reader::Trusted);
+    if let Some(held) = held.filter(|held| held.state == state_of(Kind::Ban)) {
+        return Some(held.network);
+    }
+    // A key can be a network, as an IPv6 client's is, with a banned address in it.
+    let mut all = Clients::of(admin)?.active().into_iter();
+    let (inside, _) = all.find(|(listed, manual)| {
+        manual.kind == Kind::Ban && listed.overlaps(network) && listed.first() > network.first()
+    })?;
+    Some(inside.to_string())
+}
+
+/// Says that the client of a key whose own ban has ended is still denied, if it is.
+pub(crate) fn remaining_ban(admin: &impl Admin, entries: &Descriptor) -> Option<String> {
+    let network = ban_around(admin, entries)?;
+    Some(format!("; but the client {network} is still banned"))
+}
+
+pub(crate) fn state_of(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Ban => "banned",
+        Kind::Exemption => "exempt",
+    }
+}

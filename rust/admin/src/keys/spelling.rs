@@ -1,0 +1,210 @@
+//! Spells a key that an operator has typed as requests spell it. Keys are hashed, so a ban under
+//! any other spelling would silently stop nobody.
+//!
+//! A command means the key as it is typed if that has been counted. Otherwise it means the key as a
+//! request would have it: an address in its canonical form and cut to the rule's prefix, `host` in
+//! lower case, and `method` in capitals. An IPv4 address means its IPv4-mapped form if only that
+//! form has been counted. nginx tells the [`KeyForm`] of a variable by following it through `map`
+//! and `set` to `$binary_remote_addr`, `$remote_addr` or `$gabion_client_network`.
+//!
+//! A value that no request can have is refused (see [`mistake`]). So is a ban under a rule that is
+//! disabled, has `mode: deny`, or has conditions that follow from the key and exclude it (see
+//! [`super::effect`]). A dry run takes the ban, and the answer says that it denies nothing.
+// defines: ban-20
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use gabion_observe::key_id::id_in;
+use gabion_rule::Matching;
+use gabion_rule::lists::entries_of;
+use gabion_rule::network::{Network, Prefixes};
+
+use crate::instance::Limit;
+use crate::service::Admin;
+use crate::service::KeyForm;
+use crate::service::query::Descriptor;
+
+impl KeyForm {
+    fn of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, name: &[u8]) -> KeyForm {
+        let Some(rule) = limit.rule else {
+            return KeyForm::Any;
+        };
+        let derived = admin.rules().scope(rule).named(name);
+        if let (Some(attribute), Matching::Request) = (derived, rule.matching) {
+            return match Prefixes::of(&attribute.derivation) {
+                Some(prefixes) => KeyForm::Address {
+                    prefixes,
+                    is_always: true,
+                },
+                None => KeyForm::Any,
+            };
+        }
+        admin.key_form(limit.index, name).unwrap_or(match name {
+            b"remote_address" | b"peer" => KeyForm::Address {
+                prefixes: Prefixes::WHOLE,
+                is_always: false,
+            },
+            b"host" => KeyForm::Host,
+            b"method" => KeyForm::Method,
+            _ => KeyForm::Any,
+        })
+    }
+
+    fn spell(self, value: &[u8]) -> Vec<u8> {
+        let text = String::from_utf8_lossy(value);
+        match (self, text.parse::<Network>()) {
+            (KeyForm::Address { prefixes, .. }, Ok(network)) => {
+                let counted = prefixes.network(network.first());
+                let length = counted.length().min(network.length());
+                Network::of(network.first(), length).to_string().into()
+            }
+            (KeyForm::Any, Ok(network)) if is_usual_ipv6_network(network) => {
+                network.to_string().into()
+            }
+            (KeyForm::Host, _) => value.to_ascii_lowercase(),
+            (KeyForm::Method, _) => value.to_ascii_uppercase(),
+            _ => value.to_vec(),
+        }
+    }
+
+    /// Why no request has a value that [`KeyForm::spell`] gave.
+    fn mistake(self, value: &str) -> Option<String> {
+        let is_key = match (self, value.parse::<Network>()) {
+            (KeyForm::Address { prefixes, .. }, Ok(network)) => {
+                prefixes.network(network.first()) == network
+            }
+            (KeyForm::NoAddress, Ok(_)) => {
+                return Some(format!(
+                    "no key of that rule is just an address; copy one from its list, or name \
+                     {value} without a rule, as a client"
+                ));
+            }
+            (_, Ok(network)) => !value.contains('/') || is_usual_ipv6_network(network),
+            (
+                KeyForm::Address {
+                    is_always: true, ..
+                },
+                Err(_),
+            ) if value != "unix:" => {
+                return Some(format!("{value:?} is not an address"));
+            }
+            (_, Err(_)) => return malformed_address(value),
+        };
+        if is_key {
+            return None;
+        }
+        Some(format!(
+            "{value} is a network of several keys; name it without a rule, as a client"
+        ))
+    }
+}
+
+/// A proxy may count IPv6 clients by such networks.
+fn is_usual_ipv6_network(network: Network) -> bool {
+    network.first().is_ipv6() && matches!(network.length(), 48 | 56 | 64)
+}
+
+fn malformed_address(value: &str) -> Option<String> {
+    let is_malformed = match value.split_once('/') {
+        Some((address, _)) => address.parse::<IpAddr>().is_ok(),
+        None => {
+            let mut parts = value.trim().split('.');
+            parts.clone().count() == 4 && parts.all(|part| part.parse::<u16>().is_ok())
+        }
+    };
+    is_malformed.then(|| format!("{value:?} is not an address"))
+}
+
+/// The entries as a request would have them.
+pub(crate) fn usual<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    entries: &Descriptor,
+) -> Descriptor {
+    let mut entries = entries.clone();
+    for (name, value) in &mut entries {
+        if id_in(value).is_none() {
+            *value = KeyForm::of(admin, limit, name).spell(value);
+        }
+    }
+    entries
+}
+
+/// Says that `name` is a lookup which gives no key this value, if that is so.
+fn not_in_lookup<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    name: &[u8],
+    value: &str,
+) -> Option<String> {
+    if limit.rule?.matching != Matching::Request {
+        return None;
+    }
+    let lookup = admin.rules().scope(limit.rule?).named(name)?;
+    let entries = entries_of(lookup)?;
+    if entries.is_partial() || entries.values().any(|listed| listed == value.as_bytes()) {
+        return None;
+    }
+    Some(format!(
+        "no entry of lookup {} has that value; write it as the list does",
+        lookup.name
+    ))
+}
+
+/// Why no request can have entries that [`usual`] gave.
+pub(crate) fn mistake<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    entries: &Descriptor,
+) -> Option<String> {
+    entries
+        .iter()
+        .filter(|(name, value)| !name.starts_with(b"masked") && id_in(value).is_none())
+        .find_map(|(name, value)| {
+            let value = str::from_utf8(value).ok()?;
+            let mistake = KeyForm::of(admin, limit, name).mistake(value);
+            mistake.or_else(|| not_in_lookup(admin, limit, name, value))
+        })
+}
+
+pub(crate) fn with_binary_addresses(entries: &Descriptor) -> Descriptor {
+    let mut entries = entries.clone();
+    for (_, value) in &mut entries {
+        match String::from_utf8_lossy(value).parse() {
+            Ok(IpAddr::V4(address)) => *value = address.octets().into(),
+            Ok(IpAddr::V6(address)) => *value = address.octets().into(),
+            Err(_) => {}
+        }
+    }
+    entries
+}
+
+/// An IPv6 client is counted by its address, or by its network of one of these lengths.
+pub(crate) const IPV6_PREFIXES: [u32; 4] = [128, 64, 56, 48];
+
+/// Writes IPv6 addresses, or their networks, as proxies do: in lower case, and as short as can be.
+pub(crate) fn respelt_ipv6(entries: &Descriptor, length: u32) -> Descriptor {
+    let mut entries = entries.clone();
+    for (_, value) in &mut entries {
+        let Ok(address) = String::from_utf8_lossy(value).parse::<Ipv6Addr>() else {
+            continue;
+        };
+        let network = Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << (128 - length)));
+        *value = match length {
+            128 => address.to_string().into_bytes(),
+            _ => format!("{network}/{length}").into_bytes(),
+        };
+    }
+    entries
+}
+
+/// Writes IPv4 addresses as a listener for both families has them.
+pub(crate) fn mapped_ipv4(entries: &Descriptor) -> Descriptor {
+    let mut entries = entries.clone();
+    for (_, value) in &mut entries {
+        if let Ok(address) = String::from_utf8_lossy(value).parse::<Ipv4Addr>() {
+            *value = address.to_ipv6_mapped().to_string().into_bytes();
+        }
+    }
+    entries
+}

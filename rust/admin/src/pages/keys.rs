@@ -1,0 +1,218 @@
+//! The pages `/rules`, `/keys`, `/denied`, `/bans` and `/exemptions`.
+//!
+//! `/rules` lists the rules with their statistics. The others share one handler, [`keys`], and
+//! differ in the [`Listing`] that picks and orders each rule's keys. Denials and bans are
+//! replicated, so any member has them all. Samples are not, so the busiest keys need a survey of
+//! the peers, for which [`question`] says what to ask.
+
+use std::cmp::Reverse;
+
+use gabion_driver::internal::Gap;
+use gabion_observe::sampling::HALF_LIFE_S;
+use gabion_rule::denied::RECENT_MS;
+use gabion_rule::manual::Kind;
+
+use crate::exact::ExactReport;
+use crate::instance::{Instance, Limit};
+use crate::keys::clients;
+use crate::keys::known::{Known, Listed};
+use crate::keys::target::reference;
+use crate::keys::{item, select};
+use crate::peers::{Replies, networks};
+use crate::reader::Reader;
+use crate::reply::{KeyList, RuleKeys};
+use crate::service::error::ErrorCode;
+use crate::service::query::Query;
+use crate::service::{Admin, Request, Response};
+use crate::status::{self, Streamed};
+use crate::survey::coverage;
+use crate::survey::{Question, Survey};
+
+/// How many of a rule's busiest keys are listed by default.
+pub const KEYS_SHOWN: usize = 20;
+/// The same for its denied keys.
+const DENIED_SHOWN: usize = 1_000;
+
+fn parse(request: &Request) -> Result<Query, Response> {
+    let usage = "only rule=, domain= and top=";
+    Query::parse(request, &["rule", "domain", "top"], usage)
+}
+
+/// The query of `/keys`, and whose requests it ranks the keys by.
+fn parse_busiest(request: &Request) -> Result<(Query, Load), Response> {
+    let usage = "only rule=, domain=, top= and scope=cluster or scope=member";
+    let query = Query::parse(request, &["rule", "domain", "top", "scope"], usage)?;
+    match query.one("scope")? {
+        None | Some("cluster") => Ok((query, Load::Cluster)),
+        Some("member") => Ok((query, Load::Member)),
+        Some(_) => Err(query.error("that scope is not known")),
+    }
+}
+
+/// Whose sampled hits a page shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Cluster,
+    Member,
+}
+
+pub(crate) fn rules(
+    instance: &impl Instance,
+    request: &Request,
+    reader: Reader,
+) -> Result<Response, Response> {
+    let query = parse(request)?;
+    let now_ns = instance.now_ns();
+    let selected = select(instance, &query, false)?;
+    let rows_max = Limit::scan_budget(selected.clone(), now_ns);
+    let exact = ExactReport::of(instance);
+    let rules = selected.filter_map(|limit| {
+        let mut rule = status::rule_for(instance, exact.as_ref(), limit.index, reader)?;
+        rule["live_keys"] = limit.live_keys(now_ns, rows_max).into();
+        rule["live_keys_exact"] =
+            (rows_max >= limit.capacity() || !limit.needs_scan(now_ns)).into();
+        Some(rule)
+    });
+    let rules = Streamed(rules);
+    Ok(Response::json(200, &rules))
+}
+
+/// Which keys a page lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Listing {
+    /// The busiest, then the other denied ones.
+    Busiest,
+    Denied,
+    Banned,
+    Exempt,
+}
+
+impl Listing {
+    /// Keeps a page's keys, in its order. `top` is the query's.
+    fn arrange(self, keys: &mut Vec<Known>, top: Option<usize>) {
+        let busiest = match self {
+            Listing::Busiest => top.unwrap_or(KEYS_SHOWN),
+            _ => 0,
+        };
+        keys.retain(|known| match self {
+            Listing::Banned => known.banned_for_ms.is_some(),
+            Listing::Exempt => known.exempt_for_ms.is_some(),
+            _ => known.rank.is_some_and(|rank| rank < busiest) || known.scope.is_some(),
+        });
+        keys.sort_by_cached_key(|known| {
+            let weight = Reverse((known.banned_for_ms.is_some(), known.denials));
+            let rank = known.rank.map_or(busiest, |rank| rank.min(busiest));
+            (rank, weight, known.text.clone())
+        });
+        keys.truncate(top.unwrap_or(busiest + DENIED_SHOWN));
+    }
+}
+
+/// What to ask the peers for a page of the busiest keys; `None` if the request is faulty, or is
+/// about this member only.
+pub(crate) fn question(admin: &impl Admin, request: &Request, shown: usize) -> Option<Question> {
+    let Ok((query, Load::Cluster)) = parse_busiest(request) else {
+        return None;
+    };
+    let mut selected = select(admin, &query, true).ok()?;
+    let first = selected.next()?.counters();
+    let top = query.number("top").ok()?.unwrap_or(shown);
+    Some(Question {
+        counters: selected
+            .all(|limit| limit.counters() == first)
+            .then_some(first),
+        // A key can lead the cluster without leading any member.
+        per_rule: top
+            .max(shown)
+            .saturating_mul(2)
+            .try_into()
+            .unwrap_or(u8::MAX),
+        most: u8::MAX,
+    })
+}
+
+pub(crate) fn keys(
+    admin: &impl Admin,
+    request: &Request,
+    listing: Listing,
+    survey: &Survey,
+    reader: Reader,
+) -> Result<Response, Response> {
+    let (query, load) = match listing {
+        Listing::Busiest => parse_busiest(request)?,
+        _ => (parse(request)?, Load::Member),
+    };
+    let top = query.number("top")?;
+    let named = query.one("rule")?.is_some();
+    let samples = admin.samples().filter(|samples| samples.keys.is_some());
+    let unsampled = survey.gaps.iter().filter(|(_, gap)| *gap != Gap::NoAnswer);
+    if samples.is_none() && listing == Listing::Busiest && unsampled.count() == survey.peers {
+        let error = "keys are not sampled on this member: observe.keys is false, or \
+                     Builder::sample_keys was not called";
+        return Err(Response::coded(404, ErrorCode::NotSampled, error));
+    }
+    let listed = Listed::of(admin).with(survey).seen_by(reader);
+    let mut rules = Vec::new();
+    for limit in select(admin, &query, listing != Listing::Busiest || named)? {
+        let rule = keys_of_rule(admin, &limit, &listed, listing, top);
+        let has_busiest = listing == Listing::Busiest && rule.keys_held > 0;
+        if named || has_busiest || !rule.keys.is_empty() {
+            rules.push(rule);
+        }
+    }
+    let clients = match listing {
+        _ if named || query.one("domain")?.is_some() => None,
+        Listing::Banned => Some(clients::listed(admin, Kind::Ban, reader)),
+        Listing::Exempt => Some(clients::listed(admin, Kind::Exemption, reader)),
+        Listing::Busiest | Listing::Denied => None,
+    };
+    let mut page = KeyList {
+        clients,
+        denied_within_s: RECENT_MS / 1_000,
+        rules,
+        members: (load == Load::Cluster).then(|| coverage(survey)),
+        sample_every: None,
+        half_life_s: None,
+        values: None,
+    };
+    if let Some(samples) = samples {
+        let is_shown = samples.formatter.shows_values();
+        page.sample_every = Some(samples.every.into());
+        page.half_life_s = Some(HALF_LIFE_S);
+        page.values = Some(if is_shown { "shown" } else { "hashed" }.to_owned());
+    }
+    let mut page = serde_json::json!(page);
+    if load == Load::Cluster {
+        let networks = networks::of(admin, &Replies::of(admin, survey), reader);
+        page["networks"] = serde_json::json!(networks);
+    }
+    Ok(Response::reply(page))
+}
+
+fn keys_of_rule<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    listed: &Listed,
+    listing: Listing,
+    top: Option<usize>,
+) -> RuleKeys {
+    let mut keys = listed.keys(admin, limit);
+    let denied = keys.iter().filter(|known| known.scope.is_some());
+    let banned = keys.iter().filter(|known| known.banned_for_ms.is_some());
+    let mut rule = RuleKeys {
+        rule: limit.name.to_string(),
+        domain: limit.domain.to_owned(),
+        keys_held: keys.len() as u64,
+        keys_denied: denied.count() as u64,
+        keys_banned: banned.count() as u64,
+        keys: Vec::new(),
+    };
+    listing.arrange(&mut keys, top);
+    for mut known in keys {
+        if known.is_only_surveyed {
+            known.text = reference(admin, limit, &known);
+        }
+        rule.keys.push(item(admin, limit, &known, listed.now_ms));
+    }
+    rule
+}

@@ -1,0 +1,297 @@
+//! Lists the usage of every key of a lookup, and of the keys that have left it, page by page.
+//!
+//! An export reads the table. It has a row for each key of the lookup and each rule that counts by
+//! those keys alone. A key that the rule's conditions exclude has a row only if it has usage. Keys
+//! that share a counter, as an organisation's API keys do, have one row in the previous period, so
+//! that an invoice has no count twice. `used` is that of the period, and the other fields are those
+//! of the present.
+//!
+//! The table holds only hashes, so the export starts from names: [`customers`] gives the present
+//! and former keys (spec: use-7), and [`counters`] hashes each into its counters. [`audit`] then
+//! looks for usage that no name has led to.
+// defines: use-2
+
+mod audit;
+mod counters;
+mod customers;
+
+use std::collections::BTreeSet;
+
+use gabion_rule::attributes::given::with_given;
+use gabion_rule::lists::list_of;
+use gabion_rule::{Key, RuleIdx};
+
+use super::Meters;
+use super::body::Body;
+use super::gaps::Gaps;
+use super::period::{Period, SECOND_NS, none_before};
+use crate::instance::Limit;
+use crate::keys::select;
+use crate::reply::{KeyUsage, UsagePage};
+use crate::service::error::ErrorCode;
+use crate::service::query::Query;
+use crate::service::{Admin, Response};
+use counters::{Candidate, Counter};
+use customers::{Customer, Customers, Lookups};
+
+/// The most keys in one response, which bounds how long it holds an nginx worker.
+pub(super) const PAGE_KEYS: usize = 10_000;
+/// The `state` of a counter to which no entry of the lookup leads any more.
+const REMOVED: &str = "removed";
+
+/// What a page has listed under one rule.
+struct Listing<'a, A: Admin> {
+    rule: Candidate<'a, A>,
+    has_rows: bool,
+    /// The shared counters that have had a row, on this page or an earlier one.
+    shared: BTreeSet<Key>,
+}
+
+/// The value in the lookup that belongs to a counter of `key`.
+fn value_of<'c>(
+    rule: &Candidate<'_, impl Admin>,
+    customers: &'c Customers<'_>,
+    key: &[u8],
+    counter: &Counter<'c>,
+) -> &'c [u8] {
+    let name = customers.own.name.as_bytes();
+    if let Some((_, value)) = counter.given.iter().find(|(given, _)| *given == name) {
+        return value;
+    }
+    // What a key has now belongs to the organisation that it has moved to.
+    if rule.is_shared && !counter.is_latest {
+        return b"";
+    }
+    match customers.entries.get(key) {
+        Some(present) => present,
+        None => customers
+            .own
+            .values_of(key, 0)
+            .first()
+            .copied()
+            .unwrap_or_default(),
+    }
+}
+
+impl<'a, A: Admin> Meters<'a, A> {
+    fn lookups(&self) -> Lookups<'a> {
+        Lookups {
+            rules: self.admin.rules(),
+            names: self.admin.events().map(|events| &**events.names()),
+        }
+    }
+
+    fn text_of(&self, limit: &Limit<'_, A::Mem>, counter: &Counter<'_>) -> Option<String> {
+        let rules = self.admin.rules();
+        let index = RuleIdx::try_from(limit.index).ok()?;
+        with_given(rules, &counter.given, |values| {
+            Some(self.key_text(limit, counter.key, &rules.counted_by(index, values)?))
+        })
+    }
+
+    /// The row of a counter; `None` if it would repeat a shared counter. `is_earlier` marks a
+    /// counter to which the present entry no longer leads.
+    fn row_of(
+        &self,
+        listing: &mut Listing<'_, A>,
+        customers: &Customers<'_>,
+        counter: &Counter<'_>,
+        is_earlier: bool,
+    ) -> Option<KeyUsage> {
+        let rule = &listing.rule;
+        // An invoice must not have a count twice.
+        let is_invoice = self.period == Period::Previous;
+        let is_repeated = rule.is_shared && !listing.shared.insert(counter.key);
+        if is_repeated && (is_invoice || is_earlier) {
+            return None;
+        }
+        let &(from, key) = counter.given.first()?;
+        let mut row = self.row(&rule.limit, counter.key, &[(from, key)]);
+        row.value = Some(String::from_utf8_lossy(value_of(rule, customers, key, counter)).into());
+        if is_earlier {
+            row.state = Some(REMOVED.to_owned());
+        }
+        if rule.is_shared || (is_earlier || is_invoice) && !rule.columns.is_empty() {
+            row.counter = self.text_of(&rule.limit, counter);
+        }
+        if rule.is_shared && is_invoice {
+            row.key = row.counter.clone()?;
+        }
+        listing.has_rows = true;
+        Some(row)
+    }
+
+    fn write_rows<'c>(
+        &self,
+        listings: &mut [Listing<'c, A>],
+        customers: &Customers<'c>,
+        page: impl Iterator<Item = Customer<'c>>,
+        rows: &mut Body,
+    ) {
+        for customer in page {
+            for listing in &mut *listings {
+                let (earlier, present) = self.counters_of(&listing.rule, customers, customer);
+                for counter in earlier {
+                    rows.extend(self.row_of(listing, customers, &counter, true));
+                }
+                if let Some(counter) = present {
+                    rows.extend(self.row_of(listing, customers, &counter, false));
+                }
+            }
+        }
+    }
+
+    /// A customer may have used a shared `fallback` before it had an entry.
+    fn fallback_row(
+        &self,
+        listing: &mut Listing<'_, A>,
+        customers: &Customers<'_>,
+    ) -> Option<KeyUsage> {
+        let rule = &listing.rule;
+        if !rule.is_shared || rule.columns.is_empty() {
+            return None;
+        }
+        let counter = self.stranger_of(rule, customers.from)?;
+        if self.used(&rule.limit, counter.key, None) == 0 {
+            return None;
+        }
+        self.row_of(listing, customers, &counter, true)
+    }
+
+    /// The selected rules that have the period.
+    fn limits(&self, query: &'a Query) -> Result<Vec<Limit<'a, A::Mem>>, Response> {
+        let all = select(self.admin, query, false)?;
+        let (limits, others): (Vec<_>, Vec<_>) =
+            all.partition(|limit| self.period.applies_to(limit, self.now_ns));
+        match others.first() {
+            Some(other) if limits.is_empty() => Err(none_before(&other.name)),
+            _ => Ok(limits),
+        }
+    }
+
+    fn gaps_of(
+        &self,
+        rules: &[&Candidate<'_, A>],
+        customers: &Customers<'_>,
+        since_s: u64,
+    ) -> Gaps {
+        let mut gaps = self.gaps();
+        gaps.of_lookup(
+            customers.own.name,
+            customers.own.former.withheld_s,
+            since_s * SECOND_NS,
+        );
+        for rule in rules {
+            gaps.of_rule(self.admin, &rule.limit);
+            for column in &rule.columns {
+                gaps.of_lookup(
+                    column.name,
+                    column.former.withheld_s,
+                    rule.since_s * SECOND_NS,
+                );
+            }
+            if rule.is_cut_short.get() {
+                gaps.of_many_changes(&rule.limit.name);
+            }
+        }
+        gaps
+    }
+
+    /// Equal for pages that may be joined: those of one list and one period.
+    fn digest_of(
+        &self,
+        customers: &Customers<'_>,
+        changed: usize,
+        listings: &[Listing<'_, A>],
+    ) -> u64 {
+        let digest = customers.entries.digest().wrapping_add(changed as u64);
+        if self.period == Period::Current {
+            return digest;
+        }
+        let spans = listings
+            .iter()
+            .filter_map(|listing| self.period.span_ns(&listing.rule.limit, self.now_ns));
+        digest.wrapping_add(spans.map(|span| span.end).max().unwrap_or(0))
+    }
+
+    /// Writes one page of the export of lookup `name` into `usage`, and returns its other fields.
+    pub(super) fn of_lookup(
+        &self,
+        name: &str,
+        query: &'a Query,
+        usage: &mut Body,
+    ) -> Result<UsagePage, Response> {
+        let offset: usize = query.number("offset")?.unwrap_or(0);
+        let next = offset.saturating_add(PAGE_KEYS);
+        let limits = self.limits(query)?;
+        let selected = Vec::from_iter(limits.iter().filter_map(|limit| limit.rule));
+        let customers = Customers::of_rules(self.lookups(), &selected, name)?;
+        let limits = limits.into_iter();
+        let rules = Vec::from_iter(limits.filter_map(|limit| self.candidate(limit, &customers)));
+        let since_s = rules.iter().map(|rule| rule.since_s).min();
+        let since_s = since_s.unwrap_or(self.now_ns / SECOND_NS);
+        let changed = customers.changed(since_s);
+        let all = || customers.present().chain(changed.iter().copied());
+        let present = usize::try_from(customers.entries.count()).unwrap_or(usize::MAX);
+        let may_repeat = self.period == Period::Previous || next > present && !changed.is_empty();
+        let mut listings = Vec::new();
+        for rule in rules {
+            let mut shared = BTreeSet::new();
+            if rule.is_shared && may_repeat {
+                shared.extend(self.keys_of(&rule, &customers, all().take(offset)));
+            }
+            listings.push(Listing {
+                rule,
+                has_rows: false,
+                shared,
+            });
+        }
+        let page = all().skip(offset).take(PAGE_KEYS);
+        self.write_rows(&mut listings, &customers, page, usage);
+        let count = present + changed.len();
+        if self.period == Period::Previous && next >= count {
+            for listing in &mut listings {
+                usage.extend(self.fallback_row(listing, &customers));
+            }
+        }
+        if usage.is_empty() && offset == 0 && (1..=PAGE_KEYS).contains(&present) {
+            return Err(self.no_rule(name, customers.from, query)?);
+        }
+        let listed = Vec::from_iter(
+            listings
+                .iter()
+                .filter(|listing| listing.has_rows)
+                .map(|listing| &listing.rule),
+        );
+        let mut gaps = self.gaps_of(&listed, &customers, since_s);
+        if offset == 0 {
+            self.audit(&listed, &customers, &mut gaps);
+        }
+        if let Some(list) = list_of(customers.attribute) {
+            gaps.of_source(name, &list.status());
+        }
+        for rule in &listed {
+            gaps.of_sources(self.admin.rules(), &rule.limit);
+        }
+        let digest = self.digest_of(&customers, changed.len(), &listings);
+        let has_source = list_of(customers.attribute).is_some();
+        Ok(UsagePage {
+            lookup: Some(name.to_owned()),
+            keys: Some(count as u64),
+            digest: Some(has_source.then(|| format!("{digest:016x}"))),
+            next_offset: Some((next < count).then_some(next as u64)),
+            ..gaps.finish()
+        })
+    }
+
+    fn no_rule(&self, name: &str, from: &str, query: &Query) -> Result<Response, Response> {
+        let is_selected = query.one("rule")?.or(query.one("domain")?).is_some();
+        let which = if is_selected { "such " } else { "" };
+        let what = match self.period {
+            Period::Current => "rule",
+            Period::Previous => "rule with a fixed or calendar window",
+        };
+        let error = format!("no {which}{what} counts by {from} alone, the keys of lookup {name}");
+        Ok(Response::coded(404, ErrorCode::UnknownRule, error))
+    }
+}

@@ -1,0 +1,222 @@
+//! Checks an export against the table, to find usage that none of its rows shows.
+//!
+//! The first page of the previous period is compared with all counters of each rule. A counter that
+//! no known key leads to is often harmless, since a rule can also count callers who are not
+//! customers. It is a gap if only the lookup can explain its usage: the rule counts no other keys,
+//! or the usage exceeds their limit times one more than the number of members. With a limit of 100
+//! and three members, an unlisted counter is thus a gap above 400 hits. While any unlisted counter
+//! exists, a list from a URL must have been polled since the period ended.
+//!
+//! If the names of some customers are known to be missing, every unlisted counter is a gap, in
+//! either period (spec: use-13).
+// defines: use-10
+
+use std::collections::BTreeSet;
+
+use gabion_observe::billing::is_billed;
+use gabion_rule::lists::{Location, list_of};
+use gabion_rule::own_limits::limit_from;
+use gabion_rule::{Key, Mode, Overdraft};
+
+use super::counters::STRANGER;
+use super::{Candidate, Customers};
+use crate::instance::Limit;
+use crate::service::Admin;
+use crate::usage::gaps::Gaps;
+use crate::usage::period::Period;
+use crate::usage::{Meters, Quota, limit_of};
+
+impl<A: Admin> Meters<'_, A> {
+    pub(super) fn audit(
+        &self,
+        rules: &[&Candidate<'_, A>],
+        customers: &Customers<'_>,
+        gaps: &mut Gaps,
+    ) {
+        if self.period == Period::Previous {
+            self.audit_invoice(rules, customers, gaps);
+        }
+        for rule in rules {
+            self.audit_unnamed(rule, customers, gaps);
+        }
+    }
+
+    /// If a name may be missing, any counter without a row may be a former customer's.
+    fn audit_unnamed(&self, rule: &Candidate<'_, A>, customers: &Customers<'_>, gaps: &mut Gaps) {
+        let Some(events) = self.admin.events() else {
+            return;
+        };
+        let is_recent = |time_s: u64| time_s >= rule.since_s.max(1);
+        let changed = std::iter::once(&customers.own)
+            .chain(rule.columns.iter().copied())
+            .map(|column| (column.name, events.history().rules.unseen_s(column.name)))
+            .find(|(_, unseen_s)| is_recent(*unseen_s));
+        let has_lost_names = is_recent(events.names().lost_s()) && is_billed(self.admin.rules());
+        if changed.is_none() && !has_lost_names {
+            return;
+        }
+        let mut known = self.all_keys_of(rule, customers);
+        known.extend(
+            self.stranger_of(rule, customers.from)
+                .map(|counter| counter.key),
+        );
+        let unlisted = self.usage_except(&rule.limit, &known);
+        let hits = unlisted.into_iter().fold(0, u64::saturating_add);
+        match changed {
+            _ if hits == 0 => {}
+            Some((lookup, at_s)) => gaps.of_unseen_change(&rule.limit.name, hits, lookup, at_s),
+            None => gaps.of_lost_names(&rule.limit.name, hits),
+        }
+    }
+
+    /// Checks the previous period for unlisted counters, and for rules without any usage.
+    fn audit_invoice(
+        &self,
+        rules: &[&Candidate<'_, A>],
+        customers: &Customers<'_>,
+        gaps: &mut Gaps,
+    ) {
+        let mut unused = Vec::new();
+        let mut is_any_used = false;
+        for rule in rules {
+            let mut used = self.all_keys_of(rule, customers);
+            used.retain(|key| self.used(&rule.limit, *key, None) > 0);
+            if used.is_empty() {
+                unused.push(rule);
+            } else {
+                is_any_used = true;
+            }
+            self.audit_unlisted(rule, customers, used, gaps);
+        }
+        // A period without usage may be one that this member has never known. A state file proves
+        // nothing by itself, since it may have been begun after the period.
+        if !is_any_used || !gaps.has_loaded_state() {
+            for rule in unused {
+                gaps.of_unused_rule(&rule.limit);
+            }
+        }
+    }
+
+    fn all_keys_of(&self, rule: &Candidate<'_, A>, customers: &Customers<'_>) -> Vec<Key> {
+        let all = customers.present().chain(customers.changed(rule.since_s));
+        self.keys_of(rule, customers, all)
+    }
+
+    /// Reports the counters outside `known` whose usage only a missing customer can explain.
+    fn audit_unlisted(
+        &self,
+        rule: &Candidate<'_, A>,
+        customers: &Customers<'_>,
+        mut known: Vec<Key>,
+        gaps: &mut Gaps,
+    ) {
+        let name = &customers.attribute.name;
+        let from = customers.from;
+        let stranger = self.stranger_of(rule, from).map(|counter| counter.key);
+        known.extend(stranger);
+        let mut unlisted = self.usage_except(&rule.limit, &known);
+        if unlisted.is_empty() {
+            return;
+        }
+        if let Some(list) = list_of(customers.attribute)
+            && let Some(Location::Url(_)) = list.source.as_ref().map(|source| &source.location)
+        {
+            gaps.of_pending_poll(name, &list.status());
+        }
+        let most = match stranger {
+            Some(_) => self.limit_without_entry(&rule.limit, from),
+            None => Some(0),
+        };
+        let Some(most) = most else {
+            return;
+        };
+        if !self.depends_only_on(&rule.limit, name) {
+            let Some(of_source) = self.counters_of_source(rule, from) else {
+                return;
+            };
+            known.extend(of_source);
+            unlisted = self.usage_except(&rule.limit, &known);
+        }
+        // In a partition each member admits a whole limit, and one may have left since.
+        unlisted.retain(|hits| *hits > most.saturating_mul(gaps.members() + 1));
+        if !unlisted.is_empty() {
+            let hits = unlisted.iter().copied().fold(0, u64::saturating_add);
+            gaps.of_unlisted(&rule.limit.name, name, unlisted.len(), hits);
+        }
+    }
+
+    /// If a part of a rule's key needs an entry in some lookup of `from`, the counters that the
+    /// keys of that lookup lead to.
+    fn counters_of_source(&self, rule: &Candidate<'_, A>, from: &str) -> Option<Vec<Key>> {
+        let scope = self.admin.rules().scope(rule.limit.rule?);
+        let parts = &rule.limit.rule?.descriptors;
+        let source = scope.iter().find(|attribute| {
+            attribute.derivation.inputs().next() == Some(from)
+                && parts.iter().any(|part| {
+                    part.fallback.is_none() && scope.follows(&part.key, attribute.name.as_bytes())
+                })
+        })?;
+        if !parts
+            .iter()
+            .all(|part| scope.follows(&part.key, from.as_bytes()))
+        {
+            return None;
+        }
+        let customers = Customers::of(self.lookups(), scope, &source.name).ok()?;
+        Some(self.all_keys_of(rule, &customers))
+    }
+
+    /// Whether nothing but a lookup can give a key its counter, or a higher limit.
+    fn depends_only_on(&self, limit: &Limit<'_, A::Mem>, lookup: &str) -> bool {
+        let Some(rule) = limit.rule else {
+            return false;
+        };
+        let scope = self.admin.rules().scope(rule);
+        let is_from_lookup = |name: &[u8]| scope.follows(name, lookup.as_bytes());
+        if rule
+            .descriptors
+            .iter()
+            .all(|part| is_from_lookup(&part.key))
+        {
+            return true;
+        }
+        rule.descriptors.len() == 1
+            && rule
+                .tiers
+                .as_ref()
+                .is_some_and(|tiers| is_from_lookup(tiers.by()))
+            && limit_from(rule).is_none_or(is_from_lookup)
+    }
+
+    /// The most that a member admits of a key that is in no list; `None` if there is no such bound.
+    fn limit_without_entry(&self, limit: &Limit<'_, A::Mem>, from: &str) -> Option<u64> {
+        let rule = limit.rule?;
+        let index = limit.index.try_into().ok()?;
+        let is_late = rule.charge.is_some() || self.admin.rules().holds(index);
+        let overdraws = self.admin.rules().extensions(index).overdraft != Overdraft::Off;
+        if rule.mode != Mode::Enforce || is_late || overdraws {
+            return None;
+        }
+        let own = limit_of(self.admin, limit, &[(from.as_bytes(), STRANGER)])?;
+        Some(Quota::of(own)?.most)
+    }
+
+    /// The usage of each of a rule's counters but the `known` ones.
+    fn usage_except(&self, limit: &Limit<'_, A::Mem>, known: &[Key]) -> Vec<u64> {
+        let Some((table, at)) = limit.state.table else {
+            return Vec::new();
+        };
+        // All rows of a counter have the first half of its key.
+        let mut seen = BTreeSet::from_iter(known.iter().flat_map(|key| [key.a, key.refunds().a]));
+        let mut all = Vec::new();
+        table.each_key(at, u64::MAX, |key| {
+            let is_refund =
+                key == Key::REFUND_MARK || table.read_previous(at, key.refunded(), self.now_ns) > 0;
+            if !is_refund && seen.insert(key.a) {
+                all.push(self.used(limit, key, None));
+            }
+        });
+        all.retain(|hits| *hits > 0);
+        all
+    }
+}

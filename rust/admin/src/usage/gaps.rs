@@ -1,0 +1,475 @@
+//! Says what a page of usage may lack, so that nobody invoices from incomplete counts.
+//!
+//! A *gap* is one reason for doubt, with a message for the operator. The page calls an `of_…`
+//! method of [`Gaps`] for each rule and lookup that it lists, and each method adds the gaps that it
+//! finds. [`Gaps::finish`] adds those of the member and its peers. A page without gaps is complete.
+//!
+//! The evidence comes from the table, which records lost counts (spec: use-6), from the driver's
+//! status, which lists the peers that are behind (spec: use-5), and from the history. The history
+//! has each rule's *coverage*, which is the time since when it has been counted, and its *lapses*,
+//! which are times whose hits may be missing.
+
+use std::ops::Range;
+
+use gabion_driver::internal::{GossipStatus, Lag};
+use gabion_observe::history::{Coverage, Lapse, Origin, rule_id};
+use gabion_rule::attributes::Attribute;
+use gabion_rule::lists::{Status, list_of};
+use gabion_rule::{RuleIdx, RuleTable, dependencies};
+use gabion_table::Mem;
+use gabion_table::internal::Loss;
+
+use super::period::{Period, SECOND_NS, text_of};
+use crate::instance::{Instance, Limit, State, Summary};
+use crate::reply::{GapReason, UsageGap, UsagePage};
+
+const MS_NS: u64 = 1_000_000;
+/// By this time after a period's end, a peer has published its last hits.
+const SETTLED_NS: u64 = 750 * MS_NS;
+/// The status of nginx's gossip is renewed far more often than this.
+const STATUS_AGE_MS_MAX: u64 = 5_000;
+const LOADING: &str = "this member is still loading its counts";
+
+fn coverage_of<I: Instance>(instance: &I, limit: &Limit<'_, I::Mem>) -> Option<Coverage> {
+    let rule = rule_id(instance.rules(), RuleIdx::try_from(limit.index).ok()?);
+    instance.events()?.history().rules.coverage(rule)
+}
+
+/// The derived attributes on which a rule's usage depends.
+fn inputs_of(rules: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &Attribute> {
+    let read = Vec::from_iter(dependencies::of_usage(rules, rule));
+    let scope = rules.scope(&rules.rules()[usize::from(rule)]);
+    scope.iter().filter(move |attribute| {
+        read.iter()
+            .any(|name| scope.follows(name, attribute.name.as_bytes()))
+    })
+}
+
+/// The lapses that concern a rule, with their times. spec: use-14
+fn lapses_of<'i, I: Instance>(
+    instance: &'i I,
+    limit: &Limit<'_, I::Mem>,
+) -> Vec<(Lapse<'i>, Range<u64>)> {
+    let rule = limit.rule.and(RuleIdx::try_from(limit.index).ok());
+    let (Some(events), Some(rule)) = (instance.events(), rule) else {
+        return Vec::new();
+    };
+    let lookups = inputs_of(instance.rules(), rule).map(|attribute| &*attribute.name);
+    let mut all = Vec::new();
+    for lapse in lookups.map(Lapse::WithoutList).chain([Lapse::Unsaved]) {
+        for span in events.history().rules.lapses(lapse) {
+            all.push((
+                lapse,
+                span.start() * SECOND_NS..(span.end() + 1) * SECOND_NS,
+            ));
+        }
+    }
+    all
+}
+
+/// The gaps of one page.
+pub(super) struct Gaps {
+    summary: Summary,
+    gossip: GossipStatus,
+    period: Period,
+    now_ns: u64,
+    /// The latest end of the page's periods, if they are over.
+    end_ns: Option<u64>,
+    /// The latest start of counting that is later than that of its period.
+    counted_since_ns: Option<u64>,
+    found: Vec<UsageGap>,
+}
+
+impl Gaps {
+    pub(super) fn new(summary: Summary, period: Period, now_ns: u64) -> Gaps {
+        Gaps {
+            gossip: GossipStatus::read(&summary.gossip),
+            summary,
+            period,
+            now_ns,
+            end_ns: None,
+            counted_since_ns: None,
+            found: Vec::new(),
+        }
+    }
+
+    fn add(&mut self, reason: GapReason, member: Option<&str>, message: String) {
+        let gap = UsageGap {
+            reason,
+            member: member.map(str::to_owned),
+            message,
+        };
+        if !self.found.contains(&gap) {
+            self.found.push(gap);
+        }
+    }
+
+    fn has(&self, reason: GapReason) -> bool {
+        self.found.iter().any(|gap| gap.reason == reason)
+    }
+
+    /// Adds those of a rule that has rows on the page.
+    pub(super) fn of_rule<I: Instance>(&mut self, instance: &I, limit: &Limit<'_, I::Mem>) {
+        let Some((table, at)) = limit.state.table else {
+            return;
+        };
+        let mut losses = table.losses_at(at, self.now_ns);
+        if self.period == Period::Previous {
+            let Some(span) = self.period.span_ns(limit, self.now_ns) else {
+                return;
+            };
+            self.end_ns = self.end_ns.max(Some(span.end));
+            losses = table.losses_at(at, span.start);
+            // With a driver, a generation is at least the second of its reset. spec: ord-3
+            if u64::from(limit.state.generation) > span.start / SECOND_NS {
+                losses.push(Loss::Reset);
+            }
+        }
+        if self.period == Period::Current {
+            // What a key has used of its present quota starts at the reset.
+            losses.retain(|loss| *loss != Loss::Reset);
+        }
+        let rule = &limit.name;
+        for loss in losses {
+            let (reason, message) = match loss {
+                Loss::Here | Loss::Everywhere => (
+                    GapReason::MemoryFull,
+                    format!(
+                        "rule {rule} has lost counts because memory was full; give every member a \
+                         larger table or zone. Restart only one at a time, unless they have state \
+                         files"
+                    ),
+                ),
+                Loss::Reset => (
+                    GapReason::Reset,
+                    format!(
+                        "rule {rule} was reset since the period began, which dropped its counts"
+                    ),
+                ),
+            };
+            self.add(reason, None, message);
+        }
+        for (lapse, time) in lapses_of(instance, limit) {
+            self.of_lapse(limit, lapse, time);
+        }
+        if let Some(coverage) = coverage_of(instance, limit) {
+            self.of_coverage(limit, coverage);
+        }
+    }
+
+    /// Usage that is still running is whole only since the lapse's end.
+    fn of_lapse(&mut self, limit: &Limit<'_, impl Mem>, lapse: Lapse<'_>, time: Range<u64>) {
+        let since_ns = self.period.since_ns(limit, self.now_ns);
+        if self.period == Period::Current {
+            if time.end > since_ns {
+                self.counted_since_ns = self.counted_since_ns.max(Some(time.end));
+            }
+            return;
+        }
+        let span = self.period.span_ns(limit, self.now_ns).unwrap_or_default();
+        let overlap = time.start.max(span.start)..time.end.min(span.end);
+        if overlap.is_empty() {
+            return;
+        }
+        let from = text_of(overlap.start).unwrap_or_default();
+        let until = text_of(overlap.end).unwrap_or_default();
+        let (reason, message) = match lapse {
+            Lapse::Unsaved => (
+                GapReason::NoState,
+                format!(
+                    "a state file could not be saved before all members stopped, so hits between \
+                     {from} and {until} are lost, unless a peer has saved them"
+                ),
+            ),
+            Lapse::WithoutList(lookup) => (
+                GapReason::LookupMissing,
+                format!(
+                    "between about {from} and {until}, a member lacked the whole or the present \
+                     list of lookup {lookup}, so rule {} may have missed or mispriced requests",
+                    limit.name
+                ),
+            ),
+        };
+        self.add(reason, None, message);
+    }
+
+    /// A new state file is taken for a first start. spec: use-9
+    fn of_coverage(&mut self, limit: &Limit<'_, impl Mem>, coverage: Coverage) {
+        if coverage.origin.is_none() && self.has_loaded_state() {
+            return self.add(GapReason::CatchingUp, None, LOADING.to_owned());
+        }
+        let since_ns = coverage.since_s.saturating_mul(SECOND_NS);
+        let Some(span) = self.period.span_ns(limit, self.now_ns) else {
+            // No previous period will report an interruption, or a reset, whose generation is its
+            // second. spec: ord-3
+            let restart_s = coverage.resumed_s.max(limit.state.generation.into());
+            let since_ns = since_ns.max(restart_s.saturating_mul(SECOND_NS));
+            if since_ns > self.period.since_ns(limit, self.now_ns) {
+                self.counted_since_ns = self.counted_since_ns.max(Some(since_ns));
+            }
+            return;
+        };
+        let rule = &limit.name;
+        let replaced_ns = coverage.replaced_s.saturating_mul(SECOND_NS);
+        let is_interrupted =
+            (1..span.end).contains(&replaced_ns) && coverage.resumed_s >= span.start / SECOND_NS;
+        if is_interrupted && self.period == Period::Previous {
+            let message = format!(
+                "from {} on, some member counted under another rule in place of {rule}",
+                text_of(replaced_ns).unwrap_or_default()
+            );
+            self.add(GapReason::RuleChanged, None, message);
+        }
+        if since_ns <= span.start {
+            // A member that has the other rule after the period is taken to differ on purpose.
+            let overlap_ns = coverage.overlap_s.saturating_mul(SECOND_NS);
+            if span.contains(&overlap_ns) && self.period == Period::Previous {
+                let message = format!(
+                    "until {} or later, some member still counted under the rule that {rule} has \
+                     replaced",
+                    text_of(overlap_ns).unwrap_or_default()
+                );
+                self.add(GapReason::RuleChanged, None, message);
+            }
+            return;
+        }
+        self.counted_since_ns = self.counted_since_ns.max(Some(since_ns));
+        if self.period == Period::Current {
+            return;
+        }
+        let since = text_of(since_ns).unwrap_or_default();
+        if coverage.origin == Some(Origin::RuleChanged) {
+            let message = format!(
+                "rule {rule} has been counted only since {since}, in place of one with another \
+                 name, key or window"
+            );
+            self.add(GapReason::RuleChanged, None, message);
+        } else if coverage.origin == Some(Origin::StateLost) {
+            let message = format!("rule {rule} lost its counts with a state file at {since}");
+            self.add(GapReason::NoState, None, message);
+        } else if !self.has_loaded_state() && !self.summary.state_file.has_saved() {
+            let message = format!(
+                "no member is known to have counted rule {rule} before {since}, and this one has \
+                 no state file"
+            );
+            self.add(GapReason::NoState, None, message);
+        }
+    }
+
+    /// This member and its peers.
+    pub(super) fn members(&self) -> u64 {
+        self.gossip.members.unwrap_or(1)
+    }
+
+    /// Adds that of counters that must belong to keys of a lookup, but to none that is known.
+    pub(super) fn of_unlisted(&mut self, rule: &str, lookup: &str, counters: usize, hits: u64) {
+        // A reset leaves such counters behind.
+        if self.has(GapReason::Reset) {
+            return;
+        }
+        let message = format!(
+            "rule {rule} has {hits} more hits, in {counters} of its counters that no key of \
+             lookup {lookup} leads to; they are of keys that are missing from the list, or whose \
+             entry has changed. Put those back by a reload, without removing others, and export \
+             again"
+        );
+        self.add(GapReason::UnlistedKeys, None, message);
+    }
+
+    /// Adds that of usage without a row, under a list that has changed with the upgrade from an
+    /// earlier release. spec: use-13
+    pub(super) fn of_unseen_change(&mut self, rule: &str, hits: u64, lookup: &str, unseen_s: u64) {
+        if self.has(GapReason::Reset) || self.has(GapReason::UnlistedKeys) {
+            return;
+        }
+        let message = format!(
+            "until about {}, release 0.4 had a version of lookup {lookup} that no later release \
+             has loaded. Rule {rule} has {hits} more hits, which may be of its keys. At a member \
+             that serves no requests, load that version and then the present one by reloads",
+            text_of(unseen_s.saturating_mul(SECOND_NS)).unwrap_or_default()
+        );
+        self.add(GapReason::UnlistedKeys, None, message);
+    }
+
+    /// Adds that of usage without a row, after some member has had no room for a name.
+    pub(super) fn of_lost_names(&mut self, rule: &str, hits: u64) {
+        let message = format!(
+            "a member had no room for the names of all its customers, and rule {rule} has {hits} \
+             more hits, which may be of customers who have left"
+        );
+        self.add(GapReason::FormerKeys, None, message);
+    }
+
+    /// Adds that of a key whose earlier counters were not all searched.
+    pub(super) fn of_many_changes(&mut self, rule: &str) {
+        let message =
+            format!("a key has changed too often to find all its counters of rule {rule}");
+        self.add(GapReason::FormerKeys, None, message);
+    }
+
+    /// Adds that of a list whose next poll may bring keys that already have usage.
+    pub(super) fn of_pending_poll(&mut self, name: &str, status: &Status) {
+        let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
+        if status.error.is_none() && Some(confirmed_ns) < self.end_ns {
+            let message = format!(
+                "lookup {name} has not been polled since the period ended, and may lack new keys"
+            );
+            self.add(GapReason::CatchingUp, None, message);
+        }
+    }
+
+    pub(super) fn has_loaded_state(&self) -> bool {
+        self.summary.state_file.has_loaded()
+    }
+
+    /// Adds that of a rule of which no key has any usage.
+    pub(super) fn of_unused_rule(&mut self, limit: &Limit<'_, impl Mem>) {
+        let span = self.period.span_ns(limit, self.now_ns);
+        let (Some(span), Some((table, _))) = (span, limit.state.table) else {
+            return;
+        };
+        if table.counting_since_ns() >= span.end && !self.has(GapReason::NoState) {
+            let message = format!(
+                "this member started after the period, and knows no usage of rule {} in it",
+                limit.name
+            );
+            self.add(GapReason::NoState, None, message);
+        }
+    }
+
+    /// Adds those of a lookup whose keys are listed from `since_ns` on. `withheld_s` is the last
+    /// second of a name whose text a peer has withheld.
+    pub(super) fn of_lookup(&mut self, name: &str, withheld_s: u64, since_ns: u64) {
+        let mut lookups = self
+            .gossip
+            .exports
+            .iter()
+            .flat_map(|exports| &exports.former_keys);
+        let departures = lookups.find(|former| former.lookup == name);
+        let departed_s = departures.map(|former| former.unnamed_unix_s);
+        if withheld_s.max(departed_s.unwrap_or(0)) >= (since_ns / SECOND_NS).max(1) {
+            let message = format!(
+                "keys have left lookup {name} that this member cannot name; ask one that has \
+                 counted them, or was running when they left. Members with a counter secret share \
+                 more keys, but setting one resets all counts, so export both periods first"
+            );
+            self.add(GapReason::FormerKeys, None, message);
+        }
+        self.of_versions(name);
+    }
+
+    /// Adds those of peers that have other entries in a lookup.
+    pub(super) fn of_versions(&mut self, name: &str) {
+        let differences = self
+            .gossip
+            .lookup_differences
+            .iter()
+            .filter(|difference| difference.lookup == name);
+        let peers = differences.map(|difference| difference.peer.clone());
+        for peer in Vec::from_iter(peers) {
+            let message = format!("lookup {name} has other entries at {peer}");
+            self.add(GapReason::LookupDiffers, Some(&peer), message);
+        }
+    }
+
+    /// Adds those of the lists on which a rule's usage depends. The page's rules must have been
+    /// added.
+    pub(super) fn of_sources(&mut self, rules: &RuleTable, limit: &Limit<'_, impl Mem>) {
+        let (Some(_), Ok(rule)) = (limit.rule, RuleIdx::try_from(limit.index)) else {
+            return;
+        };
+        for attribute in inputs_of(rules, rule) {
+            if let Some(list) = list_of(attribute).filter(|list| !list.has_networks) {
+                self.of_source(&attribute.name, &list.status());
+            }
+        }
+    }
+
+    /// Adds that of a list that may have gained keys since its source was last read. The page's
+    /// rules must have been added.
+    pub(super) fn of_source(&mut self, name: &str, status: &Status) {
+        let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
+        let covers_period = self.end_ns.is_some_and(|end_ns| confirmed_ns >= end_ns);
+        if covers_period {
+            return;
+        }
+        let mut unsettled = self
+            .gossip
+            .exports
+            .iter()
+            .flat_map(|exports| &exports.unsettled_lookups);
+        if let Some(error) = &status.error {
+            let message = format!("lookup {name} is stale, and may lack new keys: {error}");
+            self.add(GapReason::LookupStale, None, message);
+        } else if self.end_ns.is_some() && unsettled.any(|lookup| lookup == name) {
+            let message = format!(
+                "a peer has another version of lookup {name}, which this member has not polled \
+                 since the period ended"
+            );
+            self.add(GapReason::CatchingUp, None, message);
+        }
+    }
+
+    fn of_member(&mut self) {
+        let gossip = &self.gossip;
+        let is_outdated = gossip.age_ms > Some(STATUS_AGE_MS_MAX);
+        let is_unknown = gossip.is_configured && (gossip.exports.is_none() || is_outdated);
+        let is_loading = gossip
+            .exports
+            .as_ref()
+            .is_some_and(|exports| exports.is_loading);
+        let has_peers = gossip.peers.iter().any(|peer| peer.up);
+        if self.summary.state == State::Starting || is_unknown || is_loading {
+            self.add(GapReason::CatchingUp, None, LOADING.to_owned());
+        }
+        if self.summary.state_file.has_failed_to_load()
+            && !has_peers
+            && !self.has(GapReason::NoState)
+        {
+            let message = "this member could not load its state file; see its log".to_owned();
+            self.add(GapReason::NoState, None, message);
+        }
+    }
+
+    fn of_peers(&mut self) {
+        let Some(exports) = self.gossip.exports.take() else {
+            return;
+        };
+        // A peer that was heard after the period had ended has delivered all of it.
+        let needed_ms = self
+            .end_ns
+            .map_or(u64::MAX, |end_ns| (end_ns + SETTLED_NS) / MS_NS);
+        let before = self.found.len();
+        for peer in &exports.peers_behind {
+            let address = &peer.address;
+            let (reason, text) = match peer.reason {
+                Lag::EarlierRelease if self.end_ns.is_none() => continue,
+                Lag::EarlierRelease => (
+                    GapReason::EarlierRelease,
+                    "runs an earlier release, which keeps back the last hits of a period",
+                ),
+                _ if peer.has_stopped => continue,
+                _ if peer.through_unix_ms >= needed_ms => continue,
+                Lag::CatchingUp => (GapReason::CatchingUp, "is still sending its counts"),
+                Lag::OtherSecret => (GapReason::OtherSecret, "has another counter secret"),
+                Lag::Unreachable | Lag::Unknown => (GapReason::Unreachable, "does not answer"),
+            };
+            self.add(reason, Some(address), format!("member {address} {text}"));
+        }
+        let through_ms = exports.through_unix_ms.unwrap_or(u64::MAX);
+        if self.end_ns.is_some() && through_ms < needed_ms && self.found.len() == before {
+            let message = "the period has just ended, and its last hits are on their way";
+            self.add(GapReason::CatchingUp, None, message.to_owned());
+        }
+    }
+
+    /// The page without its rows, also with the gaps of the member and its peers.
+    pub(super) fn finish(mut self) -> UsagePage {
+        self.of_member();
+        self.of_peers();
+        UsagePage {
+            counted_since: self.counted_since_ns.and_then(text_of),
+            ..UsagePage::new(self.found)
+        }
+    }
+}

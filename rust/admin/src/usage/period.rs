@@ -1,0 +1,72 @@
+//! The period that a page of usage is about.
+//!
+//! A fixed or calendar window of 2 s or more has periods, such as days or months. The table keeps
+//! the counts of the previous period until the current one ends, so that they can be invoiced.
+//! Other rules have only their current usage. spec: use-1
+
+use std::ops::Range;
+
+use gabion_admit::period::{self, Periods};
+use gabion_table::Mem;
+use jiff::Timestamp;
+
+use crate::instance::Limit;
+use crate::service::Response;
+use crate::service::query::Query;
+
+pub(super) const SECOND_NS: u64 = 1_000_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Period {
+    Current,
+    Previous,
+}
+
+impl Period {
+    pub(super) fn parse(query: &Query) -> Result<Period, Response> {
+        match query.one("period")? {
+            None | Some("current") => Ok(Period::Current),
+            Some("previous") => Ok(Period::Previous),
+            Some(_) => Err(query.error("period is current or previous")),
+        }
+    }
+
+    /// When it starts and ends under a rule; `None` unless that is a fixed window.
+    pub(super) fn span_ns(self, limit: &Limit<'_, impl Mem>, now_ns: u64) -> Option<Range<u64>> {
+        let (table, at) = limit.state.table?;
+        let periods = Periods::of(table.plan(at)?)?;
+        let number = match self {
+            Period::Current => periods.at(now_ns),
+            Period::Previous => periods.at(now_ns).checked_sub(1)?,
+        };
+        Some(periods.span_ns(number))
+    }
+
+    /// Whether a rule has usage for it.
+    pub(super) fn applies_to(self, limit: &Limit<'_, impl Mem>, now_ns: u64) -> bool {
+        self == Period::Current || self.span_ns(limit, now_ns).is_some()
+    }
+
+    /// The time of the earliest hit that a rule's usage can include.
+    pub(super) fn since_ns(self, limit: &Limit<'_, impl Mem>, now_ns: u64) -> u64 {
+        if let Some(span) = self.span_ns(limit, now_ns) {
+            return span.start;
+        }
+        let plan = limit.state.table.and_then(|(table, at)| table.plan(at));
+        now_ns.saturating_sub(plan.map_or(0, period::length_ns))
+    }
+}
+
+/// The answer for rules of which none has a previous period.
+pub(super) fn none_before(rule: &str) -> Response {
+    let error = format!(
+        "rule {rule} has no previous period; only a fixed or calendar window of 2 s or more has one"
+    );
+    Response::error(400, error)
+}
+
+/// A time in the form `2027-01-01T00:00:00Z`.
+pub(super) fn text_of(unix_ns: u64) -> Option<String> {
+    let time = Timestamp::from_nanosecond(unix_ns.into()).ok()?;
+    Some(time.to_string())
+}

@@ -1,0 +1,117 @@
+//! The POST routes: resets, bans, exemptions and flags. Each response says whether the change is
+//! cluster-wide.
+//!
+//! An operator must be able to trust a ban, so the answer to a ban or an exemption says where it
+//! falls short:
+//!
+//! - It names up to 32 peers that are down, or that ignore it because of their release or their
+//!   counter secret. It names a longer ban or exemption that it replaces, and a manual ban that
+//!   still denies the address.
+//! - For a key, it says if a flag, `replaces` or `last` lets a request with just that key skip the
+//!   rule. If a peer is known to have other rules, a survey finds the peers at which the rule has
+//!   another mode, window, key or name.
+//! - For the ban of a network, it says if the member enforces no rule, or has sampled a request
+//!   without its client's address, or with too short an address. For an exemption, it says if a
+//!   sampled request had several addresses.
+//! - For any network, it says if all sampled addresses are private while the network is public or
+//!   has the latest of them. It names a later `client_address` with other inputs or proxies than
+//!   the first, and a sampled address of the network that was only forwarded or met no enforced
+//!   rule. A forwarded address with zeros at its end counts as masked. The answer adds what the
+//!   peers say to the same questions, and names the peers that do not answer.
+//!
+//! A member that has begun to leave answers 503. In nginx, a command that a change of leader
+//! interrupts goes to the next leader. Lifting what the member does not know emits no event.
+// defines: ban-22
+
+pub(crate) mod client;
+pub mod commands;
+mod decree;
+mod key;
+mod reset;
+
+use gabion_driver::{DriverHandle, OrderError};
+use gabion_node::Reach;
+use gabion_rule::Share;
+use gabion_rule::manual::Kind;
+
+use crate::reply::FlagChange;
+use crate::service::error::ErrorCode;
+use crate::service::query::Query;
+use crate::service::routes::{Method, Route};
+use crate::service::{Admin, Request, Response};
+use commands::{CommandError, Controller, reach_name, reach_text};
+
+const FLAG: &str = "POST /flags/NAME?value=on, off, 25% or default";
+
+impl From<CommandError> for Response {
+    fn from(error: CommandError) -> Self {
+        let (status, code) = match error {
+            CommandError::NoLimiter { .. } => (404, ErrorCode::UnknownRule),
+            CommandError::NoFlag { .. } => (404, ErrorCode::UnknownFlag),
+            CommandError::Gossip(OrderError::NotRunning) => (503, ErrorCode::Unavailable),
+            CommandError::Gossip(_) => (409, ErrorCode::Refused),
+        };
+        Response::coded(status, code, error.to_string())
+    }
+}
+
+/// Carries out a POST. This member's decisions see the change when the future completes.
+pub async fn write(admin: &impl Admin, controller: Controller<'_>, request: &Request) -> Response {
+    let done = match request.route(Method::Post) {
+        Some(Route::Reset) => reset::reset(admin, controller, request).await,
+        Some(Route::Ban) => give(admin, controller, Kind::Ban, request).await,
+        Some(Route::Exempt) => give(admin, controller, Kind::Exemption, request).await,
+        Some(Route::SetFlag) => set_flag(admin, controller, request).await,
+        _ => Err(request.unrouted()),
+    };
+    done.unwrap_or_else(|error| error)
+}
+
+async fn give(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    kind: Kind,
+    request: &Request,
+) -> Result<Response, Response> {
+    let response = if request.names_client() {
+        client::give(admin, controller, kind, request).await?
+    } else {
+        key::give(admin, controller, kind, request).await?
+    };
+    // Checked after the write, since a driver that stops later still reads it. spec: ban-22
+    if controller.driver.is_some_and(DriverHandle::is_stopping) {
+        let error = "this member is stopping or reloading, so the command may be lost; try again";
+        return Err(Response::coded(503, ErrorCode::Unavailable, error));
+    }
+    Ok(response)
+}
+
+async fn set_flag(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    request: &Request,
+) -> Result<Response, Response> {
+    let name = request.name();
+    let query = Query::parse(request, &["value"], FLAG)?;
+    let Some(value) = query.one("value")? else {
+        return Err(query.error("exactly one value= is expected"));
+    };
+    let share = if value == "default" {
+        None
+    } else {
+        let share = value.parse::<Share>();
+        Some(share.map_err(|error| query.error(&error.to_string()))?)
+    };
+    let flags = admin.summary().flags;
+    let reach = controller.set_flag(&flags, name, share).await?;
+    let reason = match reach {
+        Reach::Cluster => "",
+        Reach::Local => ": gossip has no auth_key_file or is not configured",
+    };
+    Ok(Response::reply(FlagChange {
+        name: name.to_owned(),
+        set: share.map(|share| share.to_string()),
+        reach: reach_name(reach).to_owned(),
+        message: format!("flag {name} is {value} {}{reason}", reach_text(reach)),
+    }))
+}

@@ -1,0 +1,202 @@
+//! The `reset` route: clears all counters of a limiter, or those of one key.
+//!
+//! Resetting a limiter raises its reset generation. The generation is hashed into every key, so all
+//! keys start afresh. Resetting one key clears its rows, through the driver if there is one, and
+//! then lifts its bans.
+
+use gabion_admit::period::Periods;
+use gabion_observe::events::{self, Event};
+use gabion_observe::masking::masked_limiter;
+use gabion_rule::manual::Kind;
+use gabion_table::Forget;
+use gabion_table::internal::Loss;
+
+use super::commands::{CommandError, Controller, reach_name, reach_text};
+use super::decree::Decree;
+use crate::instance::Limit;
+use crate::keys::clients;
+use crate::keys::known::Listed;
+use crate::keys::target::{Counter, Target, has_manual, is_counted};
+use crate::reply::{CounterReset, DomainReset, KeyReset, LimiterReset};
+use crate::service::query::Query;
+use crate::service::{Admin, Request, Response};
+
+const RESET: &str = "POST /reset?limiter=NAME, &domain=D for one domain, &entry=KEY=VALUE (once \
+                     per entry) for one key; limiter=override:UNIT&domain=D&entry=KEY=VALUE for a \
+                     limit override";
+
+const ABSENT: &str = "nothing was counted here";
+const BUSY: &str = "too busy at this moment, nothing changed; try again";
+const HELD: &str = "held by requests in flight";
+
+pub(crate) async fn reset(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    request: &Request,
+) -> Result<Response, Response> {
+    let query = Query::parse(
+        request,
+        &["limiter", "rule", "domain", "entry", "requests"],
+        RESET,
+    )?;
+    let target = Target::parse(&query, admin.overrides())?;
+    if target.entries.is_empty() {
+        Ok(Response::reply(
+            reset_limiter(admin, controller, &target).await?,
+        ))
+    } else {
+        Ok(Response::reply(
+            reset_key(admin, controller, &target).await?,
+        ))
+    }
+}
+
+async fn reset_limiter(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    target: &Target<'_>,
+) -> Result<LimiterReset, Response> {
+    let limiter = target.limiter;
+    let done = controller
+        .reset_limiter(admin.rules(), limiter, target.domain)
+        .await?;
+    note_reset(admin, target);
+    let domains = Vec::from_iter(done.iter().map(|reset| &*reset.domain)).join(", ");
+    let scope = reach_text(controller.reach);
+    let resets = done.into_iter().map(|reset| DomainReset {
+        domain: reset.domain,
+        era: reset.era.into(),
+        reach: reach_name(reset.reach).to_owned(),
+    });
+    Ok(LimiterReset {
+        limiter: limiter.to_owned(),
+        resets: resets.collect(),
+        message: format!(
+            "the counters of limiter {limiter} of domain {domains} were reset {scope}"
+        ),
+    })
+}
+
+/// Records that two periods have lost their counts, which only a replicated generation would tell.
+fn note_reset(admin: &impl Admin, target: &Target<'_>) {
+    let now_ns = admin.now_ns();
+    for limit in Limit::all(admin) {
+        let (Some(rule), Some((table, at))) = (limit.rule, limit.state.table) else {
+            continue;
+        };
+        let is_named = [&*rule.limiter, masked_limiter(rule)].contains(&target.limiter);
+        let is_reset = is_named && target.domain.is_none_or(|domain| domain == rule.domain);
+        if is_reset && let Some(periods) = table.plan(at).and_then(Periods::of) {
+            let previous = periods.at(now_ns).saturating_sub(1);
+            table.note_loss(at, Loss::Reset, previous, now_ns);
+            table.note_loss(at, Loss::Reset, previous + 1, now_ns);
+        }
+    }
+}
+
+async fn reset_key(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    target: &Target<'_>,
+) -> Result<KeyReset, Response> {
+    let limiter = target.limiter;
+    let counters = reset_counters(admin, controller, target).await?;
+    let scope = reach_text(controller.reach);
+    let found = counters.iter().any(|counter| counter.result != ABSENT);
+    let mut message = if counters.iter().any(|counter| counter.result == HELD) {
+        format!(
+            "its hits were reset {scope}, but requests in flight keep their slots and \
+             reservations; reset the whole limiter to free those"
+        )
+    } else if found {
+        format!("the key was reset {scope}")
+    } else {
+        format!("check the value: no count was found. The reset applies {scope}")
+    };
+    message.extend(clients::remaining_ban(admin, &target.entries));
+    Ok(KeyReset {
+        limiter: limiter.to_owned(),
+        reach: reach_name(controller.reach).to_owned(),
+        counters,
+        found,
+        message,
+    })
+}
+
+async fn reset_counters(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    target: &Target<'_>,
+) -> Result<Vec<CounterReset>, Response> {
+    let mut shown = Vec::new();
+    let mut replicated = Vec::new();
+    let mut lifted = Vec::new();
+    let listed = Listed::of(admin);
+    for counter in target.counters(admin, &listed)? {
+        let limit = &counter.limit;
+        let (table, at) = counter.table;
+        let key = counter.key;
+        let was_counted = is_counted(admin, limit, key);
+        let mut is_busy = false;
+        let rows = table.keys_of(at, key, admin.now_ns());
+        if controller.driver.is_some() {
+            replicated.extend(rows.into_iter().map(|row| (counter.in_driver, row)));
+            if counter.legacy != key {
+                replicated.push((counter.in_driver, counter.legacy));
+            }
+        } else {
+            table.forget_legacy(at, counter.legacy);
+            for row in rows {
+                table.forget_current(at, row.refunds(), admin.now_ns());
+                is_busy |= table.forget_current(at, row, admin.now_ns()) == Forget::Busy;
+            }
+        }
+        let result = if is_busy {
+            BUSY
+        } else if admin.slots().is_some_and(|slots| slots.of_key(key) > 0) {
+            HELD
+        } else if was_counted {
+            "forgotten"
+        } else {
+            ABSENT
+        };
+        shown.push(CounterReset {
+            domain: target.domain.unwrap_or(limit.domain).to_owned(),
+            rule: limit.name.to_string(),
+            result: result.to_owned(),
+            was_banned: counter.is_banned(listed.now_ms),
+        });
+        if !is_busy {
+            lifted.push(counter);
+        }
+    }
+    if let Some(driver) = controller.driver {
+        let done = driver.reset_keys(replicated).await;
+        done.map_err(CommandError::from)?;
+    }
+    // Only now, or a request would find the counter full and ban the key again. spec: ban-5
+    let now_ms = admin.now_ns() / 1_000_000;
+    for counter in lifted {
+        counter.lift_automatic(counter.limit.may_ban(admin.rules()), now_ms);
+        if has_manual(&counter.limit, Kind::Ban, counter.key, now_ms) {
+            counter.give(Decree::lifting(Kind::Ban), now_ms);
+        }
+        // A driver notes the time that its peers learn too.
+        if let (None, Some(events)) = (controller.driver, controller.events()) {
+ events.note_reset(counter.key, now_ms);
+}
+        controller.emit(event_of(admin, target, &counter));
+    }
+    if let Some(driver) = controller.driver {
+        driver.rouse();
+    }
+    Ok(shown)
+}
+
+fn event_of<A: Admin>(admin: &A, target: &Target<'_>, counter: &Counter<'_, A::Mem>) -> Event {
+    let message = "one key of a limiter was reset";
+    let domain = target.domain.unwrap_or(counter.limit.domain);
+    let mut event = Event::now(events::Kind::KeyReset, message, &counter.key.to_bytes());
+    event.limiter = Some(target.logged_limiter(admin).to_owned());
+    event.about(domain, &counter.limit.name, counter.masked_text(admin))
+}
