@@ -1,8 +1,8 @@
 //! Describes the rules with `pace: exact`, for the status, the metrics and explanations.
 //!
 //! Under such a rule each key has an *owner*: the one member that decides its requests. The adapter
-//! publishes the owners and each rule's state as JSON ([`json()`]). This module reads that back, and
-//! says whether a rule is exact at present and which member owns a key.
+//! publishes the owners and each rule's state as JSON ([`json()`]). This module reads that back,
+//! and says whether a rule is exact at present and which member owns a key.
 
 mod snapshot;
 

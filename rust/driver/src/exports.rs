@@ -29,7 +29,9 @@ const LEAVE_SILENCE_NS: u64 = 4 * SECOND_NS;
 const VANISHED_NS: u64 = 3_600 * SECOND_NS;
 /// Keepalives are rare in large clusters. A link that is up has delivered what is this old.
 const DELIVERY_NS: u64 = 2 * SECOND_NS;
+/// The most peers that are remembered after their links are gone.
 const PEERS_MAX: usize = 8_192;
+/// The most peers that the status lists as behind.
 const SHOWN_MAX: usize = 32;
 
 /// What a member knows of the keys that have left one lookup.
@@ -150,6 +152,8 @@ pub(crate) struct Exports {
 }
 
 impl Exports {
+    /// Updates each peer from the node's links, and forgets the peers that can no longer have
+    /// counts.
     pub(crate) fn observe(&mut self, sources: impl Iterator<Item = Source>, now: Now) {
         let mut before = std::mem::take(&mut self.peers);
         for source in sources {

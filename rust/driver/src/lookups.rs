@@ -18,7 +18,9 @@ use crate::view::hex;
 
 const SECOND_NS: u64 = 1_000_000_000;
 const GRACE_NS: u64 = Source::GRACE_S * SECOND_NS;
+/// The least time between two log lines.
 const REPEAT_NS: u64 = 60 * SECOND_NS;
+/// The most differences in the status.
 const SHOWN_MAX: usize = 64;
 
 #[derive(Clone, Copy)]
@@ -29,6 +31,7 @@ struct Difference {
     since_ns: u64,
 }
 
+/// The open differences, by the hash of the lookup's name and the peer.
 #[derive(Default)]
 pub(crate) struct Comparison {
     differences: BTreeMap<(u32, SocketAddr), Difference>,

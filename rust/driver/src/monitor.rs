@@ -9,6 +9,7 @@ use crate::stats::DriverSnapshot;
 const SECOND_NS: u64 = 1_000_000_000;
 /// How long a condition lasts before it is an error.
 const GRACE_NS: u64 = 8 * SECOND_NS;
+/// The least time between two errors, and for how long a refused frame counts as recent.
 const REPEAT_NS: u64 = 60 * SECOND_NS;
 /// A peer that goes down sooner after its last frame did not time out: it announced its leave.
 const LEAVE_SILENCE_NS: u64 = 4 * SECOND_NS;
@@ -82,6 +83,14 @@ enum Peer {
     UnreachedSince(u64),
 }
 
+/// The frames that were refused for one reason.
+#[derive(Clone, Copy, Default)]
+struct Refused {
+    count: u64,
+    /// When the count last rose.
+    rose_ns: u64,
+}
+
 /// Whether a condition that began at `since_ns` has outlasted the grace period.
 fn has_lasted(since_ns: u64, now_ns: u64) -> bool {
     now_ns.saturating_sub(since_ns) >= GRACE_NS
@@ -96,8 +105,8 @@ pub(crate) struct Monitor {
     peers: BTreeMap<SocketAddr, Peer>,
     /// Whether there ever was a peer, or the lack of one was reported.
     had_peers: bool,
-    /// For each of [`REFUSALS`], the count and when it last rose.
-    refusals: [(u64, u64); REFUSALS.len()],
+    /// In the order of [`REFUSALS`].
+    refusals: [Refused; REFUSALS.len()],
     quiet_until_ns: u64,
 }
 
@@ -178,13 +187,13 @@ impl Monitor {
         });
         self.peers = states.collect();
         self.had_peers |= driver.peers.iter().any(|peer| peer.up);
-        for ((_, names), (seen, rose_ns)) in REFUSALS.iter().zip(&mut self.refusals) {
+        for ((_, names), refused) in REFUSALS.iter().zip(&mut self.refusals) {
             let counters = driver.node_stats.named();
             let counters = counters.filter(|(name, _)| names.contains(name));
             let count = counters.map(|(_, count)| count).sum();
-            if count > *seen {
-                *seen = count;
-                *rose_ns = now_ns;
+            if count > refused.count {
+                refused.count = count;
+                refused.rose_ns = now_ns;
             }
         }
     }
@@ -192,8 +201,9 @@ impl Monitor {
     /// The remedy for the frames that were refused last, if that was recently.
     fn remedy(&self, terms: &Terms, now_ns: u64) -> Option<String> {
         let all = self.refusals.iter().zip(REFUSALS);
-        let recent = all.filter(|((count, at_ns), _)| *count > 0 && now_ns < at_ns + REPEAT_NS);
-        let (_, (refusal, _)) = recent.max_by_key(|((_, at_ns), _)| *at_ns)?;
+        let recent =
+            all.filter(|(refused, _)| refused.count > 0 && now_ns < refused.rose_ns + REPEAT_NS);
+        let (_, (refusal, _)) = recent.max_by_key(|(refused, _)| refused.rose_ns)?;
         Some(match refusal {
             Refusal::Signature => format!(
                 "frames are refused for their signature; give all members the same {}",

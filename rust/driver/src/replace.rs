@@ -1,6 +1,9 @@
 //! Gives a running driver new rules and a new table, for a reload.
 //!
-//! The thread, the socket, the node and the pump all stay, so peers notice nothing.
+//! The thread, the socket, the node and the pump all stay, so peers notice nothing. The adapter
+//! sends requests through a [`Replacer`], and the loop takes them from the [`ReloadReceiver`]
+//! between turns. There are two ways to reload. Either the adapter pauses the driver, copies the
+//! counts and resumes it, or it switches tables at once and copies the counts afterwards.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,8 +48,11 @@ pub struct Replacer<T> {
 pub(crate) enum Request<T> {
     /// Leave the table alone until the next request, and answer now.
     Pause(mpsc::Sender<()>),
+    /// End the pause, with a new configuration or the previous one.
     Resume(Option<Box<Next<T>>>),
+    /// Move to a new table without a pause; see [`Replacer::switch`].
     Switch(Box<Next<T>>, Switch),
+    /// The new table has copied all rows of the old one.
     EndCopy,
 }
 

@@ -26,8 +26,8 @@ use gabion_rule::Key;
 use gabion_wire::internal::{BusyKey, Question, Surveying};
 use tokio::sync::oneshot;
 
-use desk::Desk;
 pub use desk::Responder;
+use desk::{Asker, Desk};
 
 const MS_NS: u64 = 1_000_000;
 /// The least time between the starts of two surveys.
@@ -318,7 +318,15 @@ impl Surveyor {
                 }
             } else if let Surveying::Inquiry { room, body } = message {
                 if self.may_answer(now_ns) {
-                    self.desk.take(node, (from, token), room, body);
+                    self.desk.take(
+                        node,
+                        Asker {
+                            member: from,
+                            token,
+                        },
+                        room,
+                        body,
+                    );
                 }
             } else if let Some(answer) = running.and_then(|survey| survey.answers.get_mut(&from)) {
                 answer.take(message);

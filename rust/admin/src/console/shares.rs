@@ -41,6 +41,7 @@ impl Histogram {
         }
     }
 
+    /// Scans a rule's rows. Rows that only record refunds are not keys, and are skipped.
     fn add_counters<M: Mem>(
         &mut self,
         limit: &Limit<'_, M>,
@@ -94,6 +95,7 @@ impl Histogram {
         }
     }
 
+    /// Adds the keys of a concurrency rule, by their slots in use at all members.
     fn add_slots(&mut self, name: u64, rule: &Rule, slots: &Usage) {
         for id in slots.table.ids_of(name) {
             let in_use = slots.table.read(id);

@@ -30,7 +30,7 @@ pub(crate) struct Clients<'a> {
 }
 
 impl<'a> Clients<'a> {
-    /// `None` without rules.
+    /// `None` without rules, since the networks are reached through a rule's table.
     pub(crate) fn of(admin: &'a impl Admin) -> Option<Self> {
         Limit::all(admin).find_map(|limit| {
             let (hasher, _) = admin.locate(limit.index)?;
@@ -42,7 +42,7 @@ impl<'a> Clients<'a> {
         })
     }
 
-    /// Those that are active, newest first.
+    /// The active bans and exemptions of networks, newest first.
     pub(crate) fn active(&self) -> Vec<(Network, Manual)> {
         let all = self.keys.all_manual(Topic::Client, self.now_ms).into_iter();
         let mut all = Vec::from_iter(all.filter_map(|manual| Some((manual.network()?, manual))));
@@ -67,7 +67,8 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Returns when requests see the change. That waits only for another writer.
+    /// Rebuilds the sorted copy that requests search, and returns when requests see the change. It
+    /// waits only for another writer.
     pub(crate) fn refresh(&self) {
         let start = Instant::now();
         let mut waited_ms = 0;

@@ -111,6 +111,7 @@ impl Known {
         }
     }
 
+    /// Adds a record of denials. Those of an enforced rule take precedence over those of a dry run.
     fn add(&mut self, entry: &Entry, may_ban: bool, now_ms: u64) {
         if !self.scope.is_none_or(Scope::is_dry_run) {
             return;
@@ -345,7 +346,7 @@ fn is_literal_value(known: &Known, text: &[u8]) -> bool {
     may_be_literal(text) && own.is_some_and(|(rest, _)| rest.as_bytes() == text)
 }
 
-/// The reason for which one was given, if this member can read it.
+/// The operator's reason for a ban or an exemption, if this member can decrypt it.
 pub(crate) fn reason_of(keys: &DeniedKeys, hasher: &KeyHasher, manual: &Manual) -> Option<String> {
     let text = decrypt(hasher, manual.key, &keys.reason_of(manual)?)?;
     let text = String::from_utf8(text).ok()?;

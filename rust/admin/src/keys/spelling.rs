@@ -167,6 +167,7 @@ pub(crate) fn mistake<A: Admin>(
         })
 }
 
+/// Writes addresses as their bytes, as nginx's `$binary_remote_addr` has them.
 pub(crate) fn with_binary_addresses(entries: &Descriptor) -> Descriptor {
     let mut entries = entries.clone();
     for (_, value) in &mut entries {

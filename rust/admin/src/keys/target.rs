@@ -186,6 +186,8 @@ impl<'a> Target<'a> {
         rule.map_or(self.limiter, masked_limiter)
     }
 
+    /// The counters that the target means, under each rule of its limiter.
+    ///
     /// # Errors
     /// No rule counts such a key, or it is masked and cannot be found.
     pub(crate) fn counters<'i, A: Admin>(
@@ -566,6 +568,7 @@ pub(crate) fn is_counted<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, key: Ke
         || has_manual(limit, Kind::Ban, key, now_ns / 1_000_000)
 }
 
+/// Whether a text has the `***` that stands for a credential.
 pub(crate) fn is_masked(text: &[u8]) -> bool {
     text.windows(MASK.len()).any(|part| part == MASK.as_bytes())
 }

@@ -42,6 +42,7 @@ use crate::slots::Usage;
 const DESCRIPTORS_MAX: usize = 64;
 
 const OVER_LIMIT: &str = "OVER_LIMIT";
+/// Replaces a verdict that would need the part of a key that is masked.
 const UNKNOWN: &str = "this member cannot tell the whole key from that text; write the key itself";
 
 /// One descriptor of the query.
@@ -161,6 +162,7 @@ impl<'a, M: Mem> Asked<'a, M> {
     }
 }
 
+/// Whether a value is a mask or ends in an id, and so stands in for what a request had.
 fn is_stand_in(value: &[u8]) -> bool {
     is_masked(value) || id_in(value).is_some()
 }
@@ -422,6 +424,7 @@ fn own_limit<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &Known) -> O
     }
 }
 
+/// Runs the decision pipeline for one rule and a key's hash, without charging anything.
 fn preview<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,

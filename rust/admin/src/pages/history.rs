@@ -40,11 +40,12 @@ use crate::service::query::Query;
 use crate::service::{Admin, Request, Response};
 use crate::survey::Survey;
 
+/// How many spells and events are listed unless `top` is given.
 const SHOWN: usize = 100;
-/// With these, each cut to its last digits, an inquiry fits one frame.
+/// The most key ids in an inquiry. With each cut to its last [`ID_DIGITS`], it fits one frame.
 const IDS_MAX: usize = 30;
 const ID_DIGITS: usize = 8;
-/// Each of these takes the place of two ids.
+/// The most derived keys in an inquiry. Each takes the room of two ids.
 const DERIVED_MAX: usize = 6;
 /// The history keeps at least this much of a key's text.
 const WHOLE_TEXT_BYTES: usize = 96;
@@ -140,6 +141,7 @@ impl Search {
         Ok(search)
     }
 
+    /// Works out the hash, the network and the key ids by which members look for `key`.
     fn seek(&mut self, admin: &impl Admin, key: &str) {
         let bytes = key.as_bytes();
         self.sought.hash = Some(hash_of(&self.hasher, bytes));
@@ -226,6 +228,7 @@ impl Search {
     }
 }
 
+/// What to ask the peers for this request; `None` if the request is faulty.
 pub(crate) fn inquiry(admin: &impl Admin, request: &Request) -> Option<Inquiry> {
     let mut search = Search::parse(admin, request).ok()?;
     let room = search.room();
@@ -392,6 +395,7 @@ fn gap(member: &str, reason: &str, whole_since_unix_s: Option<u64>) -> PastGap {
     }
 }
 
+/// The gaps in one member's answer.
 fn gaps_of(member: &str, recalled: &Recalled, now_s: u64) -> Vec<PastGap> {
     let mut gaps = Vec::new();
     if !recalled.records_denials {
@@ -417,7 +421,7 @@ fn gaps_of(member: &str, recalled: &Recalled, now_s: u64) -> Vec<PastGap> {
     gaps
 }
 
-/// That of the last member to have left the cluster, and taken its part with it.
+/// The gap of the last member to have left the cluster, and taken its history with it.
 fn departure(admin: &impl Admin, now_s: u64) -> Option<PastGap> {
     let exports = GossipStatus::read(&admin.summary().gossip).exports?;
     let last = exports.last_departure?;

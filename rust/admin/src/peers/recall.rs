@@ -23,8 +23,10 @@ use crate::service::Admin;
 
 /// The most spells, and the most events, of one member.
 pub(crate) const ITEMS_MAX: usize = 1_000;
+/// The most rules for which one answer reports lost spells.
 const LOSSES_MAX: usize = 8;
 
+/// An event, as the JSON object that its receiver gets.
 pub(crate) type Fields = Map<String, Value>;
 
 /// What an operator looks for. A text may be a credential, so only its hash travels.
@@ -59,6 +61,7 @@ pub(crate) struct Recalled {
     pub(crate) events: Vec<Fields>,
 }
 
+/// The keyed hash under which a sought text travels and is compared.
 pub(crate) fn hash_of(hasher: &KeyHasher, text: &[u8]) -> u64 {
     let identity = CounterIdentity(*b"history: sought ");
     hasher.key(&identity, &[(&b"text"[..], text)], 0).a
@@ -87,11 +90,14 @@ fn overlap(one: &str, other: &str) -> bool {
 }
 
 impl Sought {
+    /// Whether a rule is among those sought. A name that the search leaves out matches any.
     pub(crate) fn has_rule(&self, domain: Option<&str>, rule: Option<&str>) -> bool {
         let mut both = [(&self.domain, domain), (&self.rule, rule)].into_iter();
         both.all(|(sought, actual)| sought.is_none() || sought.as_deref() == actual)
     }
 
+    /// Whether a stored key matches: by its id, as a derived key, by the hash of its text or of a
+    /// part, or by an overlapping network.
     pub(crate) fn has_key(&self, hasher: &KeyHasher, key: &str, own_id: Option<&str>) -> bool {
         let Some(hash) = self.hash else {
             return true;
@@ -141,6 +147,7 @@ fn first_items<T, R: Ord>(all: impl Iterator<Item = T>, rank: impl Fn(&T) -> R) 
     (first, has_more)
 }
 
+/// Searches this member's history.
 pub(crate) fn recall(admin: &impl Admin, hasher: &KeyHasher, sought: &Sought) -> Recalled {
     let Some(history) = admin.events().map(|events| events.history()) else {
         return Recalled::default();

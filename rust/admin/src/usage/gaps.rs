@@ -28,6 +28,7 @@ const MS_NS: u64 = 1_000_000;
 const SETTLED_NS: u64 = 750 * MS_NS;
 /// The status of nginx's gossip is renewed far more often than this.
 const STATUS_AGE_MS_MAX: u64 = 5_000;
+/// The message for a member whose table may still lack counts.
 const LOADING: &str = "this member is still loading its counts";
 
 fn coverage_of<I: Instance>(instance: &I, limit: &Limit<'_, I::Mem>) -> Option<Coverage> {
@@ -108,7 +109,7 @@ impl Gaps {
         self.found.iter().any(|gap| gap.reason == reason)
     }
 
-    /// Adds those of a rule that has rows on the page.
+    /// Adds the gaps of a rule that has rows on the page.
     pub(super) fn of_rule<I: Instance>(&mut self, instance: &I, limit: &Limit<'_, I::Mem>) {
         let Some((table, at)) = limit.state.table else {
             return;
@@ -157,7 +158,8 @@ impl Gaps {
         }
     }
 
-    /// Usage that is still running is whole only since the lapse's end.
+    /// Adds the gap of a lapse within the previous period. For current usage, it only moves
+    /// `counted_since` to the lapse's end.
     fn of_lapse(&mut self, limit: &Limit<'_, impl Mem>, lapse: Lapse<'_>, time: Range<u64>) {
         let since_ns = self.period.since_ns(limit, self.now_ns);
         if self.period == Period::Current {
@@ -193,7 +195,8 @@ impl Gaps {
         self.add(reason, None, message);
     }
 
-    /// A new state file is taken for a first start. spec: use-9
+    /// Adds the gaps of a rule that has not been counted for the whole period. A new state file is
+    /// taken for a first start. spec: use-9
     fn of_coverage(&mut self, limit: &Limit<'_, impl Mem>, coverage: Coverage) {
         if coverage.origin.is_none() && self.has_loaded_state() {
             return self.add(GapReason::CatchingUp, None, LOADING.to_owned());
@@ -261,7 +264,7 @@ impl Gaps {
         self.gossip.members.unwrap_or(1)
     }
 
-    /// Adds that of counters that must belong to keys of a lookup, but to none that is known.
+    /// Adds the gap of counters that must belong to keys of a lookup, but to none that is known.
     pub(super) fn of_unlisted(&mut self, rule: &str, lookup: &str, counters: usize, hits: u64) {
         // A reset leaves such counters behind.
         if self.has(GapReason::Reset) {
@@ -276,7 +279,7 @@ impl Gaps {
         self.add(GapReason::UnlistedKeys, None, message);
     }
 
-    /// Adds that of usage without a row, under a list that has changed with the upgrade from an
+    /// Adds the gap of usage without a row, under a list that has changed with the upgrade from an
     /// earlier release. spec: use-13
     pub(super) fn of_unseen_change(&mut self, rule: &str, hits: u64, lookup: &str, unseen_s: u64) {
         if self.has(GapReason::Reset) || self.has(GapReason::UnlistedKeys) {
@@ -291,7 +294,7 @@ impl Gaps {
         self.add(GapReason::UnlistedKeys, None, message);
     }
 
-    /// Adds that of usage without a row, after some member has had no room for a name.
+    /// Adds the gap of usage without a row, after some member has had no room for a name.
     pub(super) fn of_lost_names(&mut self, rule: &str, hits: u64) {
         let message = format!(
             "a member had no room for the names of all its customers, and rule {rule} has {hits} \
@@ -300,14 +303,14 @@ impl Gaps {
         self.add(GapReason::FormerKeys, None, message);
     }
 
-    /// Adds that of a key whose earlier counters were not all searched.
+    /// Adds the gap of a key whose earlier counters were not all searched.
     pub(super) fn of_many_changes(&mut self, rule: &str) {
         let message =
             format!("a key has changed too often to find all its counters of rule {rule}");
         self.add(GapReason::FormerKeys, None, message);
     }
 
-    /// Adds that of a list whose next poll may bring keys that already have usage.
+    /// Adds the gap of a list whose next poll may bring keys that already have usage.
     pub(super) fn of_pending_poll(&mut self, name: &str, status: &Status) {
         let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
         if status.error.is_none() && Some(confirmed_ns) < self.end_ns {
@@ -322,7 +325,7 @@ impl Gaps {
         self.summary.state_file.has_loaded()
     }
 
-    /// Adds that of a rule of which no key has any usage.
+    /// Adds the gap of a rule of which no key has any usage.
     pub(super) fn of_unused_rule(&mut self, limit: &Limit<'_, impl Mem>) {
         let span = self.period.span_ns(limit, self.now_ns);
         let (Some(span), Some((table, _))) = (span, limit.state.table) else {
@@ -337,7 +340,7 @@ impl Gaps {
         }
     }
 
-    /// Adds those of a lookup whose keys are listed from `since_ns` on. `withheld_s` is the last
+    /// Adds the gaps of a lookup whose keys are listed from `since_ns` on. `withheld_s` is the last
     /// second of a name whose text a peer has withheld.
     pub(super) fn of_lookup(&mut self, name: &str, withheld_s: u64, since_ns: u64) {
         let mut lookups = self
@@ -358,7 +361,7 @@ impl Gaps {
         self.of_versions(name);
     }
 
-    /// Adds those of peers that have other entries in a lookup.
+    /// Adds the gaps of peers that have other entries in a lookup.
     pub(super) fn of_versions(&mut self, name: &str) {
         let differences = self
             .gossip
@@ -372,7 +375,7 @@ impl Gaps {
         }
     }
 
-    /// Adds those of the lists on which a rule's usage depends. The page's rules must have been
+    /// Adds the gaps of the lists on which a rule's usage depends. The page's rules must have been
     /// added.
     pub(super) fn of_sources(&mut self, rules: &RuleTable, limit: &Limit<'_, impl Mem>) {
         let (Some(_), Ok(rule)) = (limit.rule, RuleIdx::try_from(limit.index)) else {
@@ -385,7 +388,7 @@ impl Gaps {
         }
     }
 
-    /// Adds that of a list that may have gained keys since its source was last read. The page's
+    /// Adds the gap of a list that may have gained keys since its source was last read. The page's
     /// rules must have been added.
     pub(super) fn of_source(&mut self, name: &str, status: &Status) {
         let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
@@ -410,6 +413,7 @@ impl Gaps {
         }
     }
 
+    /// Adds the gaps of this member itself. An outdated or missing status counts as loading.
     fn of_member(&mut self) {
         let gossip = &self.gossip;
         let is_outdated = gossip.age_ms > Some(STATUS_AGE_MS_MAX);
@@ -431,6 +435,7 @@ impl Gaps {
         }
     }
 
+    /// Adds a gap for each peer whose counts may not have arrived.
     fn of_peers(&mut self) {
         let Some(exports) = self.gossip.exports.take() else {
             return;

@@ -51,12 +51,14 @@ impl Noun {
     }
 }
 
+/// The error for a command that would exceed the number of active bans and exemptions.
 pub(crate) fn too_many() -> Response {
     let error = "too many keys are banned or exempted by hand, so nothing was changed; put them in \
                  a lookup instead";
     Response::coded(409, ErrorCode::TooManyKeys, error)
 }
 
+/// Parses the `for` parameter. 0, with any unit, lifts the ban or exemption.
 fn seconds_of(query: &Query) -> Result<u32, Response> {
     let text = query
         .one("for")?

@@ -77,7 +77,8 @@ async fn reset_limiter(
     })
 }
 
-/// Records that two periods have lost their counts, which only a replicated generation would tell.
+/// Records that the current and the previous period have lost their counts. Without gossip the
+/// reset generation is not a time, so an export could not tell otherwise.
 fn note_reset(admin: &impl Admin, target: &Target<'_>) {
     let now_ns = admin.now_ns();
     for limit in Limit::all(admin) {
@@ -123,6 +124,7 @@ async fn reset_key(
     })
 }
 
+/// Clears a key under each of the limiter's rules, and reports the result for each.
 async fn reset_counters(
     admin: &impl Admin,
     controller: Controller<'_>,
@@ -183,8 +185,8 @@ async fn reset_counters(
         }
         // A driver notes the time that its peers learn too.
         if let (None, Some(events)) = (controller.driver, controller.events()) {
- events.note_reset(counter.key, now_ms);
-}
+            events.note_reset(counter.key, now_ms);
+        }
         controller.emit(event_of(admin, target, &counter));
     }
     if let Some(driver) = controller.driver {

@@ -20,6 +20,7 @@ use crate::orders::Registers;
 
 const MAGIC: [u8; 8] = *b"gabionst";
 const VERSION: u32 = 1;
+// The tag bytes of the records.
 const END: u8 = 0;
 const COUNTS: u8 = 1;
 const RESET: u8 = 2;
@@ -31,6 +32,7 @@ const FORMER: u8 = 6;
 const LATER_MANUAL: u8 = 7;
 /// Sealed names of customers. There can be several such records.
 const NAMES: u8 = 8;
+/// The percentage of a flag that has its declared default.
 const DEFAULT_SHARE: u8 = 255;
 
 /// Why a file is not used.
@@ -73,6 +75,7 @@ pub(super) struct Header {
     pub(super) written_ns: u64,
 }
 
+/// Identifies a secret without revealing it: the counter key of a fixed identity.
 fn fingerprint(secret: &KeySecret) -> [u8; 12] {
     let identity = CounterIdentity(*b"state file check");
     secret.hasher().key(&identity, &[], 0).to_bytes()

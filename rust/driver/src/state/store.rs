@@ -12,6 +12,7 @@ use rustix::io::Errno;
 
 use super::format::Header;
 
+/// How long a save waits for another writer before it fails.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The configured file, then the files that are used while those before them are rejected.

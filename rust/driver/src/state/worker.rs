@@ -40,11 +40,13 @@ use super::store::{self, Stamp};
 use super::transfer::{self, POLL};
 use super::{Medium, Persistence, StateStatus};
 
+/// How long a start waits for the process that it replaces to save its newer counts.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 const LOG_EVERY: Duration = Duration::from_secs(60);
 /// A file dated further ahead than this is rejected if the node did not accept all its counts,
 /// since they may belong to future epochs.
 const FUTURE_MAX_S: u64 = 3_600;
+/// Bounds the set of other writers, which starts afresh when it is full.
 const WRITERS_MAX: usize = 4_096;
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -201,6 +203,7 @@ impl Worker {
         }
     }
 
+    /// Merges each file that has changed since it was last seen, and notes whether it was rejected.
     fn merge_changed_files(&mut self) -> io::Result<()> {
         for at in 0..self.files.len() {
             let stamp = Stamp::of(&self.files[at].path)?;
@@ -271,6 +274,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Saves if anything has changed, and logs a failure or the recovery from one.
     fn save(&mut self) {
         for file in &mut self.files {
             // These can clear up while the file stays the same.

@@ -19,7 +19,11 @@ const HELD_MAX: usize = 16;
 pub type Responder = Box<dyn Fn(&[u8], usize) -> Vec<u8> + Send + Sync>;
 
 /// The member that asks, and the token of its survey.
-pub(super) type Asker = (u64, u64);
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Asker {
+    pub(super) member: u64,
+    pub(super) token: u64,
+}
 
 struct Inquiry {
     asker: Asker,
@@ -36,13 +40,14 @@ pub(super) struct Desk {
     replies: VecDeque<(Asker, Vec<u8>)>,
 }
 
-fn send(node: &mut impl CarriesSurveys, (member, token): Asker, reply: &[u8]) {
+fn send(node: &mut impl CarriesSurveys, asker: Asker, reply: &[u8]) {
     for part in Surveying::reply_parts(reply) {
-        node.send_survey(member, token, part);
+        node.send_survey(asker.member, asker.token, part);
     }
 }
 
 impl Desk {
+    /// Queues an inquiry, or answers a repeated one. It is dropped if too many wait.
     pub(super) fn take(
         &mut self,
         node: &mut impl CarriesSurveys,

@@ -1,4 +1,7 @@
-//! How the loop takes a reload, between two turns.
+//! Carries out the requests of a reload, between two turns of the loop.
+//!
+//! A reload gives rules new indexes. The pump carries its state and the node's over to them, and
+//! whatever else names a rule by its index, such as a queued key reset, is renumbered here.
 
 use std::pin::pin;
 use std::sync::Arc;

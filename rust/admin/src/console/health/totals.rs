@@ -50,7 +50,7 @@ fn remedy(cause: Cause) -> Option<&'static str> {
     }
 }
 
-/// Those of this member that are not 0, by name.
+/// This member's totals that are not 0, by name.
 pub(super) fn own(
     instance: &impl Instance,
     summary: &Summary,
@@ -75,6 +75,7 @@ pub(super) fn own(
         .collect()
 }
 
+/// Words a total. A peer of a later release may report a name that is unknown here.
 fn describe(name: &str) -> String {
     if let Some(cause) = Cause::ALL.into_iter().find(|cause| cause.name() == name) {
         let remedy = remedy(cause).map_or(String::new(), |remedy| format!("; {remedy}"));
@@ -90,7 +91,7 @@ fn describe(name: &str) -> String {
     }
 }
 
-/// Those of all members, by their descriptions.
+/// The totals of all members, each under the text that the page shows for it.
 pub(in crate::console) fn of_cluster(
     instance: &impl Instance,
     summary: &Summary,
