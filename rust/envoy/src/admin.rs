@@ -1,4 +1,7 @@
 //! Serves the library's admin API on `admin_bind`.
+//!
+//! A member is the library's `Limiter`, so this only adds a small HTTP/1 server, which runs on the
+//! background thread and never on Envoy's workers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,6 +16,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tower_service::Service as _;
 
+/// The pause after a failure to bind or to accept.
 const RETRY: Duration = Duration::from_millis(200);
 /// Connections use Envoy's file descriptors, so further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 64;
@@ -38,6 +42,7 @@ impl Admin {
             };
             let service = self.service(&limiter);
             let service = service_fn(move |mut request: hyper::Request<_>| {
+                // The admin API reads the operator's address from the extensions.
                 request.extensions_mut().insert(peer);
                 service.clone().call(request)
             });

@@ -1,4 +1,7 @@
 //! The thread on which requests wait, and the admin API is served.
+//!
+//! Envoy's workers must not block and have no async runtime, so the module runs one tokio runtime
+//! for the life of the process.
 
 use std::sync::OnceLock;
 

@@ -2,6 +2,10 @@
 //!
 //! An HTTP/2 body that Envoy does not read keeps part of its connection's window. Once waiters have
 //! all of it, the requests with slots cannot finish their own bodies, and so free no slot.
+//!
+//! So a waiting request gets a higher buffer limit, which lets Envoy read its whole body. A
+//! [`BodyRoom`] is that request's share of the budget. Without a share, the request waits with its
+//! body unread.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

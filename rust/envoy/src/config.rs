@@ -1,4 +1,9 @@
 //! Reads the YAML, or JSON, of a filter and of a route.
+//!
+//! A filter has a policy, the settings of its member, and the [`Route`] settings that its routes
+//! can override. Among those are the *bindings*, which say where in a request each attribute is
+//! found. Filters with one name share a member, so each [`Config`] has *fingerprints*, hashes of
+//! parts of its text, by which `members` tells what an update has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -84,7 +89,7 @@ pub(crate) struct Config {
     pub(crate) fingerprint: u64,
     /// The same without the policy.
     pub(crate) settings_fingerprint: u64,
-    /// Equal for texts that differ only in their policy.
+    /// A hash of the *frame*: everything but the policy, and so also the bindings.
     pub(crate) frame_fingerprint: u64,
 }
 
@@ -219,10 +224,10 @@ impl Config {
             costs.check(&rules, map);
         }
         let domain = self.route.domain.as_ref().and_then(Option::as_ref);
-        let own = rules
+        let of_domain = rules
             .iter()
             .filter(|(rule, _)| Some(&rule.domain) == domain);
-        for (rule, _) in own.clone() {
+        for (rule, _) in of_domain.clone() {
             for name in self.member.priced_on_arrival(rule) {
                 if self
                     .route
@@ -240,7 +245,8 @@ impl Config {
             }
         }
         let prices = &self.route.prices;
-        let warnings = own.filter_map(|(rule, holds)| costs::warning(rule, *holds, costs, prices));
+        let warnings =
+            of_domain.filter_map(|(rule, holds)| costs::warning(rule, *holds, costs, prices));
         let mut warnings = Vec::from_iter(warnings);
         let is_unused = !rules.is_empty() && rules.iter().all(|(_, reserves)| !reserves);
         if is_unused && (prices.cost.is_some() || prices.estimate.is_some()) {
@@ -312,7 +318,7 @@ fn unless_off(name: &str) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// A filter has several while its owner is renamed.
+/// The names under `owner`. A filter has several while its owner is renamed.
 fn owners(map: &mut MapReader<'_, '_>) -> BTreeSet<String> {
     let names = map.texts("owner").unwrap_or_default();
     names.into_iter().map(str::to_owned).collect()

@@ -1,4 +1,8 @@
-//! What requests cost: `hits`, `estimate` and `cost`, for all rules and under `costs` for each.
+//! Reads what a request costs, from the settings of a filter or a route.
+//!
+//! `hits` is charged when the request arrives. A rule with `reserve: true` instead holds
+//! `estimate`, and is charged `cost` when the request ends. Those three keys apply to all rules,
+//! and `costs` overrides them for single rules.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -60,9 +64,9 @@ impl Costs {
         let mut costs = BTreeMap::new();
         for entry in map.node("costs").and_then(Node::as_map)? {
             let path = format!("costs.{}", entry.key);
-            if let Some(mut own) = MapReader::new(&entry.value, &path, problems) {
-                costs.insert(entry.key.clone(), Prices::read(&mut own, problems));
-                own.finish();
+            if let Some(mut rule_map) = MapReader::new(&entry.value, &path, problems) {
+                costs.insert(entry.key.clone(), Prices::read(&mut rule_map, problems));
+                rule_map.finish();
             }
         }
         Some(Costs(costs))
@@ -116,8 +120,8 @@ pub(crate) fn warning(
     costs: Option<&Costs>,
     prices: &Prices,
 ) -> Option<String> {
-    let own = costs.and_then(|costs| costs.0.get(&rule.name)?.on_arrival(reserves));
-    match own.or(prices.on_arrival(reserves))? {
+    let of_rule = costs.and_then(|costs| costs.0.get(&rule.name)?.on_arrival(reserves));
+    match of_rule.or(prices.on_arrival(reserves))? {
         (key, Source::Value(text)) => amounts::warning(rule, key, text.parse().ok()?),
         _ => None,
     }

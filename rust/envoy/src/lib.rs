@@ -19,9 +19,3 @@ mod source;
 mod stats;
 mod stream;
 mod token_usage;
-
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-}

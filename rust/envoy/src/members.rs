@@ -1,5 +1,14 @@
-//! Ties members to filters. Envoy makes a filter for each listener, and again at each update. All
-//! filters with one `filter_name` share a member.
+//! Ties cluster members to filters. Envoy makes a filter for each listener, and again at each
+//! update. All filters with one `filter_name` share a member, so counts survive updates.
+//!
+//! Old and new filters run side by side, and Envoy does not say which replaces which. A filter
+//! therefore goes through these stages:
+//!
+//! - It is *new* during its update, which can still fail. It is only checked for conflicts.
+//! - It is *accepted* once it has outlived that update.
+//! - It is *reached* at its first request, which shows that its listener serves. Its parsed
+//!   configuration, a *version*, then overrides older ones. Its [`Gate`] holds that request until
+//!   the member has reloaded.
 //!
 //! Envoy's main thread only registers filters here, and `keeper` does what takes time. Envoy may
 //! destroy a filter inside any call to it, so no lock is held during one.
@@ -14,13 +23,13 @@ use std::time::{Duration, Instant};
 
 use gabion::proxy::Member;
 use gabion::stats::Cause;
+use gabion_support::sync::lock;
 use gabion_support::watch::Watch;
 
 use crate::admin::Admin;
 use crate::background::Task;
 use crate::config::{Config, Route};
 use crate::ffi::{self, HostFilter, Scheduler};
-use crate::lock;
 use crate::stats::{Reported, Stats};
 pub(crate) use gate::Gate;
 use versions::{Arrival, Selection, Transition, Version};
@@ -43,6 +52,7 @@ pub(crate) struct Filter {
     stats: Stats,
 }
 
+/// A member, and the filters that share it.
 #[derive(Default)]
 struct Hosted {
     member: Option<Member>,
@@ -54,6 +64,7 @@ struct Hosted {
     /// How many updates Envoy has accepted.
     updates: u64,
     transition: Transition,
+    /// The versions that the member was last given.
     applied: Selection,
     admin: Option<(Admin, Task)>,
     reported: Reported,
@@ -87,6 +98,7 @@ impl Hosted {
     }
 }
 
+/// A filter, as its member knows it.
 #[derive(Clone)]
 struct Entry {
     version: Arc<Version>,
@@ -112,6 +124,7 @@ impl Filter {
         let version = version_of(name, text)?;
         let is_change = with_hosted(name, |hosted| !hosted.applied.has(&version));
         let (arrival, mut member) = with_hosted(name, |hosted| {
+            // Keeps the keeper from stopping the member while this filter joins it.
             hosted.changed_at = None;
             (hosted.arrival(is_change), hosted.member.clone())
         });
@@ -146,6 +159,7 @@ impl Filter {
             hosted.last_id
         });
         if let Some(scheduler) = entry.scheduler {
+            // Envoy runs the event after the update, and only if the filter still exists.
             scheduler.schedule();
         }
         Ok(Filter {
@@ -162,8 +176,8 @@ impl Filter {
     pub(crate) fn on_main_thread(&self, host: &HostFilter<'_>) {
         let (was_accepted, reported) = with_hosted(&self.name, |hosted| {
             let is_newest = hosted.filters.keys().next_back() == Some(&self.id);
-            let own = hosted.filters.get(&self.id);
-            let was_accepted = own.is_none_or(|entry| entry.is_accepted);
+            let registered = hosted.filters.get(&self.id);
+            let was_accepted = registered.is_none_or(|entry| entry.is_accepted);
             if !was_accepted {
                 // All at once, so that the keeper never applies half of an update.
                 for entry in hosted.filters.values_mut() {

@@ -1,4 +1,8 @@
 //! What the filter says in a response: the rate-limit headers, or a whole denial.
+//!
+//! The headers of an admitted request are added when its response passes back through the filter. A
+//! denial is built at once, as a [`Rejection`] that the hook sends last, because Envoy may destroy
+//! the stream while it sends that.
 
 use std::borrow::Cow;
 
@@ -75,12 +79,13 @@ pub(crate) fn rejection(
     decision.headers(families.unwrap_or(Families::NONE), |name, value| {
         headers.push((name.into(), value.to_vec()));
     });
-    let own = denial.iter().flat_map(|denial| &denial.headers);
-    headers.extend(own.map(|(name, value)| (name.clone().into(), value.clone().into_bytes())));
+    let of_rule = denial.iter().flat_map(|denial| &denial.headers);
+    headers.extend(of_rule.map(|(name, value)| (name.clone().into(), value.clone().into_bytes())));
     // An Envoy in front of this one does not retry a response that has this header.
     headers.push((RATE_LIMITED.into(), "true".into()));
     let content_type = host.header(Headers::Request, "content-type");
     if content_type.is_some_and(is_grpc) {
+        // 8 is `RESOURCE_EXHAUSTED`.
         headers.push(("grpc-status".into(), "8".into()));
     } else if let Some(kind) = denial.and_then(|denial| denial.content_type.clone()) {
         headers.push(("content-type".into(), kind.into_bytes()));

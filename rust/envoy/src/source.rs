@@ -1,4 +1,8 @@
 //! Where in a request an attribute or a cost is found.
+//!
+//! A [`Source`] is parsed from a value under `bind`, `hits`, `estimate` or `cost`, such as
+//! `{header: x-api-key}`, and is read for each request that needs it. `off` is the empty constant,
+//! since an empty attribute counts as absent. The standard attributes need no source.
 
 use std::borrow::Cow;
 

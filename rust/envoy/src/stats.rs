@@ -1,4 +1,7 @@
 //! Copies a member's main counters to Envoy's statistics, so that requests pay nothing for them.
+//!
+//! The main thread does that each second. The member keeps totals and Envoy's counters take
+//! increments, so each report adds the difference from the last.
 
 use std::collections::HashMap;
 

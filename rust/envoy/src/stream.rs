@@ -1,4 +1,12 @@
-//! One request's way through the filter: its decision, any wait, and its response.
+//! Takes one request through the filter: its decision, any wait, and its response.
+//!
+//! `start` decides the request at its headers. Most requests pass at once, and keep at most their
+//! response headers. A request can also wait: for a new filter's gate, for other members, or for a
+//! delay. The wait runs on the background thread, and Envoy then calls `wake` on the request's
+//! worker. `respond` gives the status to the rules, and `complete` charges the cost and frees the
+//! slots.
+//!
+//! Hooks can nest, so a [`Stream`] is only ever shared, and keeps its state in cells.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -30,6 +38,7 @@ const METADATA: &str = "gabion";
 pub(crate) enum Step {
     Pass,
     Reject(Box<Rejection>),
+    /// Nothing: Envoy has answered the request already.
     Answered,
     Wait,
 }
@@ -85,7 +94,9 @@ impl<'s> Settings<'s> {
     /// The headers of a response, if it gets any.
     #[inline(always)]
     fn families(&self, is_denied: bool) -> Option<Families> {
-        let (when, families) = self.get(|s| s.headers).unwrap_or((When::Denied, FAMILIES));
+        let (when, families) = self
+            .get(|route| route.headers)
+            .unwrap_or((When::Denied, FAMILIES));
         when.holds(is_denied).then_some(families)
     }
 
@@ -95,7 +106,7 @@ impl<'s> Settings<'s> {
             return Vec::new();
         }
         let all = self.route.into_iter().chain([self.filter]);
-        all.map(|own| Arc::clone(&own.bind)).collect()
+        all.map(|route| Arc::clone(&route.bind)).collect()
     }
 
     /// Describes the request to its member.
@@ -108,8 +119,8 @@ impl<'s> Settings<'s> {
         attempt: &mut Attempt<'m>,
         host: &HostStream<'_>,
     ) {
-        let hits = self.get(|s| s.prices.hits.as_ref());
-        let estimate = self.get(|s| s.prices.estimate.as_ref());
+        let hits = self.get(|route| route.prices.hits.as_ref());
+        let estimate = self.get(|route| route.prices.estimate.as_ref());
         let request = Request {
             domain,
             is_implied,
@@ -118,14 +129,14 @@ impl<'s> Settings<'s> {
                 .unwrap_or(1),
             estimate: estimate.and_then(|source| number(source, host, "estimate")),
         };
-        let costs = self.get(|s| s.costs.as_deref());
+        let costs = self.get(|route| route.costs.as_deref());
         let prices = |rule: &str, reserves| costs?.on_arrival(rule, reserves, host);
         let request = &request;
         member.attempt_in(
             attempt,
             (request, costs.and(Some(&prices))),
             #[inline(always)]
-            move |name: &str, field| match (self.get(|s| s.bind.get(name)), field) {
+            move |name: &str, field| match (self.get(|route| route.bind.get(name)), field) {
                 (Some(source), _) => source.read(host),
                 (None, Some(field)) => standard(field, host),
                 (None, None) => {
@@ -189,7 +200,8 @@ impl Stream {
             route: host.route(),
             filter: &filter.route,
         };
-        let domain = settings.get(|s| Some((s.domain.as_ref()?.as_deref(), s.is_implied)));
+        let domain =
+            settings.get(|route| Some((route.domain.as_ref()?.as_deref(), route.is_implied)));
         let (Some(member), Some((Some(domain), is_implied))) = (&filter.member, domain) else {
             return Step::Pass;
         };
@@ -197,6 +209,7 @@ impl Stream {
             cold_path();
             return self.wait(host, after_gate(Arc::clone(&filter.gate)));
         }
+        // Lets a test check that a panic admits the request.
         #[cfg(debug_assertions)]
         assert!(
             std::env::var("GABION_PLANT").as_deref() != Ok(domain),
@@ -245,7 +258,7 @@ impl Stream {
             host.set_metadata(METADATA, "queue_ms", &waited.as_millis().to_string());
         }
         if !decision.is_allowed() {
-            let status = settings.get(|s| s.reject_status).unwrap_or(429);
+            let status = settings.get(|route| route.reject_status).unwrap_or(429);
             return Step::Reject(rejection(host, &decision, status, families).into());
         }
         let headers = families.and_then(|families| LimitHeaders::of(&decision, families));
@@ -257,8 +270,8 @@ impl Stream {
                 awaits_status: guard.awaits_status(),
                 guard,
                 status: None,
-                cost: settings.get(|s| s.prices.cost.clone()),
-                costs: settings.get(|s| s.costs.clone()),
+                cost: settings.get(|route| route.prices.cost.clone()),
+                costs: settings.get(|route| route.costs.clone()),
                 bindings,
             })));
         }
@@ -319,7 +332,7 @@ impl Stream {
 
     pub(crate) fn on_trailers(&self, host: &HostStream<'_>) {
         let mut admitted = self.admitted.take();
-        if let Some(admitted) = admitted.as_mut().filter(|own| own.awaits_status) {
+        if let Some(admitted) = admitted.as_mut().filter(|admitted| admitted.awaits_status) {
             let code = host.header(Headers::ResponseTrailers, "grpc-status");
             admitted.respond(outcome_in_trailers(code));
         }
@@ -347,10 +360,10 @@ impl Stream {
             Some(source.read(host)?.into_owned())
         };
         let costs = |rule: &str, has_cost: bool| {
-            let own = admitted.costs.as_ref().and_then(|costs| costs.cost(rule));
-            let source = match own {
+            // A rule's entry in `costs` comes first, then its `cost` option, then the route's cost.
+            let source = match admitted.costs.as_ref().and_then(|costs| costs.cost(rule)) {
                 None if !has_cost => admitted.cost.as_deref()?,
-                own => own?,
+                of_rule => of_rule?,
             };
             if is_unserved {
                 // Nobody has sent the cost of such a request, which is no error.
@@ -401,6 +414,8 @@ fn unknown_domain(member: &Member, domain: &str, is_implied: bool) -> Step {
     Step::Pass
 }
 
+/// Warns that a rule reads an attribute which the request's route and filter do not bind.
+///
 /// A route, or a filter that runs another's rules, cannot be checked in advance. It must not use
 /// the other's binding, whose chain may overwrite a header that its own clients are free to send.
 #[cold]

@@ -1,4 +1,8 @@
 //! Reads the usage that Envoy's `ai_protocol_manager` publishes as typed metadata.
+//!
+//! That filter reports the tokens of an LLM response as a protobuf message. This module decodes the
+//! fields that a `cost` can name. The counts are wrapper messages, so an absent count differs from
+//! 0.
 
 use prost::Message;
 

@@ -1,4 +1,7 @@
 //! Starts a cluster member: peer discovery and the gossip driver.
+//!
+//! A [`Cluster`] is what the operator configures, and a [`Host`] is what the process supplies. The
+//! driver is the thread that replicates the counter table and keeps the state file.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -184,7 +187,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A copy, which takes the peers.
+    /// Returns a copy that takes the sources of peers from this one, since those cannot be cloned.
     pub(crate) fn take_peers(&mut self) -> Self {
         Self {
             id: self.id.clone(),
@@ -265,8 +268,10 @@ impl Cluster {
         host: Host,
         has_predecessor: bool,
     ) -> Result<(DriverHandle, Replacer<T>), DriverError> {
-        let durable = host.persistence.as_ref().filter(|p| p.is_durable());
-        let status = durable.map(|p| p.status.clone());
+        let status = match &host.persistence {
+            Some(persistence) if persistence.is_durable() => Some(persistence.status.clone()),
+            _ => None,
+        };
         if let Some(status) = &status {
             status.expect_load(has_predecessor);
         }

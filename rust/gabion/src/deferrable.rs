@@ -1,4 +1,7 @@
-//! Chooses the rules whose updates may wait beyond the heartbeat under heavy load. spec: rep-27
+//! Chooses the rules whose updates may wait beyond the heartbeat under heavy load.
+//!
+//! A member that holds an update back sends more hits in it, and so fewer packets. That is safe
+//! only for a rule that does nothing but count. spec: rep-27
 
 use std::collections::BTreeSet;
 
@@ -7,12 +10,14 @@ use gabion_observe::history::rule_id;
 use gabion_rule::own_limits::is_deferred;
 use gabion_rule::{Pace, RuleIdx, RuleTable, notify};
 
-/// Their digests. Owners, shares, settlements, changes of plan, thresholds and exports all expect
-/// a hit to have arrived after a heartbeat, so rules with any of those are left out.
+/// The digests of the deferrable rules.
+///
+/// Exact limits, pacing, reservations, limits per key, `notify` and usage exports all expect a hit
+/// to have reached every member after a heartbeat, so rules with any of those are left out.
 pub fn deferrable(rules: &RuleTable) -> BTreeSet<u64> {
     let billed = billed_rules(rules);
-    let mut patient = BTreeSet::new();
-    let mut prompt = BTreeSet::new();
+    let mut may_wait = BTreeSet::new();
+    let mut may_not_wait = BTreeSet::new();
     for (index, rule) in (0..=RuleIdx::MAX).zip(rules.rules()) {
         let only_counts = rule.pace == Pace::Fast
             && rules.exact_name(index).is_none()
@@ -23,12 +28,13 @@ pub fn deferrable(rules: &RuleTable) -> BTreeSet<u64> {
             && !billed.contains(&rule_id(rules, index));
         let digest = rules.digests()[usize::from(index)].0;
         if only_counts {
-            patient.insert(digest);
+            may_wait.insert(digest);
         } else {
-            prompt.insert(digest);
+            may_not_wait.insert(digest);
         }
     }
-    &patient - &prompt
+    // A digest that several rules share is deferrable only if all of those rules are.
+    &may_wait - &may_not_wait
 }
 
 #[cfg(test)]

@@ -1,6 +1,21 @@
-//! `pace: exact` for adapters: parks requests until their keys' owners answer, and reports on that.
+//! Lets an adapter enforce exact limits, by asking the member that owns each key.
 //!
-//! The life cycle in [`crate::pipeline`] has the steps of such a decision.
+//! A request makes a *claim* for each such key and is *parked* until the gossip driver returns a
+//! *ruling* on each: a grant, a denial, or a *lapse*, which means that no owner answered and the
+//! local counts decide. [`Owners`] is the member's connection to the driver, and a [`Permit`] holds
+//! one request's rulings until it reports how each grant was used. The life cycle in
+//! [`crate::pipeline`] has the steps of such a decision.
+//!
+//! An enforced rule asks owners if it has `pace: exact` or `paced`, or is a rate with a queue,
+//! wherever the adapter can wait. Its counters, digest and replication remain those of `fast` or
+//! `paced`, so members that do not ask still share the counts. These do not ask:
+//!
+//! - The library's synchronous check, which cannot wait. It decides `exact` as `fast`, keeps to its
+//!   share under `paced`, and logs a warning.
+//! - A dry run.
+//! - A member without a cluster, whose own table is exact already, unless a rule has a queue or is
+//!   charged after the response.
+// defines: exa-1
 
 #[cfg(feature = "exact")]
 pub(crate) mod parked;
@@ -38,8 +53,8 @@ pub fn names(rules: &RuleTable) -> BTreeSet<u64> {
 /// need a driver, which counts the requests in flight.
 pub fn holds_grants(rules: &RuleTable) -> bool {
     let mut all = (0..=RuleIdx::MAX).zip(rules.rules());
-    all.any(|(at, rule)| {
-        rule.charge.is_some() && !rules.holds(at) && rules.exact_name(at).is_some()
+    all.any(|(index, rule)| {
+        rule.charge.is_some() && !rules.holds(index) && rules.exact_name(index).is_some()
     })
 }
 
@@ -134,7 +149,8 @@ impl Owners {
         }
     }
 
-    /// Has all waiters selected again. spec: que-8
+    /// Recalls all queued requests, so that their rules are selected again after a change such as a
+    /// reload. They keep their order of arrival. spec: que-8
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -144,7 +160,7 @@ impl Owners {
         }
     }
 
-    /// Ends every wait, once the driver has ended. spec: que-9
+    /// Ends every remaining wait once the driver has ended, since no ruling can arrive. spec: que-9
     pub(crate) fn end_waits(&self) {
         #[cfg(feature = "exact")]
         self.parked.wake_all();
@@ -199,7 +215,8 @@ impl Permit {
         }
         self.open[index] = false;
         if let Some(link) = &self.link {
-            // No request waits for a charge while most of the limit is left.
+            // While more than half of the limit is left, no request waits for this charge, so the
+            // driver need not be woken for it.
             let has_room = matches!(self.rulings.get(index),
                 Some((_, Ruling::Granted(before))) if before.remaining / 2 > before.limit / 4);
             let may_wait = has_room && matches!(how, Ending::Charged(_));
@@ -207,7 +224,8 @@ impl Permit {
         }
     }
 
-    /// Ends a claim. Returns the slot of its attempt if no driver will free that.
+    /// Ends a claim. A request under a rule that is charged after the response may hold a slot, its
+    /// *attempt*, which the driver normally frees. Returns that slot if the caller must free it.
     pub(crate) fn end_attempt(&mut self, ended: Ended) -> Option<Slot> {
         if let (Some(attempt), Some(link)) = (ended.attempt, &self.link) {
             let run = Instruction::Run((self.ticket, ended.index), ended.claim, attempt);

@@ -1,4 +1,8 @@
-//! How every adapter outside nginx describes an HTTP request and its outcome to the rules.
+//! Describes an HTTP request and its outcome to the rules, for every adapter but nginx, which has
+//! its variables.
+//!
+//! Counter keys are hashed from these values, so all adapters derive them here. A request has the
+//! standard attributes in [`Field`], and its outcome is an HTTP status, also for a gRPC call.
 
 mod needs;
 mod path;
@@ -17,7 +21,24 @@ pub use peer::peer_ip;
 
 /// The status of a request whose client hung up, as nginx logs it.
 pub const CLIENT_CLOSED: u16 = 499;
-/// From this status on, an answer without an upstream is a redirect or a refusal. spec: slt-13
+/// From this status on, a response that no upstream produced is a redirect or a refusal.
+///
+/// A request that ends with such a status, or a hang-up, before any upstream received it is
+/// *unserved*. It has used nothing, so its reservations are not charged their estimates. Each
+/// adapter finds out in its own way whether an upstream received the request:
+///
+/// - nginx goes by `$upstream_bytes_sent`, and counts a location's own content as an upstream. It
+///   treats a status that `error_page` has set like any other. It leaves out the upstream of an
+///   `error_page` with a fixed status of 400 or more, unless the client hangs up or the rule first
+///   applies there.
+/// - The Envoy module goes by whether the request got a connection.
+/// - gabiond reads the entries `status` and `upstream` beside `gabion_slot`. An empty `upstream`,
+///   or `-`, means none.
+///
+/// A check with 0 hits and no estimate pays nothing either. It only reads, and takes no slot and no
+/// grant. If it thus skips a `concurrency` rule while another check of the request reserves or has
+/// hits, the member logs a warning, since the request then runs without that limit.
+// defines: slt-13
 pub const UNSERVED_STATUS_MIN: u16 = 300;
 
 /// The HTTP status that corresponds to each gRPC status code.
@@ -67,7 +88,7 @@ impl Field {
     /// The field of an attribute.
     #[inline]
     pub fn named(name: &str) -> Option<Field> {
-        let found = Field::ALL.iter().find(|(_, own)| *own == name);
+        let found = Field::ALL.iter().find(|(_, known)| *known == name);
         found.map(|(field, _)| *field)
     }
 

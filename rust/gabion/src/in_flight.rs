@@ -1,9 +1,11 @@
-//! What requests in flight hold in one process: slots, reservations and leases. The runtime
-//! charges and frees them. See `docs/spec/slots.md`.
+//! What the running requests of one process hold, until the runtime charges and frees it.
+//!
+//! - A *slot* is one unit of a `concurrency` limit, in the table of [`SlotMemory`].
+//! - A *reservation* holds an estimate against a rate until the real cost is known.
+//! - A *grant* is the consent of an exact key's owner, which may last until the response.
+//! - A *lease* keeps all of those under an id, for a caller in another process.
 
 pub(crate) mod flight;
-#[cfg(feature = "exact")]
-pub(crate) mod leased;
 #[cfg(feature = "exact")]
 pub(crate) mod leases;
 #[cfg(feature = "exact")]

@@ -1,4 +1,8 @@
 //! A `tower` middleware that rate-limits HTTP requests.
+//!
+//! The layer decides a request in `call`. It answers a denial itself, and otherwise calls the inner
+//! service and returns a future that first waits for any queue, owner or delay. `request` has those
+//! steps, and `body` ties the request's slots to the response body.
 
 mod admin;
 mod attributes;
@@ -202,6 +206,8 @@ where
     }
 }
 
+/// The default response to a denial. A gRPC call gets HTTP status 200 with `grpc-status` 8, which
+/// is `RESOURCE_EXHAUSTED`.
 fn rejection(decision: &Decision<'_>, request: &Parts) -> Response<String> {
     let mut response = Response::new(String::new());
     let denial = decision.denial();

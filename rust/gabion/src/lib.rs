@@ -38,6 +38,24 @@
 
 #![forbid(unsafe_code)]
 
+// The layers of this crate, from the top. A module uses only those in the layers below it.
+//
+// 1. `layer`: the tower middleware and the admin service.
+// 2. `limiter`: `Limiter`, its request path, and `proxy`, on which the Envoy module runs.
+// 3. `runtime`: starts, reloads and stops a member, also for gabiond. Beside it, `config` reads the
+//    YAML settings that gabiond and the Envoy module share.
+// 4. `cluster` starts gossip, and `in_flight` keeps what a running request holds.
+// 5. `exact`, `specs`, `settings`, `deferrable` and `http_request`, which use no other module.
+//
+// The rest is in other crates, and is re-exported below under the paths that were released:
+//
+// - gabion-admin: the admin API, status, metrics, usage exports and the console.
+// - gabion-observe: sampling, masking, events and history.
+// - gabion-lists: the sources, formats and copies of lookups.
+// - gabion-support: file reading and watching, log throttles and locks.
+// - gabion-rule, -admit, -table and -pipeline: policies, limit arithmetic, counters and decisions.
+// - gabion-wire, -node, -pump, -driver and -discovery: gossip, and finding peers.
+
 #[cfg(feature = "tower")]
 mod layer;
 mod limiter;

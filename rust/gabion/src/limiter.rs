@@ -1,4 +1,10 @@
-//! The embeddable rate limiter: a handle to a [`Runtime`].
+//! The embeddable rate limiter: a handle to a [`crate::runtime::Runtime`].
+//!
+//! This file has the synchronous checks, and `admission` those that can wait. Every check borrows
+//! its thread's worker (`workers`), describes the request to the pipeline (`request`), runs it
+//! (`run`, or `sole` for a single rule) and returns a `decision`. `builder`, `settings` and
+//! `policy` load a configuration, `inner` holds the shared state, and `proxy` adapts all this for
+//! Envoy.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -21,7 +27,6 @@ mod attributes;
 mod builder;
 mod clock;
 mod decision;
-mod delayed;
 mod domain;
 mod follower;
 mod inner;
@@ -29,7 +34,6 @@ mod observe;
 mod policy;
 #[cfg(feature = "exact")]
 pub mod proxy;
-mod remembered;
 mod request;
 mod run;
 mod settings;
@@ -43,7 +47,7 @@ pub use builder::Builder;
 pub use decision::Decision;
 pub(crate) use inner::Inner;
 #[cfg(feature = "tower")]
-pub(crate) use run::{Open, Stay};
+pub(crate) use run::{AsyncContext, OpenRequest};
 use settings::Source;
 
 /// A rate limiter, alone or as a member of a cluster. Clones share their counters.
@@ -112,8 +116,8 @@ impl Limiter {
         descriptors: &[&[(&str, impl AsRef<[u8]>)]],
         hits: u64,
     ) -> Decision<'_> {
-        let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
-        let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
+        let all: SmallVec<[_; 4]> = descriptors.iter().map(|pairs| entries(pairs)).collect();
+        let all: SmallVec<[_; 4]> = all.iter().map(|pairs| Attributes::of(pairs)).collect();
         self.0.decide(&all, hits, None)
     }
 
@@ -128,7 +132,7 @@ impl Limiter {
         let attributes = Attributes {
             domain: None,
             all: All::Listed(all),
-            own: None,
+            pairs: None,
         };
         let _ = self.0.decide(&[attributes], 1, None);
     }

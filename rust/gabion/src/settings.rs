@@ -189,6 +189,7 @@ pub struct Missing {
 impl Missing {
     /// The notices for a member that gossips on `bind`.
     pub fn notices(self, bind: SocketAddr) -> impl Iterator<Item = String> {
+        // No other host can reach a loopback address, so it needs no secrets.
         let (auth_keys, key_secret) = if bind.ip().is_loopback() {
             (None, None)
         } else {

@@ -1,4 +1,8 @@
 //! Translates rules into the specifications of the counter table and of replication.
+//!
+//! A rule is described three times: to the table, which counts; to the pump, which moves counts
+//! between the table and gossip; and to the gossip protocol, which calls a rule's counters a
+//! *limiter*. An *epoch* is one time bucket of a rule's counts.
 
 mod retained;
 
@@ -26,7 +30,7 @@ pub struct TableSpecs {
 
 /// The longest wait in the queue of a dry run, if a hit accrues in it. A token bucket keeps the
 /// hits that would be waiting as debt. spec: que-7
-fn rehearsed_backlog_ns(rule: &Rule, extensions: &Extensions) -> Option<u64> {
+fn dry_run_backlog_ns(rule: &Rule, extensions: &Extensions) -> Option<u64> {
     let timeout_ns = Queue::of(extensions)?.timeout_ns;
     let accrues = rule.rate.limit_over(timeout_ns) > 0;
     (rule.mode == Mode::DryRun && accrues).then_some(timeout_ns)
@@ -52,7 +56,7 @@ impl TableSpecs {
                 if !needs_rows(rule.mode) {
                     spec.cardinality = Some(1);
                 }
-                if let Some(backlog_ns) = rehearsed_backlog_ns(rule, extensions) {
+                if let Some(backlog_ns) = dry_run_backlog_ns(rule, extensions) {
                     spec.plan = spec.plan.map_bucket(|plan| plan.with_backlog(backlog_ns));
                 }
                 spec.extended(extensions).replayed(rules.lineage(index))
@@ -92,6 +96,8 @@ impl TableSpecs {
         if !(1..plan.burst()).contains(&burst) {
             return;
         }
+        // The epoch shrinks in proportion: a burst of 100 with an epoch of 10 s, lowered to 20,
+        // gets an epoch of 2 s.
         let epoch_ns = plan.epoch_ns() / u64::from(plan.burst()) * u64::from(burst);
         let epoch_ns = epoch_ns.max(MIN_TOKEN_EPOCH_NS);
         for spec in [&mut self.table[at], &mut self.pump[at]] {

@@ -1,4 +1,9 @@
 //! Safe wrappers of Envoy's callbacks.
+//!
+//! The *host* is Envoy. [`HostStream`] is its view of one request and [`HostFilter`] of one
+//! filter's configuration, each valid for one hook. The numeric constants are values of enums in
+//! Envoy's ABI. A callback that only some releases of Envoy have is optional, and its wrapper has a
+//! fallback.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;

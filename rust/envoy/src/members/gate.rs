@@ -1,4 +1,7 @@
 //! Holds a new filter's requests until its member has the filter's rules and its peers' counts.
+//!
+//! The first request wakes the keeper, the thread that reloads the member, and the keeper then
+//! opens the gate. An open gate costs a request one atomic load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,16 +1,22 @@
 //! The thread that reloads and stops members, opens their filters' gates, and has Envoy copy their
 //! statistics.
+//!
+//! That work can block, so Envoy's threads only wake this one. On each pass it orders every
+//! member's filters by precedence, and reloads the member if they call for another configuration.
+//! It then opens the gates of the filters that have had a request, once the member has its peers'
+//! counts.
 
 use std::sync::OnceLock;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use gabion::proxy::Member;
+use gabion_support::sync::lock;
 
 use super::versions::{self, Transition};
 use super::{Entry, HOSTED, with_hosted};
 use crate::admin::Admin;
-use crate::{background, ffi, lock};
+use crate::{background, ffi};
 
 /// How often statistics are copied.
 const TICK: Duration = Duration::from_secs(1);
@@ -18,6 +24,7 @@ const TICK: Duration = Duration::from_secs(1);
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 /// How long a member without filters keeps its counts and ports.
 const LINGER: Duration = Duration::from_secs(60);
+/// How long a member may take to hand its counts to its peers.
 const LEAVE: Duration = Duration::from_secs(1);
 
 static THREAD: OnceLock<Thread> = OnceLock::new();
@@ -41,7 +48,7 @@ pub(super) fn wake() {
     }
 }
 
-/// Each member, with its accepted filters from the newest to the oldest.
+/// Each member's name, the member, and its accepted filters from the newest to the oldest.
 fn members() -> Vec<(String, Member, Vec<Entry>)> {
     let all = lock(&HOSTED);
     let running = all.iter().filter_map(|(name, hosted)| {
@@ -66,7 +73,7 @@ fn run() {
                 stop_if_unused(&name);
                 continue;
             };
-            follow(&name, &member, &accepted, (&filters, reached));
+            follow(&name, &member, &accepted, &filters, reached);
             serve_admin(&name, &member, first.version.config.admin.as_ref());
             if member.is_warm() {
                 for entry in &filters[..reached] {
@@ -83,8 +90,9 @@ fn run() {
     }
 }
 
-/// Reloads the member if its filters call for another configuration.
-fn follow(name: &str, member: &Member, accepted: &[Entry], (filters, reached): (&[Entry], usize)) {
+/// Reloads the member if its filters call for another configuration. `filters` are the `accepted`
+/// ones in order of precedence, of which the first `reached` have had a request.
+fn follow(name: &str, member: &Member, accepted: &[Entry], filters: &[Entry], reached: usize) {
     let transition = Transition::new(filters, accepted);
     let (earlier, applied) = with_hosted(name, |hosted| {
         let earlier = std::mem::replace(&mut hosted.transition, transition.clone());
@@ -130,7 +138,9 @@ fn serve_admin(name: &str, member: &Member, wanted: Option<&Admin>) {
 
 fn stop_if_unused(name: &str) {
     let member = with_hosted(name, |hosted| {
-        let is_unused = hosted.changed_at.is_some_and(|at| at.elapsed() >= LINGER);
+        let is_unused = hosted
+            .changed_at
+            .is_some_and(|changed_at| changed_at.elapsed() >= LINGER);
         if is_unused && hosted.filters.is_empty() {
             std::mem::take(hosted).member
         } else {
@@ -145,7 +155,11 @@ fn stop_if_unused(name: &str) {
 /// Hands the counts over when Envoy exits. The main thread's local storage is gone by then.
 extern "C" fn leave() {
     let thread = thread::Builder::new().spawn(|| {
-        let running = Vec::from_iter(lock(&HOSTED).values().filter_map(|h| h.member.clone()));
+        let running = Vec::from_iter(
+            lock(&HOSTED)
+                .values()
+                .filter_map(|hosted| hosted.member.clone()),
+        );
         for member in &running {
             member.shutdown(LEAVE);
         }

@@ -1,5 +1,9 @@
-//! Combines the configurations of a member's filters. Each domain has the rules of the first filter
-//! in order of precedence that brings it, and the first of all gives the member's settings.
+//! Combines the configurations of a member's filters into the one that the member runs.
+//!
+//! A [`Version`] is one filter's parsed configuration. Filters are ordered by precedence: those
+//! that have had a request come first, and otherwise the newest. Each domain has the rules of the
+//! first filter that defines it, and the first of all gives the member's settings. A [`Selection`]
+//! lists the versions that thus contribute.
 
 mod conflicts;
 mod edits;
@@ -75,6 +79,7 @@ impl Version {
         self.config.settings_fingerprint == other.config.settings_fingerprint
     }
 
+    /// Its owner, in words for an error message.
     fn owner(&self) -> String {
         match self.config.owners.first() {
             Some(name) => format!("the owner {name}"),
@@ -112,9 +117,9 @@ pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
     let mut are_reached = Vec::from_iter(accepted.iter().map(|entry| entry.gate.is_reached()));
     let successors = unchanged::successors(accepted, &are_reached);
     let followers = joint::followers(accepted, &are_reached);
-    for at in successors.into_iter().chain(followers) {
-        accepted[at].gate.mark_reached();
-        are_reached[at] = true;
+    for index in successors.into_iter().chain(followers) {
+        accepted[index].gate.mark_reached();
+        are_reached[index] = true;
     }
     let mut reached = Vec::new();
     let mut others = Vec::new();
@@ -136,28 +141,31 @@ pub(super) struct Selection {
     versions: Vec<Arc<Version>>,
     /// How many domains each gives its rules, by fingerprint.
     shares: BTreeMap<u64, usize>,
-    /// The other versions with a `rules_file`. They share it with one of those, or may yet get a
-    /// domain from it.
-    reserves: Vec<Arc<Version>>,
-    /// The attributes that only outgoing versions derive, by the fingerprint of each newest one
-    /// that reads them. It no longer takes those from others.
+    /// The other versions with a `rules_file`, which contribute no rules now. They share that file
+    /// with a selected version, or an edit may yet give them a domain.
+    standbys: Vec<Arc<Version>>,
+    /// The attributes that only outgoing versions derive, by the fingerprint of each newest version
+    /// that reads them. That version no longer takes those attributes from other policies.
     retired: BTreeMap<u64, BTreeSet<String>>,
     /// A warning that the newest filters have different member settings or declarations.
     disagreement: Option<String>,
 }
 
 impl Selection {
-    /// The first of these versions, and the later ones that bring another domain, or may yet.
+    /// The first of these versions, and the later ones that define another domain, or may yet.
     pub(super) fn of<'v>(all: impl IntoIterator<Item = &'v Arc<Version>>) -> Self {
         let mut domains = BTreeSet::new();
         let mut selection = Selection::default();
         for version in all {
-            let brought = &version.domains;
-            let share = brought.iter().filter(|own| !domains.contains(own)).count();
+            let defined = &version.domains;
+            let share = defined
+                .iter()
+                .filter(|domain| !domains.contains(domain))
+                .count();
             let awaits_rules =
-                version.config.has_file && brought.is_empty() && !selection.has_rules_of(version);
+                version.config.has_file && defined.is_empty() && !selection.has_rules_of(version);
             if selection.versions.is_empty() || share > 0 || awaits_rules {
-                domains.extend(brought);
+                domains.extend(defined);
                 selection.versions.push(Arc::clone(version));
                 selection.shares.insert(version.config.fingerprint, share);
             } else if version.config.has_file {
@@ -165,16 +173,16 @@ impl Selection {
                     .all()
                     .any(|known| known.text_id() == version.text_id());
                 if !is_known {
-                    selection.reserves.push(Arc::clone(version));
+                    selection.standbys.push(Arc::clone(version));
                 }
             }
         }
         selection
     }
 
-    /// Its versions, and then its reserves.
+    /// Its versions, and then its standbys.
     fn all(&self) -> impl Iterator<Item = &Arc<Version>> {
-        self.versions.iter().chain(&self.reserves)
+        self.versions.iter().chain(&self.standbys)
     }
 
     /// Whether it has the same rules and settings, in whatever order.
@@ -189,16 +197,16 @@ impl Selection {
 
     /// The texts that can refuse a change of a `rules_file`, and those that warn of one.
     fn frames_of_files(&self) -> [BTreeSet<(u64, u64)>; 2] {
-        [&self.versions, &self.reserves].map(|all| {
-            let watching = all.iter().filter(|own| own.config.has_file);
-            watching.map(|own| own.text_id()).collect()
+        [&self.versions, &self.standbys].map(|all| {
+            let watching = all.iter().filter(|version| version.config.has_file);
+            watching.map(|version| version.text_id()).collect()
         })
     }
 
     fn supplied(&self) -> BTreeMap<u64, &BTreeSet<String>> {
         self.versions
             .iter()
-            .map(|own| (own.config.fingerprint, &own.footprint().supplied))
+            .map(|version| (version.config.fingerprint, &version.footprint().supplied))
             .collect()
     }
 
@@ -212,10 +220,10 @@ impl Selection {
 
     /// Whether a version would change nothing.
     pub(super) fn has(&self, version: &Version) -> bool {
-        self.versions.iter().any(|own| {
-            own.config.fingerprint == version.config.fingerprint
-                && own.config.owners == version.config.owners
-                && own.config.files == version.config.files
+        self.versions.iter().any(|selected| {
+            selected.config.fingerprint == version.config.fingerprint
+                && selected.config.owners == version.config.owners
+                && selected.config.files == version.config.files
         })
     }
 
@@ -232,7 +240,10 @@ impl Selection {
     }
 
     fn footprints(&self) -> Vec<&Footprint> {
-        self.versions.iter().map(|own| own.footprint()).collect()
+        self.versions
+            .iter()
+            .map(|version| version.footprint())
+            .collect()
     }
 
     /// A flag or derived attribute that its versions declare differently.
@@ -262,7 +273,7 @@ impl Selection {
         let settings = Config::settings(&first.name, &first.text)?;
         let mut config = settings.with_policies(&policies)?;
         config.notices.extend(self.disagreement.clone());
-        for version in &self.reserves {
+        for version in &self.standbys {
             config.watched.extend(version.config.files.keys().cloned());
         }
         config.watched.sort();

@@ -1,4 +1,8 @@
-//! The section `discovery`.
+//! Reads the YAML section `discovery`, which says where a member finds its peers, and turns it into
+//! the [`Peers`] that gossip starts with.
+//!
+//! The keys `static` and `dns` are read alike: an IP address is used as it is, and a host name is
+//! resolved periodically.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -79,6 +83,8 @@ pub fn discovery(map: &mut MapReader<'_, '_>, peers_max: Option<usize>) -> Optio
             }
         }
     }
+    // `Discovery::dns` is released as one name and one port, so all names are packed into it:
+    // `a:1,b:2` becomes ("a:1,b", 2).
     let names = names.join(",");
     found.dns = names
         .rsplit_once(':')
@@ -137,6 +143,8 @@ where
     }
 }
 
+/// Parses a list whose items may themselves be separated by commas. Invalid words are reported and
+/// left out.
 fn words<T, E: Display>(
     map: &mut MapReader<'_, '_>,
     key: &'static str,
@@ -169,11 +177,11 @@ pub(super) fn peers(config: Discovery, bind: SocketAddr) -> Peers {
 }
 
 #[cfg(feature = "kubernetes")]
-fn pods(config: Kubernetes, bind: SocketAddr, own: Option<SocketAddr>) -> KubernetesPeers {
+fn pods(config: Kubernetes, bind: SocketAddr, self_addr: Option<SocketAddr>) -> KubernetesPeers {
     let place = Place::here().with_kubeconfig();
     for notice in place.notices() {
         tracing::warn!(event = "config_warning", "{notice}");
     }
     let most = config.peers_max.unwrap_or(gabion_node::limits::MAX_PEERS);
-    KubernetesPeers::new(config.watched, place, bind, own).capacity(most)
+    KubernetesPeers::new(config.watched, place, bind, self_addr).capacity(most)
 }

@@ -1,4 +1,8 @@
-//! The section `gossip`, and the numeric settings that nginx also has.
+//! Reads the YAML section `gossip`: the address, the cluster id, the key files and the numeric
+//! [`SETTINGS`], which nginx also has.
+//!
+//! Errors go to the reader. Settings that are valid but unwise produce notices, which the adapter
+//! logs as warnings.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -113,6 +117,7 @@ pub fn gossip(
     })
 }
 
+/// Reads `cluster_id`, or `cluster_id_hash`, which gives the id as a number.
 fn cluster(map: &mut MapReader<'_, '_>) -> Option<ClusterId> {
     let name = map.text("cluster_id");
     let hash = map.text("cluster_id_hash");
@@ -151,6 +156,7 @@ pub fn tuning(map: &mut MapReader<'_, '_>, section: &str, notices: &mut Vec<Stri
         let Some(key) = setting.path.strip_prefix(section) else {
             continue;
         };
+        // A keyword, such as `fanout: auto`, stands in for the number.
         if let Some(text) = map.node(key).and_then(|node| node.as_text())
             && setting.apply_keyword(text, &mut tuning)
         {

@@ -1,4 +1,5 @@
-//! The setting `response_headers`.
+//! Reads the setting `response_headers`: a list of words that says which responses get rate-limit
+//! headers, and which families of headers they get. `[always, all]` is an example.
 
 use gabion_admit::headers::Families;
 use gabion_rule::on_off::is_off;

@@ -21,13 +21,13 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Reads the section from a document. A relative path starts at `base`. `read_own` takes the
-    /// keys that only one adapter has.
+    /// Reads the section from a document. A relative path starts at `base`. `read_adapter_keys`
+    /// reads the keys that only one adapter has.
     pub fn read(
         document: &mut MapReader<'_, '_>,
         base: &Path,
         notices: &mut Vec<String>,
-        read_own: impl FnOnce(&mut MapReader<'_, '_>, &mut Vec<String>),
+        read_adapter_keys: impl FnOnce(&mut MapReader<'_, '_>, &mut Vec<String>),
     ) -> Storage {
         let mut storage = Storage {
             table_bytes: TABLE_BYTES_DEFAULT,
@@ -37,7 +37,7 @@ impl Storage {
         if let Some(mut map) = document.map("storage") {
             let table_bytes = map.size_bytes("table_bytes", TABLE_BYTES);
             storage.table_bytes = table_bytes.unwrap_or(TABLE_BYTES_DEFAULT);
-            read_own(&mut map, notices);
+            read_adapter_keys(&mut map, notices);
             storage.state_file = config::state_file(&mut map, base, notices);
             storage.tuning = config::tuning(&mut map, "storage.", notices);
             map.finish();
@@ -51,19 +51,25 @@ impl Storage {
 pub struct StartupSettings(Vec<(&'static str, u64)>);
 
 impl StartupSettings {
-    /// Those that every member has.
+    /// The start-up settings that every member has.
     pub fn new(gossip: Option<&Gossip>, file: Option<&StateFile>) -> Self {
         StartupSettings::default()
             .with("storage.state_file", file.map(|file| &file.path))
             .with("storage.state_interval", file.map(|file| file.interval))
             .with("gossip", gossip.is_some())
-            .with("gossip.bind", gossip.map(|g| g.bind))
+            .with("gossip.bind", gossip.map(|gossip| gossip.bind))
             .with(
                 "gossip.cluster_id",
-                gossip.map(|g| format!("{:?}", g.cluster)),
+                gossip.map(|gossip| format!("{:?}", gossip.cluster)),
             )
-            .with("gossip.key_secret_file", gossip.map(|g| g.key_secret))
-            .with("discovery.self_addr", gossip.map(|g| g.discovery.self_addr))
+            .with(
+                "gossip.key_secret_file",
+                gossip.map(|gossip| gossip.key_secret),
+            )
+            .with(
+                "discovery.self_addr",
+                gossip.map(|gossip| gossip.discovery.self_addr),
+            )
     }
 
     /// Adds one. Its value is not kept, so it can be a secret.

@@ -120,7 +120,9 @@ pub fn ordinal(runtime: &mut MapReader<'_, '_>) -> Option<u32> {
 /// A strict rule splits its limit among members, so each member needs an ordinal.
 pub fn check_ordinal(rules: &[Rule], ordinal: Option<u32>, map: &MapReader<'_, '_>) {
     let strict = rules.iter().find(|rule| rule.pace.members().is_some());
-    if let (Some(rule), None) = (strict, ordinal) {
+    if let Some(rule) = strict
+        && ordinal.is_none()
+    {
         let text = format!(
             "rule {} is pace=strict, so each member needs a unique ordinal; set \
              runtime.member_place to 0 on the first member, 1 on the next, and so on",

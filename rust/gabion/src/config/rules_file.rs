@@ -65,6 +65,7 @@ pub(crate) fn policy_with(
     (all, paths)
 }
 
+/// A member sends its events to one receiver, so two policies must not name different ones.
 fn check_receivers(map: &MapReader<'_, '_>, one: &Policy, other: &Policy) {
     let receivers = [one, other].map(|policy| Receiver::of(&policy.attributes));
     if matches!(receivers, [Some(one), Some(other)] if one != other) {

@@ -1,4 +1,8 @@
-//! The requests that wait for the driver's rulings.
+//! Suspends a request until the gossip driver has the rulings on its claims.
+//!
+//! The request registers under a *ticket*, a number that is unique in this process, and sends the
+//! driver an instruction with that ticket. The driver's thread stores the rulings under the ticket
+//! and wakes the task. If no answer comes, the claims lapse and are decided from local counts.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -54,6 +58,8 @@ impl Drop for Waiting<'_> {
 }
 
 impl Parked {
+    /// The callback through which the driver delivers rulings. Those for a request that no longer
+    /// waits are dropped.
     pub(super) fn receiver(self: &Arc<Self>) -> impl Fn(u64, Vec<Ruling>) + Send + Sync + use<> {
         let parked = Arc::clone(self);
         move |ticket, rulings| {
@@ -103,10 +109,10 @@ impl Parked {
 }
 
 /// Waits for the rulings on these claims, in their queues if they have any, and for at most
-/// `patience` if the caller has a deadline. spec: exa-17
+/// `patience` if the caller has a deadline.
 ///
 /// A request that starts over ends its `previous` permit only once it has asked again, so that the
-/// driver can keep its place. spec: que-8
+/// driver can keep its position in the queue. spec: que-8
 pub async fn acquire(
     owners: &Owners,
     claims: Vec<Claim>,
@@ -144,9 +150,15 @@ impl Owners {
         !self.parked.requests.is_empty()
     }
 
-    /// Ends every wait in a queue within this time, because the member stops. spec: que-9
+    /// Ends every wait in a queue as a timeout, within this time, because the member stops.
+    ///
+    /// Most members do that at once when they leave the cluster. gabiond lets waiting calls finish
+    /// first: it keeps its ports open for up to half of `drain_timeout` while calls wait, because
+    /// the releases that free their slots arrive there. When it closes the ports, it allows the
+    /// waits half of what is left of `drain_timeout`.
     ///
     /// Unstable.
+    // defines: que-9
     #[doc(hidden)]
     pub fn close_queues(&self, within: Duration) {
         if let Some(link) = self.link.get() {
@@ -197,7 +209,7 @@ impl Owners {
             .backstop_ns(claims, link.round_trip_ns());
         let queue_ns = queueing
             .as_ref()
-            .map_or(0, |own| own.time_left_ns(monotonic_ns()));
+            .map_or(0, |queueing| queueing.time_left_ns(monotonic_ns()));
         let timeout_ns = (timeout_ns + queue_ns).min(patience_ns);
         let patience_ns = nanoseconds(Some(with_margin(Duration::from_nanos(patience_ns))));
         let ask = match queueing {
@@ -217,8 +229,10 @@ impl Owners {
         self.link.get().map_or(0, ExactLink::member)
     }
 
-    /// Has the driver deliver a release, and waits a while for whether some member had the lease.
-    /// `None` if there is no driver.
+    /// Has the driver deliver the release of a lease to the member that holds it.
+    ///
+    /// Returns whether some member had the lease, `Some(None)` if that is not known in time, and
+    /// `None` if there is no driver to take the release.
     pub(crate) async fn deliver(
         &self,
         release: Release,
@@ -235,12 +249,21 @@ impl Owners {
         let Ok(rulings) = wait.await else {
             return Some(None);
         };
+        // The answer reuses the channel of rulings, where one `Unasked` means that the lease ended.
         Some(Some(rulings.ok()? == [Ruling::Unasked]))
     }
 }
 
-/// The part of a timeout that one step may use, so that the next can still answer in time. It
-/// leaves 50 ms and a hundredth, but at most a quarter. spec: exa-17
+/// The part of a timeout that one step may use, so that the next can still answer in time.
+///
+/// The margin is 50 ms plus a hundredth of the timeout, but at most a quarter of it. So 1 s leaves
+/// 940 ms, and 100 ms leaves 75 ms.
+///
+/// gabiond subtracts one margin from a call's `grpc-timeout`, for the decision and the network, and
+/// stops waiting then even if the driver does not answer. The driver's deadline is another margin
+/// earlier, so a wait normally ends with the driver's ruling, two margins before the caller gives
+/// up.
+// defines: exa-17
 pub fn with_margin(timeout: Duration) -> Duration {
     let margin = Duration::from_millis(50) + timeout / 100;
     timeout - margin.min(timeout / 4)

@@ -1,4 +1,8 @@
-//! What an adapter reads from a request for a set of rules.
+//! Works out which attributes an adapter must read from a request for a set of rules.
+//!
+//! A rule with `match: request` picks single attributes. Any other rule matches a whole descriptor,
+//! which the adapter must assemble from the attributes that have the names of its keys. `status` is
+//! left out, because only the response has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +20,7 @@ pub struct Needs {
 }
 
 impl Needs {
-    /// Those of all rules in `table`.
+    /// The needs of all rules in `table`.
     pub fn of(table: &RuleTable) -> Needs {
         let mut attributes = Vec::new();
         if table.any_requests() {

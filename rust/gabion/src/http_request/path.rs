@@ -1,4 +1,5 @@
-//! The forms of a path that adapters give to rules.
+//! Normalizes a request path for rules, so that a client cannot escape a limit by spelling the path
+//! differently. The form depends on how the router behind the adapter reads paths.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,9 @@
-//! A request's life cycle in a process that has its own driver.
+//! Connects one request's life cycle to the gossip driver of its process.
+//!
+//! The pipeline's [`Lifecycle`] does no I/O: it returns *claims* for the owners of exact keys, and
+//! later *endings*, which say how each grant was used. A [`Flight`] sends both to the driver. Its
+//! caller runs `begin`, and while the request is parked, `wait` and `begin` again. It then decides
+//! the batch and calls `conclude`.
 
 use std::time::Duration;
 
@@ -12,9 +17,11 @@ use crate::pipeline::Batch;
 #[derive(Default)]
 pub struct Flight {
     pub(crate) life: Lifecycle,
-    /// What it has yet to wait for.
+    /// The claims that it has yet to wait for.
     claims: Vec<Claim>,
+    /// A delay that must pass before its other rules are decided.
     delay: Option<Duration>,
+    /// The rulings of its last wait.
     pub(crate) permit: Option<Box<Permit>>,
     has_waited: bool,
 }
@@ -51,6 +58,7 @@ impl Flight {
             .life
             .begin(batch, host, terms, now_ns)
             .unwrap_or_default();
+        // After the wait, the rules need no rulings any more, so any grants are returned.
         if self.has_waited && !self.life.is_ruled() && self.claims.is_empty() {
             self.permit = None;
         }

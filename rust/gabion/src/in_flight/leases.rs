@@ -1,4 +1,8 @@
-//! Gives an id and an expiry to what a request holds, for callers in other processes. spec: slt-9
+//! Stores leases, which give an id and an expiry to what a request holds.
+//!
+//! gabiond's caller is another process, which passes the id back to release the request's slots and
+//! report its cost. The expiry frees the slots if the caller never does. The store is sharded by
+//! lease number, so that requests seldom share a lock. spec: slt-9
 
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
@@ -8,11 +12,12 @@ use std::sync::{Mutex, MutexGuard};
 use gabion_admin::slots::LEASE_RESULTS;
 use gabion_driver::monotonic_ns;
 use gabion_pipeline::leases::LeaseBook;
-use gabion_rule::in_flight::Report;
+use gabion_pipeline::lifecycle::{Lifecycle, Single};
+use gabion_rule::in_flight::{Part, Report};
 use gabion_support::sync::lock;
 use gabion_support::throttle::Throttle;
 
-use super::leased::Leased;
+use super::flight::Flight;
 
 /// The most open leases of a member. Further requests are admitted, and hold nothing.
 const LEASES_MAX: usize = 1 << 20;
@@ -23,6 +28,7 @@ const SHARDS: usize = 16;
 /// Names a lease in the whole cluster. It is written as 32 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseId {
+    /// The member that issued it.
     pub(crate) member: u64,
     pub(crate) lease: u64,
 }
@@ -45,6 +51,39 @@ impl LeaseId {
 impl fmt::Display for LeaseId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}{:016x}", self.member, self.lease)
+    }
+}
+
+/// A [`Flight`] between its decision and its release. A member can have a million, so the common
+/// case, a [`Single`] without grants, is stored compactly.
+pub(crate) enum Leased {
+    Single(Single),
+    Whole(Box<Flight>),
+}
+
+impl From<Flight> for Leased {
+    fn from(flight: Flight) -> Self {
+        match Single::of(&flight.life) {
+            Some(single) if flight.permit.is_none() => Leased::Single(single),
+            _ => Leased::Whole(flight.into()),
+        }
+    }
+}
+
+impl Leased {
+    pub(crate) fn into_flight(self) -> Flight {
+        match self {
+            Leased::Single(single) => Flight::of(single.into()),
+            Leased::Whole(flight) => *flight,
+        }
+    }
+
+    /// See [`Lifecycle::parts`].
+    pub(crate) fn parts(&self) -> Vec<Part> {
+        match self {
+            Leased::Single(single) => Lifecycle::from(*single).parts(),
+            Leased::Whole(flight) => flight.life.parts(),
+        }
     }
 }
 
@@ -80,6 +119,7 @@ impl fmt::Debug for Leases {
     }
 }
 
+/// How a lease ended, in the order of [`LEASE_RESULTS`].
 #[derive(Clone, Copy)]
 pub(crate) enum End {
     Released,

@@ -1,7 +1,9 @@
-//! The leases and releases that no peer takes, beside a member's state file. spec: state-11
+//! Saves the leases and releases that no peer takes when a member stops, so that the next process
+//! can still free their slots and charge their costs.
 //!
-//! A file is named after the state file, with `.leases-` and 16 hexadecimal digits appended.
-//! Whoever removes it owns its leases, so they are taken once even while two processes overlap.
+//! A file is named after the state file, with `.leases-` and 16 hexadecimal digits appended. It
+//! holds the line `gabion leases 1`, and then parcels in their wire encoding. Whoever removes the
+//! file owns its leases, so they are taken once even while two processes overlap. spec: state-11
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -65,7 +67,7 @@ fn is_lease_file(name: &OsStr, prefix: &OsStr) -> bool {
     digits.is_some_and(|all| all.len() == 16 && all.iter().all(u8::is_ascii_hexdigit))
 }
 
-/// Sets a file aside if it cannot be used.
+/// Renames a file that cannot be used to `.rejected`, so that it is kept but not tried again.
 fn take_one(path: &Path) -> Vec<Parcel> {
     match read_and_remove(path) {
         Ok(parcels) => parcels,

@@ -1,4 +1,5 @@
-//! The attributes that every request has.
+//! Reads the standard attributes, such as `method` and `path`, from an `http` request for the tower
+//! layer. The caller lists the fields that it needs, so a request does not pay for the others.
 
 use std::borrow::Cow;
 

@@ -1,7 +1,9 @@
-//! The response bodies that the layer can wrap.
+//! Ties a request's [`Guard`] to its response body, so that its slots stay taken while the body
+//! streams, and a gRPC status in the trailers reaches the rules.
 //!
-//! Rust allows no blanket implementation beside those for other crates' types, so a marker type
-//! keeps them apart. The compiler infers it.
+//! Each body type also needs a way to carry the text of a denial. Rust allows no blanket
+//! implementation beside those for other crates' types, so a marker type keeps them apart. The
+//! compiler infers it.
 
 use std::any::Any;
 
@@ -80,6 +82,9 @@ fn watching<B: BodyExt<Data = Bytes>>(
     })
 }
 
+/// Implements [`ResponseBody`] for a type. The first form takes the output type and both
+/// conversions. The second is for a boxed body, which `$erase` rebuilds as the same type. The third
+/// is for any other body, whose output is `Either` the wrapped body or a denial's text.
 macro_rules! body {
     ([$($params:tt)*] $body:ty => $output:ty, $allowed:expr, $denied:expr) => {
         impl<$($params)*> ResponseBody<Listed> for $body where Self: Keeps {

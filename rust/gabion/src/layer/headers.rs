@@ -1,4 +1,7 @@
 //! Puts rate-limit headers into a response.
+//!
+//! The values are formatted when the request is decided, and kept in one buffer until the inner
+//! service has responded, since a decision borrows its limiter.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};

@@ -1,4 +1,8 @@
-//! One request's way through the layer: its decision, any wait, and its response.
+//! Takes one request through the tower layer: its decision, any wait, and its response.
+//!
+//! [`Settings::check`] denies the request, admits it, or *parks* it because it must wait in a queue
+//! or for the owner of an exact key. A parked request keeps a copy of its attributes, and is
+//! decided again after each wait. [`Admitted::finish`] then completes the response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +17,7 @@ use super::headers::HeaderList;
 use super::{Handler, ResponseBody};
 use crate::http_request::outcome;
 use crate::limiter::admission::{OwnedRequest, owned_descriptor};
-use crate::limiter::{Admission, All, Attributes, Guard, Limiter, Open, Stay};
+use crate::limiter::{Admission, All, AsyncContext, Attributes, Guard, Limiter, OpenRequest};
 use crate::pipeline::Entry;
 use crate::pipeline::lifecycle::Estimate;
 
@@ -38,7 +42,7 @@ pub(super) struct Parked {
     /// The attributes that the program has given.
     given: Vec<(Vec<u8>, Vec<u8>)>,
     parts: Parts,
-    open: Option<Open>,
+    open: Option<OpenRequest>,
 }
 
 /// What is left to do for an admitted request.
@@ -87,7 +91,7 @@ impl Settings {
         &self,
         given: &[Entry<'_>],
         parts: &Parts,
-        open: &mut Option<Open>,
+        open: &mut Option<OpenRequest>,
     ) -> Option<Admission<'_>> {
         let inner = &*self.limiter.0;
         let sampled_at = inner.begin_sample();
@@ -105,16 +109,16 @@ impl Settings {
             let descriptor = Attributes {
                 domain: None,
                 all: All::Listed(&all),
-                own: Some(given),
+                pairs: Some(given),
             };
-            let stay = Stay {
+            let context = AsyncContext {
                 open,
                 estimate: Estimate::Hits,
                 prices: None,
             };
-            inner.decide_listed(turn, &[descriptor], (1, sampled_at), Some(stay))
+            inner.decide_listed(turn, &[descriptor], (1, sampled_at), Some(context))
         });
-        if Open::is_parked(open) {
+        if OpenRequest::is_parked(open) {
             return None;
         }
         Some(Admission::new(&self.limiter, decision, open, || {
@@ -146,6 +150,7 @@ impl Settings {
         if let Some(list) = &headers {
             list.insert_into(&mut all);
         }
+        // The handler's headers override the rate-limit headers of the same name.
         all.extend(response.headers_mut().drain());
         *response.headers_mut() = all;
         response.extensions_mut().insert(Remaining(None));
@@ -205,6 +210,8 @@ impl Admitted {
         if let Some(time) = self.queue_time {
             response.extensions_mut().insert(time);
         }
+        // An inner layer keeps its headers if it has denied the request, or has no more hits
+        // remaining than this one. `None` orders below any number.
         let inner = response.extensions().get::<Remaining>();
         if remaining.is_some() && inner.is_none_or(|inner| remaining < inner.0) {
             if let Some(list) = &self.headers {

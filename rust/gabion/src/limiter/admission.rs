@@ -1,4 +1,8 @@
-//! Checks that can wait for other members.
+//! The asynchronous checks, which can wait for other members and hold something afterwards.
+//!
+//! Such a check is decided in a loop: if the request is parked, in a queue or for the owner of an
+//! exact key, it waits and is decided again. The resulting [`Admission`] has the decision, and a
+//! [`Guard`] with the slots and reservations that the request holds until it ends.
 
 mod guard;
 
@@ -11,7 +15,7 @@ use smallvec::SmallVec;
 
 use super::amounts::{self, Amounts};
 use super::attributes::Attributes;
-use super::run::{Open, Prices, Stay};
+use super::run::{AsyncContext, OpenRequest, Prices};
 use super::{Decision, Limiter, entries};
 pub use guard::Guard;
 pub(crate) use guard::{OwnedRequest, owned_descriptor};
@@ -35,7 +39,7 @@ impl<'l> Admission<'l> {
     pub(crate) fn new(
         limiter: &Limiter,
         decision: Decision<'l>,
-        open: &mut Option<Open>,
+        open: &mut Option<OpenRequest>,
         copy_request: impl FnOnce() -> OwnedRequest,
     ) -> Self {
         if let Some(open) = open {
@@ -54,7 +58,7 @@ impl<'l> Admission<'l> {
     fn of_open(
         limiter: &Limiter,
         decision: Decision<'l>,
-        open: &mut Open,
+        open: &mut OpenRequest,
         copy_request: impl FnOnce() -> OwnedRequest,
     ) -> Self {
         Admission {
@@ -262,7 +266,7 @@ impl Limiter {
             domain: None,
             descriptors: descriptors
                 .iter()
-                .map(|each| owned_descriptor(&entries(each)))
+                .map(|pairs| owned_descriptor(&entries(pairs)))
                 .collect(),
         })
     }
@@ -273,16 +277,16 @@ impl Limiter {
         descriptors: &[&[(&str, impl AsRef<[u8]>)]],
         hits: u64,
         (estimate, amounts): (Estimate, Amounts<'_>),
-        open: &mut Option<Open>,
+        open: &mut Option<OpenRequest>,
     ) -> Decision<'_> {
-        let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
-        let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
+        let all: SmallVec<[_; 4]> = descriptors.iter().map(|pairs| entries(pairs)).collect();
+        let all: SmallVec<[_; 4]> = all.iter().map(|pairs| Attributes::of(pairs)).collect();
         let prices: Prices<'_> = &|rule, _| amounts::of_rule(amounts, rule);
-        let stay = Stay {
+        let context = AsyncContext {
             open,
             estimate,
             prices: (!amounts.is_empty()).then_some(prices),
         };
-        self.0.decide(&all, hits, Some(stay))
+        self.0.decide(&all, hits, Some(context))
     }
 }

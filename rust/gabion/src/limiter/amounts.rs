@@ -1,4 +1,5 @@
-//! Estimates and costs that a program gives for single rules.
+//! Looks up the estimates and costs that a program gives by rule name, as in
+//! `Limiter::reserve_each` and `Guard::settle_each`.
 
 use gabion_driver::monotonic_ns;
 use gabion_rule::RuleTable;
@@ -8,11 +9,12 @@ use gabion_support::throttle::Throttle;
 pub(super) type Amounts<'a> = &'a [(&'a str, u64)];
 
 pub(super) fn of_rule(amounts: Amounts<'_>, rule: &str) -> Option<u64> {
-    let own = amounts.iter().find(|(name, _)| *name == rule);
-    own.map(|(_, hits)| *hits)
+    let found = amounts.iter().find(|(name, _)| *name == rule);
+    found.map(|(_, hits)| *hits)
 }
 
-/// A misspelt name would leave its rule at 1 hit a request.
+/// Warns of a name that no rule has, since a misspelt name would silently leave its rule at 1 hit a
+/// request.
 pub(super) fn warn_of_unknown(amounts: Amounts<'_>, rules: &RuleTable, domain: &str) {
     static THROTTLE: Throttle = Throttle::new();
     let mut names = amounts.iter().map(|(name, _)| *name);

@@ -1,4 +1,9 @@
-//! One descriptor of a request, whose values are listed or read on demand.
+//! One descriptor of a request, as the limiter passes it to rule selection.
+//!
+//! There are two kinds of rules. A rule with `match: request` picks what it needs from all
+//! attributes. Any other rule applies only if its keys are exactly the descriptor's pairs.
+//! [`Attributes`] has the input of each kind. A program lists its attributes, whereas a proxy's are
+//! read on demand through a [`Frame`].
 
 use std::net::IpAddr;
 
@@ -10,12 +15,13 @@ use crate::pipeline::Entry;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Attributes<'r> {
-    /// `None` is the policy's own.
+    /// `None` stands for the limiter's configured domain.
     pub(crate) domain: Option<&'r [u8]>,
-    /// What `match: request` rules see. They skip a descriptor that has only `own` entries.
+    /// What `match: request` rules see. If it is empty, they skip this descriptor.
     pub(crate) all: All<'r>,
-    /// What other rules see; they are not evaluated after the response.
-    pub(crate) own: Option<&'r [Entry<'r>]>,
+    /// What other rules see. `None` marks the charge for a response, which does not evaluate those
+    /// rules and does not count as a request.
+    pub(crate) pairs: Option<&'r [Entry<'r>]>,
 }
 
 #[derive(Clone, Copy)]
@@ -51,21 +57,23 @@ impl<'r> All<'r> {
 }
 
 impl<'r> Attributes<'r> {
+    /// A descriptor that both kinds of rules see alike.
     #[inline]
     pub(super) fn of(all: &'r [Entry<'r>]) -> Self {
         Self {
             domain: None,
             all: All::Listed(all),
-            own: Some(all),
+            pairs: Some(all),
         }
     }
 
-    /// The entries by which it is reported if it matches no rule.
+    /// Describes it for the warning about requests that match no rule. A proxy's request is
+    /// reported by all its attributes.
     #[inline]
     pub(super) fn unmatched<'u>(&'u self, sender: Sender, domain: &'u [u8]) -> Unmatched<'u> {
         let all = self.all.entries();
         let is_whole_request = sender == Sender::Attributes && !all.is_empty();
-        let entries = match self.own {
+        let entries = match self.pairs {
             Some(own) if !is_whole_request => own,
             _ => all,
         };

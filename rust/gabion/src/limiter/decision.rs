@@ -1,4 +1,7 @@
 //! The result of a check.
+//!
+//! A [`Decision`] is `Copy` and allocates nothing. It names rules by indices into the limiter's
+//! [`Labels`], which outlive reloads, so a caller can keep it for as long as the limiter.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,12 +25,12 @@ pub struct Decision<'l> {
     full_limit: u64,
     would_deny: Option<usize>,
     charges_response: bool,
-    /// The longest of its rules.
+    /// The longest delay that any of its rules asks for.
     delay: Delay,
 }
 
-/// A caller reads this just after it is written. The compiler would read a byte with a load of
-/// four, which stalls unless one store has written all of them.
+/// The verdict. It has four bytes because a caller reads it just after it is written: the compiler
+/// would read one byte with a load of four, which stalls unless one store has written all of them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 enum Outcome {
@@ -51,7 +54,9 @@ struct Delay {
     label: usize,
 }
 
-/// What a decision under rules with `delay` adds to that under the request's other rules.
+/// A request that is delayed before it queues or takes a slot is decided twice: first under its
+/// rules with `delay`, and then under the others. This is what the second decision keeps of the
+/// first.
 #[derive(Clone, Copy)]
 pub(super) struct Earlier {
     enforced: Option<Enforced>,
@@ -81,19 +86,21 @@ impl<'l> Decision<'l> {
         };
         if self
             .remaining()
-            .is_none_or(|own| enforced.shown.remaining() < own)
+            .is_none_or(|remaining| enforced.shown.remaining() < remaining)
         {
             self.enforced = Some(enforced);
             self.full_limit = earlier.full_limit;
         }
     }
 
+    /// The rule that delayed the request in the `earlier` decision.
     pub(super) fn delayed_earlier_by(&self, earlier: &Earlier) -> Option<&'l str> {
         let delay = earlier.delay;
         Decision { delay, ..*self }.delayed_by()
     }
 
-    /// That of rules which only count. `enforced` is the tightest of them.
+    /// The decision for a request that all rules have admitted and only counted. `enforced` is the
+    /// rule nearest its limit.
     #[inline(always)]
     pub(super) fn admitted(
         policy: &Policy,
@@ -147,6 +154,7 @@ impl<'l> Decision<'l> {
         let rules = &policy.ruleset.rules;
         for found in summary.findings() {
             let rule = found.check.rule;
+            // A rule that has only read its counter, and holds nothing, charges after the response.
             self.charges_response |= found.check.counted == Counted::Read && !found.check.holds();
             if let (Some(after), Mode::Enforce) = (rules.extensions(rule).delay, found.check.mode) {
                 self.delay = self.delay.max(Delay {

@@ -1,4 +1,8 @@
-//! What a proxy's requests in one domain read and run. Names are resolved when the policy loads.
+//! The attributes and the compiled rules of one domain of a proxy.
+//!
+//! Names are resolved to indices when the policy loads, so that a request looks up none. The rule
+//! table numbers the raw attributes of all domains, and calls those numbers *source slots*. Each
+//! domain has a shorter list, with only the attributes that its rules read.
 
 use std::sync::Arc;
 
@@ -23,6 +27,7 @@ pub(super) struct Domain {
 #[cfg_attr(not(feature = "exact"), allow(dead_code))]
 pub(super) struct Attribute {
     pub(super) name: Box<str>,
+    /// Set if it is a standard attribute, which every request has.
     pub(super) field: Option<Field>,
 }
 

@@ -1,4 +1,7 @@
 //! Reloads a limiter on a thread of its own, when its files change or on request.
+//!
+//! The thread waits for a [`ReloadRequest`], and polls the files whenever that wait times out. It
+//! holds the limiter weakly, so that it does not keep the limiter alive.
 
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -22,7 +25,8 @@ impl Inner {
 }
 
 fn run(inner: &Weak<Inner>, mut watch: Watch, requests: &mpsc::Receiver<ReloadRequest>) {
-    // It applies even if it was refused, since its files may yet be mended.
+    // The loader of the last request. It stays in use even if its policy was refused, since its
+    // files may yet be corrected.
     let mut requested = None;
     loop {
         let request = match requests.recv_timeout(watch.pause()) {

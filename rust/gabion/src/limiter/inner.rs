@@ -1,4 +1,8 @@
-//! The state that the clones of a limiter share: its runtime, as an adapter of it.
+//! The state that all clones of a limiter share.
+//!
+//! [`Inner`] owns the runtime and the per-thread workers. It is the entry point of every decision,
+//! serializes reloads, and implements [`Adapter`], through which the admin API explains requests
+//! and reloads the policy.
 
 use std::hint::cold_path;
 use std::path::PathBuf;
@@ -20,7 +24,7 @@ use super::clock::CpuCounter;
 use super::decision::Decision;
 use super::policy::{Labels, Policy};
 use super::request::{Listed, Reporter, Request};
-use super::run::{Open, Stay};
+use super::run::{AsyncContext, OpenRequest};
 use super::settings::{Loaded, Loader, Settings, Source};
 use super::workers::{Turn, Workers};
 use crate::pipeline::Entry;
@@ -56,6 +60,7 @@ pub(super) struct ReloadRequest {
     pub(super) _done: mpsc::Sender<()>,
 }
 
+/// The advice that ends the warning about requests that could not be counted.
 fn remedy(cause: Cause) -> Option<&'static str> {
     match cause {
         Cause::TableFull | Cause::Doorkeeper => {
@@ -107,24 +112,26 @@ impl Inner {
         self.workers.with(self.runtime.engine(), decide)
     }
 
-    /// Without [`Attributes::own`], it charges for a response and counts no request.
+    /// Decides a request on the thread's worker. `context` is `None` for a synchronous check. A
+    /// descriptor without [`Attributes::pairs`] charges for a response, and counts no request.
     pub(super) fn decide(
         &self,
         descriptors: &[Attributes<'_>],
         hits: u64,
-        stay: Option<Stay<'_>>,
+        context: Option<AsyncContext<'_>>,
     ) -> Decision<'_> {
         let sampled_at = self.begin_sample();
-        self.with_worker(|turn| self.decide_listed(turn, descriptors, (hits, sampled_at), stay))
+        self.with_worker(|turn| self.decide_listed(turn, descriptors, (hits, sampled_at), context))
     }
 
+    /// Decides a request whose attributes are listed, and counts it once its decision is final.
     #[inline(never)]
     pub(crate) fn decide_listed(
         &self,
         turn: &mut Turn<'_>,
         descriptors: &[Attributes<'_>],
         (hits, sampled_at): (u64, Option<Instant>),
-        mut stay: Option<Stay<'_>>,
+        mut context: Option<AsyncContext<'_>>,
     ) -> Decision<'_> {
         let policy = turn.policy;
         let request = Request {
@@ -138,13 +145,19 @@ impl Inner {
             descriptors,
             domain: policy.domain.as_bytes(),
         };
-        let decision = request.decide(turn, &self.reporter, stay.as_mut(), &select);
-        match stay {
-            Some(stay) if Open::is_parked(stay.open) => {}
-            Some(stay) if Open::is_unfinished(stay.open) => {
-                return self.decide_listed(turn, descriptors, (hits, sampled_at), Some(stay));
+        let decision = request.decide(turn, &self.reporter, context.as_mut(), &select);
+        match context {
+            // The caller waits, and then calls again.
+            Some(context) if OpenRequest::is_parked(context.open) => {}
+            // Its rules with `delay` have admitted it without a delay, so its other rules follow
+            // now.
+            Some(context) if OpenRequest::is_unfinished(context.open) => {
+                return self.decide_listed(turn, descriptors, (hits, sampled_at), Some(context));
             }
-            _ if descriptors.iter().any(|each| each.own.is_none()) => {}
+            // The charge for a response is not a request.
+            _ if descriptors
+                .iter()
+                .any(|descriptor| descriptor.pairs.is_none()) => {}
             _ => turn.count_request(decision.is_allowed()),
         }
         decision
@@ -152,7 +165,7 @@ impl Inner {
 
     /// Waits for the rulings on a check's claims.
     #[cfg(feature = "exact")]
-    pub(crate) async fn wait(&self, open: &mut Open) {
+    pub(crate) async fn wait(&self, open: &mut OpenRequest) {
         open.flight.wait(&self.runtime.engine().owners, None).await;
     }
 
@@ -202,6 +215,8 @@ impl Inner {
         if applied.is_ok() {
             config.loader = loader;
         }
+        // A reload can apply and still be reported as refused, if one of its files kept its old
+        // text.
         let refused_part = config.settings.refused_part.take();
         let refusal = applied
             .as_ref()
@@ -226,6 +241,8 @@ impl Inner {
 
     fn activate(&self, loaded: Loaded) -> Result<Applied, Error> {
         let (rules, setup) = loaded;
+        // Workers cache the policy where the engine cannot see it. While they are closed, decisions
+        // go through the engine, which can wait for them when it moves the counters.
         self.workers.set(None);
         let applied = self.runtime.reload(setup, |resources, before| {
             Policy::new(rules, &self.reporter.labels, resources, Some(before))
@@ -278,12 +295,12 @@ impl Adapter for Inner {
     ) -> Value {
         let entries = descriptors
             .iter()
-            .map(|d| d.iter().map(|(k, v)| (&**k, &**v)));
+            .map(|descriptor| descriptor.iter().map(|(key, value)| (&**key, &**value)));
         let entries: Vec<Vec<Entry<'_>>> = entries.map(Vec::from_iter).collect();
         let engine = self.runtime.engine();
         let request = Request {
             policy: &engine.policy(),
-            descriptors: &Vec::from_iter(entries.iter().map(|each| Attributes::of(each))),
+            descriptors: &Vec::from_iter(entries.iter().map(|pairs| Attributes::of(pairs))),
             hits: hits.into(),
             sampled_at: None,
             frame: None,

@@ -1,4 +1,7 @@
-//! A limiter's metrics and status.
+//! Gives the program a limiter's metrics and status.
+//!
+//! Workers count requests separately, so each reader first flushes their counts into the shared
+//! tally.
 
 use gabion_admin::instance::{Instance, RuleState, Summary};
 use gabion_admin::metrics::Format;
@@ -23,7 +26,8 @@ impl Limiter {
     }
 }
 
-/// This trait lends the rules out, so it keeps describing those that were active at its first use.
+/// This trait returns references to the rules, which a reload would free. So the limiter keeps the
+/// policy that was active at the trait's first use, and goes on describing that one.
 #[doc(hidden)]
 impl Instance for Limiter {
     type Mem = RawMem;

@@ -1,4 +1,7 @@
-//! One configuration of a limiter, and the rule labels that outlive it.
+//! One configuration of a limiter, prepared for the request path.
+//!
+//! A [`Policy`] never changes, and a reload builds another. Two things outlive it: each rule's
+//! statistics, so that metrics never fall, and the [`Labels`], which decisions borrow.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -10,11 +13,12 @@ use gabion_rule::policy::FlagSpec;
 use gabion_rule::{Denial, Rule, RuleIdx, RuleTable};
 
 use super::domain::Domain;
-use super::workers::WORKERS;
 use crate::http_request::{Field, Needs};
 use crate::runtime::{self, Gate, Resources, Ruleset};
 use crate::stats::{RuleCounts, RuleStats};
 
+/// How many workers a limiter has. It is a power of two, so a thread finds its worker with a mask.
+pub(super) const WORKERS: usize = 64;
 /// The most rules in a policy whose workers have statistics of their own. It bounds their memory.
 const OWN_STATS_RULES_MAX: usize = 64;
 
@@ -31,7 +35,8 @@ pub(super) struct Rules {
 pub(crate) struct Policy {
     pub(super) ruleset: Ruleset,
     pub(super) domain: String,
-    /// Set if `domain` has one rule, with the key of its entry.
+    /// Set if `domain` has only one rule, which `decide_one` can then run without selection. The
+    /// bytes are the name of the attribute that the rule counts by.
     pub(super) sole: Option<(Box<[u8]>, Sole)>,
     /// The domains of a proxy, sorted by name.
     pub(super) domains: Arc<[Domain]>,
@@ -53,6 +58,7 @@ pub(super) struct RuleState {
     stats: RuleStats,
     /// The counts that each worker keeps apart from `stats`.
     of_workers: OnceLock<Box<[OnceLock<Arc<RuleStats>>]>>,
+    /// Throttles the rule's denial log.
     pub(super) denials: Gate,
 }
 
@@ -141,13 +147,15 @@ fn sole_rule(table: &RuleTable, domain: &str) -> Option<(Box<[u8]>, Sole)> {
     Some((rule.descriptors.first()?.key.as_slice().into(), sole))
 }
 
+/// Whether the response's status can decide if a rule applies: a rule with `charge` has a condition
+/// on it, or an attribute is derived from it.
 fn tests_status(table: &RuleTable) -> bool {
     let late = table.rules().iter().filter(|rule| rule.charge.is_some());
     let conditions = late.flat_map(|rule| rule.only_if.iter().chain(&rule.except_if));
     let mut clauses = conditions.flat_map(|alternative| &alternative.clauses);
     let mut derived = table.attributes().attributes().iter();
     clauses.any(|clause| clause.key == b"status")
-        || derived.any(|each| each.derivation.inputs().any(|name| name == "status"))
+        || derived.any(|attribute| attribute.derivation.inputs().any(|name| name == "status"))
 }
 
 impl runtime::Policy for Policy {
@@ -197,10 +205,12 @@ impl Labels {
         &self.0[index]
     }
 
+    /// The index of each rule's label. Only new labels are added, so reloads of the same rules take
+    /// no memory.
     fn intern(&self, rules: &[Rule]) -> Vec<usize> {
         let mut by_name = HashMap::<&str, Vec<usize>>::new();
-        for (at, label) in &self.0 {
-            by_name.entry(&label.name).or_default().push(at);
+        for (index, label) in &self.0 {
+            by_name.entry(&label.name).or_default().push(index);
         }
         let mut indices = Vec::with_capacity(rules.len());
         for rule in rules {
@@ -210,7 +220,7 @@ impl Labels {
                 denial: rule.denial.clone(),
             };
             let mut known = by_name.get(&*rule.name).into_iter().flatten().copied();
-            let known = known.find(|at| self.0[*at] == label);
+            let known = known.find(|index| self.0[*index] == label);
             indices.push(match known {
                 Some(index) => index,
                 None => self.0.push(label),

@@ -1,31 +1,34 @@
 //! A limiter inside a proxy that has its own threads and event loop, such as Envoy.
 //!
 //! The proxy names a domain for each request, and supplies the attributes that its rules read.
+//!
+//! It reads a [`Config`], starts a [`Member`], and calls [`Member::attempt`] for each request. That
+//! never blocks: a request that needs other members comes back [`Parked`], and the proxy awaits
+//! [`Member::wait`] off its worker and then tries again. Reloads run on a separate thread too.
 
 mod attempt;
-mod client;
 mod config;
 mod descriptors;
-mod follows;
 mod footprint;
 mod frame;
 
 use std::borrow::Cow;
 use std::hint::cold_path;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 
 use gabion_lists::PROXY_PATIENCE;
 use gabion_observe::sampling::{EVERY_DEFAULT, Samples};
 use gabion_observe::unmatched::Sender;
 use gabion_support::sync::lock;
+use gabion_support::watch::Watch;
 
 /// Unstable.
 #[doc(hidden)]
 pub use super::decision::Figures;
 use super::domain::Domain;
-use super::inner::Inner;
-use super::run::Open;
+use super::inner::{Inner, ReloadRequest};
+use super::run::OpenRequest;
 use super::settings::{Loader, Settings};
 use super::{Admission, Limiter};
 use crate::Families;
@@ -67,7 +70,7 @@ impl Request<'_> {
             [only] if self.is_implied || *only.name == *self.domain => Some(only),
             _ => {
                 cold_path();
-                let found = all.binary_search_by(|each| (*each.name).cmp(self.domain));
+                let found = all.binary_search_by(|domain| (*domain.name).cmp(self.domain));
                 all.get(found.ok()?)
             }
         }
@@ -75,7 +78,7 @@ impl Request<'_> {
 }
 
 /// A request that needs an answer from other members.
-pub struct Parked(Box<Open>);
+pub struct Parked(Box<OpenRequest>);
 
 /// The result of [`Member::attempt`].
 #[allow(clippy::large_enum_variant)] // boxing would allocate for every request
@@ -97,6 +100,7 @@ fn remedy(cause: Cause) -> Option<&'static str> {
     }
 }
 
+/// Wraps a [`Source`] in the form that the limiter calls at each reload.
 fn loader(source: Source, started: &Arc<Mutex<Started>>) -> Loader {
     let started = Arc::clone(started);
     Arc::new(move |settings| {
@@ -214,7 +218,7 @@ impl Member {
         let policy = self.0.runtime.engine().policy();
         let domain = request.domain_in(&policy.domains)?;
         let mut attributes = domain.attributes.iter();
-        let is_read = attributes.any(|each| *each.name == *attribute);
+        let is_read = attributes.any(|known| *known.name == *attribute);
         is_read.then(|| domain.name.to_string())
     }
 
@@ -232,8 +236,8 @@ impl Member {
     /// Calls `take` with the domain, name and counts of each of the first `most` rules.
     pub fn each_rule(&self, most: usize, mut take: impl FnMut(&str, &str, RuleCounts)) {
         let policy = self.0.runtime.engine().policy();
-        for (at, rule) in policy.ruleset.rules.rules().iter().enumerate().take(most) {
-            take(&rule.domain, &rule.name, policy.counts(at));
+        for (index, rule) in policy.ruleset.rules.rules().iter().enumerate().take(most) {
+            take(&rule.domain, &rule.name, policy.counts(index));
         }
     }
 
@@ -244,7 +248,50 @@ impl Member {
             .runtime
             .gossip()
             .map(|driver| driver.latest_snapshot());
-        snapshot.map_or((1, 0), |s| (s.bounds.members, s.bounds.unreachable))
+        snapshot.map_or((1, 0), |snapshot| {
+            (snapshot.bounds.members, snapshot.bounds.unreachable)
+        })
+    }
+
+    /// Starts the reload thread, which also reloads when [`Config::watched`] differ from what
+    /// `watch` has seen.
+    ///
+    /// # Errors
+    /// The system provides no thread.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn follow(&self, watch: Watch) -> std::io::Result<()> {
+        self.0.follow(watch)
+    }
+
+    /// Has the reload thread do as [`Member::reconfigure`] does, and waits for it. Even if the
+    /// reload is refused, `source` is read again when its files change.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn switch_to(&self, source: Source) {
+        let Some(thread) = self.0.follower.get() else {
+            return;
+        };
+        let (done, over) = mpsc::channel();
+        let request = ReloadRequest {
+            loader: loader(source, &self.started),
+            _done: done,
+        };
+        if thread.send(request).is_ok() {
+            // Nothing is sent: this returns when the thread drops the request.
+            let _ = over.recv();
+        }
+    }
+
+    /// Whether it has its peers' counts, or has waited long enough for them.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_warm(&self) -> bool {
+        let driver = self.0.runtime.gossip();
+        driver.is_none_or(|driver| driver.is_warm())
     }
 }
 

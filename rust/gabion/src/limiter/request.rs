@@ -1,16 +1,24 @@
-//! One request of a limiter: its descriptors, and what the pipeline asks about them.
+//! One request of a limiter, as the pipeline sees it.
+//!
+//! The pipeline works on *checks*, one for each rule that applies, and returns a *finding* for
+//! each: the check with its verdict. It does not keep the request's values. [`Request`] implements
+//! the traits through which the pipeline asks for them, such as for the client's address. It also
+//! records findings in the samples, the history and the denial log, and answers the admin API's
+//! `explain`. `run` has the decision itself.
 
 use std::time::Instant;
 
 use gabion_admin::preview::{Answer, Previewed, Skip, explain};
 use gabion_admit::headers::Families;
+use gabion_observe::history::Occasion;
 use gabion_observe::recorder::DenialRecorder as _;
 use gabion_observe::sampling::Samples;
 use gabion_observe::unmatched::Sender;
+use gabion_pipeline::caller::Caller;
 use gabion_pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::queue::Tenant;
-use gabion_rule::{Dropped, Key, Matching, Rule, RuleIdx, RuleTable, Scan};
+use gabion_rule::{Dropped, Key, Matching, Mode, Rule, RuleIdx, RuleTable, Scan};
 use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
@@ -20,7 +28,6 @@ use super::attributes::{All, Attributes, Frame};
 use super::clock::CpuCounter;
 use super::decision::Decision;
 use super::policy::{Labels, Policy};
-use super::run::SelectOne;
 use crate::pipeline::bans::Ban;
 use crate::pipeline::{
     Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Selector, Store, Summary,
@@ -35,7 +42,9 @@ const DENIALS_PER_SECOND: u16 = 10;
 pub(super) struct Reporter {
     pub(super) labels: Labels,
     pub(super) samples: Samples,
+    /// Whether a program or a proxy makes the requests, for the warning about unmatched ones.
     pub(super) sender: Sender,
+    /// Throttles the warnings about synchronous checks under rules that need to wait.
     pub(super) local_checks: Throttle,
     /// `None` if decisions read the system clock.
     pub(super) cpu_counter: Option<CpuCounter>,
@@ -52,6 +61,15 @@ pub(super) struct Request<'r> {
     pub(super) frame: Option<&'r dyn Frame>,
 }
 
+/// Adds the checks of one descriptor.
+pub(super) trait SelectOne {
+    fn add(
+        &self,
+        selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
+        index: usize,
+    ) -> Matched;
+}
+
 /// Selects the rules for descriptors whose values are listed.
 pub(super) struct Listed<'l> {
     pub(super) descriptors: &'l [Attributes<'l>],
@@ -64,12 +82,12 @@ impl SelectOne for Listed<'_> {
     fn add(
         &self,
         selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
-        at: usize,
+        index: usize,
     ) -> Matched {
-        let descriptor = &self.descriptors[at];
+        let descriptor = &self.descriptors[index];
         let domain = descriptor.domain.unwrap_or(self.domain);
         let all = Descriptor(descriptor.all.entries());
-        selector.request(domain, descriptor.own.map(Descriptor), all)
+        selector.request(domain, descriptor.pairs.map(Descriptor), all)
     }
 }
 
@@ -96,7 +114,9 @@ impl Request<'_> {
         explain(
             &preview,
             domain,
-            self.descriptors.iter().map(|d| d.all.entries()),
+            self.descriptors
+                .iter()
+                .map(|descriptor| descriptor.all.entries()),
             bound,
         )
     }
@@ -110,9 +130,9 @@ impl Request<'_> {
         batch.select(&self.policy.ruleset, skipped, |selector| {
             selector.scan = scan;
             selector.cost.hits = self.hits;
-            for at in 0..self.descriptors.len() {
-                selector.cost.descriptor = at;
-                listed.add(selector, at);
+            for index in 0..self.descriptors.len() {
+                selector.cost.descriptor = index;
+                listed.add(selector, index);
             }
         });
     }
@@ -121,8 +141,8 @@ impl Request<'_> {
     pub(super) fn client_descriptors(&self) -> impl Iterator<Item = &[Entry<'_>]> + Clone {
         self.descriptors
             .iter()
-            .map(|each| match each.all.entries() {
-                [] => each.own.unwrap_or_default(),
+            .map(|descriptor| match descriptor.all.entries() {
+                [] => descriptor.pairs.unwrap_or_default(),
                 all => all,
             })
     }
@@ -132,7 +152,7 @@ impl Request<'_> {
         let attributes = self.descriptors.get(check.descriptor)?;
         match self.policy.ruleset.rules.rule(check.rule)?.matching {
             Matching::Request => Some(Descriptor(attributes.all.entries())),
-            _ => attributes.own.map(Descriptor),
+            _ => attributes.pairs.map(Descriptor),
         }
     }
 
@@ -164,6 +184,7 @@ impl Request<'_> {
         samples.latency.record(started.elapsed());
     }
 
+    /// Records a finding if the request is sampled or denied, and reports any `notify` threshold.
     #[inline(always)]
     pub(super) fn observe(&self, finding: Finding<'_>, samples: &Samples, now_ns: u64) {
         if self.is_sampled() || finding.said() != Said::Allowed {
@@ -222,6 +243,67 @@ impl Request<'_> {
             line.with_id(check.key).log_denial(suppressed);
         });
     }
+
+    /// Records the client of a sampled request in the history. The admin API uses that to warn
+    /// before a ban would hit a proxy.
+    #[inline(never)]
+    pub(super) fn sample_client(&self, checks: &[Check], samples: &Samples) {
+        let history = self.policy.ruleset.history();
+        history.note_client(samples, checks.iter(), |caller| {
+            self.describe(checks, caller)
+        });
+    }
+
+    /// Tells `caller` every address that bans would go by, and the forwarded addresses.
+    fn describe(&self, checks: &[Check], caller: &mut Caller) {
+        let rules = &self.policy.ruleset.rules;
+        for check in checks {
+            if let Some(descriptor) = self.descriptor(check) {
+                caller.follow_key(descriptor, rules, check.rule);
+            }
+        }
+        if let Some(frame) = self.frame
+            && caller.is_unknown()
+            && let Some(address) = frame.client()
+        {
+            caller.follow(address.into());
+        }
+        caller.read(rules, self.client_descriptors());
+        if let Some(frame) = self.frame {
+            frame.compare_forwarded(caller);
+        }
+    }
+
+    /// Records a delay in the history. Only the longest counts, since the request waits for that
+    /// one.
+    #[cold]
+    pub(super) fn remember_delay(&self, summary: &Summary<'_>, samples: &Samples, now_ns: u64) {
+        let rules = &self.policy.ruleset.rules;
+        let enforced = summary
+            .findings()
+            .filter(|found| found.check.mode == Mode::Enforce);
+        let delays = enforced.filter_map(|found| {
+            let rule = found.check.rule;
+            let undelayed = rules.extensions(rule).delay?;
+            let plan = &self.policy.plans[usize::from(rule)];
+            Some((found.delay_ns(plan, undelayed), found.check))
+        });
+        let Some((delay_ns, check)) = delays.max_by_key(|(delay_ns, _)| *delay_ns) else {
+            return;
+        };
+        let occasion = Occasion {
+            rules,
+            rule: check.rule,
+            key: check.key,
+            now_ns,
+            name: &|| {
+                samples.keys.as_ref()?;
+                self.with_key(check, |key| samples.name(key))
+            },
+        };
+        let history = self.policy.ruleset.history();
+        history.note_delay(occasion, true, delay_ns / 1_000_000);
+    }
 }
 
 impl Store for Request<'_> {
@@ -268,7 +350,9 @@ impl Store for Request<'_> {
 
     fn counts_by_address(&self, check: &Check) -> bool {
         let descriptor = self.descriptor(check);
-        descriptor.is_some_and(|own| counts_by_address(own, &self.policy.ruleset.rules, check.rule))
+        descriptor.is_some_and(|descriptor| {
+            counts_by_address(descriptor, &self.policy.ruleset.rules, check.rule)
+        })
     }
 }
 
@@ -288,7 +372,8 @@ impl Host for Request<'_> {
         }
     }
 
-    /// The descriptors then have the status.
+    /// Whether the response's status exempts the request from a rule. The descriptors include the
+    /// status by now, so this selects the rules again. They are empty if no rule tests the status.
     fn is_exempt(&self, check: &Check) -> bool {
         if self.descriptors.is_empty() {
             return false;
@@ -300,6 +385,7 @@ impl Host for Request<'_> {
     }
 }
 
+/// A request that `explain` evaluates without charging it.
 struct Preview<'a> {
     request: &'a Request<'a>,
     domain: &'a [u8],

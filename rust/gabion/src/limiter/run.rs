@@ -1,4 +1,14 @@
-//! Decides a request with [`Batch::run`], and continues with a request that needs more.
+//! Decides a request, on a fast path if it can.
+//!
+//! [`Batch::run`] selects the rules and, if they only count, charges them. That part is inlined,
+//! and most requests end there. The others continue out of line in [`Request::finish`]:
+//!
+//! - A request that was charged, but denied or not counted, only needs its findings reported.
+//! - A *rare* request is not charged yet, because it needs more than a count, such as a slot, a
+//!   price, a delay or an owner's grant. It goes through the life cycle, which may *park* it. Its
+//!   caller then waits and decides it again, with its state kept in an [`OpenRequest`].
+
+mod delayed;
 
 use std::hint::cold_path;
 
@@ -10,27 +20,28 @@ use gabion_rule::{Dropped, Pace, RuleIdx};
 
 use super::clock::Stopwatch;
 use super::decision::Decision;
-use super::delayed::Delayed;
 use super::policy::Policy;
-use super::request::{Reporter, Request};
+use super::request::{Reporter, Request, SelectOne};
 use super::workers::{OwnStats, Turn};
 use crate::in_flight::Flight;
 use crate::pipeline::{Batch, Check, Finding, Matched, Selector, Store, Summary};
 use crate::runtime::{Engine, Ruleset, note_absent};
 use crate::stats::Counter;
+use delayed::Delayed;
 
 /// What a request keeps after its decision, or while it waits for one.
 #[derive(Default)]
-pub(crate) struct Open {
+pub(crate) struct OpenRequest {
     pub(crate) flight: Flight,
     /// Set if its rules with `delay` are decided before the others.
-    pub(super) delayed: Option<Box<Delayed>>,
+    delayed: Option<Box<Delayed>>,
 }
 
-/// The terms of a request that can wait, and that its caller will end.
-pub(crate) struct Stay<'s> {
+/// What an asynchronous check adds to a request. Such a request can wait, and its caller will
+/// report its end.
+pub(crate) struct AsyncContext<'s> {
     /// `None` until the request needs it, which most never do.
-    pub(crate) open: &'s mut Option<Open>,
+    pub(crate) open: &'s mut Option<OpenRequest>,
     pub(crate) estimate: Estimate,
     pub(crate) prices: Option<Prices<'s>>,
 }
@@ -47,15 +58,6 @@ pub(super) trait Select {
     fn add(&self, selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>);
 }
 
-/// Adds the checks of one descriptor.
-pub(super) trait SelectOne {
-    fn add(
-        &self,
-        selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
-        at: usize,
-    ) -> Matched;
-}
-
 /// Selects for each descriptor of a request, and reports those that match nothing.
 struct EachDescriptor<'e, S> {
     request: &'e Request<'e>,
@@ -64,6 +66,8 @@ struct EachDescriptor<'e, S> {
     one: &'e S,
     /// A request that resumes after a wait has been reported already.
     is_first: bool,
+    /// Keeps the request off the fast path, because it has state from an earlier attempt or prices
+    /// for single rules.
     is_rare: bool,
 }
 
@@ -71,18 +75,18 @@ impl<S: SelectOne> Select for EachDescriptor<'_, S> {
     #[inline(always)]
     fn counts_skipped(&self, descriptor: usize) -> bool {
         // A charge for a response is no request.
-        self.is_first && self.request.descriptors[descriptor].own.is_some()
+        self.is_first && self.request.descriptors[descriptor].pairs.is_some()
     }
 
     #[inline(always)]
     fn add(&self, selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>) {
         let request = self.request;
         selector.cost.hits = request.hits;
-        for at in 0..request.descriptors.len() {
-            selector.cost.descriptor = at;
-            let matched = self.one.add(selector, at);
+        for index in 0..request.descriptors.len() {
+            selector.cost.descriptor = index;
+            let matched = self.one.add(selector, index);
             if needs_report(matched) && self.is_first {
-                request.report_match(self.engine, self.reporter, at, matched);
+                request.report_match(self.engine, self.reporter, index, matched);
             }
         }
         if self.is_rare {
@@ -91,20 +95,21 @@ impl<S: SelectOne> Select for EachDescriptor<'_, S> {
     }
 }
 
+/// Whether a descriptor matched no rule, or had forwarded headers from an untrusted peer.
 #[inline(always)]
 pub(super) fn needs_report(matched: Matched) -> bool {
     !matched.any || matched.untrusted_peer.is_some()
 }
 
-impl Open {
+impl OpenRequest {
     #[inline(always)]
-    pub(crate) fn is_parked(open: &Option<Open>) -> bool {
+    pub(crate) fn is_parked(open: &Option<OpenRequest>) -> bool {
         open.as_ref().is_some_and(|open| open.flight.is_parked())
     }
 
     /// Whether the caller must decide the request again, at once or after a wait.
     #[inline(always)]
-    pub(crate) fn is_unfinished(open: &Option<Open>) -> bool {
+    pub(crate) fn is_unfinished(open: &Option<OpenRequest>) -> bool {
         let Some(open) = open else {
             return false;
         };
@@ -133,7 +138,8 @@ impl Turn<'_> {
         store: &impl Store,
         select: &impl Select,
     ) -> Progress<Decision<'l>> {
-        let (engine, policy) = (self.engine, self.policy);
+        let engine = self.engine;
+        let policy = self.policy;
         let worker = &mut *self.worker;
         let stats = &worker.stats;
         let mut weight = HitWeight::default();
@@ -163,7 +169,7 @@ impl Turn<'_> {
         Progress::Admitted(Decision::admitted(policy, &reporter.labels, enforced))
     }
 
-    /// Follows every decision.
+    /// Follows every decision: logs any evictions, and wakes gossip if the hits are urgent.
     #[inline(always)]
     pub(super) fn end(&self, weight: HitWeight) {
         if let Some(counters) = &self.policy.ruleset.counters {
@@ -214,27 +220,30 @@ pub(super) fn count(
 }
 
 impl Request<'_> {
-    /// Decides the request, unless it is then [unfinished](Open::is_unfinished). `stay` is `None`
-    /// for a synchronous check.
+    /// Decides the request, unless it is then [unfinished](OpenRequest::is_unfinished). `context`
+    /// is `None` for a synchronous check.
     #[inline(always)]
     pub(super) fn decide<'l>(
         &self,
         turn: &mut Turn<'_>,
         reporter: &'l Reporter,
-        stay: Option<&mut Stay<'_>>,
+        context: Option<&mut AsyncContext<'_>>,
         one: &impl SelectOne,
     ) -> Decision<'l> {
-        let open = stay.as_ref().and_then(|stay| stay.open.as_ref());
+        let open = context.as_ref().and_then(|context| context.open.as_ref());
         let select = EachDescriptor {
             request: self,
             engine: turn.engine,
             reporter,
             one,
             is_first: open.is_none_or(|open| !open.flight.is_resumed()),
-            is_rare: open.is_some() || stay.as_ref().is_some_and(|stay| stay.prices.is_some()),
+            is_rare: open.is_some()
+                || context
+                    .as_ref()
+                    .is_some_and(|context| context.prices.is_some()),
         };
         let progress = turn.run(reporter, self, &select);
-        self.conclude_run(turn, reporter, progress, stay)
+        self.conclude_run(turn, reporter, progress, context)
     }
 
     /// Samples an admission, or continues with any other result of [`Turn::run`].
@@ -244,7 +253,7 @@ impl Request<'_> {
         turn: &mut Turn<'_>,
         reporter: &'l Reporter,
         progress: Progress<Decision<'l>>,
-        stay: Option<&mut Stay<'_>>,
+        context: Option<&mut AsyncContext<'_>>,
     ) -> Decision<'l> {
         match progress {
             Progress::Admitted(decision) => {
@@ -253,8 +262,8 @@ impl Request<'_> {
                 }
                 decision
             }
-            Progress::Charged(charged) => self.finish(turn, reporter, Some(charged), stay),
-            Progress::Selected => self.finish(turn, reporter, None, stay),
+            Progress::Charged(charged) => self.finish(turn, reporter, Some(charged), context),
+            Progress::Selected => self.finish(turn, reporter, None, context),
         }
     }
 
@@ -266,7 +275,7 @@ impl Request<'_> {
         turn: &mut Turn<'_>,
         reporter: &'l Reporter,
         charged: Option<Charged>,
-        mut stay: Option<&mut Stay<'_>>,
+        mut context: Option<&mut AsyncContext<'_>>,
     ) -> Decision<'l> {
         let weight = &mut HitWeight::default();
         let decision = match charged {
@@ -276,11 +285,13 @@ impl Request<'_> {
                 }
                 self.report(turn, reporter, charged, weight).0
             }
-            None => self.finish_rare(turn, reporter, stay.as_deref_mut(), weight),
+            None => self.finish_rare(turn, reporter, context.as_deref_mut(), weight),
         };
         turn.end(*weight);
-        let is_unfinished = stay.is_some_and(|stay| Open::is_unfinished(stay.open));
-        if let (Some(started), false) = (self.sampled_at, is_unfinished) {
+        let is_unfinished = context.is_some_and(|context| OpenRequest::is_unfinished(context.open));
+        if let Some(started) = self.sampled_at
+            && !is_unfinished
+        {
             reporter.samples.latency.record(started.elapsed());
         }
         decision
@@ -291,14 +302,14 @@ impl Request<'_> {
     pub(super) fn report_match(
         &self,
         engine: &Engine<Policy>,
-        by: &Reporter,
-        at: usize,
+        reporter: &Reporter,
+        index: usize,
         matched: Matched,
     ) {
-        let descriptor = &self.descriptors[at];
-        if descriptor.own.is_some() {
+        let descriptor = &self.descriptors[index];
+        if descriptor.pairs.is_some() {
             let domain = descriptor.domain.unwrap_or(self.policy.domain.as_bytes());
-            let unmatched = descriptor.unmatched(by.sender, domain);
+            let unmatched = descriptor.unmatched(reporter.sender, domain);
             engine
                 .warnings
                 .report_request(unmatched, matched, self.policy);
@@ -311,18 +322,20 @@ impl Request<'_> {
         &self,
         turn: &mut Turn<'_>,
         reporter: &'l Reporter,
-        stay: Option<&mut Stay<'_>>,
+        context: Option<&mut AsyncContext<'_>>,
         weight: &mut HitWeight,
     ) -> Decision<'l> {
         let engine = turn.engine;
         let batch = &mut turn.worker.batch;
         batch.forget_life_cycle();
-        let mut estimate = stay.as_ref().map_or(Estimate::Hits, |stay| stay.estimate);
-        if let Some(prices) = stay.as_ref().and_then(|stay| stay.prices) {
+        let mut estimate = context
+            .as_ref()
+            .map_or(Estimate::Hits, |context| context.estimate);
+        if let Some(prices) = context.as_ref().and_then(|context| context.prices) {
             self.price(batch, estimate, prices);
             estimate = Estimate::Each;
         }
-        let mut open = stay.map(|stay| stay.open.get_or_insert_default());
+        let mut open = context.map(|context| context.open.get_or_insert_default());
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
         if self.is_sampled() && is_first {
             self.sample_client(&batch.checks, &reporter.samples);
@@ -333,6 +346,7 @@ impl Request<'_> {
             Some(open) if may_wait || !is_first => {
                 self.begin(engine, batch, open, estimate, now_ns);
                 if open.flight.is_parked() {
+                    // A placeholder: the caller sees that the request is parked, and ignores it.
                     return Decision::new(self.policy, &reporter.labels, &Summary::default());
                 }
             }
@@ -391,8 +405,8 @@ impl Request<'_> {
             Estimate::Hits | Estimate::Each => None,
         };
         for check in batch.checks.iter_mut().filter(|check| !takes_slot(check)) {
-            let own = prices(&rules[usize::from(check.rule)].name, check.reserves());
-            match (own, of_all) {
+            let price = prices(&rules[usize::from(check.rule)].name, check.reserves());
+            match (price, of_all) {
                 (Some(hits), _) => check.hits = hits,
                 (None, Some(estimate)) if check.reserves() => check.assume(estimate),
                 (None, _) => {}
@@ -406,12 +420,13 @@ impl Request<'_> {
         }
     }
 
+    /// Starts the life cycle, which may park the request.
     #[cold]
     fn begin(
         &self,
         engine: &Engine<Policy>,
         batch: &mut Batch,
-        open: &mut Open,
+        open: &mut OpenRequest,
         estimate: Estimate,
         now_ns: u64,
     ) {
@@ -423,11 +438,12 @@ impl Request<'_> {
             .begin(&engine.owners, batch, self, terms, now_ns);
     }
 
+    /// Passes the verdict to the life cycle, which keeps what an admitted request holds.
     #[cold]
     fn conclude(
         &self,
         batch: &mut Batch,
-        open: &mut Open,
+        open: &mut OpenRequest,
         decided: Decided,
         decision: &mut Decision<'_>,
     ) {
@@ -438,15 +454,21 @@ impl Request<'_> {
         }
     }
 
-    /// Warns about a synchronous check under an exact, a concurrency or a small paced rule.
-    // spec: exa-1
+    /// Warns about a synchronous check under a rule that needs to wait: a concurrency rule, an
+    /// exact rule, or a paced rule whose limit gives each member less than two hits. spec: exa-1
     #[cold]
-    fn warn_if_inexact(&self, engine: &Engine<Policy>, batch: &Batch, by: &Reporter, now_ns: u64) {
+    fn warn_if_inexact(
+        &self,
+        engine: &Engine<Policy>,
+        batch: &Batch,
+        reporter: &Reporter,
+        now_ns: u64,
+    ) {
         let rules = &self.policy.ruleset.rules;
         let counters = &self.policy.ruleset.counters;
         let members = u32::from(counters.as_ref().map_or(0, |table| table.crowd().members));
         if let Some(check) = batch.checks.iter().find(|check| takes_slot(check))
-            && by.local_checks.pass(now_ns)
+            && reporter.local_checks.pass(now_ns)
         {
             tracing::warn!(
                 event = "slot_not_taken",
@@ -462,11 +484,11 @@ impl Request<'_> {
             let rule = &rules.rules()[index].name;
             let limit = check.limit.unwrap_or(self.policy.plans[index].limit());
             if rules.rules()[index].pace != Pace::Paced {
-                if by.local_checks.pass(now_ns) {
+                if reporter.local_checks.pass(now_ns) {
                     let text = "a synchronous check decided an exact rule locally; use check_async";
                     tracing::warn!(event = "exact_checked_locally", rule, "{text}");
                 }
-            } else if members > 1 && limit < 2 * members && by.local_checks.pass(now_ns) {
+            } else if members > 1 && limit < 2 * members && reporter.local_checks.pass(now_ns) {
                 tracing::warn!(
                     event = "paced_limit_too_small",
                     rule,

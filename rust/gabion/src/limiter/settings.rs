@@ -1,4 +1,8 @@
-//! Reads a policy, and turns it into a runtime's [`Setup`].
+//! Reads a policy, and turns it into the rules and the [`Setup`] that a runtime starts or reloads
+//! with.
+//!
+//! The builder's [`Settings`] stay for the life of the limiter, and are applied to each policy
+//! again. Nothing here changes the running limiter, so an invalid policy leaves it as it was.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -94,6 +98,7 @@ impl Settings {
         Ok(loaded)
     }
 
+    /// Compiles a parsed policy, and sizes gossip for it.
     pub(super) fn prepare(&mut self, mut policy: Policy, domain: String) -> Result<Loaded, Error> {
         for Rule { name, pace, .. } in &mut policy.rules {
             if pace.members().is_some() && self.ordinal.is_none() {
@@ -107,6 +112,7 @@ impl Settings {
         let specs = TableSpecs::of(&table);
         let mut cluster = self.cluster.as_mut().map(Cluster::take_peers);
         if let Some(Cluster { tunables, .. }) = &mut cluster {
+            // A `max_cells` at its default counts as unset, and is derived from the table's size.
             let cells = Some(tunables.max_cells).filter(|n| *n != Tunables::default().max_cells);
             size_tunables(tunables, self.memory as u64, &specs.pump, cells);
         }
@@ -129,6 +135,7 @@ impl Settings {
         Ok((rules, setup))
     }
 
+    /// The configured domain, or else the policy's only one.
     fn domain_of(&self, rules: &[Rule], source: &Source) -> Result<String, Error> {
         let domains = Vec::from_iter(BTreeSet::from_iter(rules.iter().map(|rule| &*rule.domain)));
         let problem = match (self.domain.as_deref(), &domains[..]) {

@@ -1,4 +1,8 @@
-//! Decides a check with one attribute, which most often meets one rule.
+//! The fastest path of a synchronous check: one attribute, in a domain with only one rule.
+//!
+//! That is the case for `Limiter::per_key`. Selection then comes down to hashing the value, and no
+//! list of checks is needed. If the attribute is not the rule's key, the check takes the general
+//! path. A request that is denied or sampled continues in `Request::finish`, like any other.
 
 use std::time::Instant;
 
@@ -82,7 +86,8 @@ impl Inner {
         entry @ (_, value): Entry<'_>,
         is_rare: bool,
     ) -> Option<Progress<Decision<'_>>> {
-        let (engine, policy) = (turn.engine, turn.policy);
+        let engine = turn.engine;
+        let policy = turn.policy;
         let worker = &mut *turn.worker;
         let ruleset = &policy.ruleset;
         let table = ruleset.counters.as_deref()?;

@@ -1,8 +1,9 @@
-//! What a thread needs for a decision: the policy, a batch, and statistics of its own.
+//! Gives each thread what it needs for a decision: the policy, a batch, and statistics of its own.
 //!
-//! A decision thus writes no memory that other threads use, apart from its counters. Each thread
-//! prefers one worker. If that is busy, or a reload has closed it, the thread sets up a spare one
-//! instead of waiting.
+//! A decision thus writes no memory that other threads use, apart from its counters. A [`Worker`]
+//! holds those buffers. It lives in one of [`WORKERS`] *seats*, which a thread picks by its number
+//! and locks for one decision, a [`Turn`]. If the seat is busy, or a reload has closed it, the
+//! thread allocates a spare worker instead of waiting.
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -13,13 +14,10 @@ use gabion_rule::RuleIdx;
 use try_lock::{Locked, TryLock};
 
 use super::clock::Stopwatch;
-use super::policy::Policy;
+use super::policy::{Policy, WORKERS};
 use crate::pipeline::{Batch, Finding};
 use crate::runtime::{Engine, Entered};
 use crate::stats::{Counter, RuleStats, Tally};
-
-/// A power of two.
-pub(super) const WORKERS: usize = 64;
 
 thread_local! {
     /// 0 until the thread's first check. A constant start makes it a plain load.
@@ -40,18 +38,20 @@ pub(super) struct Workers(Box<[Seat; WORKERS]>);
 #[repr(align(128))]
 struct Seat {
     /// `None` while it is closed. Unlike a mutex, this lock is released by a plain store.
-    open: TryLock<Option<Open>>,
+    open: TryLock<Option<Active>>,
     allowed: Requests,
     denied: Requests,
 }
 
-struct Open {
+/// An open seat: the active policy, and the worker that decides under it.
+struct Active {
     policy: Arc<Policy>,
     /// Allocated by the first decision, since most seats never have a thread.
     worker: Option<Box<Worker>>,
 }
 
-/// A count that only the holder of a seat adds to, and that any thread can pass on.
+/// A count of requests. Only the holder of the seat adds to it, which needs no atomic addition. Any
+/// thread can flush it, by raising `passed_on` to `counted`.
 #[derive(Default)]
 struct Requests {
     counted: AtomicU64,
@@ -203,7 +203,7 @@ impl Workers {
         let mut locked = seat.open.try_lock().filter(|open| open.is_some());
         let mut spare = None;
         let mut turn = match locked.as_deref_mut() {
-            Some(Some(Open { policy, worker })) => Turn {
+            Some(Some(Active { policy, worker })) => Turn {
                 engine,
                 worker: worker.get_or_insert_with(|| Worker::new(policy, index)),
                 policy,
@@ -232,7 +232,7 @@ impl Workers {
     /// under the previous policy.
     pub(super) fn set(&self, policy: Option<&Arc<Policy>>) {
         for seat in &*self.0 {
-            let next = policy.map(|policy| Open {
+            let next = policy.map(|policy| Active {
                 policy: Arc::clone(policy),
                 worker: None,
             });
@@ -244,7 +244,7 @@ impl Workers {
 
 impl Seat {
     /// Waits for the decision that is using it.
-    fn lock(&self) -> Locked<'_, Option<Open>> {
+    fn lock(&self) -> Locked<'_, Option<Active>> {
         loop {
             match self.open.try_lock() {
                 Some(open) => return open,

@@ -1,4 +1,8 @@
 //! Presents a runtime to metrics, status and the admin API.
+//!
+//! An adapter implements [`Adapter`]. Each admin request takes a [`View`] of it, which pins one
+//! policy and one snapshot of gossip, so that a page is consistent even during a reload. The view
+//! implements the traits that the crate `gabion-admin` renders its pages from.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -167,7 +171,10 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
     fn summary(&self) -> Summary {
         let runtime = self.adapter.runtime();
         let table = &self.policy.ruleset().counters;
-        let state_file = runtime.persistence.as_ref().map(|p| p.status.clone());
+        let state_file = runtime
+            .persistence
+            .as_ref()
+            .map(|persistence| persistence.status.clone());
         let gossip = self.gossip().zip(runtime.gossip());
         let gossip = gossip.map(|(snapshot, driver)| {
             let mut json = snapshot.json(usize::MAX);

@@ -1,5 +1,9 @@
 //! Compares two rule tables: which rules are added, removed or changed, and whether a changed rule
 //! keeps its counts.
+//!
+//! A reload logs the result. Rules are paired by domain and name. A changed rule keeps its counts
+//! if its counter identity is the same, or if it is a token bucket with the same *lineage*, a name
+//! that does not depend on the rate or the burst.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -71,6 +75,8 @@ impl fmt::Display for Change {
 
 /// Lists added and changed rules in the order of `after`, followed by removed ones.
 pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
+    // Reversed, so that `pop` pairs rules of the same name in their order. Those left over have
+    // been removed.
     let mut old: BTreeMap<(&str, &str), Vec<&Rule>> = BTreeMap::new();
     for rule in before.rules().iter().rev() {
         old.entry((&rule.domain, &rule.name))
@@ -83,22 +89,22 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
         after.attributes().attributes(),
     );
     let lineages = (0..=u16::MAX).take(before.rules().len());
-    let lineages: BTreeSet<u64> = lineages.filter_map(|at| before.lineage(at)).collect();
-    for (at, rule) in (0..=u16::MAX).zip(after.rules()) {
+    let lineages: BTreeSet<u64> = lineages.filter_map(|index| before.lineage(index)).collect();
+    for (index, rule) in (0..=u16::MAX).zip(after.rules()) {
         let was = old.get_mut(&(rule.domain.as_str(), rule.name.as_str()));
         match was.and_then(Vec::pop) {
             None => {
-                let description = after.extensions(at).describe(rule);
+                let description = after.extensions(index).describe(rule);
                 found.push(Change::new(rule, What::Added(description)));
             }
             Some(was) => {
                 let extensions = before.attributes().attributes().extensions(was);
-                let mut parts = differences((was, extensions), (rule, after.extensions(at)));
+                let mut parts = differences((was, extensions), (rule, after.extensions(index)));
                 parts.extend(dependencies.differences(was, rule));
                 if !parts.is_empty() {
                     let kept = was.identity() == rule.identity()
                         || after
-                            .lineage(at)
+                            .lineage(index)
                             .is_some_and(|name| lineages.contains(&name));
                     found.push(Change::new(rule, What::Changed { parts, kept }));
                 }
@@ -185,7 +191,7 @@ limits:
             RuleTable::with_attributes(policy.rules, &policy.attributes).expect("rules")
         };
         let before = table(POLICY);
-        for (from, to, at, expected) in [
+        for (from, to, index, expected) in [
             (
                 "acme: pro",
                 "acme: max",
@@ -224,7 +230,7 @@ limits:
             assert_eq!(found.len(), 1, "{to}: {found:?}");
             assert!(found[0].to_string().contains(expected), "{}", found[0]);
             let differs = |rule: &usize| before.digests()[*rule] != after.digests()[*rule];
-            assert_eq!(Vec::from_iter((0..3).filter(differs)), [at], "{to}");
+            assert_eq!(Vec::from_iter((0..3).filter(differs)), [index], "{to}");
         }
         let reordered = table(&POLICY.replace("10.0.0.0/8, 192.0.2.1", "192.0.2.1, 10.0.0.0/8"));
         assert_eq!(changes(&before, &reordered), []);

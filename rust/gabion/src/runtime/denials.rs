@@ -1,4 +1,8 @@
-//! The denial log. Lines are throttled per rule, and captured without allocating.
+//! Writes the log lines for denials, and for all decisions at the level `debug`.
+//!
+//! A [`VerdictLine`] copies what a line needs into fixed buffers, without allocating, so that
+//! another thread can write it. Credentials in keys and fields are masked. Callers throttle denial
+//! lines per rule.
 
 use std::fmt::{self, Write as _};
 
@@ -24,8 +28,8 @@ type Fields = ArrayVec<(ArrayString<MAX_LOG_NAME_BYTES>, Text), MAX_LOG_FIELDS>;
 /// Receives a field's name and value.
 pub type Take<'t> = dyn FnMut(&str, &[u8]) + 't;
 
-/// A rule's `log` option, applied to one request. Its fields are derived only on demand.
-// spec: pol-21
+/// The custom message and fields of a rule's `log` option, for one request. The fields are derived
+/// only if a line is written. spec: pol-21
 #[derive(Clone, Copy)]
 pub struct OwnWords<'a> {
     line: Option<&'a LogLine>,
@@ -128,9 +132,9 @@ impl VerdictLine {
     pub fn log_denial(&self, suppressed: u64) {
         let (event, message) = match (self.said, self.message.as_str()) {
             (Said::Denied, "") => ("denied", "denied".to_owned()),
-            (Said::Denied, own) => ("denied", own.to_owned()),
+            (Said::Denied, custom) => ("denied", custom.to_owned()),
             (_, "") => ("would_deny", "would be denied".to_owned()),
-            (_, own) => ("would_deny", format!("would be denied: {own}")),
+            (_, custom) => ("would_deny", format!("would be denied: {custom}")),
         };
         tracing::info!(
             target: DENIALS_TARGET,

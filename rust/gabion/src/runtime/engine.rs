@@ -4,11 +4,12 @@
 //! under the new one begins. If it takes too long, the overlap is counted.
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
 use gabion_driver::{ClusterClock, HitWaker, HitWeight};
+use gabion_support::sync::lock;
 
 use super::warnings::Warnings;
 use crate::exact::Owners;
@@ -113,7 +114,7 @@ impl<P> Engine<P> {
             open: AtomicBool::new(handover.is_none()),
         });
         let mut before = self.active.swap(Arc::clone(&next));
-        let mut earlier = self.earlier.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut earlier = lock(&self.earlier);
         let Some(handover) = handover else {
             earlier.retain(is_in_use);
             earlier.push(Arc::downgrade(&before));

@@ -1,4 +1,8 @@
-//! Runs the steps of a request in flight under the active policy.
+//! Charges and frees what an admitted request holds, when it responds or ends.
+//!
+//! A reload may have happened since the request was admitted, so each such step runs like a
+//! decision, under the policy that is active now. Its charges are counted in the rule's statistics,
+//! and can wake gossip.
 
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_rule::in_flight::Report;

@@ -1,4 +1,9 @@
-//! Gives out, ends and expires the leases of an engine. spec: slt-9
+//! Issues, ends and expires the leases of an engine.
+//!
+//! A lease keeps a request's slots and reservations under an id, for a caller in another process.
+//! That caller may send its release to any member, so a release that finds no lease here is passed
+//! on through the driver. A lease that holds nothing but can still take a cost is a *record*.
+//! spec: slt-9
 
 use std::time::Duration;
 
@@ -15,7 +20,8 @@ use crate::pipeline::Store as _;
 use crate::stats::Cause;
 
 impl<P: Policy> Engine<P> {
-    /// Keeps what a request holds for at most `life_ns`. Its cost is taken after that too.
+    /// Keeps what a request holds for at most `life_ns`. Its cost is accepted after that too. If
+    /// there is no room for the lease, the request ends at once and this returns `None`.
     pub fn lease(&self, held: Held, life_ns: u64) -> Option<LeaseId> {
         let Held(mut flight) = held;
         let lease = self.leases.next_number();
@@ -94,6 +100,7 @@ impl<P: Policy> Engine<P> {
         for mut shard in self.leases.shards() {
             shard.expire(mono_ns, |_, entry| {
                 let mut flight = entry.request.into_flight();
+                // Its release may never find this member, so it is charged its estimate now.
                 if entry.custody == Custody::Unreachable {
                     self.settle(&mut flight, &Report::default());
                     return None;
@@ -101,6 +108,7 @@ impl<P: Policy> Engine<P> {
                 flight.life.expire(slots);
                 flight.send_endings(slots);
                 self.leases.count(End::Expired);
+                // The slots are free. A reservation stays as a record, since its cost may yet come.
                 flight.life.awaits_cost().then(|| flight.into())
             });
         }

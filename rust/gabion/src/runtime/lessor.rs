@@ -1,4 +1,12 @@
-//! The driver's access to an engine's leases: it ends them for peers, and moves them. spec: slt-12
+//! Gives the gossip driver access to an engine's leases, which hold the slots and reservations of
+//! gabiond's callers.
+//!
+//! The driver ends a lease when a peer forwards its release. It also moves the leases of a member
+//! that stops, so that their requests stay counted: `pack` turns them into transfers, the driver
+//! offers those to peers, which `adopt` them, and `unpack` frees them here. Leases that no peer
+//! takes are saved beside the state file, or else charged their estimates. spec: slt-12
+//!
+//! Expiries are monotonic times within a member, and cluster times in a transfer.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -13,19 +21,22 @@ use gabion_wire::internal::{Parcel, Release};
 use super::engine::Engine;
 use super::policy::Policy;
 use crate::in_flight::flight::Flight;
-use crate::in_flight::leased::Leased;
+use crate::in_flight::leases::Leased;
 use crate::in_flight::saved;
 use crate::pipeline::Store as _;
 
-/// How often unknown releases cause a look for leases that a predecessor has saved since.
+/// The least time between two searches for saved leases that unknown releases cause. A predecessor
+/// may save its leases after this process has started.
 const LOOK_NS: u64 = 250_000_000;
 
 pub(super) struct Lessor<P> {
+    /// Weak, so that the driver does not keep the engine alive.
     engine: Weak<Engine<P>>,
     state_file: Option<PathBuf>,
     looked_ns: u64,
+    /// The leases that are on offer to peers, by number.
     packed: HashMap<u64, Lease<Leased>>,
-    /// Read from a file, and not yet given to the courier.
+    /// Read from a file, and not yet given to the driver to deliver.
     releases: Vec<Release>,
 }
 
@@ -192,9 +203,13 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
             let held = flight.life.held();
             if !entry.is_record {
                 requests += 1;
+                // Nobody will take its cost, so it is charged its estimates. If a peer may have it,
+                // that could count twice.
                 if !is_kept && fate != Fate::Uncertain {
                     engine.settle(&mut flight, &Report::default());
                 } else if transfer.parts.len() < held {
+                    // Only some parts have moved. The other reservations are charged their
+                    // estimates.
                     too_large += u64::from(held > Transfer::PARTS_MAX);
                     engine.step(&mut flight, |life, policy, charging| {
                         charge_unmoved(life, &transfer.parts, policy.ruleset(), charging);
@@ -241,10 +256,8 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
 
 impl<P: Policy> gabion_pump::Leases for Lessor<P> {
     fn settle(&self, lease: u64, cost: Option<u64>) -> bool {
-        let Some(engine) = self.engine.upgrade() else {
-            return false;
-        };
-        engine.end_here(lease, &Report::costing(cost))
+        let engine = self.engine.upgrade();
+        engine.is_some_and(|engine| engine.end_here(lease, &Report::costing(cost)))
     }
 
     fn expire(&self, mono_ns: u64) {

@@ -14,7 +14,6 @@ mod leases;
 mod lessor;
 mod policy;
 mod reload;
-mod samples;
 #[cfg(feature = "tower")]
 mod serve;
 mod start;
@@ -75,14 +74,14 @@ pub struct Runtime<P> {
     hasher: KeyHasher,
     registry: Arc<Registry>,
     driver: ArcSwapOption<DriverHandle>,
-    /// What each driver answers surveys with.
+    /// Answers peers' surveys of the busiest keys. It is kept for a driver that starts later.
     reporter: ArcSwapOption<Reporter>,
-    /// And inquiries.
+    /// Answers peers' admin inquiries, and is kept likewise.
     responder: ArcSwapOption<Responder>,
     /// Whether there is no cluster.
     is_alone: bool,
     persistence: Option<Persistence>,
-    /// Leases are saved beside it.
+    /// The state file, beside which leases are saved.
     #[cfg(feature = "exact")]
     state_path: Option<std::path::PathBuf>,
     has_predecessor: bool,
@@ -152,7 +151,7 @@ impl<P: Policy> Runtime<P> {
 
     /// Whether there is a state file but no cluster.
     pub fn is_standalone(&self) -> bool {
-        self.persistence.as_ref().is_some_and(|p| p.standalone)
+        matches!(&self.persistence, Some(persistence) if persistence.standalone)
     }
 
     pub(crate) fn has_state_file(&self) -> bool {

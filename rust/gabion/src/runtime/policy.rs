@@ -1,11 +1,21 @@
-//! What a reload replaces. A policy never changes, so a request is decided by one configuration.
+//! The configuration that a reload replaces.
+//!
+//! A policy never changes, so each request is decided by one configuration. Every adapter has its
+//! own [`Policy`] type around a [`Ruleset`], which binds the rules to the [`Resources`] that the
+//! runtime keeps over reloads. The ruleset implements the traits through which the pipeline reads
+//! rules and counters, and records denials and `notify` thresholds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_admin::control::{Registry, Switches};
 use gabion_lists::report_invalid_limit;
-use gabion_observe::events::Events;
+use gabion_observe::denied::Denial;
+use gabion_observe::events::{Decided, Events};
+use gabion_observe::history::History;
+use gabion_observe::masking::Name;
+use gabion_observe::recorder::DenialRecorder;
+use gabion_observe::sampling::Samples;
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::queue::Tenant;
@@ -15,7 +25,9 @@ use gabion_table::in_flight::Slots;
 use gabion_table::{RawMem, Table};
 
 use crate::in_flight::SlotMemory;
-use crate::pipeline::{Check, Rules, Store};
+use crate::pipeline::bans::BanState;
+use crate::pipeline::clients::Client;
+use crate::pipeline::{Check, Entry, Finding, Rules, Store};
 use crate::stats::{RuleCounts, RuleStats};
 
 /// A counter table in the memory of this process.
@@ -116,7 +128,11 @@ impl Ruleset {
     pub fn inherit<T: Default>(&self, before: Option<(&Ruleset, &[Arc<T>])>) -> Vec<Arc<T>> {
         let mut kept = BTreeMap::new();
         if let Some((before, states)) = before {
-            let names = before.rules.rules().iter().map(|r| (&r.domain, &r.name));
+            let names = before
+                .rules
+                .rules()
+                .iter()
+                .map(|rule| (&rule.domain, &rule.name));
             kept.extend(names.zip(states));
         }
         // Each is taken once, so two rules of one name are counted apart.
@@ -126,6 +142,34 @@ impl Ruleset {
             states.push(state.cloned().unwrap_or_default());
         }
         states
+    }
+
+    /// The member's history of recent denials, waits and clients.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn history(&self) -> &History {
+        self.events.history()
+    }
+
+    /// Reports the thresholds that a finding of a rule with `notify` shows. See [`Decided`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[cold]
+    pub fn notify(
+        &self,
+        finding: Finding<'_>,
+        now_ns: u64,
+        name: Option<&dyn Fn() -> Option<Name>>,
+    ) {
+        let decided = Decided {
+            rules: &self.rules,
+            finding,
+            now_ns,
+            name,
+        };
+        self.events.notify(decided, self);
     }
 }
 
@@ -184,5 +228,33 @@ impl Host for Ruleset {
 
     fn catalog(&self) -> &impl Catalog {
         self
+    }
+}
+
+impl DenialRecorder for Ruleset {
+    fn record_denial(
+        &self,
+        samples: &Samples,
+        banned_client: Option<Client>,
+        (finding, override_name): (Finding<'_>, Option<u64>),
+        entries: &[Entry<'_>],
+        now_ns: u64,
+    ) {
+        // Without sampling, only a ban needs the key to be recorded.
+        if samples.keys.is_none() && finding.check.ban == BanState::Off {
+            return;
+        }
+        if let Some(keys) = &self.denied_keys {
+            let denial = Denial {
+                finding,
+                override_name,
+                is_shared: true,
+                now_ns,
+            };
+            let events = Some(&*self.events);
+            denial.record_with(keys, self, events, banned_client, &|| {
+                Some(samples.name(entries))
+            });
+        }
     }
 }

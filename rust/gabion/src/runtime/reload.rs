@@ -96,7 +96,8 @@ enum NextTable {
     /// The active memory, since the layout is the same.
     Shared(Arc<Counters>),
     /// A new table, and the one whose rows it takes over.
-    Heir(Arc<Counters>, Arc<Counters>),
+    Successor(Arc<Counters>, Arc<Counters>),
+    /// A table without a predecessor, or none if there are no rules.
     Fresh(Option<Arc<Counters>>),
 }
 
@@ -113,19 +114,20 @@ impl NextTable {
         let Some(old) = old else {
             return Ok(Self::Fresh(Some(Table::private(bytes, specs)?.into())));
         };
+        // The memory's length is in words of 8 bytes.
         if old.mem().len() == bytes / 8
             && let Ok(shared) = old.share(specs)
         {
             return Ok(Self::Shared(shared.into()));
         }
-        let mut heir = Table::private(bytes, specs)?;
-        heir.inherit(specs, old, &old_specs.table);
-        Ok(Self::Heir(heir.into(), Arc::clone(old)))
+        let mut successor = Table::private(bytes, specs)?;
+        successor.inherit(specs, old, &old_specs.table);
+        Ok(Self::Successor(successor.into(), Arc::clone(old)))
     }
 
     fn counters(&self) -> Option<Arc<Counters>> {
         match self {
-            Self::Shared(table) | Self::Heir(table, _) => Some(Arc::clone(table)),
+            Self::Shared(table) | Self::Successor(table, _) => Some(Arc::clone(table)),
             Self::Fresh(table) => table.clone(),
         }
     }
@@ -185,6 +187,7 @@ impl<P: Policy> Runtime<P> {
         let gossip_rested = self.switch(&installed, policy, &table, next);
         let took = started.elapsed();
         self.configure_owners(&mut installed, setup.exact_timeout);
+        // Queued requests must be matched against the new rules.
         self.engine.owners.recall();
         let counts = self.copy_rows(&installed, table);
         self.notices.store(Arc::new(setup.notices));
@@ -199,8 +202,8 @@ impl<P: Policy> Runtime<P> {
         })
     }
 
-    /// A proxy's member gets the rest of its filters by a reload, which is then part of its start.
-    /// spec: lkp-6
+    /// Whether lookups load as at a start, which delays readiness. A proxy's member gets the rest
+    /// of its filters by an early reload, which is then part of its start. spec: lkp-6
     fn occasion(&self) -> Occasion {
         if self.was_ready.load(Ordering::Relaxed) || self.started.elapsed() >= lookups::GRACE {
             Occasion::Reload
@@ -219,9 +222,14 @@ impl<P: Policy> Runtime<P> {
         }
     }
 
-    /// Moves counts that only the driver has, after a restart without their rules, into the table.
-    /// The active rules stay meanwhile, so that those of `coming` are right at their first request.
-    /// spec: ret-4
+    /// Loads the counts of returning rules into the table, before the reload that brings them back.
+    ///
+    /// After a restart without a rule, only the driver has that rule's counts, which a tombstone
+    /// keeps (spec: ret-2). This gives the rule rows in the table while the active rules stay in
+    /// force, and waits up to 10 s for the driver to fill them. The rules of `coming` are thus
+    /// right at their first request. nginx does not use this runtime: it applies such a reload at
+    /// once, and has the counts when its gossip has restarted.
+    // defines: ret-4
     fn restore_returning(&self, active: &mut Installed, coming: &TableSpecs) -> Result<(), Error> {
         let Some(link) = &mut active.link else {
             return Ok(());
@@ -278,11 +286,12 @@ impl<P: Policy> Runtime<P> {
     ) -> Option<Duration> {
         let uptime_ns = u64::try_from(self.uptime().as_nanos()).unwrap_or(u64::MAX);
         if let Some(counters) = table.counters() {
-            // spec: pace-7
+            // A strict rule admits nothing for the time before the member started, whose hits are
+            // unknown. A new table keeps that start time. spec: pace-7
             counters.mark_started(self.engine.clock.now_ns().saturating_sub(uptime_ns));
         }
         let handover = match table {
-            NextTable::Heir(new, old) => {
+            NextTable::Successor(new, old) => {
                 let new = Arc::clone(new);
                 let old = Arc::clone(old);
                 Some(move || new.inherit_stats(&old))
@@ -311,7 +320,7 @@ impl<P: Policy> Runtime<P> {
     fn copy_rows(&self, installed: &Installed, table: NextTable) -> Counts {
         let counts = match table {
             NextTable::Shared(_) => Counts::Kept,
-            NextTable::Heir(new, old) => {
+            NextTable::Successor(new, old) => {
                 let now = || self.engine.clock.now_ns();
                 Counts::Carried(new.take_over(&old, &now, &mut std::thread::yield_now))
             }

@@ -1,4 +1,8 @@
 //! Routes HTTP requests to the admin API of a runtime.
+//!
+//! The pages are in `gabion-admin`. This file decides who the reader is, handles reloads, asks
+//! peers where a page needs their data, and moves slow work off the serving threads. Probes are
+//! answered directly.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -65,6 +69,7 @@ async fn respond<A: Adapter>(adapter: Arc<A>, request: Request, reader: Reader) 
     let reload = Route::Reload.spec();
     match (&*request.method, &*request.path) {
         ("POST", path) if path == reload.path => {
+            // A view would keep the old counters in memory during the reload.
             drop(view);
             match adapter.reload().await {
                 Ok(done) => Response::json(200, &json!({ "done": done })),

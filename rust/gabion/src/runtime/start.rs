@@ -1,4 +1,8 @@
-//! Start-up: makes the clock and the counters, loads the state file and starts gossip.
+//! Starts a runtime: makes the clock and the counters, loads the state file and starts gossip.
+//!
+//! The *driver* is the gossip thread. A member without a cluster runs one too, with no socket, if
+//! it has a state file, a queue, or requests in flight to count. A reload can create that need, so
+//! it also calls `start_driver` and `configure_owners`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -124,7 +128,7 @@ impl<P: Policy> Runtime<P> {
             specs => Some(Arc::new(Table::private(setup.table_bytes, specs)?)),
         };
         if let Some(counters) = &counters {
-            counters.mark_started(clock.now_ns()); // spec: pace-7
+            counters.mark_started(clock.now_ns()); // strict rules lack earlier hits. spec: pace-7
         }
         let random = random_secret()?;
         let secret = key_secret(options.shared_hasher, options.state_file.as_ref(), random);
@@ -192,6 +196,8 @@ impl<P: Policy> Runtime<P> {
         let has_leases = P::HAS_LEASES && slots.is_some();
         let mut queues = gabion_admin::queues::names(&policy.ruleset().rules);
         let counts_in_flight = has_leases || holds_grants(&policy.ruleset().rules);
+        // A member alone is exact by its own table, and needs owners only for what the driver
+        // keeps: queues and requests in flight.
         let is_needed = !self.is_alone || counts_in_flight || !queues.is_empty();
         if is_needed
             && self.is_alone
@@ -209,7 +215,8 @@ impl<P: Policy> Runtime<P> {
         let Some(driver) = self.driver() else {
             return;
         };
-        let (rules, events) = (&policy.ruleset().rules, &policy.ruleset().events);
+        let rules = &policy.ruleset().rules;
+        let events = &policy.ruleset().events;
         driver.set_deferrable(deferrable(rules));
         driver.set_attributes(rules.attributes().attributes().clone());
         driver.set_billing(events.billing(rules, &self.hasher, self.hides_values));
@@ -250,6 +257,7 @@ impl<P: Policy> Runtime<P> {
         self.events().names().set_sweeper(Some(sweeper));
     }
 
+    /// Lets the events read the active counters again, once the hits of peers have arrived.
     fn counter_reader(&self) -> Reader {
         let engine = Arc::downgrade(&self.engine);
         Box::new(move |look| {

@@ -1,4 +1,8 @@
 //! Counts and logs what a limiter fails to count. Each kind of line is throttled.
+//!
+//! Gabion fails open: a request that cannot be counted is admitted. So that this is never silent,
+//! each [`Cause`] has a metric and a warning, which ends with the adapter's advice. Evicted keys
+//! and requests that match no rule are reported here too.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};

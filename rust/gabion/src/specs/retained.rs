@@ -1,5 +1,8 @@
 //! Keeps the counters of removed rules in the table, so that a rule that returns goes on from its
 //! counts. spec: ret-1
+//!
+//! A retained rule follows the configured ones in the table. It is not enforced or charged, but is
+//! still replicated and saved. The first reload after its retention has ended frees its rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,6 +67,8 @@ impl Retained {
         let mut kept = removed.len().min(RULES_MAX.saturating_sub(first));
         let tables = removed.iter().map(|rule| before.table[rule.index].clone());
         specs.table.extend(tables);
+        // Halving finds a number that fits in few tries. Earlier removals are at the end of the
+        // list, so those are dropped first.
         while kept > 0 && !fits(&specs.table[..first + kept]) {
             kept /= 2;
         }
@@ -83,6 +88,7 @@ impl Retained {
             pump.plan = pump.plan.paced(Pacing::Fast);
             specs.pump.push(pump);
             specs.limiters.push(LimiterSpec {
+                // The rule is no longer part of the configuration that peers compare.
                 digest: LimiterSpec::UNLISTED,
                 ..before.limiters[rule.index]
             });

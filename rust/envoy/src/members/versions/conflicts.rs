@@ -2,6 +2,10 @@
 //!
 //! Envoy makes the filters of an update one by one, and does not say which it replaces. So a
 //! difference is a conflict only between filters that are certain to run together.
+//!
+//! They are certain to at Envoy's start, and if they name different *owners*, since a filter
+//! replaces only those of its own owner. In any other case a difference gets a warning, and the
+//! later filter applies.
 
 use std::iter::once;
 use std::sync::Arc;
@@ -43,7 +47,7 @@ pub(in crate::members) fn check(new: &Arc<Version>, arrival: &Arrival) -> Result
         );
     }
     check_declarations(new, arrival)
-        .and_then(|()| check_room(new, others))
+        .and_then(|()| check_capacity(new, others))
         .map_err(|why| format!("the filters named {name} cannot share a member: {why}"))
 }
 
@@ -64,8 +68,8 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
     }
 }
 
-/// Filters with other member settings take no room, since the update must replace them too.
-fn check_room(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> {
+/// Filters with other member settings use no capacity, since the update must replace them too.
+fn check_capacity(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> {
     let staying = others
         .iter()
         .filter(|other| other.version.has_settings_of(new));

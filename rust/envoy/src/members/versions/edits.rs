@@ -1,14 +1,23 @@
-//! Turns the edits of rule files into new versions at each reload. A filter whose edit is refused
-//! keeps its old version, so a bad file holds back no other. spec: rel-6
+//! Turns the edits of rule files into new versions at each reload.
+//!
+//! A *version* is a filter's parsed configuration. A filter's policy is parsed once, and again only
+//! if one of its rule files has another text. The member's settings are read at each reload, so
+//! that rotated gossip keys apply.
+//!
+//! Like a new filter, an edit must leave other owners their domains, and must fit in the member.
+//! The edits that a reload finds are checked together, since two may be valid only together, and if
+//! that fails, file by file. A filter whose edit is refused keeps its last good rules, so a bad
+//! file holds back no other. That filter still gets the valid edits of files that it shares.
+// defines: rel-6
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use gabion::config::RuleFiles;
 use gabion::proxy::{Config, Source};
+use gabion_support::sync::lock;
 
 use super::{Selection, conflicts};
-use crate::lock;
 use crate::members::{keeper, with_hosted};
 
 /// Makes a member's configuration at each reload. `is_new` means that it runs another selection.
@@ -25,19 +34,19 @@ struct Reloader {
 }
 
 impl Reloader {
-    /// A fault refuses the reload, unless something else has changed too.
+    /// An error refuses the reload, unless something else has changed too.
     fn reload(&mut self, name: &str) -> Result<Config, String> {
         let old = &self.selection;
         let mut new = old.clone();
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         let mut warnings = Vec::new();
         for version in &mut new.versions {
             match version.with_present_files() {
                 Ok(edited) => *version = edited,
-                Err(why) => faults.push(why),
+                Err(why) => errors.push(why),
             }
         }
-        for version in &mut new.reserves {
+        for version in &mut new.standbys {
             match version.with_present_files() {
                 Ok(edited) => *version = edited,
                 Err(why) if old.has_rules_of(version) => warnings.push(format!(
@@ -54,7 +63,7 @@ impl Reloader {
         let mut config = match check(old, &new) {
             Ok(config) => config,
             Err(why) => {
-                faults.push(why);
+                errors.push(why);
                 new = with_each_valid_edit(old, edits);
                 check(old, &new)?
             }
@@ -64,12 +73,12 @@ impl Reloader {
         let is_new = std::mem::take(&mut self.is_new);
         give_to_filters(name, &new);
         self.selection = new;
-        if let Some(fault) = faults.into_iter().next() {
+        if let Some(error) = errors.into_iter().next() {
             if !is_edited && !is_new {
-                return Err(fault);
+                return Err(error);
             }
             config.refuse_part(format!(
-                "{fault}; that file keeps its last good rules, and the other changes apply"
+                "{error}; that file keeps its last good rules, and the other changes apply"
             ));
         }
         config.notices.extend(warnings);
@@ -92,7 +101,7 @@ fn edited_files(old: &Selection, new: &Selection) -> RuleFiles {
 
 /// Replaces each version that can be parsed with these texts.
 fn with_edits(mut selection: Selection, edits: &RuleFiles) -> Selection {
-    for version in selection.versions.iter_mut().chain(&mut selection.reserves) {
+    for version in selection.versions.iter_mut().chain(&mut selection.standbys) {
         let mut files = RuleFiles::new();
         for (path, text) in &version.config.files {
             files.insert(path.clone(), edits.get(path).unwrap_or(text).clone());
@@ -136,7 +145,7 @@ fn check(old: &Selection, new: &Selection) -> Result<Config, String> {
             }
         }
     }
-    // An edit can give a reserve a domain of its own.
+    // An edit can give a standby, which had no rules in effect, a domain of its own.
     let mut running = Selection::of(new.all());
     running.retired.clone_from(&new.retired);
     running.disagreement.clone_from(&new.disagreement);

@@ -1,7 +1,8 @@
-//! Lets a joint change of a derived attribute apply to its idle domains too.
+//! Applies an update that changes a derived attribute in several filters to all of them at once.
 //!
-//! A new filter normally waits for its own first request, since its listener may be warming. But
-//! the other filters of a joint change may read what it derives.
+//! A new filter normally takes effect at its own first request, since its listener may be warming.
+//! But filters can read what others derive. Once one filter of such a *joint change* has had a
+//! request, the idle ones must follow, or it would read their old attributes.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +13,15 @@ use crate::members::Entry;
 /// The positions of the idle filters that share a change with one that has had a request.
 /// `accepted` has the newest filter first.
 pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> {
+    // For each set of domains: its newest filter, and the newest that has had a request.
     let mut newest = BTreeMap::new();
     let mut serving = BTreeMap::new();
     let mut reached = Vec::new();
-    for (at, entry) in accepted.iter().enumerate() {
+    for (index, entry) in accepted.iter().enumerate() {
         let domains = &entry.version.domains;
-        newest.entry(domains).or_insert(at);
-        if are_reached[at] {
-            serving.entry(domains).or_insert(at);
+        newest.entry(domains).or_insert(index);
+        if are_reached[index] {
+            serving.entry(domains).or_insert(index);
             reached.push(entry);
         }
     }
@@ -38,10 +40,11 @@ pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> 
         }
         let changed = after.attributes_unlike(before);
         let is_joint = changed.iter().any(|name| {
+            // Only a filter of the same or a later update can be part of the change.
             let mut partners = reached
                 .iter()
-                .take_while(|own| own.update >= accepted[new].update);
-            partners.any(|own| shares_change(own.version.footprint(), name, before))
+                .take_while(|entry| entry.update >= accepted[new].update);
+            partners.any(|entry| shares_change(entry.version.footprint(), name, before))
         });
         if is_joint {
             followers.push(new);
@@ -51,7 +54,7 @@ pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> 
 }
 
 /// Whether a policy takes an attribute from others, or derives it otherwise than `before`.
-fn shares_change(own: &Footprint, name: &String, before: &Footprint) -> bool {
-    own.takes_from_others(name)
-        || (own.derives(name) && own.attributes_unlike(before).contains(name))
+fn shares_change(policy: &Footprint, name: &String, before: &Footprint) -> bool {
+    policy.takes_from_others(name)
+        || (policy.derives(name) && policy.attributes_unlike(before).contains(name))
 }

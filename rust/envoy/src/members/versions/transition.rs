@@ -1,4 +1,8 @@
 //! Chooses a member's versions while old and new filters run side by side.
+//!
+//! There are two candidates. The selection by precedence prefers filters that have had a request,
+//! and normally runs. The selection of the newest filters is what Envoy would have after a restart.
+//! It runs if the other does not fit the member, and conflicts within it are reported early.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,7 +90,7 @@ fn texts(selection: &Selection) -> BTreeSet<((u64, u64), &RuleFiles)> {
 fn derived_by(selection: &Selection) -> BTreeSet<String> {
     let all = selection.footprints();
     all.iter()
-        .flat_map(|own| own.derived())
+        .flat_map(|footprint| footprint.derived())
         .map(str::to_owned)
         .collect()
 }

@@ -2,6 +2,9 @@
 //!
 //! An update makes all filters of a listener again. If each waited for the keeper at its first
 //! request, the cost of an update would grow with the square of their number.
+//!
+//! Such a filter is therefore treated as *reached*, which means that it has had a request. Where a
+//! request could change the member's configuration, the filter waits as usual.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,16 +16,19 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
     if !are_reached.contains(&false) {
         return Vec::new();
     }
+    // `accepted` is newest first. `serving` gets the texts that have had a request, `newest` the
+    // newest filter of each domain, `served` the domains of reached filters, and `pending` the
+    // domains whose newest filter differs from an older one that may still serve.
     let mut serving = BTreeSet::new();
     let mut newest = BTreeMap::new();
     let mut served = BTreeSet::new();
     let mut pending = BTreeSet::new();
-    for (at, entry) in accepted.iter().enumerate() {
+    for (index, entry) in accepted.iter().enumerate() {
         // Any filter's request can decide between member settings.
         if !entry.version.has_settings_of(&accepted[0].version) {
             return Vec::new();
         }
-        if are_reached[at] {
+        if are_reached[index] {
             serving.insert(entry.version.text_id());
         }
         for domain in &entry.version.domains {
@@ -30,14 +36,14 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
             if served.contains(domain) {
                 continue;
             }
-            if are_reached[at] {
+            if are_reached[index] {
                 served.insert(domain);
             }
-            let first = *newest.entry(domain).or_insert(at);
+            let first = *newest.entry(domain).or_insert(index);
             if accepted[first].version.text_id() == entry.version.text_id() {
                 continue;
             }
-            // It can also start a joint change.
+            // A change of a derived attribute can affect the filters of other domains too.
             let footprint = accepted[first].version.footprint();
             if !footprint
                 .attributes_unlike(entry.version.footprint())
@@ -49,14 +55,14 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
         }
     }
     let mut successors = Vec::new();
-    for (at, entry) in accepted.iter().enumerate() {
+    for (index, entry) in accepted.iter().enumerate() {
         let is_pending = entry
             .version
             .domains
             .iter()
-            .any(|own| pending.contains(own));
-        if !are_reached[at] && !is_pending && serving.contains(&entry.version.text_id()) {
-            successors.push(at);
+            .any(|domain| pending.contains(domain));
+        if !are_reached[index] && !is_pending && serving.contains(&entry.version.text_id()) {
+            successors.push(index);
         }
     }
     successors

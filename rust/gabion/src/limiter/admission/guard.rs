@@ -1,4 +1,8 @@
-//! What an admitted request holds, and how it is charged when it ends.
+//! Keeps what an admitted request holds, and charges for it when it ends.
+//!
+//! A request ends in two steps. `respond` gives its status to the rules with `charge: {after:
+//! response}`. `end` then charges each reservation its real cost and frees the slots. Dropping a
+//! [`Guard`] takes both steps, so no request can leak a slot.
 
 use gabion_pipeline::prices::late_cost;
 use gabion_rule::price::{Kind, Price};
@@ -27,7 +31,8 @@ const NO_REQUEST: &OwnedRequest = &OwnedRequest {
 };
 
 impl OwnedRequest {
-    /// Its cost by the price of a check's rule. See [`late_cost`].
+    /// Computes the request's cost from the `cost` option of a check's rule. Attributes from the
+    /// end of the request come first, and so override those of its arrival. See [`late_cost`].
     fn cost(&self, policy: &Policy, check: &Check, late: Late<'_>) -> Option<u64> {
         let table = &*policy.ruleset.rules;
         let price = Price::of(table.extensions(check.rule), Kind::Cost)?;
@@ -63,13 +68,15 @@ struct Running {
     flight: Flight,
     /// `None` unless a rule needs it.
     request: Option<OwnedRequest>,
+    /// Whether no upstream has received the request yet, so that a hang-up costs no estimate.
     is_unserved: bool,
     /// Whether a rule has a `cost`. The status then waits for the end, when that is known.
     has_costs: bool,
     status: Option<u16>,
 }
 
-/// Gives the cost under a rule, by its name and whether it has a `cost`. With `None` that applies.
+/// Gives the caller's cost under a rule, from the rule's name and whether it has a `cost` option.
+/// With `None`, that option applies, or else the estimate.
 type Costs<'c> = &'c dyn Fn(&str, bool) -> Option<u64>;
 /// Gives an attribute at the request's end. With `None` it has the value of the request's arrival.
 type Late<'l> = &'l dyn Fn(&str) -> Option<Vec<u8>>;
@@ -154,7 +161,7 @@ impl Guard {
     /// ```
     pub fn settle_with(self, attributes: &[(&str, u64)]) {
         self.end(200, false, &|_, _| None, &|name| {
-            let (_, value) = attributes.iter().find(|(own, _)| *own == name)?;
+            let (_, value) = attributes.iter().find(|(known, _)| *known == name)?;
             Some(value.to_string().into_bytes())
         });
     }
@@ -230,6 +237,7 @@ impl Running {
             return;
         }
         let request = self.request.as_ref().unwrap_or(NO_REQUEST);
+        // The status is formatted only if there is a descriptor to add it to.
         let text = if request.descriptors.is_empty() {
             String::new()
         } else {
@@ -239,18 +247,20 @@ impl Running {
             request
                 .descriptors
                 .iter()
-                .map(|own| with_status(own, &text)),
+                .map(|descriptor| with_status(descriptor, &text)),
         );
         let descriptors = &Vec::from_iter(all.iter().map(|all| Attributes {
             domain: request.domain.as_deref(),
             all: All::Listed(all),
-            own: None,
+            pairs: None,
         }));
         let engine = self.limiter.0.runtime.engine();
         engine.step(&mut self.flight, |life, policy, charging| {
             let cost = |check: &Check| request.cost(policy, check, late);
             let request = Request {
                 policy,
+                // With descriptors, the rules are matched again, now with the status. Only a
+                // condition on the status can change that result.
                 descriptors: if policy.tests_status {
                     descriptors
                 } else {
@@ -285,10 +295,10 @@ impl Running {
     }
 }
 
-fn with_status<'e>(own: &'e OwnedDescriptor, status: &'e str) -> Vec<Entry<'e>> {
+fn with_status<'e>(descriptor: &'e OwnedDescriptor, status: &'e str) -> Vec<Entry<'e>> {
     let status = (&b"status"[..], status.as_bytes());
-    let own = own.iter().map(|(key, value)| (&**key, &**value));
-    [status].into_iter().chain(own).collect()
+    let descriptor = descriptor.iter().map(|(key, value)| (&**key, &**value));
+    [status].into_iter().chain(descriptor).collect()
 }
 
 impl Drop for Guard {

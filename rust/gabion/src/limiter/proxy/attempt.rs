@@ -1,4 +1,12 @@
-//! Decides a proxy's request.
+//! Decides a proxy's request, with a fast path for the common case.
+//!
+//! The fast path is the first attempt of a request in a domain whose rules all have `match:
+//! request`. It is inlined into the proxy's hook, keeps its attributes on the stack, and ends as
+//! soon as every rule has admitted the request. Anything else continues in `Member::finish`, out of
+//! line: denials, samples, waits, and rules that match whole descriptors.
+//!
+//! The lifetimes nest. `'v` is that of the proxy's values, `'r` that of the values and copies that
+//! this request has read, and `'x` that of the resolver of derived attributes.
 
 use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;
@@ -18,7 +26,8 @@ use super::frame::{Copies, EachHeader, Inputs, Read, Values};
 use super::{Attempt, Member, Parked, Request};
 use crate::limiter::admission::{OwnedRequest, owned_descriptor};
 use crate::limiter::attributes::Frame as _;
-use crate::limiter::run::{Open, Prices, Select, SelectOne, Stay, needs_report};
+use crate::limiter::request::SelectOne;
+use crate::limiter::run::{AsyncContext, OpenRequest, Prices, Select, needs_report};
 use crate::limiter::workers::Turn;
 use crate::limiter::{Admission, Decision, request};
 use crate::pipeline::{Check, Matched, Selector, Store};
@@ -33,7 +42,7 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> SelectOne for Values<'_, 'x, '_, 'r, R> {
     fn add(
         &self,
         selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
-        _at: usize,
+        _index: usize,
     ) -> Matched {
         let mut matched = Matched::default();
         if let Some(program) = &self.inputs.domain.program {
@@ -86,12 +95,13 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Values<'_, 'x, '_, 'r, R> {
     }
 }
 
-/// Selects for the first attempt of a request, in such a domain.
+/// Selects the rules on the fast path.
 struct FirstAttempt<'f, V> {
     values: &'f V,
     hits: u64,
+    /// Whether single rules have their own hits or estimates, which rules out the fast path.
     is_priced: bool,
-    /// Set if it needs a report.
+    /// Set if no rule matched, or an untrusted peer sent forwarded headers. Both are reported.
     unusual: Cell<Option<Matched>>,
 }
 
@@ -184,6 +194,7 @@ impl Member {
     ) {
         let sampled_at = self.0.begin_sample();
         let has_descriptors = !values.inputs.domain.descriptors.is_empty();
+        // `UnknownDomain` is also the placeholder that a new request starts with.
         if has_descriptors || !matches!(attempt, Attempt::UnknownDomain) {
             return self.finish(turn, values, (terms, sampled_at), None, attempt);
         }
@@ -207,7 +218,8 @@ impl Member {
         }
     }
 
-    /// [`Member::warnings`] lends the tally out, so this count cannot wait for a flush.
+    /// Counts a request directly in the shared tally. The proxy reads that through
+    /// [`Member::warnings`], without a flush of the workers.
     #[inline(always)]
     fn count(turn: &Turn<'_>, decision: &Decision<'_>) {
         let tally = &turn.engine.warnings.tally;
@@ -230,7 +242,7 @@ impl Member {
             Attempt::Parked(parked) => Some(*parked.0),
             Attempt::Decided(_) | Attempt::UnknownDomain => None,
         };
-        let stay = &mut Stay {
+        let context = &mut AsyncContext {
             open: &mut open,
             estimate: request.estimate.map_or(Estimate::Hits, Estimate::All),
             prices,
@@ -242,16 +254,16 @@ impl Member {
                         if let Some(matched) = unusual {
                             request.report_match(turn.engine, reporter, 0, matched);
                         }
-                        request.conclude_run(turn, reporter, progress, Some(stay))
+                        request.conclude_run(turn, reporter, progress, Some(context))
                     })
                 }
-                None => self.decide_descriptors(turn, values, (request.hits, sampled_at), stay),
+                None => self.decide_descriptors(turn, values, (request.hits, sampled_at), context),
             };
-            if let Some(parked) = stay.open.take_if(|open| open.flight.is_parked()) {
+            if let Some(parked) = context.open.take_if(|open| open.flight.is_parked()) {
                 *attempt = Attempt::Parked(Parked(parked.into()));
                 return;
             }
-            if !Open::is_unfinished(stay.open) {
+            if !OpenRequest::is_unfinished(context.open) {
                 break decision;
             }
         };

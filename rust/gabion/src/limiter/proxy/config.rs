@@ -1,4 +1,9 @@
-//! A proxy's settings, in the keys of gabiond's configuration file.
+//! A proxy's configuration, in the keys of gabiond's configuration file.
+//!
+//! It has two parts, which can be read separately: the member's settings, such as gossip and
+//! storage, and the policy. A proxy with several filters reads each filter's policy once, and joins
+//! them under one set of settings. Reading validates that the rules fit the table, but allocates no
+//! table. `load` turns the result into what the runtime starts or reloads with.
 
 mod joining;
 
@@ -111,7 +116,7 @@ impl Config {
             );
         }
         let (mut policy, watched) = config::policy_with(map, Path::new(""), problems, texts);
-        let mut notices = Vec::from_iter(policy.notices.drain(..).map(|each| each.to_string()));
+        let mut notices = Vec::from_iter(policy.notices.drain(..).map(|notice| notice.to_string()));
         if policy.rules.is_empty() {
             notices.push(NO_RULES.into());
         }
@@ -192,7 +197,8 @@ impl Config {
         Started { fixed, discovery }
     }
 
-    /// Logs the notices, among them the settings that differ from those `started` with.
+    /// Prepares a start or a reload. Logs the notices, among them the settings that differ from
+    /// those that the member `started` with and need a restart.
     pub(super) fn load(mut self, started: &mut Started) -> Result<Loaded, Error> {
         let mut settings = self.settings();
         let next = self.started();
@@ -206,6 +212,8 @@ impl Config {
         for notice in &self.notices {
             tracing::warn!(event = "config_warning", "{notice}");
         }
+        // A running cluster takes new keys, tunables and peers, unless a gossip setting that needs
+        // a restart has changed too. Without a cluster, a driver is still needed for a state file.
         settings.cluster = match (self.gossip, &started.discovery) {
             (Some(gossip), Some(_)) if !changed.iter().any(|name| is_of_gossip(name)) => {
                 Some(gossip.into_cluster(true))
@@ -242,11 +250,11 @@ impl Config {
     /// Unstable.
     #[doc(hidden)]
     pub fn has_rules_like(&self, other: &Self, domain: &str) -> bool {
-        let [own, other] = [&self.policy, &other.policy].map(|policy| {
+        let [ours, other] = [&self.policy, &other.policy].map(|policy| {
             let rules = policy.rules.iter().filter(|rule| rule.domain == domain);
             Vec::from_iter(rules.map(|rule| (rule, policy.attributes.extensions(rule))))
         });
-        own == other
+        ours == other
     }
 
     /// The raw attributes that a rule's price needs before a request is admitted.
@@ -257,7 +265,7 @@ impl Config {
         let extensions = self.policy.attributes.extensions(rule);
         let price = Price::on_arrival(rule, extensions).into_iter();
         price
-            .flat_map(|(_, own)| own.names())
+            .flat_map(|(_, price)| price.names())
             .flat_map(|name| self.policy.attributes.sources_of(name))
             .collect()
     }
@@ -270,7 +278,7 @@ impl Config {
         self.refused_part = Some(why);
     }
 
-    /// What it took of a member when it was read.
+    /// The share of a member that this configuration needs, as computed when it was read.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -296,6 +304,7 @@ fn disclosure(map: &mut MapReader<'_, '_>) -> Option<Disclosure> {
     disclosure
 }
 
+/// The attributes that each domain reads. Invalid rules are left for `Config::check` to report.
 fn needs(policy: &Policy) -> BTreeMap<String, Needs> {
     let mut domains = BTreeMap::<&str, Vec<Rule>>::new();
     for rule in &policy.rules {

@@ -1,4 +1,8 @@
-//! Makes whole descriptors of a proxy's attributes, for the rules without `match: request`.
+//! Assembles descriptors from a proxy's attributes, for the rules without `match: request`.
+//!
+//! Such a rule matches a whole descriptor, as Envoy would send it to gabiond. A proxy has only
+//! single attributes, so one descriptor is built for each set of keys that the domain's rules use.
+//! One more descriptor stands for the request as a whole, for the rules with `match: request`.
 
 use std::time::Instant;
 
@@ -11,8 +15,8 @@ use super::frame::{Read, Values};
 use crate::limiter::Decision;
 use crate::limiter::attributes::{All, Attributes, Frame};
 use crate::limiter::domain::Domain;
-use crate::limiter::request::Request;
-use crate::limiter::run::{SelectOne, Stay};
+use crate::limiter::request::{Request, SelectOne};
+use crate::limiter::run::AsyncContext;
 use crate::limiter::workers::Turn;
 use crate::pipeline::{Descriptor, Entry, Matched, Selector};
 use crate::runtime::Ruleset;
@@ -29,15 +33,15 @@ impl<S: SelectOne> SelectOne for WithDescriptors<'_, S> {
     fn add(
         &self,
         selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
-        at: usize,
+        index: usize,
     ) -> Matched {
-        match self.descriptors[at] {
+        match self.descriptors[index] {
             Attributes {
                 all: All::Listed(_),
-                own: Some(entries),
+                pairs: Some(entries),
                 domain: Some(domain),
             } => selector.whole_in(self.program, domain, Descriptor(entries)),
-            _ => self.of_request.add(selector, at),
+            _ => self.of_request.add(selector, index),
         }
     }
 }
@@ -50,14 +54,15 @@ impl Member {
         turn: &mut Turn<'_>,
         values: &Values<'_, 'x, '_, 'r, impl Read<'v>>,
         (hits, sampled_at): (u64, Option<Instant>),
-        stay: &mut Stay<'_>,
+        context: &mut AsyncContext<'_>,
     ) -> Decision<'_> {
         let domain = values.inputs.domain;
+        // The entries of all descriptors share one list, and `ends` has the end of each.
         let mut entries = SmallVec::<[Entry<'_>; 16]>::new();
         let mut ends = SmallVec::<[usize; 8]>::new();
         for keys in &domain.descriptors {
             let start = entries.len();
-            entries.extend(keys.iter().map_while(|at| values.inputs.entry(*at)));
+            entries.extend(keys.iter().map_while(|index| values.inputs.entry(*index)));
             if entries.len() == start + keys.len() {
                 ends.push(entries.len());
             } else {
@@ -74,7 +79,7 @@ impl Member {
             descriptors.push(Attributes {
                 domain: Some(domain.name.as_bytes()),
                 all: All::Listed(&[]),
-                own: Some(&entries[start..end]),
+                pairs: Some(&entries[start..end]),
             });
             start = end;
         }
@@ -90,7 +95,7 @@ impl Member {
             sampled_at,
             frame: Some(values),
         };
-        request.decide(turn, &self.0.reporter, Some(stay), &select)
+        request.decide(turn, &self.0.reporter, Some(context), &select)
     }
 }
 
@@ -99,6 +104,6 @@ pub(super) fn as_a_whole<'d>(domain: &'d Domain, frame: &'d dyn Frame) -> Attrib
     Attributes {
         domain: Some(domain.name.as_bytes()),
         all: All::Framed(frame),
-        own: Some(&[]),
+        pairs: Some(&[]),
     }
 }

@@ -1,4 +1,8 @@
 //! Tells whether many configurations can share a member, without reading them again.
+//!
+//! All domains of a member share its counter table, its flags, and its limited number of
+//! attributes. A [`Footprint`] summarizes what one configuration uses of those. A *raw* attribute
+//! comes from the request, and a *derived* one is computed by the policy, for example by a lookup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +51,7 @@ impl Footprint {
 
     /// The names of its derived attributes.
     pub fn derived(&self) -> impl Iterator<Item = &str> {
-        self.attributes.iter().map(|own| &*own.name)
+        self.attributes.iter().map(|attribute| &*attribute.name)
     }
 
     /// Whether it derives an attribute.
@@ -57,7 +61,7 @@ impl Footprint {
 
     /// Whether it would read an attribute if another policy derived it.
     pub fn takes_from_others(&self, name: &str) -> bool {
-        !self.supplied.contains(name) && self.sources.iter().any(|own| own == name.as_bytes())
+        !self.supplied.contains(name) && self.sources.iter().any(|source| source == name.as_bytes())
     }
 
     /// Whether it reads a raw attribute that `other` neither reads nor is supplied.
@@ -65,24 +69,24 @@ impl Footprint {
         let mut added = self
             .sources
             .iter()
-            .filter(|own| !other.sources.contains(own));
-        added.any(|own| other.supplied.iter().all(|name| name.as_bytes() != own))
+            .filter(|source| !other.sources.contains(source));
+        added.any(|source| other.supplied.iter().all(|name| name.as_bytes() != source))
     }
 
     /// The names that only one of the two derives, or that they derive differently.
     pub fn attributes_unlike(&self, other: &Footprint) -> Vec<String> {
         let mut names = Vec::new();
-        for own in self.attributes.iter() {
-            let namesake = other.attributes.unscoped().named(&own.name);
-            if namesake.is_none_or(|theirs| theirs.derivation != own.derivation) {
-                names.push(own.name.clone());
+        for attribute in self.attributes.iter() {
+            let namesake = other.attributes.unscoped().named(&attribute.name);
+            if namesake.is_none_or(|theirs| theirs.derivation != attribute.derivation) {
+                names.push(attribute.name.clone());
             }
         }
         let lacking = other
             .attributes
             .iter()
-            .filter(|own| !self.derives(&own.name));
-        names.extend(lacking.map(|own| own.name.clone()));
+            .filter(|attribute| !self.derives(&attribute.name));
+        names.extend(lacking.map(|attribute| attribute.name.clone()));
         names
     }
 
@@ -90,18 +94,18 @@ impl Footprint {
     pub fn disagreement(all: &[&Footprint]) -> Option<String> {
         let mut flags = BTreeMap::new();
         let mut attributes = BTreeMap::new();
-        for own in all {
-            for flag in &own.flags {
-                let (first, other) = flags.entry(&flag.name).or_insert((flag, own));
+        for footprint in all {
+            for flag in &footprint.flags {
+                let (first, other) = flags.entry(&flag.name).or_insert((flag, footprint));
                 if !config::is_same_flag(first, flag) {
-                    return Some(own.difference_from(other, "flag", &flag.name));
+                    return Some(footprint.difference_from(other, "flag", &flag.name));
                 }
             }
-            for attribute in own.attributes.iter() {
+            for attribute in footprint.attributes.iter() {
                 let name = &attribute.name;
-                let (first, other) = attributes.entry(name).or_insert((attribute, own));
+                let (first, other) = attributes.entry(name).or_insert((attribute, footprint));
                 if first.derivation != attribute.derivation {
-                    return Some(own.difference_from(other, "attribute", name));
+                    return Some(footprint.difference_from(other, "attribute", name));
                 }
             }
         }
@@ -109,7 +113,7 @@ impl Footprint {
     }
 
     fn difference_from(&self, other: &Footprint, kind: &str, name: &str) -> String {
-        let [one, other] = [self, other].map(|own| match own.counters.keys().next() {
+        let [one, other] = [self, other].map(|footprint| match footprint.counters.keys().next() {
             Some(domain) => format!("the domain {domain}"),
             None => "a policy without rules".to_owned(),
         });

@@ -1,20 +1,27 @@
 //! Reads each attribute of a proxy's request when it is first needed, and keeps it for the rest of
 //! the decision.
+//!
+//! Each read is a call into the proxy, so [`Inputs`] caches the raw attributes on the stack.
+//! [`Values`] adds the derived attributes, and finds the client's address for bans and samples.
+//! Values borrow from the proxy for `'v` where they can, and are otherwise kept in [`Copies`] for
+//! `'r`.
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
 
+use gabion_rule::attributes::given::Scope;
 use gabion_rule::attributes::{Found, Resolver, Source};
-use gabion_rule::{KeyEntries, RuleIdx, without_query};
+use gabion_rule::network::address_in;
+use gabion_rule::{KeyEntries, RuleIdx, RuleTable, without_query};
 
-use super::client;
 use crate::http_request::Field;
 use crate::limiter::attributes::Frame;
 use crate::limiter::domain::Domain;
 use crate::limiter::policy::Policy;
 use crate::pipeline::Entry;
 use crate::pipeline::caller::Caller;
+use crate::pipeline::clients::{ADDRESS_NAMES, is_forwarded};
 
 /// Gives an attribute by its name, and by its field if every request has it.
 pub trait Read<'v>: Fn(&str, Option<Field>) -> Option<Cow<'v, [u8]>> {}
@@ -47,11 +54,11 @@ pub(super) struct Inputs<'k, 'r, R> {
 impl<'r, 'v: 'r, R: Read<'v>> Inputs<'_, 'r, R> {
     /// Out of line, so that a value which is known costs no saved registers.
     #[inline(never)]
-    fn read_first(&self, at: usize) -> Found<'r> {
-        let attribute = &self.domain.attributes[at];
+    fn read_first(&self, index: usize) -> Found<'r> {
+        let attribute = &self.domain.attributes[index];
         let value = match (self.read)(&attribute.name, attribute.field) {
             Some(Cow::Borrowed(value)) => value,
-            Some(Cow::Owned(value)) => self.keep(at, value),
+            Some(Cow::Owned(value)) => self.keep(index, value),
             None => &[],
         };
         let seen = match attribute.field {
@@ -59,24 +66,24 @@ impl<'r, 'v: 'r, R: Read<'v>> Inputs<'_, 'r, R> {
             _ => value.len(),
         };
         let known = Known { value, seen };
-        self.known[at].set(Some(known));
+        self.known[index].set(Some(known));
         known.found()
     }
 
     #[cold]
-    fn keep(&self, at: usize, value: Vec<u8>) -> &'r [u8] {
+    fn keep(&self, index: usize, value: Vec<u8>) -> &'r [u8] {
         let cells = || self.known.iter().map(|_| OnceCell::new()).collect();
-        self.copies.get_or_init(cells)[at].get_or_init(|| value)
+        self.copies.get_or_init(cells)[index].get_or_init(|| value)
     }
 
     /// The attribute with this index, unless its value is missing or empty.
     #[inline(never)]
-    pub(super) fn entry(&self, at: usize) -> Option<Entry<'r>> {
-        let name = self.domain.attributes[at].name.as_bytes();
-        if self.known[at].get().is_none() {
-            self.read_first(at);
+    pub(super) fn entry(&self, index: usize) -> Option<Entry<'r>> {
+        let name = self.domain.attributes[index].name.as_bytes();
+        if self.known[index].get().is_none() {
+            self.read_first(index);
         }
-        let value = self.known[at].get()?.value;
+        let value = self.known[index].get()?.value;
         (!value.is_empty()).then_some((name, value))
     }
 
@@ -84,7 +91,7 @@ impl<'r, 'v: 'r, R: Read<'v>> Inputs<'_, 'r, R> {
     fn any(&self, name: &str) -> Option<Cow<'r, [u8]>> {
         let mut attributes = self.domain.attributes.iter();
         match attributes.position(|attribute| *attribute.name == *name) {
-            Some(at) => self.entry(at).map(|(_, value)| value.into()),
+            Some(index) => self.entry(index).map(|(_, value)| value.into()),
             None => (self.read)(name, Field::named(name)),
         }
     }
@@ -102,15 +109,15 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Source<'x> for Inputs<'_, 'r, R> {
         self.found(slot)
     }
 
-    // spec: pol-1
+    /// Maps the rule table's slot to the domain's attribute. An empty value is absent. spec: pol-1
     #[inline(always)]
     fn found(&self, slot: u16) -> Found<'x> {
-        let Some(&Some(at)) = self.domain.by_slot.get(usize::from(slot)) else {
+        let Some(&Some(index)) = self.domain.by_slot.get(usize::from(slot)) else {
             return Found::Absent;
         };
-        match self.known.get(usize::from(at)).map(Cell::get) {
+        match self.known.get(usize::from(index)).map(Cell::get) {
             Some(Some(known)) => known.found(),
-            Some(None) => self.read_first(at.into()),
+            Some(None) => self.read_first(index.into()),
             None => Found::Absent,
         }
     }
@@ -127,7 +134,7 @@ pub(super) struct Values<'f, 'x, 'k, 'r, R> {
 
 impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Frame for Values<'_, 'x, '_, 'r, R> {
     fn entries(&self) -> &[Entry<'_>] {
-        let all = (0..self.inputs.known.len()).filter_map(|at| self.inputs.entry(at));
+        let all = (0..self.inputs.known.len()).filter_map(|index| self.inputs.entry(index));
         self.entries.get_or_init(|| all.collect())
     }
 
@@ -141,19 +148,61 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Frame for Values<'_, 'x, '_, 'r, R> {
         let scope = attributes.scope(&self.inputs.domain.name);
         let known = self.resolver.known_client_address(scope);
         known.or_else(|| {
-            client::address(&self.policy.ruleset.rules, scope, &|name| {
+            client_address(&self.policy.ruleset.rules, scope, &|name| {
                 self.inputs.any(name)
             })
         })
     }
 
     fn compare_forwarded(&self, caller: &mut Caller) {
-        // This one may be bound to a header of any name.
+        // The forwarded list may be bound to a header of any name.
         let attributes = self.policy.ruleset.rules.attributes().attributes();
         let name = attributes.scope(&self.inputs.domain.name).forwarded_name();
         if let Some(list) = self.inputs.any(name.unwrap_or("forwarded")) {
             caller.compare(&list);
         }
-        client::compare_headers(caller, self.headers);
+        (self.headers)(&mut |name, list| {
+            if is_forwarded(name) {
+                caller.compare_header(name, list);
+            }
+        });
     }
+}
+
+/// The most raw attributes that are read for a `client_address`, which has two inputs.
+const READS_MAX: usize = 4;
+
+/// The client's address: that of the policy's `client_address` attribute, or else the address that
+/// the proxy reports. spec: ban-18
+#[inline(never)]
+fn client_address<'v>(
+    table: &RuleTable,
+    scope: Scope<'_>,
+    value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
+) -> Option<IpAddr> {
+    let mut names = ADDRESS_NAMES.into_iter();
+    derived_address(table, scope, value)
+        .or_else(|| names.find_map(|name| address_in(&value(name)?)))
+}
+
+/// Resolves the policy's `client_address`, whose inputs the domain's rules may not read.
+fn derived_address<'v>(
+    table: &RuleTable,
+    scope: Scope<'_>,
+    value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
+) -> Option<IpAddr> {
+    scope.client_name()?;
+    // The resolver borrows the values that it reads, so each is kept in a cell here.
+    let kept: [OnceCell<Option<Cow<'v, [u8]>>>; READS_MAX] = Default::default();
+    let source = |slot| {
+        let free = kept.iter().find(|cell| cell.get().is_none());
+        let (Some(free), Ok(name)) = (free, str::from_utf8(table.sources().name(slot))) else {
+            return Found::Failed;
+        };
+        let read = free.get_or_init(|| value(name));
+        read.as_deref().map_or(Found::Absent, Found::of)
+    };
+    Resolver::with(table.attributes(), &source, |values| {
+        values.client_address_in(scope)
+    })
 }

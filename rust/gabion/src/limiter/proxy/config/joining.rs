@@ -1,4 +1,9 @@
 //! Joins the policies of a proxy's filters into the configuration of one member.
+//!
+//! The policies come in order of precedence, and the first that has a domain or a flag defines it.
+//! Derived attributes are joined per domain, so that each domain reads its own policy's
+//! declarations. A domain can also use an attribute that only another policy derives, unless its
+//! filter supplies that attribute itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,16 +83,16 @@ fn attributes_of(all: &[(&Config, BTreeSet<String>)]) -> Result<Attributes, Stri
 impl Joined {
     /// Takes the notices of `config`, and the domains and flags that are new.
     fn take_from(&mut self, config: &Config) {
-        let own = &config.policy;
+        let policy = &config.policy;
         let all = &mut self.policy;
-        for flag in &own.flags {
+        for flag in &policy.flags {
             if all.flags.iter().all(|known| known.name != flag.name) {
                 all.flags.push(flag.clone());
             }
         }
-        for rule in &own.rules {
+        for rule in &policy.rules {
             if !self.needs.contains_key(&rule.domain) {
-                let options = own.attributes.extensions(rule).clone();
+                let options = policy.attributes.extensions(rule).clone();
                 all.attributes
                     .set_extensions(&rule.domain, &rule.name, options);
                 all.rules.push(rule.clone());
@@ -96,20 +101,20 @@ impl Joined {
         self.notices.extend_from_slice(&config.notices);
         for (domain, needs) in &*config.needs {
             if !self.needs.contains_key(domain) {
-                self.add_needs(domain, needs, &own.attributes);
+                self.add_needs(domain, needs, &policy.attributes);
             }
         }
     }
 
     /// A domain also needs the inputs of what other policies derive for it.
-    fn add_needs(&mut self, domain: &str, own: &Needs, declared: &Attributes) {
+    fn add_needs(&mut self, domain: &str, domain_needs: &Needs, declared: &Attributes) {
         let attributes = &self.policy.attributes;
-        let mut needs = own.clone();
-        for name in &own.attributes {
+        let mut needs = domain_needs.clone();
+        for name in &domain_needs.attributes {
             let Some(derived) = attributes.scope(domain).named(name) else {
                 continue;
             };
-            if declared.is_derived(name) || !own.has_request_rules {
+            if declared.is_derived(name) || !domain_needs.has_request_rules {
                 continue;
             }
             for source in attributes.scope_of_inputs(derived).sources_of(name) {

@@ -1,13 +1,16 @@
-//! Delays a request before it queues or takes a slot, with one decision before and one after.
-//! spec: que-14
+//! Delays a request before it queues or takes a slot, so that it holds no slot while it sleeps.
+//!
+//! A delay follows from charging a token bucket, so the request is decided twice. The first
+//! decision covers only its rules with `delay`. After the delay, the second covers the other rules.
+//! The first charge stays even if the second decision denies. spec: que-14
 
 use gabion_pipeline::lifecycle::{Estimate, First, delay_first};
 use gabion_rule::Key;
 
-use super::decision::{Decision, Earlier};
-use super::request::Request;
-use super::run::Open;
+use super::OpenRequest;
 use crate::in_flight::Flight;
+use crate::limiter::decision::{Decision, Earlier};
+use crate::limiter::request::Request;
 use crate::pipeline::Batch;
 
 /// A request whose rules with `delay` are decided first.
@@ -18,7 +21,7 @@ pub(super) struct Delayed {
 }
 
 enum Stage {
-    /// They have yet to be decided.
+    /// The rules with `delay` have yet to be decided.
     Undecided,
     /// They have admitted the request, whose other rules are next.
     Admitted(Earlier),
@@ -27,12 +30,13 @@ enum Stage {
 }
 
 impl Request<'_> {
-    /// Leaves the checks in the batch that are decided now.
+    /// Removes the checks from the batch that do not belong to the current decision. On the first
+    /// attempt, it also finds out whether the request needs two decisions at all.
     #[cold]
     pub(super) fn put_delay_first(
         &self,
         batch: &mut Batch,
-        open: &mut Open,
+        open: &mut OpenRequest,
         estimate: Estimate,
         now_ns: u64,
     ) {
@@ -74,7 +78,7 @@ impl Delayed {
     }
 }
 
-impl Open {
+impl OpenRequest {
     /// Whether the request has yet to be decided under its rules without `delay`.
     #[inline]
     pub(super) fn is_halfway(&self) -> bool {
@@ -84,7 +88,7 @@ impl Open {
 
     /// The rule that has delayed a request before its last `decision`.
     #[inline]
-    pub(super) fn delayed_by<'l>(&self, decision: &Decision<'l>) -> Option<&'l str> {
+    pub(crate) fn delayed_by<'l>(&self, decision: &Decision<'l>) -> Option<&'l str> {
         match &self.delayed.as_deref()?.stage {
             Stage::Done(Some(earlier)) => decision.delayed_earlier_by(earlier),
             _ => None,
