@@ -229,12 +229,8 @@ impl Config {
             .filter(|(rule, _)| Some(&rule.domain) == domain);
         for (rule, _) in of_domain.clone() {
             for name in self.member.priced_on_arrival(rule) {
-                if self
-                    .route
-                    .bind
-                    .get(&name)
-                    .is_some_and(Source::is_of_response)
-                {
+                let source = self.route.bind.get(&name);
+                if source.is_some_and(Source::is_of_response) {
                     let text = format!(
                         "rule {} reads {name} before there is a response; use it in a cost, \
                          beside an estimate that does not need it",

@@ -155,11 +155,9 @@ fn stop_if_unused(name: &str) {
 /// Hands the counts over when Envoy exits. The main thread's local storage is gone by then.
 extern "C" fn leave() {
     let thread = thread::Builder::new().spawn(|| {
-        let running = Vec::from_iter(
-            lock(&HOSTED)
-                .values()
-                .filter_map(|hosted| hosted.member.clone()),
-        );
+        let all = lock(&HOSTED);
+        let running = Vec::from_iter(all.values().filter_map(|hosted| hosted.member.clone()));
+        drop(all);
         for member in &running {
             member.shutdown(LEAVE);
         }

@@ -169,10 +169,8 @@ impl Selection {
                 selection.versions.push(Arc::clone(version));
                 selection.shares.insert(version.config.fingerprint, share);
             } else if version.config.has_file {
-                let is_known = selection
-                    .all()
-                    .any(|known| known.text_id() == version.text_id());
-                if !is_known {
+                let text_id = version.text_id();
+                if selection.all().all(|known| known.text_id() != text_id) {
                     selection.standbys.push(Arc::clone(version));
                 }
             }

@@ -53,23 +53,17 @@ pub struct StartupSettings(Vec<(&'static str, u64)>);
 impl StartupSettings {
     /// The start-up settings that every member has.
     pub fn new(gossip: Option<&Gossip>, file: Option<&StateFile>) -> Self {
+        let cluster = gossip.map(|gossip| format!("{:?}", gossip.cluster));
+        let key_secret = gossip.map(|gossip| gossip.key_secret);
+        let self_addr = gossip.map(|gossip| gossip.discovery.self_addr);
         StartupSettings::default()
             .with("storage.state_file", file.map(|file| &file.path))
             .with("storage.state_interval", file.map(|file| file.interval))
             .with("gossip", gossip.is_some())
             .with("gossip.bind", gossip.map(|gossip| gossip.bind))
-            .with(
-                "gossip.cluster_id",
-                gossip.map(|gossip| format!("{:?}", gossip.cluster)),
-            )
-            .with(
-                "gossip.key_secret_file",
-                gossip.map(|gossip| gossip.key_secret),
-            )
-            .with(
-                "discovery.self_addr",
-                gossip.map(|gossip| gossip.discovery.self_addr),
-            )
+            .with("gossip.cluster_id", cluster)
+            .with("gossip.key_secret_file", key_secret)
+            .with("discovery.self_addr", self_addr)
     }
 
     /// Adds one. Its value is not kept, so it can be a secret.

@@ -243,14 +243,11 @@ impl Member {
 
     /// How many members the cluster has, and how many of its peers are unreachable.
     pub fn members(&self) -> (u64, u64) {
-        let snapshot = self
-            .0
-            .runtime
-            .gossip()
-            .map(|driver| driver.latest_snapshot());
-        snapshot.map_or((1, 0), |snapshot| {
-            (snapshot.bounds.members, snapshot.bounds.unreachable)
-        })
+        let Some(driver) = self.0.runtime.gossip() else {
+            return (1, 0);
+        };
+        let bounds = &driver.latest_snapshot().bounds;
+        (bounds.members, bounds.unreachable)
     }
 
     /// Starts the reload thread, which also reloads when [`Config::watched`] differ from what

@@ -111,14 +111,9 @@ impl Request<'_> {
             labels,
             now_ns,
         };
-        explain(
-            &preview,
-            domain,
-            self.descriptors
-                .iter()
-                .map(|descriptor| descriptor.all.entries()),
-            bound,
-        )
+        let descriptors = self.descriptors.iter();
+        let entries = descriptors.map(|descriptor| descriptor.all.entries());
+        explain(&preview, domain, entries, bound)
     }
 
     /// Selects the rules, and counts nothing.
@@ -336,16 +331,11 @@ impl Store for Request<'_> {
     }
 
     fn client_in_key(&self, check: &Check, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
-        if !counts_by_forwarded(&self.policy.ruleset.rules, check.rule) {
+        let rules = &self.policy.ruleset.rules;
+        if !counts_by_forwarded(rules, check.rule) {
             return None;
         }
-        forwarded_in_key(
-            self.descriptor(check)?,
-            &self.policy.ruleset.rules,
-            check.rule,
-            keys,
-            now_ms,
-        )
+        forwarded_in_key(self.descriptor(check)?, rules, check.rule, keys, now_ms)
     }
 
     fn counts_by_address(&self, check: &Check) -> bool {

@@ -128,12 +128,9 @@ impl Ruleset {
     pub fn inherit<T: Default>(&self, before: Option<(&Ruleset, &[Arc<T>])>) -> Vec<Arc<T>> {
         let mut kept = BTreeMap::new();
         if let Some((before, states)) = before {
-            let names = before
-                .rules
-                .rules()
-                .iter()
-                .map(|rule| (&rule.domain, &rule.name));
-            kept.extend(names.zip(states));
+            for (rule, state) in before.rules.rules().iter().zip(states) {
+                kept.insert((&rule.domain, &rule.name), state);
+            }
         }
         // Each is taken once, so two rules of one name are counted apart.
         let mut states = Vec::with_capacity(self.rules.rules().len());

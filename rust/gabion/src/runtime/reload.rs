@@ -256,12 +256,8 @@ impl<P: Policy> Runtime<P> {
             .counters()
             .map(|counters| link.update(None, true, counters, &staged));
         active.specs = staged;
-        self.switch(
-            active,
-            before.moved_to(self.resources(&table)),
-            &table,
-            next,
-        );
+        let moved = before.moved_to(self.resources(&table));
+        self.switch(active, moved, &table, next);
         self.copy_rows(active, table);
         let Some(link) = &active.link else {
             return Ok(());

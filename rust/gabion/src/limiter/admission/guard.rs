@@ -25,11 +25,6 @@ pub(crate) struct OwnedRequest {
     pub(crate) descriptors: Vec<OwnedDescriptor>,
 }
 
-const NO_REQUEST: &OwnedRequest = &OwnedRequest {
-    domain: None,
-    descriptors: Vec::new(),
-};
-
 impl OwnedRequest {
     /// Computes the request's cost from the `cost` option of a check's rule. Attributes from the
     /// end of the request come first, and so override those of its arrival. See [`late_cost`].
@@ -66,8 +61,8 @@ pub struct Guard(Option<Box<Running>>);
 struct Running {
     limiter: Limiter,
     flight: Flight,
-    /// `None` unless a rule needs it.
-    request: Option<OwnedRequest>,
+    /// Empty unless a rule needs it.
+    request: OwnedRequest,
     /// Whether no upstream has received the request yet, so that a hang-up costs no estimate.
     is_unserved: bool,
     /// Whether a rule has a `cost`. The status then waits for the end, when that is known.
@@ -111,7 +106,7 @@ impl Guard {
         Guard(Some(Box::new(Running {
             limiter: limiter.clone(),
             flight,
-            request: needs_request.then(copy_request),
+            request: needs_request.then(copy_request).unwrap_or_default(),
             is_unserved: false,
             has_costs,
             status: None,
@@ -236,19 +231,15 @@ impl Running {
         if !self.flight.life.awaits_status() {
             return;
         }
-        let request = self.request.as_ref().unwrap_or(NO_REQUEST);
+        let request = &self.request;
         // The status is formatted only if there is a descriptor to add it to.
         let text = if request.descriptors.is_empty() {
             String::new()
         } else {
             status.to_string()
         };
-        let all = Vec::from_iter(
-            request
-                .descriptors
-                .iter()
-                .map(|descriptor| with_status(descriptor, &text)),
-        );
+        let copies = request.descriptors.iter();
+        let all = Vec::from_iter(copies.map(|descriptor| with_status(descriptor, &text)));
         let descriptors = &Vec::from_iter(all.iter().map(|all| Attributes {
             domain: request.domain.as_deref(),
             all: All::Listed(all),
@@ -282,7 +273,7 @@ impl Running {
         let engine = self.limiter.0.runtime.engine();
         engine.step(&mut self.flight, |life, policy, charging| {
             let ruleset = &policy.ruleset;
-            let request = self.request.as_ref().unwrap_or(NO_REQUEST);
+            let request = &self.request;
             let cost = |check: &Check| {
                 let name = &ruleset.rules.rule(check.rule)?.name;
                 match costs(name, has_cost(policy, check.rule)) {

@@ -88,6 +88,7 @@ impl OpenRequest {
 
     /// The rule that has delayed a request before its last `decision`.
     #[inline]
+    #[cfg_attr(not(feature = "exact"), allow(dead_code))] // only an async check asks
     pub(crate) fn delayed_by<'l>(&self, decision: &Decision<'l>) -> Option<&'l str> {
         match &self.delayed.as_deref()?.stage {
             Stage::Done(Some(earlier)) => decision.delayed_earlier_by(earlier),
