@@ -38,12 +38,8 @@ pub fn is_slow(request: &Request) -> bool {
         .is_some_and(|route| route.spec().is_slow)
 }
 
-/// As [`crate::status::rule`], with what this reader may see.
-pub fn rule_status(instance: &impl Instance, index: usize, reader: Reader) -> Option<Value> {
-    rule_statuses(instance, reader)(index)
-}
-
-/// As [`rule_status`], for many rules: the state of the exact rules is read only once.
+/// As [`crate::status::rule`], with what this reader may see. The result takes a rule's index, so
+/// that the state of the exact rules is read only once for all rules.
 pub fn rule_statuses(instance: &impl Instance, reader: Reader) -> impl Fn(usize) -> Option<Value> {
     let exact = ExactReport::of(instance);
     move |index| crate::status::rule_for(instance, exact.as_ref(), index, reader)

@@ -60,7 +60,6 @@ pub use handoff::{Handback, Handoff};
 pub use inheritance::inherit;
 pub use log::WITHOUT_COPY;
 pub use once::{Loaded, Sources, load_once, problems};
-use reader::Reader;
 pub use report::{LookupStatus, failures, json, report_invalid_limit, statuses};
 use staleness::Staleness;
 

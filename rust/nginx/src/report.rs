@@ -18,7 +18,7 @@ use gabion::sampling::Samples;
 use gabion::stats::Cause;
 use gabion::status;
 use gabion::table::Mem;
-use gabion_admin::adapter::{Reader, rule_status};
+use gabion_admin::adapter::{Reader, rule_statuses};
 use gabion_lists as lookups;
 use gabion_observe::events::Events;
 use gabion_observe::masking::Disclosure;
@@ -243,6 +243,11 @@ impl<'a, M: Mem> Member<'a, M> {
     /// The status fields that only nginx has.
     pub(crate) fn own_fields(&self, with_rules: bool) -> Value {
         let view = self.view;
+        let reader = match Disclosure::of(&view.settings.formatter) {
+            Disclosure::Shown => Reader::Trusted,
+            Disclosure::Masked | Disclosure::Hashed => Reader::Anonymous,
+        };
+        let status_of = rule_statuses(self, reader);
         let zones = view.catalog.zones.iter().zip(&view.zones);
         let zones = zones
             .filter(|(plan, _)| !plan.is_hidden())
@@ -257,7 +262,11 @@ impl<'a, M: Mem> Member<'a, M> {
                     shown["table"] = status::tables([&zone.table_stats()]);
                 }
                 if with_rules {
-                    shown["rules"] = plan.rules.iter().filter_map(|at| self.rule(*at)).collect();
+                    shown["rules"] = plan
+                        .rules
+                        .iter()
+                        .filter_map(|&index| Some(self.rule(index, status_of(index)?)))
+                        .collect();
                 }
                 shown
             });
@@ -271,12 +280,8 @@ impl<'a, M: Mem> Member<'a, M> {
     }
 
     /// A rule with the fields that `gabion_status` had in release 0.1, and gabiond's counts.
-    fn rule(&self, index: usize) -> Option<Value> {
-        let reader = match Disclosure::of(&self.view.settings.formatter) {
-            Disclosure::Shown => Reader::Trusted,
-            Disclosure::Masked | Disclosure::Hashed => Reader::Anonymous,
-        };
-        let mut all = rule_status(self, index, reader)?;
+    /// `all` is the rule's status in the admin API.
+    fn rule(&self, index: usize, mut all: Value) -> Value {
         let bound = &self.view.catalog.rules[index];
         let mut rule = json!({ "identity": all["short"], "capacity": all["capacity_keys"] });
         for key in RULE_FIELDS {
@@ -295,7 +300,7 @@ impl<'a, M: Mem> Member<'a, M> {
         let [delayed, dry_run] = self.view.delays(bound);
         rule["counts"]["delayed"] = delayed.into();
         rule["counts"]["delayed_dry_run"] = dry_run.into();
-        Some(rule)
+        rule
     }
 }
 

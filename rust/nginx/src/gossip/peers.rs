@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use gabion::cluster::{Cluster, Peers};
 use gabion::discovery::{KubernetesPeers, PeerAddress, PeerSet};
+use gabion::driver::internal::GossipStatus;
 use gabion::table::Mem;
 
 use crate::settings::Settings;
@@ -14,11 +15,10 @@ use crate::zone::Zone;
 
 /// The discovered peers of the previous driver, as far as it published them.
 pub(super) fn previous_peers<M: Mem>(lead: &Zone<M>) -> PeerSet {
-    let state = lead.posted(true).unwrap_or_default();
-    let peers = state["peers"].as_array().into_iter().flatten();
-    let named = peers.filter(|peer| peer["configured"] == true);
-    named
-        .filter_map(|peer| peer["address"].as_str()?.parse().ok())
+    let status = GossipStatus::read(&lead.posted(true).unwrap_or_default());
+    let listed = status.peers.iter().filter(|peer| peer.configured);
+    listed
+        .filter_map(|peer| peer.address.parse().ok())
         .collect()
 }
 
