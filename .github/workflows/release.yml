@@ -1,4 +1,5 @@
-# A tag vVERSION builds every release artefact, and attaches them to a draft release with checksums.
+# A tag vVERSION builds everything with tools/release, attaches it to a draft release, and uploads
+# it to each registry whose secret is set. docs/dev/releasing.md lists the secrets.
 name: release
 on:
   push:
@@ -8,7 +9,7 @@ permissions:
   contents: read
 
 jobs:
-  packages:
+  debian:
     strategy:
       fail-fast: false
       matrix:
@@ -24,65 +25,90 @@ jobs:
       - run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: dtolnay/rust-toolchain@stable
       - uses: ./.github/zig
-      - run: ./tools/deb check && ./tools/envoy-module
-      # The matrix skips unreachable rows; a release must not.
-      - run: ./tools/verify-sources && ./tools/matrix fetch debian-12 debian-13
-      - run: ./tools/matrix && ./tools/matrix install-check
-      - run: |
-          rustup target add "$(uname -m)-unknown-linux-musl"
-          ./tools/matrix --target "$(uname -m)-unknown-linux-musl"
-      - run: mkdir dist && cp target/deb/*.deb target/deb/*.tar.gz target/nginx-matrix/*.deb
-          target/nginx-matrix/*.tar.gz target/envoy/*.tar.gz dist
+      - run: ./tools/release gabiond clients envoy nginx nginx-upstream nginx-musl images
       - uses: actions/upload-artifact@v7
-        with: {name: "packages-${{ matrix.runner }}", path: dist}
+        with: {name: "debian-${{ matrix.runner }}", path: target/release-parts}
 
-  ubuntu-and-images:
+  ubuntu:
     strategy:
       fail-fast: false
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        include:
+          - {runner: ubuntu-24.04, parts: chart manual nginx}
+          - {runner: ubuntu-24.04-arm, parts: nginx}
     runs-on: ${{ matrix.runner }}
     steps:
       - uses: actions/checkout@v7
       - uses: ./.github/setup
-      - uses: bazel-contrib/setup-bazel@0.19.0
-      # Without its source, the nginx image would get an older server.
-      - run: ./tools/verify-sources
-      - run: ./tools/matrix ubuntu-24.04
-      - run: bazel test --config=release //images/...
-      - run: |
-          mkdir dist && cp target/nginx-matrix/*.{deb,tar.gz} dist
-          version="${GITHUB_REF_NAME#v}"
-          for image in gabiond nginx envoy-module; do
-            python3 images/oci.py archive "bazel-bin/images/$image" \
-              "localhost/gabion/$image:$version" "dist/image-$image-$version-$(uname -m).tar"
-          done
+      - run: ./tools/release ${{ matrix.parts }}
       - uses: actions/upload-artifact@v7
-        with: {name: "images-${{ matrix.runner }}", path: dist}
+        with: {name: "ubuntu-${{ matrix.runner }}", path: target/release-parts}
 
-  manual:
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v7
-      - uses: ./.github/setup
-      - run: ./tools/manual
-      - run: |
-          name="gabion-manual-${GITHUB_REF_NAME#v}"
-          mkdir dist && tar -czf "dist/$name.tar.gz" --transform "s/^site/$name/" -C target/manual site
-      - uses: actions/upload-artifact@v7
-        with: {name: manual, path: dist}
-
-  release:
-    needs: [packages, ubuntu-and-images, manual]
+  publish:
+    needs: [debian, ubuntu]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
+    # `if` cannot read `secrets`. These flags tell it which are set, and keep each in its own step.
+    env:
+      HAS_PYPI: ${{ secrets.PYPI_TOKEN != '' }}
+      HAS_NPM: ${{ secrets.NPM_TOKEN != '' }}
+      HAS_IMAGES: ${{ secrets.IMAGES_TOKEN != '' }}
+      HAS_CHART: ${{ secrets.CHART_TOKEN != '' }}
     steps:
       - uses: actions/checkout@v7
       - uses: actions/download-artifact@v8
-        with: {path: dist, merge-multiple: true}
-      - run: helm package deploy/helm/gabion --destination dist && cp tools/install-module dist
-      - run: (cd dist && sha256sum -- *) >SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --draft --generate-notes SHA256SUMS dist/*
+        with: {path: target/release-parts, merge-multiple: true}
+      - run: ./tools/release checksums
+
+      # GitHub provides this step's token. The draft may exist, if the job is being run again.
+      - name: GitHub release
+        id: draft
+        run: |
+          gh release view "$GITHUB_REF_NAME" >/dev/null ||
+            gh release create "$GITHUB_REF_NAME" --draft --generate-notes
+          gh release upload "$GITHUB_REF_NAME" --clobber target/dist/*
         env:
           GH_TOKEN: ${{ github.token }}
+
+      # One registry's failure does not keep the release from the others.
+      - name: PyPI
+        if: ${{ !cancelled() && steps.draft.outcome == 'success' && env.HAS_PYPI == 'true' }}
+        run: |
+          python3 -m venv "$RUNNER_TEMP/twine"
+          "$RUNNER_TEMP/twine/bin/pip" install --quiet twine==6.2.0
+          PATH="$RUNNER_TEMP/twine/bin:$PATH" ./tools/ship/publish target/dist pypi
+        env:
+          TWINE_USERNAME: __token__
+          TWINE_PASSWORD: ${{ secrets.PYPI_TOKEN }}
+
+      - name: npm
+        if: ${{ !cancelled() && steps.draft.outcome == 'success' && env.HAS_NPM == 'true' }}
+        run: |
+          registry="$(npm config get registry)"
+          npm config set "${registry#*:}:_authToken" "\${NPM_TOKEN}"
+          ./tools/ship/publish target/dist npm
+        env:
+          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
+
+      - name: Images
+        if: ${{ !cancelled() && steps.draft.outcome == 'success' && env.HAS_IMAGES == 'true' }}
+        run: |
+          : "${REGISTRY:?set the variable IMAGES_REGISTRY}" "${ACCOUNT:?set the variable IMAGES_USER}"
+          skopeo login --username "$ACCOUNT" --password-stdin "${REGISTRY%%/*}" <<<"$TOKEN"
+          ./tools/ship/publish target/dist images "$REGISTRY"
+        env:
+          REGISTRY: ${{ vars.IMAGES_REGISTRY }}
+          ACCOUNT: ${{ vars.IMAGES_USER }}
+          TOKEN: ${{ secrets.IMAGES_TOKEN }}
+
+      - name: Chart
+        if: ${{ !cancelled() && steps.draft.outcome == 'success' && env.HAS_CHART == 'true' }}
+        run: |
+          : "${REGISTRY:?set the variable CHART_REGISTRY}" "${ACCOUNT:?set the variable CHART_USER}"
+          helm registry login --username "$ACCOUNT" --password-stdin "${REGISTRY%%/*}" <<<"$TOKEN"
+          ./tools/ship/publish target/dist chart "$REGISTRY"
+        env:
+          REGISTRY: ${{ vars.CHART_REGISTRY }}
+          ACCOUNT: ${{ vars.CHART_USER }}
+          TOKEN: ${{ secrets.CHART_TOKEN }}
