@@ -42,7 +42,8 @@ class Checkout(unittest.TestCase):
             name = Path(path).name
             self.write(path, f'#!/bin/sh\necho "{name} $*" >>calls\n{line}\n'
                              f'[ "$FAIL" != {name} ]\n').chmod(0o755)
-        for path in ["release", "install-module", "ship/release_parts.py", "ship/publish"]:
+        for path in ["release", "install-module", "ship/release_parts.py", "ship/release_npm.py",
+                     "ship/publish"]:
             shutil.copy(ROOT / "tools" / path, self.root / "tools" / path)
         self.write("Cargo.toml", '[workspace.package]\nversion = "1.2.3"\n')
         self.write("calls", "")
@@ -53,6 +54,13 @@ class Checkout(unittest.TestCase):
         (self.root / path).parent.mkdir(parents=True, exist_ok=True)
         (self.root / path).write_text(text)
         return self.root / path
+
+    def archive(self, name, member, text=""):
+        self.dist.mkdir(parents=True, exist_ok=True)
+        with tarfile.open(self.dist / name, "w:gz") as archive:
+            entry = tarfile.TarInfo(member)
+            entry.size = len(text)
+            archive.addfile(entry, io.BytesIO(text.encode()))
 
     def git(self, *words):
         settings = ["user.name=a", "user.email=a@example.com", "commit.gpgsign=false"]
@@ -126,8 +134,13 @@ class Release(Checkout):
         self.release("envoy")
         [part] = self.root.glob("target/release-parts/*/clients")
         self.write(part / "arm/b.whl", "wheel")
-        self.write(part / "arm/gabion-1.2.3.tgz", "npm")
+        for machine in part.iterdir():
+            about = json.dumps({"name": "gabion", "optionalDependencies": {machine.name: "1.2.3"}})
+            self.archive(machine / "gabion-1.2.3.tgz", "package/package.json", about)
         self.release("checksums")
+        with tarfile.open(self.dist / "gabion-1.2.3.tgz") as archive:
+            about = json.load(archive.extractfile("package/package.json"))
+        self.assertEqual(about["optionalDependencies"], {m.name: "1.2.3" for m in part.iterdir()})
         self.assertEqual(self.files(), {"a.whl", "b.whl", "gabion-1.2.3.tgz", "envoy.tar.gz"})
         self.write(part / "arm/envoy.tar.gz", "another file")
         self.assertIn("same name", self.release("checksums", status=1))
@@ -145,13 +158,6 @@ class Release(Checkout):
 
 
 class Publish(Checkout):
-    def archive(self, name, member, text=""):
-        self.dist.mkdir(parents=True, exist_ok=True)
-        with tarfile.open(self.dist / name, "w:gz") as archive:
-            entry = tarfile.TarInfo(member)
-            entry.size = len(text)
-            archive.addfile(entry, io.BytesIO(text.encode()))
-
     def setUp(self):
         super().setUp()
         self.archive("a.whl", "a")
