@@ -293,7 +293,7 @@ impl Clock {
     /// twice the step threshold. That is a *tie*, and members then follow the side with the oldest
     /// clock. New members with wrong clocks therefore have no effect unless they are the majority.
     /// spec: time-6
-    // defines: time-2
+    // spec: time-2
     fn consensus(&mut self, noise_ns: i64, now_ns: u64) -> i64 {
         let peers = self.estimates().map(|(_, best)| best.offset_ns);
         let mut offsets: Vec<i64> = peers.chain([0]).collect();

@@ -152,7 +152,7 @@ impl Context {
     /// After any step of more than 50 ms the member requests every peer's digest list, to fetch
     /// what it rejected under the old time. Expiry drops all cells of a (limiter, epoch) at once,
     /// and frees their memory incrementally.
-    // defines: time-5
+    // spec: time-5
     pub(crate) fn classify_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
         let spec = self.limiters.get(usize::from(limiter))?;
         let unnamed = self.limiters.wire_name(limiter, epoch).is_none();

@@ -16,7 +16,7 @@
 //! acknowledged. A control command therefore survives if its writer dies after reaching one peer.
 //! The value is not echoed to its sender if that link was up to date, so one command costs between
 //! n - 1 and n (n - 1) frames in a cluster of n.
-// defines: ord-10, ord-11
+// spec: ord-10, ord-11
 
 use std::collections::BTreeMap;
 

@@ -23,7 +23,8 @@
 //! different settings still share the counter: each slot carries its writer's rate as a
 //! [code](rate_code), and times are converted to *ticks*, of which `1 << tick_shift` refill one hit
 //! at any rate.
-// defines: bkt-4, bkt-7
+// defines: bkt-7
+// spec: bkt-4
 
 use gabion_admit::GcraPlan;
 use gabion_admit::limits::TICK_SHIFT_MAX;

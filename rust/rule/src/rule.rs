@@ -90,7 +90,7 @@ pub enum Matching {
     /// single counter. It applies only if each of them is present and matches its pattern. The
     /// values are hashed like a descriptor's, so a rule that matches descriptors and has the same
     /// identity has the same counters.
-    // defines: pol-3
+    // spec: pol-3
     Request,
 }
 

@@ -18,7 +18,7 @@
 //! timestamp is 2 s off may be taken over under a new generation.
 //!
 //! `planted` is true only when the model checker injects a bug.
-// defines: adm-25
+// spec: adm-25
 
 use crate::Table;
 use crate::evict::{Choice, Claimant};

@@ -7,7 +7,7 @@
 //! newer one is ignored.
 //!
 //! Received statuses reveal peers with another counter secret or an older release.
-// defines: link-17
+// spec: link-17
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

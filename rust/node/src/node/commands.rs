@@ -50,7 +50,7 @@ impl Node {
     ///
     /// # Errors
     /// [`OrderError`]; nothing changed.
-    // defines: ord-8
+    // spec: ord-8
     pub fn set_flag(
         &mut self,
         flag: u64,

@@ -11,7 +11,7 @@
 //!
 //! Each kind has its own capacity, and further tombstones are rejected. A member keeps as many key
 //! resets as reset generations, as many retirements again, and 65,535 retained limiters.
-// defines: ord-15
+// spec: ord-15
 
 use std::collections::BTreeMap;
 

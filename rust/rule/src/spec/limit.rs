@@ -106,7 +106,8 @@ impl Validator<'_> {
     /// and the bucket cannot exceed the window. There are `ceil(window / bucket)` buckets. If the
     /// bucket does not divide the window, the limit therefore applies over a longer time, and the
     /// rule gets a notice: `window=10s bucket=3s` counts 12 s.
-    // defines: rule-3, rule-4
+    // defines: rule-3
+    // spec: rule-4
     fn window(&mut self, rate: Option<(Rate, u64)>, sliding: Sliding) -> Option<(Rate, Algorithm)> {
         let spec = self.spec;
         let before = self.errors.len();
@@ -171,7 +172,7 @@ impl Validator<'_> {
     /// bucket=30s` would need 120 buckets, and uses 60 of 1 min.
     ///
     /// The result is part of the counter identity, so choosing differently restarts counters.
-    // defines: rule-5
+    // spec: rule-5
     fn coarsened(&mut self, window_ns: u64, bucket_ns: u64, sliding: Sliding) -> u64 {
         let most = match sliding {
             Sliding::Live => MAX_LIVE_BUCKETS,
