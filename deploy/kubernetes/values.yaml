@@ -6,7 +6,7 @@ gossip:
   auth: {generate: false}
 checkOnUpgrade: false
 policy: |
-  # One policy for both adapters: gabiond and nginx read this text as it is (docs/spec/policy.md).
+  # One policy for both adapters: gabiond and nginx read this text as it is (docs/guides/policies.md).
   limits:
   - name: per_address
     domain: edge

@@ -23,7 +23,7 @@ imagePullSecrets: []
 # -- Members. Two survive the loss of one; more add capacity, not accuracy. Ignored with autoscaling.
 replicas: 3
 
-# -- The rules: a policy file as gabiond and nginx read it (docs/spec/rules.md, docs/spec/policy.md),
+# -- The rules: a policy file as gabiond and nginx read it (docs/reference/rules.md),
 # word for word. `--set-file policy=policy.yaml` takes a file as it is. A change applies without a
 # restart, some seconds after the kubelet has updated the volume.
 policy: |

@@ -90,7 +90,7 @@ data:
     storage:
       table_bytes: 64m
   policy.yaml: |
-    # One policy for both adapters: gabiond and nginx read this text as it is (docs/spec/policy.md).
+    # One policy for both adapters: gabiond and nginx read this text as it is (docs/guides/policies.md).
     limits:
     - name: per_address
       domain: edge
