@@ -6,7 +6,7 @@
 //! member without gossip runs the driver without a socket, only to keep the file.
 //!
 //! One thread, the [`worker`], does all disk I/O. It exchanges small batches with the driver's loop
-//! through [`access`] and [`transfer`]. `format` has the bytes, which `docs/spec/state.md`
+//! through [`access`] and [`transfer`]. `format` has the bytes, which `docs/spec/storage.md`
 //! specifies, and [`store`] the file operations.
 
 mod access;

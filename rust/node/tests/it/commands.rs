@@ -215,7 +215,7 @@ fn without_keys_a_flag_is_local_and_flags_of_others_are_dropped() {
     assert_eq!(percent(&net, 1, "canary"), None);
     assert_eq!(net.members[1].node.flags().count(), 0);
     assert_eq!(net.members[1].node.stats().drop_unsigned_flags, 1);
-    // Without keys, a forged frame can reset counters, as docs/spec/orders.md documents.
+    // Without keys, a forged frame can reset counters, as SECURITY.md documents.
     forge(&mut net, &[], &[EraEntry { limiter: 9, era: 3 }]);
     assert_eq!(era(&net, 1, 9), 3);
 }

@@ -10,7 +10,10 @@
 //!
 //! Declarations that are equal, and whose inputs mean the same, are stored once. The result records
 //! which attributes each domain must not see, which `scope` applies.
-// spec: attr-15
+//!
+//! Such declarations also count once towards the limit of 64 attributes. Lookups of one name share
+//! the recorded names of their customers, as those of two members do (spec: use-7).
+// defines: attr-15
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -6,6 +6,7 @@
 //!
 //! To update `cloudflare`, copy `www.cloudflare.com/ips-v4` and `/ips-v6` into this file, change
 //! `as_of`, and run `cargo test -p gabion-rule presets`.
+//! `docs/reference/rules.md` has the date too.
 // defines: attr-4
 
 /// A named list of networks.

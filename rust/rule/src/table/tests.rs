@@ -246,8 +246,8 @@ fn with_base(base: &RuleSpec, change: &dyn Fn(&mut RuleSpec)) -> CounterIdentity
 
 #[test]
 fn identities_are_pinned_across_members_and_versions() {
-    // Computed by another program from docs/spec/rules.md, rule-11 to rule-15. These values are on
-    // the wire and in shared memory: if this test fails, the change starts new
+    // Computed by another program from docs/spec/identity.md, rule-11 to rule-15. These values are
+    // on the wire and in shared memory: if this test fails, the change starts new
     // counters everywhere and needs a new encoding version.
     let rule = spec(
         "api",

@@ -1,4 +1,4 @@
-//! The bans and exemptions of networks. Follows `docs/spec/bans.md`.
+//! The bans and exemptions of networks. Follows the `ban` clauses.
 
 use super::Ideal;
 use super::select::{Check, is_in};

@@ -1,4 +1,4 @@
-//! Who waits, in which line, and who is served next. Follows `docs/spec/queues.md`.
+//! Who waits, in which line, and who is served next. Follows the `que` clauses.
 //!
 //! The specification leaves some orders open. All of those are tried, and must end alike.
 

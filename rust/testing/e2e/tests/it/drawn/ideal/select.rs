@@ -1,4 +1,4 @@
-//! Which rules apply to a client, under which key and limit. Follows `docs/spec/policy.md`.
+//! Which rules apply to a client, under which key and limit. Follows the `pol` clauses.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
 //! What members miss while their list is broken. The row of the change that repairs it counts as
-//! having been in the source all along. Follows `docs/spec/usage.md`.
+//! having been in the source all along. Follows the `use` clauses.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
