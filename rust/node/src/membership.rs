@@ -1,5 +1,10 @@
 //! Membership: the links to peers, with their handshakes, acks and failure detection.
 //!
+//! Members exchange UDP datagrams (*frames*), so this component supplies what a connection would.
+//! It verifies who is at each address, numbers and acknowledges frames, and notices when a peer
+//! falls silent. The node passes every received frame through it before any count is read.
+//! Replication and repair decide what the frames contain.
+//!
 //! There is one [`Link`] per peer address, identified by its index, the *link id*. Changes to links
 //! are queued as [`LinkEvent`]s, from which the other components keep their own per-link state.
 //!
@@ -35,7 +40,8 @@ use crate::membership::links::Links;
 pub(crate) enum LinkEvent {
     Added,
     Removed,
-    /// A new member or session was verified on the link.
+    /// A new member or session was verified on the link, by echoing this member's nonce. `old` is
+    /// the origin (node id and incarnation) that was there before.
     Proven {
         old: Option<Origin>,
         new: Origin,
@@ -59,9 +65,10 @@ pub(crate) enum LinkEvent {
     RelaysMore,
 }
 
-/// What this member announces and relays, as of the last upkeep.
+/// The state of relaying rows around broken links, as of the last periodic review.
 #[derive(Debug, Default)]
 struct Relays {
+    /// The peers that this member announces as unreachable, by node id or address hash.
     unreached: Vec<u64>,
     /// Whether rows are relayed on any link.
     active: bool,
@@ -70,8 +77,10 @@ struct Relays {
 /// Until when the cluster counts as having members of wire revision 0 (release 0.1). spec: link-19
 #[derive(Debug, Default)]
 struct Legacy {
-    /// From this member's own links. Only this is passed on, so that a report cannot circulate.
+    /// Set by frames of that revision on this member's own links. Only this time is passed on to
+    /// peers, so that a report cannot circulate for ever.
     heard_until_ns: u64,
+    /// Set by peers that report having heard such a member.
     reported_until_ns: u64,
 }
 

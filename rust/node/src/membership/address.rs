@@ -1,4 +1,10 @@
 //! Normalises and hashes peer addresses.
+//!
+//! The same peer can appear as `10.0.0.1` in the peer set and as `::ffff:10.0.0.1` on a dual-stack
+//! socket, so addresses are normalised before they are compared.
+//!
+//! The hash is sent to other members, for example to name a peer that has never answered. All
+//! members and releases must compute the same value, so it is a fixed function without a seed.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -28,7 +28,8 @@ pub(crate) struct Detour {
     only_relayed_since_ns: Option<u64>,
     /// Until when the peer wants copies.
     wanted_until_ns: u64,
-    /// Selects the relay. It advances while the peer does not answer.
+    /// Selects the relay among the candidates. It advances while the peer does not answer, so that
+    /// each candidate is tried.
     pub(crate) turn: usize,
     /// Halves of frames that wait for their other half, oldest first.
     halves: VecDeque<(Piece, Vec<u8>)>,
@@ -57,7 +58,8 @@ impl Detour {
             .is_some_and(|since_ns| now_ns >= since_ns + duration_ns)
     }
 
-    /// Takes a piece, and returns the frame if that completes it.
+    /// Takes the content of one envelope, which is a complete frame or half of one. Returns the
+    /// frame once all of it has arrived.
     pub(crate) fn assemble(&mut self, piece: Piece, bytes: Vec<u8>) -> Option<Vec<u8>> {
         let wanted = match piece {
             Piece::Whole => return Some(bytes),
@@ -82,7 +84,8 @@ impl Detour {
 impl Link {
     /// Whether a keepalive or the answer to a hello is overdue.
     pub(crate) fn is_overdue(&self, now_ns: u64, t: &Tunables) -> bool {
-        // The wait doubles with each hello, so this is the second at least.
+        // The wait doubles with each hello, so it is four times the minimum once two hellos have
+        // been sent.
         let repeats_hello = self.handshake.hello_wait_ns >= 4 * t.hello_min_ns;
         self.misses_keepalive(now_ns, t) || (self.wants_hello() && repeats_hello)
     }
@@ -92,7 +95,9 @@ impl Link {
         self.up && now_ns > self.last_in_ns + t.idle_heartbeat_ns * self.slow * 3 / 2
     }
 
-    /// For how long the peer should send copies. If it `owes_ack`, it may only be slow.
+    /// For how long the peer should send copies through a relay. That is a few keepalive intervals
+    /// if the direct path seems cut. A peer that merely `owes_ack` may only be slow, so it gets a
+    /// short trial.
     pub(crate) fn copies_wanted_ms(&self, owes_ack: bool, now_ns: u64, t: &Tunables) -> u16 {
         let is_cut = self.misses_keepalive(now_ns, t)
             || self.detour.is_only_relayed_for(DIRECT_LAG_NS, now_ns);

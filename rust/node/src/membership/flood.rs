@@ -1,13 +1,15 @@
 //! Rate-limits frames from unverified sessions, and replies to unknown senders.
 //!
 //! Checking a signature and parsing a frame cost CPU, so the limits apply as soon as the header is
-//! read. Each source may send 200 introductions or other unverified frames per second. Sources are
-//! hashed by address into [`STRANGER_SOURCES`] (256) budgets, so a flood can delay the handshake of
-//! a peer whose budget it shares. Sources outside the peer set (unlisted) also share one further
-//! budget of 2,000 per second, which caps their total. The excess is dropped and counted
-//! (`refused_strangers`).
+//! read. A session is *verified* once its sender has echoed a nonce, which it does in a handshake
+//! frame (an *introduction*). Each source may send 200 introductions or other unverified frames per
+//! second. Sources are hashed by address into [`STRANGER_SOURCES`] (256) budgets, so a flood can
+//! delay the handshake of a peer whose budget it shares. Sources outside the peer set (unlisted)
+//! also share one further budget of 2,000 per second, which caps their total. The excess is dropped
+//! and counted (`refused_strangers`).
 //!
-//! Verified sessions are exempt, because spoofing one requires its 64-bit incarnation.
+//! Verified sessions are exempt, because spoofing one requires its *incarnation*, a 64-bit number
+//! that identifies that run of the member.
 // defines: link-15
 
 use std::net::SocketAddr;
@@ -31,6 +33,8 @@ impl Budget {
         }
     }
 
+    /// Takes one token if there is one. Each token puts `full_at_ns` off by 1 / `per_s` seconds,
+    /// and the bucket is empty when that time is a full second ahead.
     fn take(&mut self, now_ns: u64) -> bool {
         let each_ns = SECOND / self.per_s;
         let next_ns = self.full_at_ns.max(now_ns) + each_ns;

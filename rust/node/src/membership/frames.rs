@@ -1,5 +1,10 @@
 //! The outer layer of frames: checks those that arrive, and writes headers, hellos and acks.
 //!
+//! A frame is one datagram between two members, and a *link* is the state for one peer address. A
+//! *hello* carries a nonce, and a peer's session is *verified* (`proven` in the code) once it has
+//! echoed this member's nonce. The receive path calls `open` and then `accept`. The send path calls
+//! `write_hello`, or `begin_frame` before it writes a frame's content.
+//!
 //! A frame is either an *introduction*, which has only a hello and is outside the link's sequence,
 //! or a *sequenced* frame of a verified session. A verified session's frames are recognised by
 //! (node, incarnation, session) from any source address, and replies go to the link's address. If
@@ -9,10 +14,10 @@
 //! replay. A frame that fails one changes no count, and only increments a statistic.
 //!
 //! Without authentication, a blindly spoofed hello with the right cluster tag costs one reply and a
-//! provisional link for 5 s. Other spoofed frames have no effect unless they carry a member's
-//! incarnation and session. An attacker who can observe traffic or join the cluster can raise
-//! counts and so deny requests, which is why operators must configure keys or keep the port
-//! private.
+//! *provisional* link (one to an address outside the peer set) for 5 s. Other spoofed frames have
+//! no effect unless they carry a member's incarnation and session. An attacker who can observe
+//! traffic or join the cluster can raise counts and so deny requests, which is why operators must
+//! configure keys or keep the port private.
 // defines: link-6
 
 use std::net::SocketAddr;
@@ -106,6 +111,7 @@ impl Membership {
         };
         if !link.is_peer(header.node, header.incarnation, header.session) {
             // One side has restarted and this session is unverified, so start a handshake.
+            // Replies to an unverified source are limited by the bytes that it has sent.
             link.handshake.unproven_in += len as u64;
             if now >= link.handshake.replied_ns + cx.t.hello_min_ns / 2 {
                 link.handshake.hello_owed = true;

@@ -58,7 +58,8 @@ impl Handshake {
     }
 }
 
-/// The relay state of one link.
+/// The state of one link for relaying counts on behalf of members that cannot reach each other. An
+/// *origin* is one run of a member.
 #[derive(Debug, Default)]
 pub(super) struct Relaying {
     /// Origins whose rows this member relays to the peer.
@@ -138,8 +139,9 @@ pub(crate) struct Peer {
     pub(super) since_ns: u64,
 }
 
-/// The latest sign of whether a member runs at an address, from which a usage export learns that an
-/// unreachable peer has no further counts. The derived order makes the later sign win. spec: use-15
+/// The latest evidence of whether a member runs at an address. A usage export uses it to tell a
+/// peer that has stopped, and so has no further counts, from one that is only unreachable. The
+/// derived order makes the later sign win. spec: use-15
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Presence {
     /// In cluster time.
@@ -318,7 +320,7 @@ impl Link {
         !self.enforces.is_empty() || !self.differences.not_here.is_empty()
     }
 
-    /// Whether the peer has announced that it is about to stop.
+    /// Whether the peer's status says that it is handing over its counts, and is about to stop.
     pub(crate) fn is_leaving(&self) -> bool {
         self.status.peer().is_some_and(|status| status.leaving)
     }
@@ -327,7 +329,7 @@ impl Link {
         self.peer.as_ref().map(|peer| peer.since_ns)
     }
 
-    /// Whether the peer has said that it stops.
+    /// Whether the peer is about to stop, or has already sent its leave message.
     pub(crate) fn has_departed(&self) -> bool {
         self.is_leaving() || self.peer.as_ref().is_some_and(|peer| peer.has_left)
     }
@@ -352,8 +354,11 @@ impl Link {
         self.caught_up = false;
     }
 
-    /// Records the time up to which the peer has all updates. The link is caught up once it has
-    /// been up for a keepalive interval and nothing is left to repair.
+    /// Updates the link's health, once a second. `acked_ns` is the time up to which the peer has
+    /// all of this member's updates, or `None` if the peer is unreachable.
+    ///
+    /// The link is caught up once it has been up for a keepalive interval and nothing is left to
+    /// repair.
     pub(crate) fn review(&mut self, acked_ns: Option<u64>, repaired: bool, cx: &Context) {
         self.reached_ns = acked_ns.map_or(self.reached_ns, |ns| ns.min(self.last_in_ns));
         let long = self
@@ -440,8 +445,9 @@ impl Link {
         now_ns.saturating_sub(since) < t.idle_heartbeat_ns * self.slow * 5 / 2 + t.rto_max_ns
     }
 
-    /// Whether the peer may be sent archives. Members of wire revision 0 would count an archive on
-    /// top of its origins. spec: rep-22
+    /// Whether the peer may be sent *archives*, the merged counts of departed members. Members of
+    /// wire revision 0, which send no status, would count an archive on top of the counts that it
+    /// replaces. spec: rep-22
     pub(crate) fn takes_archives(&self) -> bool {
         self.status.peer().is_some()
     }

@@ -1,5 +1,10 @@
 //! The table of links, with lookups by index, by address and by verified session.
 //!
+//! A link is the state for one peer address, and its index is its *link id*. A received frame is
+//! matched by the session in its header first, and by its source address only if that session has
+//! not completed a handshake. A peer is therefore still recognised when NAT changes its source
+//! address. If two addresses lead to one member, the second link is an unused *alias*.
+//!
 //! The table also rotates which link sends next, and tracks the highest sequence number used on any
 //! link. A new link starts above that number, so that a peer which remembers an earlier link does
 //! not take the new frames for replays. spec: link-3
@@ -20,6 +25,7 @@ pub(crate) struct Links {
     by_session: BTreeMap<(Origin, u32), usize>,
     /// The largest sequence number used on any link.
     used_seq: u64,
+    /// The id of the link that gets the first chance to send the next frame.
     turn: usize,
 }
 

@@ -1,5 +1,10 @@
 //! The life cycle of links: changes to the peer set, handshakes, and peers going up and down.
 //!
+//! A *link* is the state for one peer address, and the *peer set* is the list of addresses from
+//! configuration or discovery. A process is named by its node id, its *incarnation* (one run of the
+//! member) and its *session*, which rises when gossip restarts within that run. Each change of a
+//! link is queued as a `LinkEvent`, for the node's other components.
+//!
 //! In the handshake, each side sends a hello with a nonce. A session is *verified* (`proven`) once
 //! it has echoed the other side's nonce, which shows that it receives datagrams at that address.
 //! spec: link-2, link-3
@@ -164,7 +169,8 @@ impl Membership {
         }
     }
 
-    /// Notes that some member runs at an address, although its hello cannot be accepted.
+    /// Notes that some member runs at an address, although its hello cannot be accepted. It may be
+    /// serving requests, so the address must no longer count as stopped.
     pub(crate) fn on_refused_hello(&mut self, from: SocketAddr, cx: &Context) {
         if let Some(link) = self.link_at_address(from) {
             link.presence = Presence::running(cx);

@@ -1,9 +1,12 @@
 //! Relays rows around a broken link. spec: link-12
 //!
+//! Normally each member sends its counts (*rows*) directly to every peer. If A cannot reach B but
+//! both reach C, then C passes A's rows on to B, so that B still counts A's hits.
+//!
 //! Each member announces in its keepalives the peers that it cannot reach. Of the members that
 //! reach both ends, the one with the lowest node id relays the announcer's rows, naming their
-//! origin explicitly. Relaying stops when the announcements do. A member that uses forwarding
-//! announces nothing.
+//! origin explicitly. Relaying stops when the announcements do. A member that uses forwarding, in
+//! which rows travel through random peers anyway, announces nothing.
 
 use gabion_wire::{Heard, Origin};
 
@@ -75,7 +78,8 @@ impl Membership {
         }
     }
 
-    /// Whether a member with a lower node id reaches both ends, and so relays instead.
+    /// Whether a member with a lower node id reaches both ends, and so relays instead. It is
+    /// assumed to reach them unless it or the origin has announced otherwise.
     fn has_lower_relay(&self, origin: &Link, target: &Link, cx: &Context) -> bool {
         let now = cx.now.mono_ns;
         self.links
@@ -148,7 +152,8 @@ impl Membership {
         }
     }
 
-    /// Handles a peer's list of members. If they are `silent`, they are those that it cannot reach.
+    /// Handles a peer's list of members. Only a list that is marked `silent` is used: it names the
+    /// members that the peer cannot reach.
     pub(crate) fn on_heard(&mut self, link_id: usize, heard: &Heard<'_>, cx: &mut Context) {
         let now = cx.now.mono_ns;
         if heard.silent
@@ -185,6 +190,7 @@ impl Membership {
             return;
         };
         let names = self.relays.unreached.clone();
+        // When the list becomes empty it is sent once more, so that relaying stops at once.
         let was_announced =
             std::mem::replace(&mut link.relaying.announced_unreached, !names.is_empty());
         // The section has a head of up to 4 bytes, and 8 bytes per name.

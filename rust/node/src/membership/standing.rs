@@ -1,5 +1,10 @@
 //! Two numberings of the members: this member's rank among the live members, which is computed, and
 //! the ordinals for strict pacing, which are configured. Released names call both a *place*.
+//!
+//! Both serve *pacing*, in which each member admits its own share of a limit without asking the
+//! others. The rank follows the members that are up, so the two sides of a partition number
+//! themselves independently. Strict pacing must never over-admit, so it uses an *ordinal* that the
+//! operator assigns. Members cannot enforce that ordinals are unique, but warn if they are not.
 
 use std::collections::BTreeMap;
 
@@ -22,10 +27,12 @@ pub struct Standing {
 }
 
 impl Membership {
+    /// Sets this member's ordinal. One that is too large for the wire format is not announced.
     pub(crate) fn set_place(&mut self, place: Option<u32>) {
         self.ordinal = place.filter(|place| *place <= gabion_wire::limits::MAX_PLACE);
     }
 
+    /// Records the ordinal that a peer has announced.
     pub(crate) fn on_ordinal(&mut self, link_id: usize, place: u32) {
         if let Some(link) = self.links.get_mut(link_id) {
             link.ordinal = Some(place);

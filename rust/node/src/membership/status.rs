@@ -6,8 +6,12 @@
 //! link therefore normally carries none. A lost status is resent, and a status that arrives after a
 //! newer one is ignored.
 //!
-//! Received statuses reveal peers with another counter secret or an older release.
-// spec: link-17
+//! Received statuses reveal peers with an older release, or with another *counter secret*. That
+//! secret hashes requests into counter keys, and the *key fingerprint* identifies it.
+//!
+//! A *limit digest* is a hash of one limiter's settings. Comparing these shows which limiters a
+//! peer enforces, and whether their settings differ. Each member still enforces its own limits.
+// defines: link-17
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -143,9 +147,9 @@ impl Membership {
         }
     }
 
-    /// Removes what is known of each peer's limits, and returns it by link id in the form in which
-    /// the peer sent it. A reload passes that to [`Membership::on_limits`] again, to compare it
-    /// with the new limiters.
+    /// Removes what is known of each peer's limits, which is stored by limiter index, and returns
+    /// it by link id in the form in which the peer sent it. A reload passes that to
+    /// [`Membership::on_limits`] again, to compare it with the new limiters.
     pub(crate) fn take_limits(&mut self, limiters: &Limiters) -> Vec<(usize, Vec<LimitEntry>)> {
         let mut taken = Vec::new();
         for link in self.links.iter_mut() {
