@@ -1,6 +1,13 @@
 //! The protocol of `pace: exact`, in which one member, a key's *owner*, grants the key's quota to
 //! all others.
 //!
+//! Under other paces each member decides from replicated counts, which lag, so the cluster can
+//! admit slightly too much. Here one member decides for each key, at the cost of a round trip.
+//!
+//! `Ownership` is a state machine without I/O. Its caller passes in requests and the events of the
+//! message streams (*channels*) to peers. It then calls `advance`, sends the messages that come
+//! back, and takes the *rulings*: the outcome of each claim of the requests that are done.
+//!
 //! # How a request is decided
 //!
 //! A request that needs `hits` on an exact counter has a *claim* on it. The request is *parked*
@@ -81,7 +88,7 @@ pub struct Outgoing {
     pub after_counts: bool,
 }
 
-/// The hits of a grant that has ended.
+/// What a member reports when it releases a grant: the hits that it has charged.
 #[derive(Clone, Copy, Debug)]
 pub struct Settled {
     /// The member that reports them.
@@ -94,7 +101,11 @@ pub struct Settled {
     pub counts: [u32; 2],
 }
 
-/// This member's counters.
+/// The protocol's access to this member's counters and slots, which the caller implements.
+///
+/// A *slot* is what a request in flight holds under a concurrency limit, and has a *weight*. A
+/// key's slots are stored under a 64-bit *id*. The *slot table* has this member's weight for each
+/// id, and the sum of its peers' weights.
 pub trait Books {
     /// The verdict on a claim by all hits that this member knows of, without charging it.
     fn peek(&mut self, claim: &Claim) -> Option<Verdict>;
@@ -129,7 +140,8 @@ pub trait Books {
     fn own_slots(&self, _id: u64) -> u64 {
         0
     }
-    /// That weight, if peers have another. They are then sent it.
+    /// This member's weight for an id, if it differs from the weight that peers were last sent. The
+    /// caller must then send it to them.
     fn publish(&mut self, _id: u64) -> Option<u32> {
         None
     }
@@ -137,7 +149,7 @@ pub trait Books {
     fn is_published(&self, _id: u64) -> bool {
         false
     }
-    /// All such ids, with their weights.
+    /// All ids for which peers have been sent a weight above 0, with those weights.
     fn published(&self) -> Vec<(u64, u32)> {
         Vec::new()
     }
@@ -145,8 +157,8 @@ pub trait Books {
     fn set_remote(&mut self, _id: u64, _weight: u64) -> bool {
         true
     }
-    /// Has the next change of this member's slots for an id passed to [`Ownership::publish`].
-    /// False if that is not possible.
+    /// Requests that the next change of this member's slots for an id be passed to
+    /// [`Ownership::publish`]. False if that is not possible.
     fn watch(&mut self, _id: u64) -> bool {
         false
     }
@@ -169,7 +181,7 @@ pub struct Times {
     pub timeout: Timeout,
 }
 
-/// What the asker and the ledger work with.
+/// The state that the asker and the ledger both borrow during one call, and their outbox.
 struct Step<'s> {
     roster: &'s Roster,
     gauges: &'s Gauges,
@@ -239,7 +251,8 @@ impl Ownership {
         self.roster.peers().next().is_some()
     }
 
-    /// Whether this member is in its own view or in a peer's.
+    /// Whether this member or any peer still takes this member for an owner. A member's *view* is
+    /// the set of members that it takes for owners.
     pub fn is_named(&self) -> bool {
         self.roster.is_named()
     }
@@ -299,7 +312,8 @@ impl Ownership {
         self.queues.waiting()
     }
 
-    /// Parks a request. `ticket` must be new, and `claims` sorted. Each claim needs an
+    /// Parks a request. `ticket` identifies the request and must be new. `claims` must be sorted,
+    /// so that all members ask in the same order and cannot deadlock. Each claim needs an
     /// [`Ownership::end`], whatever its ruling.
     pub fn ask(&mut self, ticket: u64, claims: Vec<Claim>, books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);
@@ -361,7 +375,8 @@ impl Ownership {
         std::mem::take(&mut self.gauges.forgotten)
     }
 
-    /// Takes over the grants of a request that an earlier driver admitted. They end as usual.
+    /// Takes over the grants of a request that was admitted before this state machine existed, as
+    /// after a reload of nginx. They end as usual.
     pub fn hold(&mut self, ticket: u64, claims: &[Claim], books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);
         for (index, claim) in claims.iter().enumerate() {
@@ -378,7 +393,8 @@ impl Ownership {
         });
     }
 
-    /// Ends the oldest grant of a counter that any member holds until it is reported.
+    /// Reports a response under a rule that is charged after the response. That ends the counter's
+    /// oldest grant which awaits such a report, whichever member holds it.
     pub fn report(&mut self, counter: Counter, how: Ending, books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);
         asker.report(counter, how, &mut step);
@@ -484,7 +500,7 @@ impl Ownership {
         self.asker.take_rulings()
     }
 
-    /// Whether it holds grants that other members' reports will end.
+    /// Whether this member holds grants that other members' reports will end.
     pub fn awaits_reports(&self) -> bool {
         self.asker.awaits_reports()
     }

@@ -1,9 +1,13 @@
 //! Packs a queued request's tenant and priority into the id of its *ask*, the message that requests
 //! quota from a key's owner. spec: que-13
 //!
-//! The owner needs both to serve tenants in turn. Earlier releases count their ids from 1, and read
-//! nothing into those of others. So asks from a queue need no message of their own, and any owner
-//! can answer them.
+//! Under an exact limit, one member *owns* each key and grants its quota. A *tenant* is a group of
+//! requests, such as one customer's, and the owner serves the tenants of a queue in turn.
+//!
+//! The ask message has no field for a tenant, and a new message would be unknown to earlier
+//! releases. But those releases number their own asks from 1, and treat the ids of other members as
+//! opaque. So the high bits of the id are free to carry the tenant, and any owner can answer the
+//! ask.
 //!
 //! | Bits | Meaning |
 //! |---|---|
@@ -20,11 +24,12 @@ const QUEUED: u64 = 1 << 62;
 const FIRST: u64 = 1 << 61;
 const SERIAL_BITS: u32 = 61 - Tenant::BITS;
 
-/// What an owner knows of a waiter.
+/// What an ask's id tells the owner about the queued request (the *waiter*) behind it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Tag {
     pub(super) tenant: Tenant,
-    /// Whether it is older than the waiters of its tenant that its member has asked for already.
+    /// Whether the waiter must go first. It is older than the other waiters of its tenant for which
+    /// the same member has already sent asks.
     pub(super) is_first: bool,
 }
 

@@ -1,6 +1,10 @@
 //! The asking side of exact limits: parks each request, and collects a ruling on each of its
 //! claims.
 //!
+//! Under an exact limit, one member *owns* each key and decides who gets its quota. A request at
+//! any member waits here (is *parked*) until the owners of all its keys have ruled. The *adapter*,
+//! the proxy module or server that received the request, then admits or denies it.
+//!
 //! A *claim* is a request's need for hits on one counter. An *ask* is the message that requests
 //! them from the counter's owner. The owner grants it, denies it, or reports the limit as *full*:
 //! only grants to other requests are in the way, and it will answer when those end. The adapter
@@ -82,7 +86,8 @@ struct Request {
     asked: usize,
     /// The rulings on claims after the current one, by index.
     early: BTreeMap<usize, Ruling>,
-    /// The rulings that it brought from its queues, by index. Those claims are not asked again.
+    /// The rulings that the request got while it waited in queues (its *turns*), by claim index.
+    /// Those claims are not asked again.
     turns: Vec<Option<Ruling>>,
     started_ns: u64,
     /// When the wait for the current claim ends.
@@ -131,15 +136,16 @@ pub(super) struct Asker {
     /// The claim of each ask, by the id that its messages carry.
     by_id: BTreeMap<u64, ClaimId>,
     last_id: u64,
-    /// When any view last changed.
+    /// When any member's view of who the owners are last changed.
     pub(super) changed_ns: u64,
     /// When grants that wait for a report expire.
     expiries: BTreeSet<(u64, ClaimId)>,
-    /// The counters of the latest shared asks that were withdrawn, by id.
+    /// The counters of the latest withdrawn asks that any member's report could have ended, by id.
+    /// A report for such an ask may still be on its way.
     withdrawn: BTreeMap<u64, Counter>,
     /// The tickets and rulings of finished requests, until the driver takes them.
     rulings: Vec<(u64, Vec<Ruling>)>,
-    /// The watched asks that have ended.
+    /// The claims that were passed to `run` and have since ended.
     pub(super) reported: Vec<ClaimId>,
 }
 
@@ -464,7 +470,7 @@ impl Asker {
         }
     }
 
-    /// Asks for a claim. One that waits in a queue has a tag.
+    /// Asks for a claim. If the request waits in a queue, `tag` gives its tenant and priority.
     pub(super) fn send_ask(
         &mut self,
         claim_id: ClaimId,
@@ -577,8 +583,8 @@ impl Asker {
         }
     }
 
-    /// Ends the oldest shared grant of a counter. Without an owner, only this member's are known.
-    /// spec: exa-10
+    /// Ends the oldest grant of a counter that awaits the report of its response. Without an owner,
+    /// only this member's are known. spec: exa-10
     pub(super) fn report(&mut self, counter: Counter, how: Ending, step: &mut Step<'_>) {
         if let Some(owner) = step.roster.owner(counter) {
             // The id 0 lets the owner choose the grant.
@@ -693,7 +699,7 @@ impl Asker {
         self.asks.get(&claim_id).is_some_and(|ask| ask.is_full)
     }
 
-    /// Whether every ask is that of a request in a queue, and has been told to wait.
+    /// Whether all asks belong to requests in queues, and their owners have told them to wait.
     pub(super) fn awaits_only_turns(&self) -> bool {
         self.parked.is_empty() && self.asks.values().all(|ask| ask.is_full && !ask.is_granted)
     }

@@ -1,5 +1,10 @@
 //! Tracks the slots (requests in flight) that peers have in use.
 //!
+//! A concurrency limit applies to the whole cluster, so a member must know what its peers have in
+//! flight. A slot's *weight* is 1 under such a limit, or a request's estimated cost. Unlike counts,
+//! these numbers also fall, so they cannot merge by maximum. They travel over a reliable, ordered
+//! stream to each peer (a *channel*) instead.
+//!
 //! Each member sends a *gauge* per key: the absolute weight of its slots. Keys are named by a
 //! 64-bit id. The sum of the peers' gauges is written to this member's slot table, where requests
 //! read it. spec: slt-5
@@ -9,10 +14,10 @@
 //! it does after a reload. Meanwhile they still make requests wait, but cannot be confirmed and so
 //! deny none.
 //!
-//! Gauges also carry *marks*, which say that a key has waiters (see `queues::marks`).
+//! Gauges also carry *marks*, which say that requests are queued for a key (see `queues::marks`).
 //!
-//! In nginx the slot table outlives the driver that runs this code. A new driver therefore rewrites
-//! the weights that the earlier driver left, once it has heard from every peer.
+//! In nginx the slot table outlives the *driver*, the gossip loop that runs this code. A new driver
+//! therefore rewrites the weights that the earlier driver left, once it has heard from every peer.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +31,8 @@ use crate::limits::MS;
 const GAUGES_MAX: usize = 1 << 22;
 /// How long gauges outlast their channel, which covers a reload of their member.
 const STALE_NS: u64 = 500 * MS;
-/// The id that has a weight while this member has marks, which tells that to its next driver.
+/// A reserved id that has a weight in the slot table while this member has any mark. The table
+/// outlives the driver, so the next driver learns from it that requests were queued.
 const HAS_MARKS: u64 = u64::from_be_bytes(*b"anymarks");
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -39,7 +45,7 @@ struct Gauge {
 pub(super) struct Gauges {
     /// By id and member.
     all: BTreeMap<(u64, u64), Gauge>,
-    /// When the stale gauges of each member are dropped; `None` until the next step.
+    /// When the stale gauges of each member are dropped; `None` until `advance` has set that time.
     stale: BTreeMap<u64, Option<u64>>,
     /// Whether every peer has sent its gauges since this member started.
     pub(super) is_complete: bool,
@@ -138,8 +144,9 @@ impl Gauges {
         }
     }
 
-    /// Handles an event of a channel. Must be called before the roster sees the event, because a
-    /// first greeting (which follows all of a peer's gauges) must be told from a repeated one.
+    /// Handles an event of a channel. Must be called before the roster, which records each peer's
+    /// greeting, sees the event, because a first greeting (which follows all of a peer's gauges)
+    /// must be told from a repeated one.
     pub(super) fn handle(
         &mut self,
         event: Event,
@@ -213,7 +220,8 @@ impl Gauges {
         }
         if !self.is_complete && roster.is_owner() && books.has_slots() && roster.is_answered() {
             self.is_complete = true;
-            // That driver's marks keep the places of its waiters until they are back. spec: que-8
+            // If the earlier driver left marks, the sweep waits. The marks keep new requests from
+            // overtaking the queued ones until those have been queued again. spec: que-8
             let awaits_waiters = books.remote_ids().contains(&HAS_MARKS);
             self.sweep_ns = Some(now_ns + if awaits_waiters { STALE_NS } else { 0 });
         }

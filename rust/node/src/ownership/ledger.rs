@@ -26,6 +26,9 @@
 //! The owner pings the holders of its grants, to notice soon if one dies. When a member's channel
 //! closes, its asks and grants are dropped. The grants of requests in flight stay for a second as
 //! *orphans*, since the member may only be reloading and will then register them again.
+//!
+//! A *slot* is what a request in flight holds under a concurrency limit, and a *gauge* is a peer's
+//! report of its slots in use. A *channel* is the reliable message stream to one peer.
 // defines: que-6
 
 mod account;
@@ -55,7 +58,8 @@ const PING_NS: u64 = 100 * MS;
 
 /// How long the grants of requests in flight outlast their member's channel, which covers a reload.
 const ORPHAN_NS: u64 = 1_000 * MS;
-/// Marks the ask ids of those grants. Members count theirs from 1.
+/// Marks the ask ids under which those orphaned grants are kept. The ids that members choose never
+/// have this bit.
 const ORPHAN: u64 = 1 << 63;
 
 /// The asking member, and its id for the ask.
@@ -70,7 +74,8 @@ fn slot_id(counter: Counter) -> u64 {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Ledger {
     accounts: BTreeMap<Counter, Account>,
-    /// The tenants' debts under counters that have no account at present.
+    /// For counters that have no account at present, what each tenant of a fair queue has cost
+    /// beyond its estimates.
     debts: IdleDebts,
     /// The counters that may have waiting asks.
     asked: BTreeSet<Counter>,
@@ -128,14 +133,15 @@ impl Ledger {
                 counts,
                 cost,
             } => {
-                // The id 0 is the report of a response, which ends the oldest shared grant.
+                // The id 0 reports a response without naming its request. It ends the oldest grant
+                // that awaits such a report, whichever member holds it.
                 let id = match id {
                     0 => self.end_shared(counter, step),
                     _ => Some((from, id)),
                 };
                 let account = self.accounts.get(&counter);
                 let grant = account.zip(id).and_then(|(a, id)| a.grants.get(&id));
-                // The hits of an inherited grant are not added here; they arrive as counts.
+                // An earlier owner's grant adds no hits here; those arrive as replicated counts.
                 let charged_grant = grant.filter(|grant| charged && !grant.is_inherited);
                 let settled = Settled {
                     member: from,
@@ -169,7 +175,8 @@ impl Ledger {
         Some(*id)
     }
 
-    /// Has the asks for the slots with this id evaluated again.
+    /// Wakes the sleeping counters whose slots have this id, so that their asks are evaluated
+    /// again.
     pub(super) fn wake(&mut self, id: u64) {
         let counters = (id, (0, Key::new(0, 0)))..;
         let sleeping = self
@@ -199,7 +206,8 @@ impl Ledger {
         }
     }
 
-    /// Forgets what was asked of a member over an earlier channel.
+    /// Forgets the confirmations that were requested from a member over an earlier channel, so that
+    /// they are requested again.
     pub(super) fn ask_again(&mut self, member: u64) {
         self.wake_all();
         for account in self.accounts.values_mut() {
@@ -299,6 +307,7 @@ impl Ledger {
             self.alarms.pop_first();
             self.wake(slot_id(counter));
         }
+        // This runs at every step, but rival owners are pinged at most once per `RETRY_NS`.
         let has_paused = now_ns >= self.retry_ns;
         if has_paused {
             self.retry_ns = now_ns + RETRY_NS;

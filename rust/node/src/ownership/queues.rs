@@ -1,5 +1,12 @@
 //! The requests that wait at this member for a slot or for quota, called *waiters*.
 //!
+//! A rule with a queue lets a request wait instead of being denied. It waits for a *slot* under a
+//! concurrency limit, or for quota under a rate. Each key has an *owner*, the one member that
+//! grants both, so that waiters at all members are served in one order. A *claim* is a request's
+//! need on one counter, an *ask* is the message that takes it to the owner, and a *tenant* is a
+//! group of requests with the same value of `fair_by`. The *exact timeout* is the range of time for
+//! which a request waits for an owner's answer.
+//!
 //! A waiter joins the [`Line`] of its key and limit, and sends an ask to the key's owner. The owner
 //! serves tenants and members in turn, and its grant is the waiter's *turn*. A request first gets a
 //! turn in each of its queues, one after the other, and then the asker collects its other claims.
@@ -11,8 +18,9 @@
 //! come free one by one, so only the *front* of each lane then asks: one request for every 8 slots
 //! of the limit, from 1 to 64.
 //!
-//! An ask that gets neither a grant nor that report within the exact timeout's maximum lapses. Its
-//! request is admitted if this member's own slots and counts leave room, and otherwise rejoins.
+//! An ask that gets neither a grant nor that report within the exact timeout's maximum *lapses*,
+//! which means that it is decided locally. Its request is admitted if this member's own slots and
+//! counts leave room, and otherwise rejoins.
 //!
 //! # When a waiter is denied
 //!
@@ -52,7 +60,8 @@ use waiter::{LineId, NEVER, Need, Turn, Waiter};
 const WAITERS_MAX: usize = PARKED_MAX / 2;
 /// The most in the lines of one key, including those that have yet to learn whether they wait.
 const OF_KEY_MAX: usize = WAITERS_MAX / 2;
-/// One ask for this many slots keeps them in use, if requests last that many round trips.
+/// A lane has one ask at the owner for this many slots of the limit. An ask takes a round trip, so
+/// that keeps the slots in use if requests last at least this many round trips.
 const SLOTS_PER_ASK: u32 = 8;
 /// The longest front of a lane.
 const ASKS_MAX: u32 = 64;
@@ -117,8 +126,9 @@ impl Queues {
         }
     }
 
-    /// How many waiters of each lane ask. An owner that shares quota must see them all, since a new
-    /// window serves many at once. Slots come free one by one.
+    /// How many waiters of each lane ask. An owner that shares out quota must see all waiters,
+    /// since a new window serves many at once. Slots come free one by one, so a few asks are
+    /// enough. A paused line asks for nothing.
     fn front(&self, id: LineId, now_ns: u64) -> Option<usize> {
         let line = self.lines.get(&id)?;
         let (_, limit) = id;
@@ -255,7 +265,8 @@ impl Queuer<'_, '_> {
         self.queues.unbalance(id);
     }
 
-    /// Starts a request's wait in a contended line. It gives up the turns that it must not keep.
+    /// Starts a request's wait in a contended line. The request gives up those of its turns in
+    /// other queues that it must not keep, since two requests could otherwise wait for each other.
     /// spec: que-5
     fn begin_wait(&mut self, ticket: u64) {
         let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {

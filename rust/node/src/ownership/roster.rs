@@ -1,5 +1,9 @@
 //! Finds the owner of a key, and makes sure that only one member answers for it.
 //!
+//! Under an exact limit, a key's *owner* is the member that grants the key's quota to all others.
+//! There is no election: each member computes the owner from what its peers have announced over
+//! their *channels*, the reliable message streams between members.
+//!
 //! A member's *view* is the set of members that it takes for owners. It asks the member of its view
 //! that ranks highest for the key, by rendezvous hashing, so a change of members moves only that
 //! member's keys. spec: exa-2
@@ -58,7 +62,8 @@ struct Peer {
 pub(crate) struct Roster {
     me: u64,
     rules: Arc<BTreeSet<u64>>,
-    /// The rules that a reload has added, until every peer has answered. spec: exa-18
+    /// The rules that a reload has added. This member answers no ask under them until every peer
+    /// has answered its new greeting. spec: exa-18
     joining: BTreeSet<u64>,
     peers: BTreeMap<u64, Peer>,
     /// Whether this member has its peers' counts, and is not leaving.
@@ -71,7 +76,7 @@ pub(crate) struct Roster {
     view: BTreeSet<u64>,
     /// The union of this member's view and its peers'.
     named: BTreeSet<u64>,
-    /// Whether this member is in all those views.
+    /// Whether this member is in its own view and in every view that a peer has announced.
     is_accepted: bool,
 }
 
@@ -144,7 +149,7 @@ impl Roster {
             .filter_map(|&member| Some((member, Arc::clone(self.rules_of(member)?))))
     }
 
-    /// Whether every peer has this member's view.
+    /// Whether every peer has announced the same view as this member's.
     pub(crate) fn is_agreed(&self) -> bool {
         self.peers
             .values()
@@ -236,7 +241,8 @@ impl Roster {
             }
             Event::Closed(member) => {
                 let had_synced = self.peers.remove(&member).is_some_and(|p| p.has_synced);
-                // After a stall, all peers may have given this member's keys to others.
+                // A member that loses its last synced peer stops being an owner, and qualifies
+                // anew. It may have been stalled, and all peers may have given its keys to others.
                 self.is_owner &= !had_synced || self.peers.values().any(|peer| peer.has_synced);
                 self.is_stale = true;
             }
@@ -288,6 +294,7 @@ impl Roster {
         if self.is_answered() {
             self.joining.clear();
         }
+        // A peer is an owner if it has put itself in its own view.
         let owners = self.peers.iter();
         let owners = owners.filter(|(id, peer)| peer.has_greeted && peer.view.contains(id));
         let own = self.is_owner.then_some(self.me);
@@ -301,8 +308,10 @@ impl Roster {
         true
     }
 
-    /// Sends each peer what has changed in the view. No prefix of those messages lets the peer
-    /// answer for a key that neither the old nor the new view gives it.
+    /// Sends each peer what has changed in the view.
+    ///
+    /// The peer may act after any one of those messages. They are therefore ordered so that no
+    /// intermediate view lets it answer for a key that neither the old nor the new view gives it.
     pub(super) fn announce(&mut self, out: &mut Vec<Outgoing>) {
         for (&to, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.has_greeted) {
             let added = self.view.difference(&peer.told).copied();

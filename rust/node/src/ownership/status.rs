@@ -1,5 +1,11 @@
 //! What operators see of the rules with `pace: exact`: who owns their keys, and whether each rule
 //! is exact at present.
+//!
+//! Under such a rule, one member (the key's *owner*) grants each key's quota to the others, so the
+//! cluster admits no more than the limit. That holds only while the members agree on the owners and
+//! reach them. Otherwise requests are decided from replicated counts, as under `pace: fast`.
+//! `Node::exact_status` fills in these types, so that status pages and metrics can say when and
+//! why.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,11 +19,14 @@ pub struct ExactStatus {
     pub rules: BTreeMap<u64, RuleStatus>,
     /// The members that own keys.
     pub owners: Vec<Owner>,
-    /// The gauges of peers that there was no memory for.
+    /// How many of the peers' reports of their requests in flight (*gauges*) were dropped for lack
+    /// of memory.
     pub dropped_gauges: u64,
     /// How often a peer fell silent, so that its keys may have had two owners.
     pub peer_timeouts: u64,
+    /// The number of queued requests, by the wire name of their limiter.
     pub(crate) waiters: BTreeMap<u64, u64>,
+    /// Whether a peer is of a release that ignores `fair_by` when it serves queues.
     pub(crate) has_unfair_peer: bool,
 }
 
@@ -71,6 +80,6 @@ pub struct Owner {
     pub node: u64,
     /// Its gossip address; `None` for this member.
     pub addr: Option<SocketAddr>,
-    /// Its exact limiters.
+    /// The wire names of its exact limiters.
     pub rules: Arc<BTreeSet<u64>>,
 }

@@ -1,7 +1,12 @@
 //! The driver's entry points for requests that wait in a queue, for a slot or for quota.
 //!
 //! The driver (the gossip thread's loop) passes such a request to [`Ownership::enqueue`], and later
-//! gets its rulings as for any parked request. `queues` does the work.
+//! collects the outcome from `Ownership::take_rulings`, as for a request without a queue. The
+//! `queues` module does the work.
+//!
+//! A *slot* is what a request in flight holds under a concurrency limit. A *claim* is a request's
+//! need on one counter, and a *ruling* is the outcome of one claim. The *adapter* is the proxy
+//! module or server that received the request.
 
 use std::collections::BTreeMap;
 
@@ -13,18 +18,19 @@ use super::{Books, ExactStatus, Ownership, Times};
 /// A request that may wait in a queue.
 #[derive(Clone, Debug)]
 pub struct Waiter {
-    /// A new ticket.
+    /// A number that identifies the request, and has not been used before.
     pub ticket: u64,
-    /// Its claims, sorted.
+    /// Its claims, sorted, so that all members ask in the same order.
     pub claims: Vec<Claim>,
-    /// Their queues.
+    /// The queue of each claim, and when the request arrived.
     pub queueing: Queueing,
     /// The longest wait that its caller allows.
     pub patience_ns: u64,
 }
 
 impl Ownership {
-    /// As [`Ownership::ask`].
+    /// As [`Ownership::ask`], for a request that waits in its rules' queues instead of being
+    /// denied.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -35,7 +41,8 @@ impl Ownership {
         });
     }
 
-    /// Returns all waiters to their adapter with no claim asked, to be selected again.
+    /// Returns all waiters to their adapter without a decision. The adapter selects their rules
+    /// again, as it must after a reload, and queues them anew.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -43,7 +50,7 @@ impl Ownership {
         self.with_queues(books, times, |queuer| queuer.recall());
     }
 
-    /// Ends every wait by this monotonic time.
+    /// Makes every wait time out by this monotonic time, because the member is stopping.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -51,7 +58,8 @@ impl Ownership {
         self.queues.close(mono_ns);
     }
 
-    /// Whether only a message, a change of a slot or a deadline can give it work.
+    /// Whether the driver may sleep, because only a message, a change of a slot or a deadline can
+    /// give the protocol work.
     ///
     /// Unstable.
     #[doc(hidden)]

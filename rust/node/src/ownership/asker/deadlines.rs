@@ -1,5 +1,11 @@
 //! Ends the waits of parked requests whose owners have not ruled in time.
 //!
+//! Under an exact limit, a request is *parked* while its member asks each key's *owner*, the member
+//! that grants that key's quota. The request has a *claim* on each counter. An owner can be slow or
+//! dead, so every wait has a deadline, which `Asker::expire` enforces. The owner reports a limit as
+//! *full* if only grants to other requests are in the way. *Slots* and *reservations* are quota
+//! that requests in flight hold.
+//!
 //! A request waits at most the timeout's minimum plus four round trips for each counter, up to the
 //! maximum. The round trip is the longest smoothed one to a peer. With the default of 50 to 500 ms
 //! and a round trip of 5 ms, a request with two counters waits up to 90 ms. Then:
@@ -25,8 +31,9 @@ use gabion_wire::Message;
 use super::{Asker, crowded_out};
 use crate::ownership::{Step, send};
 
-/// Marks the tokens of the asker's confirmations, whose other bits are an ask's id. The ledger's
-/// tokens count up from 0.
+/// Marks the tokens of the confirmations that the asker requests, whose other bits are an ask's id.
+/// The owner's side (the ledger) sends the same message with tokens that count up from 0, so this
+/// bit tells whom a reply is for.
 pub(in crate::ownership) const OF_ASKER: u64 = 1 << 63;
 
 /// Whether this member's slots, and those of the `holders`, leave no room for a claim.
@@ -77,8 +84,8 @@ impl Asker {
     /// Puts off a request's deadline if there is a reason to, and returns whether it did.
     ///
     /// A request for a slot waits as long as any request may, until the holders of the other slots
-    /// have answered. Any other is put off once, while views are changing or witnesses are asked.
-    /// Its wait stays below the adapter's, which is twice the usual one. spec: slt-6
+    /// have answered. Any other request is put off once, while views are changing or witnesses are
+    /// asked. Its wait stays below the adapter's, which is twice the usual one. spec: slt-6
     fn extend(&mut self, ticket: u64, step: &mut Step<'_>) -> bool {
         let is_first = self
             .parked
@@ -112,8 +119,9 @@ impl Asker {
         true
     }
 
-    /// Denies requests that queue for one counter while a later one is exhausted. Each would take
-    /// a grant for a round trip, and so make requests that do fit miss their deadline.
+    /// Denies the requests that wait for one counter although this member's own counts already deny
+    /// a later claim of theirs. Each would take a grant for a round trip, and so make requests that
+    /// do fit miss their deadline.
     fn deny_hopeless(&mut self, step: &mut Step<'_>) {
         let mut known = BTreeMap::new();
         let mut hopeless = Vec::new();

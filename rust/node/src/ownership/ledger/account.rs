@@ -1,5 +1,11 @@
 //! One counter's grants at its owner, and the asks that wait for a grant.
 //!
+//! Under an exact limit, one member *owns* each key. Other members send it an *ask* for the hits of
+//! each request, and an ask that is accepted becomes a *grant*, which holds those hits until its
+//! member releases it. A *slot* is what a request in flight holds under a concurrency limit. The
+//! ledger keeps an `Account` for each counter with asks or grants, and calls `answer` when
+//! something has changed.
+//!
 //! An ask fits if its hits, the hits of all open grants, and (for a slot) the slots in use are
 //! within what the charged hits have left. With a limit of 10, 6 hits charged and 3 granted, an ask
 //! for 1 is granted, and an ask for 5 is denied. An ask for 2 is told that the limit is *full*, and
@@ -115,13 +121,14 @@ enum Fit {
     Granted,
     /// Charged hits leave no room for it.
     Denied,
-    /// Only slots that their holders have yet to confirm leave none.
+    /// There would be room without the slots that their holders have yet to confirm.
     InDoubt,
-    /// Grants and slots leave none.
+    /// Grants and confirmed slots leave no room for it.
     Full,
 }
 
-/// When the asks that are left must be evaluated again, unless one comes or goes before.
+/// When the asks that are left must be evaluated again, unless one comes or goes before. The
+/// variants are ordered by urgency, so `min` picks the earliest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Next {
     Soon,
@@ -255,7 +262,8 @@ impl Account {
         {
             return None;
         }
-        // A bucket that had to fill up would lose what accrues meanwhile.
+        // At most half the limit of the debt counts, since a bucket that had to fill up completely
+        // would lose what accrues meanwhile.
         let limit = u64::from(claim.limit);
         let wanted = self.granted_hits + u64::from(claim.hits) + debt.min(limit / 2);
         let wait_ns = step.books.accrual_ns(claim, wanted.min(limit));
@@ -364,6 +372,8 @@ impl Account {
         let mut used = verdict.reading.used;
         self.remove_ask(ask);
         if verdict.outcome == Outcome::Allowed {
+            // The answer reports the charged hits plus the open grants. A grant whose hits have
+            // already arrived by gossip is in both, so `latest_used` caps the sum.
             used = self.latest_used.clamp(used, used + self.granted_hits);
             self.latest_used = used + u64::from(record.claim.hits);
             self.hold(ask, record, step.books);
@@ -501,7 +511,7 @@ impl Account {
         self.unanswered.range(range).map(|(_, _, ask)| *ask)
     }
 
-    /// Returns those asks, and counts them as answered.
+    /// Returns the asks of a schedule that have had no reply, and counts them as answered.
     fn take_unanswered(&mut self, limit: u32) -> Vec<AskId> {
         let asks = Vec::from_iter(self.unanswered_of(limit));
         self.unanswered.retain(|(other, _, _)| *other != limit);

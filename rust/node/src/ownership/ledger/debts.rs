@@ -1,5 +1,11 @@
 //! Remembers what tenants' reservations have cost beyond their estimates, while they have no ask.
 //!
+//! A *reservation* holds an estimate of a request's cost until the real cost is known. A *tenant*
+//! is a group of requests with the same value of the rule's `fair_by`. The member that owns a key
+//! gets an *ask* for each queued request, and orders those in a *schedule*. Without this module, a
+//! tenant that sends one request at a time and underestimates each would be forgiven the difference
+//! every time.
+//!
 //! A queue with `fair_by` serves tenants in turn by cost, but a reservation's real cost is known
 //! only after the response. The difference is the tenant's *balance*, which moves its next turn. A
 //! schedule forgets its balances when its last ask has been served, so they are handed over to this
@@ -37,7 +43,8 @@ struct Turn {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Debts {
     by_tenant: BTreeMap<Tenant, i64>,
-    /// The latest turn that was waited for, unless a debt has been paid since.
+    /// The latest ask that was served after a wait, unless a debt has been paid since. Its tenant
+    /// is the rival of all others.
     awaited: Option<Turn>,
 }
 
@@ -84,7 +91,8 @@ impl IdleDebts {
     }
 
     pub(super) fn keep(&mut self, counter: Counter, debts: Debts) {
-        // A rule without `fair_by` has no tenants.
+        // Nothing is worth keeping without a debt or a rival, or under a rule without `fair_by`,
+        // whose requests all have `Tenant::NONE`.
         let rival = debts.awaited.map(|turn| turn.tenant);
         let mut tenants = debts.by_tenant.keys().chain(&rival);
         if tenants.all(|tenant| *tenant == Tenant::NONE) {

@@ -1,10 +1,17 @@
 //! Serves parties in turn, by cost. This is self-clocked fair queueing.
 //!
-//! A party's next request is due when the clock has advanced by its cost, and serving it moves the
-//! clock there. So one whose requests cost 3 is served once while another of cost 1 is served three
-//! times. A party that has nothing waiting saves up nothing.
+//! The member that grants a key's quota uses this to share it fairly among queued requests: once
+//! among the tenants, and once among the cluster members at which each tenant's requests wait. The
+//! *clock* is virtual, and counts cost and not time. The caller reads `first`, calls `serve` when
+//! it grants that party's request, and calls `set` whenever a party's next request changes.
 //!
-//! A cost may be an estimate. If a turn of 10 really costs 4, the party's next one is due 6 sooner.
+//! A party's next request is due when the clock has advanced by its cost, and serving it moves the
+//! clock there. So a party whose requests cost 3 is served once while a party whose requests cost 1
+//! is served three times. A party that has nothing waiting saves up nothing.
+//!
+//! A cost may be an estimate. If a turn of 10 really costs 4, the party's next turn is due 6
+//! sooner. That difference is the party's *balance*: a debt if it is positive, and a credit
+//! otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +69,8 @@ impl<K: Copy + Ord> Rotation<K> {
         &self.absent
     }
 
-    /// Sets the cost of a party's next request, or removes one that has none. It keeps its place.
+    /// Sets the cost of a party's next request, or with `None` removes the party. A party that is
+    /// already waiting keeps its start, so its wait so far still counts.
     pub(super) fn set(&mut self, key: K, cost: Option<u32>) {
         match (self.remove(key), cost) {
             (Some(party), Some(cost)) => self.insert(key, Party { cost, ..party }),
@@ -87,7 +95,9 @@ impl<K: Copy + Ord> Rotation<K> {
             return;
         };
         self.clock = self.clock.max(party.due());
-        // A credit that made the party due before the clock is not used up, and carries over.
+        // A credit that made the party due before the clock is not used up, and carries over. With
+        // a start and a clock of 100, a cost of 2 and a balance of -6, the party was due at 96, so
+        // -4 carries over.
         let unused_credit = party.balance.min(0).max(party.due() - self.clock);
         self.correct(key, unused_credit);
     }

@@ -1,5 +1,9 @@
 //! The order in which an owner serves the asks from queues, for one key and limit.
 //!
+//! A key's *owner* is the member that grants its quota. An *ask* is a member's message that
+//! requests quota for one queued request. The schedule only orders the asks: the counter's account
+//! takes `first`, and grants it when it fits.
+//!
 //! A request's *tenant* is 26 bits of the keyed hash of its value of `fair_by`. Requests without a
 //! value, and all under a rule without `fair_by`, have tenant 0. The owner serves the tenants in
 //! turn, each tenant's members in turn, and each *lane* (the asks of one tenant at one member) in
@@ -11,9 +15,10 @@
 //! small costs cannot starve a large one. A party without asks saves up nothing, but a tenant whose
 //! last ask leaves unserved is credited with its wait.
 //!
-//! A reservation counts its estimate. If it is charged another cost, its tenant's next turns move
-//! by the difference. The owner remembers that for up to 1,024 tenants without asks.
-// spec: que-12
+//! A *reservation*, whose real cost is known only after the response, counts its estimate. If it is
+//! charged another cost, its tenant's next turns move by the difference. The owner remembers that
+//! for up to 1,024 tenants without asks.
+// defines: que-12
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,8 +28,8 @@ use super::AskId;
 use super::rotation::Rotation;
 use crate::ownership::ask_id::Tag;
 
-/// An estimate reads this many tenants, and as many members. It assumes one hit for each of the
-/// rest.
+/// An estimate of an ask's wait reads the backlogs of at most this many tenants, and as many
+/// members, which bounds its cost. It assumes one hit for each of the rest.
 const ESTIMATED_MAX: usize = 64;
 
 /// The asks of one tenant at one member.
@@ -41,6 +46,7 @@ struct Lane {
 struct Backlog {
     /// By member.
     lanes: BTreeMap<u64, Lane>,
+    /// The order in which the tenant's lanes are served.
     members: Rotation<u64>,
     cost: u64,
 }
@@ -158,6 +164,8 @@ impl Schedule {
     /// For each of the `newest` asks, the least cost that is served up to and including that ask,
     /// if none leaves. They must be the last asks of their lanes, in order, each with its cost.
     pub(super) fn costs_until(&self, newest: &[(Entry, u32)]) -> VecDeque<u64> {
+        // Going from the newest ask to the oldest, this sums each lane's costs from the current ask
+        // to the lane's end.
         let mut behind = BTreeMap::<(Tenant, u64), u64>::new();
         let mut all = VecDeque::new();
         for (entry, cost) in newest.iter().rev() {

@@ -1,6 +1,10 @@
 //! The requests that wait at this member for one key and limit. spec: que-2, que-4
 //!
-//! A line has a *lane* for each tenant, in order of arrival. It answers two questions:
+//! Such a request is a *waiter*, and is identified by its *ticket*. It is served once the key's
+//! *owner*, the member that grants the key's quota and slots, has answered its *ask*.
+//!
+//! A line has a *lane* for each tenant (the requests with one value of `fair_by`), in order of
+//! arrival. The line sends nothing itself, but answers two questions:
 //!
 //! - Which waiters should ask the key's owner? Only the first few of each lane, its *front*.
 //!   [`Line::next_move`] returns the changes that get there, one at a time.
@@ -85,6 +89,7 @@ impl Lane {
             ));
         }
         let last = *self.asking.last()?;
+        // The newest ask is withdrawn if the front has shrunk, or if an older waiter is behind it.
         let is_overtaken = self.behind.first().is_some_and(|first| *first < last);
         if !is_overtaken && self.asking.len() <= front {
             return None;
@@ -98,8 +103,9 @@ impl Lane {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Line {
     lanes: BTreeMap<Tenant, Lane>,
-    /// The lanes by their length, and then by their newest waiter. Recalled waiters return in any
-    /// order, so the last to join need not be the newest.
+    /// The lanes by their length, and then by their newest waiter. Waiters that were *recalled*, to
+    /// have their rules selected again after a reload, return in any order, so the last to join
+    /// need not be the newest.
     lengths: BTreeSet<(usize, Arrival, Tenant)>,
     len: usize,
     /// The lanes whose front may have changed, by their oldest waiter. After a recall they thus ask
@@ -111,13 +117,14 @@ pub(super) struct Line {
     pub(super) size: usize,
     /// Whether its requests are known to wait for their turn, and not only for the owner.
     pub(super) is_contended: bool,
-    /// The mark that it holds while it is contended.
+    /// While the line is contended, it holds this mark, which keeps new requests from overtaking
+    /// its waiters.
     pub(super) mark: Option<MarkId>,
     /// Whether only the front of each lane asks while it is contended.
     pub(super) asks_with_front: bool,
     /// Until then it does not ask.
     pub(super) paused_until_ns: u64,
-    /// When the latest waiter that has had an estimate is served at the earliest.
+    /// The owner's latest estimate of the earliest time at which a waiter will be served.
     pub(super) expected_ns: Option<u64>,
 }
 

@@ -1,13 +1,19 @@
 //! Tracks the keys whose slots have waiters here, so that new requests do not overtake them.
 //! spec: que-3
 //!
+//! A *slot* is what a request in flight holds under a concurrency limit, and a *waiter* is a
+//! request that is queued for one. The key's *owner* is the member that decides which waiter is
+//! served next.
+//!
 //! Under a rule that is not exact, a request takes a free slot without asking anyone, so it could
 //! take the slot that a waiter is about to get. A member with waiters therefore sets a *mark* on
 //! the key, which travels to its peers like a slot in use. While a key has a mark, new requests at
 //! every member ask the key's owner, which serves them in turn.
 //!
-//! A mark is held by a contended line, by a waiter that keeps its turn while it waits in another
-//! queue, and by a recall. This module counts those holders.
+//! Three things can hold a mark: a queue whose key the owner has reported as full, a waiter that
+//! keeps its grant (its *turn*) while it waits in another queue, and a recall, during which the
+//! waiters are away to have their rules selected again. This module counts those holders, and
+//! records a change only for the first to come and the last to go.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +35,7 @@ pub(super) type MarkId = (u64, bool);
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::ownership) struct Marks {
     holders: BTreeMap<MarkId, usize>,
-    /// What the gauges have yet to learn.
+    /// The changes that have yet to be written to the slot table and sent to peers.
     changes: Vec<Mark>,
 }
 

@@ -1,12 +1,16 @@
 //! Returns the waiters to their adapter, and keeps their places until they are back. spec: que-8
 //!
+//! A *waiter* is a request that is queued for quota or for a concurrency slot, in the *line* of its
+//! key. Its *adapter* is the proxy module or server that received it, and knows which rules apply.
+//!
 //! After a reload, a flag change, a reset or a ban, other rules may apply to a request that waits.
 //! So it is *recalled*: its adapter selects its rules again, and queues it again with its first
 //! arrival time.
 //!
-//! The waiters come back in any order. So no line asks the owner until all are back or the exact
-//! timeout's maximum has passed. Meanwhile the marks stay, which keep new requests from taking
-//! their slots.
+//! The waiters come back in any order. So no line asks the key's owner for a grant until all are
+//! back, or the longest wait for an owner (500 ms by default) has passed. Meanwhile the *marks*
+//! stay: flags on the keys that make new requests queue too, and so keep them from taking the
+//! waiters' slots.
 
 use std::collections::BTreeSet;
 
@@ -16,12 +20,13 @@ use super::marks::MarkId;
 use super::{Queuer, Queues};
 use crate::limits::MS;
 
-/// An adapter ends a waiter's old claims when it makes the new ones, which may arrive just after.
+/// How long a recall lasts beyond the last return. An adapter ends a waiter's old claims when it
+/// makes the new ones, which may arrive just after.
 const LAG_NS: u64 = 2 * MS;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Recall {
-    /// The tickets that have yet to be ended.
+    /// The tickets of the recalled waiters that the adapter has yet to end, and so are not back.
     absent: BTreeSet<u64>,
     /// The marks that the recall holds.
     marks: Vec<MarkId>,
@@ -56,6 +61,8 @@ impl Queuer<'_, '_> {
         }
     }
 
+    /// Ends the recall once its time is up. If the rules changed again meanwhile, another recall
+    /// starts before the marks are released, so that no key is left without its mark in between.
     pub(super) fn end_recall_if_due(&mut self, now_ns: u64) {
         let Some(recall) = self
             .queues

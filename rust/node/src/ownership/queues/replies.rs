@@ -1,7 +1,12 @@
 //! Handles the owners' replies to the asks of waiters.
 //!
+//! A *waiter* is a request that is queued at this member, in the *line* of its key, for a
+//! concurrency slot or for quota. The key's *owner* is the member that grants both, and an *ask* is
+//! the message that requests them. A line has a *lane* for each tenant, whose oldest waiters are
+//! its *front*.
+//!
 //! A waiter for a slot gets a grant, which is its turn, or the report that the key is full, which
-//! makes its line contended. spec: que-2
+//! makes its line *contended*: its waiters now wait for their turn, and can time out. spec: que-2
 //!
 //! # Waiting for quota
 //!
@@ -35,7 +40,7 @@ impl Queuer<'_, '_> {
         let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
             return;
         };
-        // The owner is alive, so the ask no longer lapses.
+        // The owner is alive, so the timer that would decide the ask locally (a lapse) stops.
         waiter.turn_ns = NEVER;
         let claim = waiter.need().claim;
         let is_for_quota = !claim.hold.is_for_slot();
@@ -84,6 +89,8 @@ impl Queuer<'_, '_> {
         if let Some(line) = self.queues.lines.get_mut(&waiter.line()) {
             line.expected_ns = Some(served_ns);
         }
+        // A turn beyond the queue's timeout counts as a full queue, and a turn beyond only the
+        // caller's deadline as a timeout.
         let exit = if served_ns > waiter.timeout_at_ns() {
             Exit::Full
         } else if served_ns > waiter.until_ns {
@@ -108,6 +115,8 @@ impl Queuer<'_, '_> {
             return self.give_turn(ticket, Turn::Granted(reading));
         };
         let times = self.step.times;
+        // A short wait keeps the grant until this member's counter agrees. For a longer one, the
+        // line gives its asks back and asks again later.
         if denial.retry_after_ns > times.timeout.min_ns {
             return self.ask_later(ticket, denial.retry_after_ns);
         }
@@ -123,7 +132,7 @@ impl Queuer<'_, '_> {
         };
         self.expect(ticket, wait_ns);
         if self.queues.contains(ticket) {
-            // Quota can also return sooner.
+            // Quota can also return sooner, by a refund or a reset, so the pause is capped.
             self.pause(id, wait_ns.min(self.step.times.timeout.max_ns));
         }
     }

@@ -1,5 +1,10 @@
 //! The timers of the requests that wait in queues. spec: que-2, que-4, que-9
 //!
+//! Such a request is a *waiter*. It stands in the *line* of its key until the key's *owner*, the
+//! member that grants the key's quota and slots, gives it its *turn*. A line is *contended* once
+//! the owner has said that its waiters must wait. `Queuer::expire` runs whenever the protocol
+//! advances.
+//!
 //! Each waiter has one timer, set to the earliest of three times:
 //!
 //! - `grace_ns`: the waiter arrived beyond its queue's size, and must now fit or displace another.
@@ -7,7 +12,8 @@
 //!   the claim is decided from local counts (a *lapse*), or a grant came early and can now be used.
 //! - Its deadline: the queue's timeout, its caller's deadline, or the member's stop.
 //!
-//! Paused lines and a recall have timers too.
+//! Two other things have timers: a line that has paused its asks, and a *recall*, during which the
+//! waiters are away to have their rules selected again.
 
 use gabion_admit::exact::{Ending, Lapse};
 use gabion_admit::queue::Exit;
@@ -22,7 +28,8 @@ impl Queues {
             return;
         };
         let line = self.lines.get(&waiter.line());
-        // Until the key is known to be full, it waits for the owner and not for its turn.
+        // Until the key is known to be full, the request waits for the owner's answer and not for
+        // its turn, so the queue's timeout does not apply.
         let timeout_ns = if line.is_some_and(|line| line.is_contended) {
             waiter.timeout_at_ns().min(self.closing_ns.unwrap_or(NEVER))
         } else {
@@ -70,6 +77,8 @@ impl Queuer<'_, '_> {
         }
     }
 
+    /// Handles one waiter's timer. Every branch rearms the timer or removes the waiter from its
+    /// line, so the loop in `expire` ends.
     fn on_timer(&mut self, ticket: u64, now_ns: u64) {
         let waiter = &self.queues.waiters[&ticket];
         let is_contended = self.queues.lines[&waiter.line()].is_contended;

@@ -1,8 +1,9 @@
 //! A *waiter*: one request on its way through the queues of its rules.
 //!
-//! The request has a [`Need`] for each of its claims on a counter. It waits in the line of one need
-//! at a time, until the key's owner gives it its *turn* there. All members go through the needs in
-//! the same order, and a waiter keeps only some of its turns while it waits for the next, so no two
+//! The request has a [`Need`] for each counter on which it needs quota or a concurrency slot (a
+//! *claim*). It waits in the queue (*line*) of one need at a time, until the key's *owner*, the
+//! member that grants that key, gives it its *turn* there. All members go through the needs in the
+//! same order, and a waiter keeps only some of its turns while it waits for the next, so no two
 //! requests wait for each other. spec: que-5
 
 use gabion_admit::Reading;
@@ -34,7 +35,7 @@ pub(super) struct Need {
     /// Its queue and tenant; `None` if the claim's rule has no queue.
     pub(super) place: Option<Place>,
     pub(super) turn: Option<Turn>,
-    /// Whether it has been in a contended line, rather than served at once.
+    /// Whether it has had to wait because the key was full, rather than being served at once.
     pub(super) has_waited: bool,
     /// Whether its turn holds the key's mark.
     pub(super) holds_mark: bool,
@@ -45,19 +46,25 @@ impl Need {
         self.claim.hold.is_for_slot()
     }
 
-    /// The mark that makes new requests ask the owner; `None` if they do anyway.
+    /// The *mark* for this key: a flag that makes new requests ask the owner, so that they do not
+    /// overtake waiters. `None` under an exact rule, whose requests ask anyway. Peers are not told
+    /// of the mark of a claim that this member judges itself.
     pub(super) fn mark(&self) -> Option<MarkId> {
         let (_, key) = self.claim.counter;
         let is_shared = self.claim.hold != Hold::Confirm;
         (!self.place?.is_exact).then(|| (mark_id(key), is_shared))
     }
 
-    /// A request goes through its queues in this order: rates before slots, and then by rank.
+    /// A request goes through its queues in this order: rates before slots, and then by the rank
+    /// that the configuration gives each queue. `None` if the need has no queue.
     pub(super) fn order(&self) -> Option<(bool, u64, Counter)> {
         Some((self.is_for_slot(), self.place?.rank, self.claim.counter))
     }
 
     /// The ruling that its turn amounts to; `None` if it has had none.
+    ///
+    /// A ruling also tells the adapter whether the request has waited: a grant with nothing
+    /// remaining means that it has. A grant without a wait therefore reports at least 1 remaining.
     pub(super) fn ruling(&self) -> Option<Ruling> {
         Some(match self.turn? {
             Turn::Granted(_) if self.has_waited => Exit::Served.ruling(&self.claim, SECOND),
@@ -78,17 +85,19 @@ pub(super) struct Waiter {
     /// The index of the need whose line it is in.
     pub(super) current: usize,
     arrived_ns: u64,
-    /// Whether it has been in its queues before.
+    /// Whether the request has waited before, and is being queued again with its first arrival
+    /// time.
     pub(super) is_returning: bool,
     /// Whether its adapter has just turned down a grant of quota.
     pub(super) has_lacked_quota: bool,
     /// When its caller needs a ruling.
     pub(super) until_ns: u64,
-    /// When it takes its turn without a further reply: it lapses, or uses a grant that came early.
+    /// When it takes its turn without a further reply. It is then decided from local counts (a
+    /// *lapse*), or uses a grant that came before this member's own counter had room.
     pub(super) turn_ns: u64,
-    /// The owner's reading, if it has such a grant.
+    /// The counter's state according to the owner, if the waiter has such an early grant.
     pub(super) early_grant: Option<Reading>,
-    /// When it must be within the queue's size.
+    /// If the waiter arrived at a full queue, when it must fit, displace another or be denied.
     pub(super) grace_ns: u64,
     /// Its entry in the timers.
     pub(super) due_ns: u64,
