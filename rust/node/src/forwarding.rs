@@ -1,5 +1,9 @@
 //! Forwarding, the alternative to the full mesh for large clusters.
 //!
+//! Every member must learn every other member's counts. A count belongs to an *origin* (one run of
+//! a member), and is stored in the *cell* of its limiter, epoch and key. A *shelf* is the group of
+//! cells of one limiter and epoch.
+//!
 //! In the mesh, each member sends its own counts to every peer: one hop, but O(n) frames per round
 //! for n members. With forwarding, each round goes to a few random peers, which pass on what is new
 //! to them in their next round: several hops, but O(log n) frames.
@@ -96,7 +100,8 @@ pub(crate) struct Forwarding {
     floor_ns: u64,
     /// When forwarded rows last arrived.
     heard_ns: Option<u64>,
-    /// When the next exchange of whole digests is due.
+    /// When the next anti-entropy exchange is due. It compares *whole* digests, which are hashes of
+    /// all origins' counts on a shelf.
     entropy_next_ns: u64,
     /// For each link, the numbers of the packets to send.
     queues: Vec<VecDeque<u64>>,
@@ -136,6 +141,7 @@ impl Forwarding {
         self.first + self.packets.len() as u64
     }
 
+    /// Drops the oldest packets while they are too many or too old to be sent again.
     pub(crate) fn forget_old(&mut self, now_ns: u64) {
         while self.packets.len() > PACKETS_MAX
             || self
@@ -224,6 +230,7 @@ impl Forwarding {
             cx.stats.forwarding = u64::from(active);
             cx.due.invalidate();
         }
+        // With 100 peers, each link's keepalives are 4 times as far apart: 25 a second in total.
         let slow = members
             .saturating_sub(1)
             .div_ceil(KEEPALIVES_PER_SECOND)
@@ -231,7 +238,8 @@ impl Forwarding {
         membership.slow_down(active, slow);
     }
 
-    /// The header flags for sequenced frames.
+    /// The header flags for sequenced frames. The *sparse* flag tells the peer that this member
+    /// forwards, and so may send keepalives less often.
     pub(crate) fn spread_flags(&self) -> u8 {
         if self.active { FLAG_SPARSE } else { 0 }
     }

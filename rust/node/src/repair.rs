@@ -1,11 +1,12 @@
 //! Digest repair: finds and fetches the rows that ordinary replication has missed.
 //!
-//! Rows can be missed through a partition, a full store, or the death of their *origin* (the run of
-//! a member that counted them). Repair takes three steps:
+//! A *row* is one member's count for one key and epoch (time bucket). Rows can be missed through a
+//! partition, a full store, or the death of their *origin* (the run of a member that counted them).
+//! Repair takes three steps:
 //!
 //! 1. Members announce *digests*: the row count and hash of one origin's counts on one *shelf*, the
-//!    part of the store for one limiter and epoch (`digest`). With forwarding they announce *whole*
-//!    digests, which cover all origins (`entropy`).
+//!    part of the store for one limiter and epoch (`digest`). With forwarding, in which rows travel
+//!    through random peers, they announce *whole* digests, which cover all origins (`entropy`).
 //! 2. A member whose own digest differs queues a *repair* (`queue`). It splits the keys into
 //!    partitions of about 64 rows, and sends the peer its sum of row hashes for each partition.
 //! 3. The peer queues that request as a *job*, and replies with the rows of the partitions whose
@@ -89,7 +90,8 @@ impl Repairer {
         due
     }
 
-    /// How many repairs may run. None run during a snapshot, which delivers the same rows.
+    /// How many repairs may run. None run during a snapshot, the bulk copy that a joining member
+    /// gets, since it delivers the same rows.
     fn repair_slots(replication: &Replication, cx: &Context) -> usize {
         if replication.is_catching_up() {
             0
@@ -112,8 +114,8 @@ impl Repairer {
         cx.due.invalidate();
     }
 
-    /// Shortens the backoff after a repair that raised counts or got no reply. Only one that was
-    /// answered and changed nothing keeps backing off.
+    /// Shortens the backoff after a repair that raised counts or got no reply. Only a repair that
+    /// was answered and changed nothing keeps backing off.
     fn repair_ended(r: &Repair, cx: &mut Context) {
         // Whole repairs have a backoff of their own, in `waits`. spec: dis-8
         if r.origin == ALL {
@@ -255,6 +257,9 @@ impl Repairer {
     }
 
     /// The next (shelf, cell id, origin) to send for a job; `None` when the job is done.
+    ///
+    /// The first call finds the partitions that differ. Their cells are then listed one partition
+    /// at a time, so that a large reply needs little memory.
     fn job_next(job: &mut Job, cx: &Context) -> Option<(u32, u32, Option<u16>)> {
         let shelf = cx.cells.shelf_at(job.limiter, job.epoch)?;
         let origin = match job.origin {

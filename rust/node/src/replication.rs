@@ -1,8 +1,14 @@
 //! Replication: publishes this member's counts, and streams them to each peer.
 //!
+//! A *row* is this member's count for one key and epoch (time bucket). To *publish* a row is to
+//! release its current value for sending. Rows carry absolute counts, so a repeated or late row
+//! does no harm. A *link* is the state for one peer. `Replication` holds the state, and the
+//! submodules add its methods:
+//!
 //! - `emit` decides when a changed count is published, and `deferred` holds some back under load.
-//! - In the full mesh, published rows go into one *dirty log* (`log`), which each link reads with
-//!   its own cursor (`stream`, `send`). With forwarding, they go to `forwarding` instead.
+//! - In the full mesh, where each member sends to every peer, published rows go into one *dirty
+//!   log* (`log`), which each link reads with its own cursor (`stream`, `send`). With forwarding,
+//!   where rows travel through a few random peers, they go to `forwarding` instead.
 //! - A joining member catches up from a snapshot of a peer's counts, and a leaving member hands its
 //!   counts over in the same way (`catch_up`, `transfer`, `snapshot`).
 //!
@@ -52,8 +58,9 @@ impl Replication {
     /// A link that reconnects to the same process resumes at its oldest unacknowledged log entry,
     /// so healing a partition costs only the rows that changed. A new process is sent the entire
     /// log if that has at most 4,096 entries, and otherwise catches up by snapshot or by digests.
-    /// The digest list follows once everything published before the link came up is acknowledged.
-    /// However far a link is behind, building one frame scans at most 16,384 entries.
+    /// The list of digests (hashes of counts, from which the peer finds missing rows) follows once
+    /// everything published before the link came up is acknowledged. However far a link is behind,
+    /// building one frame scans at most 16,384 entries.
     // defines: rep-12
     pub(crate) fn on_link_event(
         &mut self,
@@ -74,6 +81,7 @@ impl Replication {
             LinkEvent::Up(_) => {
                 stream.cursor = stream.resume.take().unwrap_or(self.log.start());
                 stream.up_at = self.log.head();
+                // Registers (resets and flags) and denials are sent again from the start.
                 stream.register_cursor = 0;
                 stream.denial_cursor = 0;
                 let status = membership

@@ -1,9 +1,10 @@
 //! Encodes the counts of many origins into *packets*, for forwarding. spec: dis-3
 //!
-//! A forwarding round sends the same updates to several peers. They are therefore encoded once, as
-//! ready-made `spread` sections that are copied unchanged into each peer's frame. A packet always
-//! fits a frame beside the header, an ack and the signature. It holds the counts as they were when
-//! it was built.
+//! In a large cluster, members can *forward*: each round, a member passes the counts that have
+//! risen to a few random peers, whichever *origin* (run of a member) counted them. A round thus
+//! sends the same updates to several peers. They are therefore encoded once, as ready-made `spread`
+//! sections that are copied unchanged into each peer's frame. A packet always fits a frame beside
+//! the header, an ack and the signature. It holds the counts as they were when it was built.
 //!
 //! A section covers one limiter and epoch. It lists its origins once, and then each key with a
 //! count per origin. A row from one member thus takes about 16 bytes, and a key that is hot on m
@@ -61,7 +62,8 @@ impl Forwarding {
         done
     }
 
-    /// Adds the current counts for `run`, the updates of one cell. `counts` is scratch space.
+    /// Adds the current counts for `run`, the updates of one cell: a key's counts in one limiter
+    /// and epoch. `counts` is scratch space.
     fn build_cell(
         builder: &mut Builder,
         run: &[Update],
@@ -86,6 +88,7 @@ impl Forwarding {
             cx.cells.counts_of(id, counts);
         }
         for Update { origin, .. } in run {
+            // This member's own count is sent as last published (`emitted`), with no name.
             let (name, count) = if *origin == NO_ORIGIN {
                 (None, cell.emitted)
             } else {

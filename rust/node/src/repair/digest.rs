@@ -1,8 +1,9 @@
 //! Chooses the per-origin digests to announce, and compares those that arrive.
 //!
-//! A digest is the row count and hash of one origin's counts on a shelf (one limiter and epoch). A
-//! member sends its own digests only after all published rows, so without loss they match even for
-//! hot keys. A mismatch means that rows were lost, delayed or rejected, and queues a repair.
+//! Members find lost counts (*rows*) by comparing digests. A digest is the row count and hash of
+//! the counts of one *origin* (run of a member) on a *shelf* (one limiter and epoch). A member
+//! sends its own digests only after all published rows, so without loss they match even for hot
+//! keys. A mismatch means that rows were lost, delayed or rejected, and queues a repair.
 //! spec: rep-6
 //!
 //! Digests are announced in three ways:
@@ -72,6 +73,9 @@ impl Repairer {
 
     /// Continues a link's digest list until `out` has `most` entries, and clears the list once it
     /// is complete.
+    ///
+    /// On each shelf this member's own digest comes first, so `list.origins` is one more than the
+    /// index of the next remote origin. An epoch that is about to end is left out.
     pub(super) fn list_digests(
         session: &mut Session,
         link: &Link,
@@ -212,6 +216,7 @@ impl Repairer {
         let Some(sender) = membership.links().get(link_id).and_then(Link::origin) else {
             return;
         };
+        // A digest that names no origin is about the sender's own counts.
         let direct = scope.origin.is_none();
         if !cx.is_lasting(limiter, scope.epoch) {
             return;

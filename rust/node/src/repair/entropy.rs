@@ -1,10 +1,15 @@
 //! Anti-entropy for forwarding: random pairs of members compare their counts and repair the
 //! differences.
 //!
-//! Forwarding misses a few members with each update, and a member gets an origin's rows from many
-//! peers. So the members compare *whole digests*, which cover all origins on a shelf (one limiter
-//! and epoch). Twice a second, a member sends its next 16 to a random peer. On a mismatch, the peer
-//! queues a repair and replies once with its own digest, so both sides converge. spec: dis-6
+//! With *forwarding*, counts (*rows*) spread through random peers instead of going directly to
+//! every member. That misses a few members with each update, and a member gets the rows of one
+//! *origin* (run of a member) from many peers. So the members compare *whole digests*: a row count
+//! and a hash, which cover all origins on a shelf (one limiter and epoch). Twice a second, a member
+//! sends its next 16 to a random peer. On a mismatch, the peer queues a repair and replies once
+//! with its own digest, so both sides converge. spec: dis-6
+//!
+//! In a repair, the member sends a hash for each partition of the keys. The peer queues that
+//! request as a *job*, and replies with the rows of the partitions that differ.
 //!
 //! Digests of busy shelves rarely match, so repairs are throttled. A shelf is repaired at most
 //! every 0.5 s, or every 1 s if the last repair raised nothing and nothing has changed locally.
@@ -178,6 +183,7 @@ impl Repairer {
         let queued = self.repairs.contains((limiter, epoch, ALL));
         let full = self.repairs.is_full() || cx.cells.is_saturated(shelf);
         let wait = self.waits.entry(name).or_default();
+        // If this member's digest is the same as at the last repair, that repair brought nothing.
         let fruitless = if wait.held == held {
             wait.fruitless.saturating_add(1)
         } else {

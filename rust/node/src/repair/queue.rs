@@ -1,9 +1,10 @@
 //! Schedules repairs: which run, when each sends its next request, and when it ends.
 //! spec: rep-8, rep-9
 //!
-//! A repair fetches from one peer the rows behind a digest that did not match. It splits the keys
-//! into partitions of about 64 rows, and requests them in batches. Replies have no end marker, so a
-//! batch counts as finished when its rows stop arriving.
+//! A *digest* is a hash of the counts (*rows*) of one limiter, epoch and *origin* (run of a
+//! member). A repair fetches from one peer the rows behind a digest that did not match. It splits
+//! the keys into partitions of about 64 rows, and requests them in batches. Replies have no end
+//! marker, so a batch counts as finished when its rows stop arriving.
 //!
 //! Only a few repairs run at once. Every peer may hold the rows of a third member, so those are
 //! fetched from one peer at a time; otherwise a joining member would get each row from all of them.
@@ -126,7 +127,9 @@ impl Repair {
         self.active && self.next >= self.parts() && now_ns >= self.due_ns()
     }
 
-    /// How soon the same digest may be repaired again; `None` when asking again would not help.
+    /// How soon the same digest may be repaired again; `None` when asking again would not help, and
+    /// the usual backoff stays. With the default base of 2 s, that is 0.5 s after a repair that
+    /// raised counts, and 4 s after one that got no reply.
     pub(super) fn retry_ns(&self, base_ns: u64) -> Option<u64> {
         if self.raised > 0 {
             Some(base_ns / 4)
@@ -227,7 +230,8 @@ impl Repairs {
             let index = self.queue.iter().position(|r| r.is_over(now_ns))?;
             stats.repairs_timed_out += u64::from(!self.queue[index].answered);
             if !self.queue[index].schedule_retry(now_ns) {
-                // Whole repairs run from one peer at a time, so none may overtake. spec: dis-8
+                // Repairs of all origins (*whole* repairs) run from one peer at a time, in order of
+                // arrival. `swap_remove` would let the last overtake the others. spec: dis-8
                 return Some(match self.queue[index].origin {
                     ALL => self.queue.remove(index),
                     _ => self.queue.swap_remove(index),

@@ -1,5 +1,10 @@
 //! Adds repair traffic to a link's frames, and resets a link's repair state when the link changes.
 //!
+//! Repair recovers lost counts (*rows*). Members announce hashes of their counts (*digests*), a
+//! member whose digest differs sends a request, and the peer replies with the rows. A *link* is the
+//! state for one peer, and repair keeps a `Session` for each. An *origin* is one run of a member. A
+//! *whole* digest covers all origins, and is used when members forward rows through random peers.
+//!
 //! A frame is first collected in a [`Plan`], which tracks the space that is left. Each `plan_*`
 //! method adds one kind of content:
 //!
@@ -50,7 +55,8 @@ impl Repairer {
                 session.not_kept.clear();
                 self.repairs.cancel_link(link_id);
             }
-            // It may be the same process with another nonce, which does not list its digests again.
+            // The peer may be the same process with another nonce, which does not list its digests
+            // again. Its repairs therefore start over, and are not cancelled.
             LinkEvent::Restarted => self.repairs.restart_link(link_id),
             // The peer needs the digests of the origins that are now relayed to it.
             LinkEvent::RelaysMore => session.list = Some(List::default()),
@@ -114,7 +120,8 @@ impl Repairer {
         }
     }
 
-    /// Follows a reload. Lists that are under way go by the old order, so they start again.
+    /// Follows a reload, which may have changed the limiters' indexes. Lists that are under way go
+    /// by the old order, so they start again.
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering) {
         self.repairs.renumber(renumbering);
         renumbering.map(&mut self.waits, |(limiter, _)| limiter);
@@ -135,7 +142,7 @@ impl Repairer {
         }
     }
 
-    /// Schedules a digest list for a peer that may lack rows.
+    /// Schedules a digest list for a peer that may lack rows. A list that is under way continues.
     pub(crate) fn relist(&mut self, link_id: usize) {
         self.sessions[link_id]
             .list
@@ -211,6 +218,7 @@ impl Repairer {
     pub(crate) fn plan_jobs(&mut self, link_id: usize, plan: &mut Plan, cx: &Context) {
         let session = &mut self.sessions[link_id];
         let tokens = session.repair_tokens(cx.now.mono_ns, cx.t.repair_rows_per_second);
+        // Waiting for a frame's worth of tokens avoids many nearly empty frames.
         if tokens < REPAIR_BATCH_ROWS {
             return;
         }

@@ -1,5 +1,10 @@
 //! The data that digest repair keeps between frames.
 //!
+//! Repair recovers lost counts (*rows*). Members announce *digests*, which are hashes of the counts
+//! of an *origin* (one run of a member). A member whose digest differs splits the keys into
+//! *partitions*, and sends a sum of row hashes for each. The peer replies with the rows of the
+//! partitions whose sums differ from its own. The sibling modules hold the logic.
+//!
 //! Lists of digests and replies to requests can be far longer than a frame, so each has a cursor
 //! from which the next frame continues. A cursor names a shelf (the cells of one limiter and epoch)
 //! by its limiter and epoch, which stays valid when shelves come and go. A *whole* digest or
@@ -27,7 +32,9 @@ pub(super) struct Job {
     pub(super) epoch: u64,
     /// `None` = this member's own counts.
     pub(super) origin: Option<Origin>,
+    /// The keys are split into 2^`parts_log2` partitions.
     pub(super) parts_log2: u8,
+    /// The first partition that the request covers.
     pub(super) first: u32,
     /// The peer's sums, from partition `first` on.
     pub(super) sums: Vec<u32>,
@@ -125,7 +132,7 @@ pub(super) struct Session {
     pub(super) tokens_ns: u64,
     /// The last shelf whose own digest went into a keepalive.
     pub(super) rotate: Option<(u16, u64)>,
-    /// Queued "not kept" replies.
+    /// Queued "not kept" replies, which say that this member holds none of the requested rows.
     pub(super) not_kept: VecDeque<NotKept>,
 }
 
@@ -154,7 +161,8 @@ impl Session {
     }
 }
 
-/// Rotates through the digests of departed origins, one per keepalive. spec: rep-10
+/// Rotates through the digests of departed origins, one per keepalive. Such an origin no longer
+/// runs, so the members that hold its counts announce them. spec: rep-10
 #[derive(Debug, Default)]
 pub(crate) struct Announcer {
     /// The shelf before the current one.

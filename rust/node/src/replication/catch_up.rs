@@ -1,5 +1,9 @@
 //! Chooses the peer from which a joining member takes a snapshot of all counts. spec: rep-15
 //!
+//! A member that has just started knows no counts, and would admit clients that have used up their
+//! quota. It therefore asks one peer, the *source*, for a bulk copy, the *snapshot*. This module
+//! only makes the choice. `transfer` carries the requests, and `snapshot` sends the counts.
+//!
 //! Each new peer announces how many counts it holds, its *offer*. The largest offer wins, if it
 //! exceeds what this member has; after a restore from saved state, any non-empty offer qualifies
 //! for the first snapshot. Another peer takes over if the source becomes unusable.
@@ -9,9 +13,9 @@
 //!
 //! # Phases of a start
 //!
-//! From the [`Progress`] of catching up, the pump derives four phases. They decide everything that
-//! waits for the peers' counts, and each has a time limit so that a silent peer cannot block a
-//! start.
+//! From the [`Progress`] of catching up, the pump (the node's caller, which fills the counter
+//! table) derives four phases. They decide everything that waits for the peers' counts, and each
+//! has a time limit so that a silent peer cannot block a start.
 //!
 //! | Phase | Meaning | Ends at the latest |
 //! |---|---|---|
@@ -59,7 +63,8 @@ pub(crate) struct CatchUp {
     restored: bool,
     /// The counts that this member held before the running snapshot and those that led up to it.
     held_before: Option<u64>,
-    /// The head of the dirty log when the hand-over began.
+    /// The end of the log of published counts when this member began to leave. Peers must
+    /// acknowledge the log up to here before it stops.
     pub(super) hand_over_head: u64,
 }
 
@@ -93,7 +98,8 @@ impl CatchUp {
         self.offers.insert(link, counts);
     }
 
-    /// Whether `served` completes the running snapshot.
+    /// Ends the running snapshot if `served`, the request number that a peer reports as done, is
+    /// the current one. Returns whether it did. `held` is how many counts this member now has.
     pub(crate) fn complete(&mut self, link: usize, served: u32, held: u64) -> bool {
         let done = self.source == Some(link) && served == self.request;
         if done {
@@ -110,7 +116,8 @@ impl CatchUp {
     /// Keeps the source while it is usable and no offer is far larger, or else picks the largest
     /// offer worth taking.
     pub(super) fn choose(&mut self, held: u64, usable: impl Fn(usize) -> bool) {
-        // After one snapshot, digests repair a small difference more cheaply than another would.
+        // An offer must exceed `enough`. After one snapshot that is a sixteenth more than is known,
+        // since digests repair a small difference more cheaply than another snapshot would.
         let fresh = if self.restored { 0 } else { held };
         let enough = self.taken.map_or(fresh, |taken| {
             let known = taken.max(held);

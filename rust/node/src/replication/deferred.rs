@@ -1,10 +1,12 @@
 //! Holds back non-urgent rows under heavy load, so that more hits share one update.
 //!
-//! Non-urgent (*cold*) rows normally wait for a flush within the heartbeat. When so many keys
-//! change that the flush comes early, most rows carry a single hit. Such a flush therefore *defers*
-//! the rows of rules that only count. They reach every member within 1.75 s, or within the
-//! heartbeat once this member has no more hits. A deferred row still becomes urgent as any other
-//! does (see `emit`).
+//! A *row* is this member's count for one key and epoch, and is named by the id of its *cell* in
+//! the store. It is *urgent* once it has as many unpublished hits as its share of the error budget
+//! allows. Other (*cold*) rows normally wait for a flush within the heartbeat, 500 ms by default.
+//! When so many keys change that the flush comes early, most rows carry a single hit. Such a flush
+//! therefore *defers* the rows of rules that only count. They reach every member within 1.75 s, or
+//! within the heartbeat once this member has no more hits. A deferred row still becomes urgent as
+//! any other does (see `emit`).
 //!
 //! These rows are never deferred:
 //!
@@ -30,7 +32,8 @@ pub const DEFERRAL_NS: u64 = 1_750 * MS;
 /// No further batch is deferred while this many rows are.
 const ROWS_MAX: usize = 1 << 17;
 
-/// The rows of one flush. They leave together, so they load a link no more than it would have.
+/// The rows of one flush. They are published together, so they load a link no more than that flush
+/// would have.
 #[derive(Debug)]
 struct Batch {
     due_ns: u64,
@@ -65,9 +68,10 @@ pub(crate) struct Deferred {
     rows: usize,
     /// The rows of the batches that have not been published since.
     waiting: CellSet,
-    /// The rows whose latest update is late.
+    /// The rows whose latest update was deferred, and so says nothing about the key's rate.
     late: CellSet,
-    /// When all are due, unless this member counts another hit first.
+    /// When all batches are due, unless this member counts another hit first. An idle member has
+    /// nothing to gain by waiting.
     idle_ns: u64,
     /// When the last batch left, or by when a peer's next one will have.
     released_ns: Option<u64>,
@@ -158,7 +162,8 @@ impl Deferred {
         }
     }
 
-    /// Call it for the rows of a batch that has left, since some may have been dropped.
+    /// Clears the marks of a batch that has left. Publishing a row clears its mark too, but some
+    /// rows may have been dropped instead.
     pub(super) fn forget(&mut self, ids: &[u32]) {
         for id in ids {
             self.waiting.set(*id, false);

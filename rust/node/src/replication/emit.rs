@@ -1,7 +1,8 @@
 //! Decides when this member's changed counts (rows) are published to its peers.
 //!
 //! Sending every hit at once would flood the network, and waiting lets the cluster admit too much.
-//! So each member may hold back a *share* of the error budget:
+//! The *error budget* is the fraction of a key's remaining quota that may be unreported in the
+//! whole cluster, and each member may hold back a *share* of it:
 //!
 //! ```text
 //! share = max(error budget x remaining / members, 1)
@@ -35,6 +36,10 @@
 //! known total plus one hit per member is at most half the limit. It becomes urgent on a second
 //! hit, or when remote counts end that condition. A quiet member sends such hits at once
 //! (*eagerly*), within a budget of 10 frames a second and a burst of 32.
+//!
+//! In the code, a row is a *cell* of the store, on the *shelf* of its limiter and epoch (time
+//! bucket). The cell's `own` is the local count, and `emitted` the count that was last published.
+//! The node calls `queue` when a local count rises, and `emit_due` as time passes.
 // defines: rep-3, rep-18
 
 use crate::api::LimiterSpec;
@@ -171,6 +176,8 @@ impl Replication {
         let Some(last) = self.emit.last_ns else {
             return 0;
         };
+        // This is a token bucket of rounds, kept as a time. Each round moves `paced_ns` on by one
+        // floor, and a round may run ahead of that by the saved rounds.
         let credit_ns = (Self::saved_rounds(cx) - 1).saturating_mul(Self::floor_ns(forwarding, cx));
         let paced = self.emit.paced_ns.saturating_sub(credit_ns);
         paced.max(last + Self::burst_interval_ns(forwarding, cx))

@@ -1,5 +1,9 @@
 //! Fills a link's frames with what its peer lacks, and queues the content of lost frames again.
 //!
+//! A *link* is the state for one peer, and a *row* is one count. The *dirty log* lists this
+//! member's changed rows by the id of their *cell* in the store, and each link reads it with its
+//! own cursor. A *snapshot* is a bulk copy of all counts, for a peer that is catching up.
+//!
 //! A frame is first collected in a [`Plan`], which tracks the space that is left. Each `plan_*`
 //! method adds one kind of content, and advances the link's cursor for it:
 //!
@@ -24,7 +28,7 @@ use crate::replication::deferred::Deferred;
 use crate::replication::log::DirtyLog;
 use crate::store::origins::OriginIdx;
 
-/// Most positions probed to find a row's latest one before giving up.
+/// Most log positions that are probed in the search for a row's latest position.
 const PROBES_MAX: u64 = 64;
 
 /// A cell stores only the low byte of its latest position, so candidates are this far apart.
@@ -246,8 +250,10 @@ impl Replication {
         }
     }
 
-    /// Whether a tombstone may be unacknowledged. Until it is, the peer would reject the archive.
-    /// Bans do not matter for that, and a stream of them must not hold a snapshot back.
+    /// Whether a tombstone may be unacknowledged. A snapshot waits for that. It can include an
+    /// *archive*, the merged counts of retired members, which the peer rejects until it has the
+    /// tombstones that retire them. Bans do not matter for that, and a stream of them must not hold
+    /// a snapshot back.
     fn lacks_tombstones(&self, link: &Link, registers: &Registers) -> bool {
         !registers.tombstones().is_empty()
             && self.lacks_registers(link, registers.head_before_bans())
@@ -315,7 +321,8 @@ impl Replication {
     }
 
     /// Records the positions that a frame carrying `range` has skipped, each with its cell id, or
-    /// `None` if the log has overwritten it.
+    /// `None` if the log has overwritten it. The peer still lacks those updates, so the reported
+    /// bound on over-admission must keep their age.
     pub(crate) fn note_superseded(
         &mut self,
         link: &Link,

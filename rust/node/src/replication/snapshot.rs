@@ -1,6 +1,12 @@
 //! Sends this member's published counts and those that it holds of other origins to one peer, for
 //! that peer's catch-up or this member's hand-over. spec: rep-15
 //!
+//! A member that joins requests such a *snapshot*, so that it need not fetch every count by repair.
+//! A member that leaves sends one unasked (a *hand-over*), so that no count is lost with it. An
+//! *origin* is one run of a member, and a *row* is one origin's count in a *cell*, the store's
+//! record for one key and epoch. Rows merge by maximum, so the store need not be frozen during the
+//! walk.
+//!
 //! The sender walks the cell store by id and emits ordinary rows, paced by the link's limit on
 //! frames in flight. Rows of a lost frame are queued again. The cost grows with the counts held,
 //! whatever the number of rules, epochs and origins they belong to.
@@ -10,7 +16,8 @@ use std::collections::VecDeque;
 use crate::store::Cells;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
-/// Rows read ahead and sorted, so that rows of one shelf and origin share a section.
+/// Rows read ahead and sorted, so that rows of one shelf (limiter and epoch) and origin share a
+/// section of a frame, and its header.
 const BATCH_ROWS: usize = 2_048;
 
 /// One count: a cell id and an origin, [`NO_ORIGIN`] for this member.

@@ -1,9 +1,10 @@
 //! What one link has sent to its peer, and what it has yet to send.
 //!
-//! The logs are shared by all links, so a link's state is mostly cursors: in the dirty log of this
-//! member's published rows, in the log of registers, and in the log of denied keys. A position in
-//! the dirty log is unacknowledged if it is at or after the cursor, in a frame in flight, or in a
-//! lost range that waits to be resent.
+//! A link is the state for one peer, and a *row* is one count. What must be sent is listed in logs
+//! that all links share, so a link's state is mostly cursors: in the dirty log of this member's
+//! published rows, in the log of registers (replicated settings, such as resets), and in the log of
+//! denied keys. A position in the dirty log is unacknowledged if it is at or after the cursor, in a
+//! frame in flight, or in a lost range that waits to be resent.
 
 use std::collections::VecDeque;
 
@@ -30,7 +31,8 @@ pub(super) struct Stream {
     pub(super) denial_cursor: u64,
     /// The ranges of the dirty log whose frames were lost.
     pub(super) resend: VecDeque<Range>,
-    /// Skipped entries whose updates the peer still lacks. spec: bnd-4
+    /// Entries that were skipped because their row was published again later, and whose updates the
+    /// peer still lacks. spec: bnd-4
     pub(super) superseded: Superseded,
     /// Other members' counts to pass on, each as a cell id and an origin.
     pub(super) relay: VecDeque<(u32, OriginIdx)>,
@@ -82,7 +84,8 @@ impl Stream {
         self.superseded.clear();
     }
 
-    /// Whether all log entries were sent, so that a digest in the next frame is exact. spec: rep-6
+    /// Whether all log entries were sent. Only then can a digest (a hash of this member's published
+    /// counts) in the next frame match what the peer holds. spec: rep-6
     pub(super) fn drained(&self, head: u64) -> bool {
         self.cursor >= head && self.resend.is_empty()
     }

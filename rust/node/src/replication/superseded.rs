@@ -1,6 +1,10 @@
 //! Tracks the age of superseded, unacknowledged updates on one link, for the reported
 //! over-admission bound. spec: bnd-4
 //!
+//! The bound estimates how many hits the cluster may admit beyond a limit, and grows with the age
+//! of the oldest update that a peer lacks. That age is read from the update's position in the
+//! *dirty log*, the list of this member's published counts (*rows*).
+//!
 //! A row that is published again before its ack is sent only from its later position in the dirty
 //! log. Until that position is acknowledged, the peer's data is still as old as the earlier one. If
 //! a row at position 3 is skipped because it is now at 7, the link's lag counts from the time of
@@ -15,7 +19,9 @@ use crate::limits::MAX_SUPERSEDED_ROWS;
 /// A row that has been published again since a position that the peer lacks.
 #[derive(Debug)]
 struct Row {
+    /// The position from which the row will be sent, or has been.
     latest: u64,
+    /// The row's earliest skipped position, which gives its age.
     oldest: u64,
 }
 

@@ -1,6 +1,7 @@
 //! Approximate ages of the entries of the dirty log, from a bounded number of timestamps.
 //!
-//! The reported over-admission bound depends on how long the oldest unacknowledged update has
+//! The dirty log lists this member's updates in the order of their publication, with 4 bytes for
+//! each. The reported over-admission bound depends on how long the oldest unacknowledged update has
 //! waited, but a timestamp for each entry would triple the size of the log. So only 64 are kept,
 //! and an entry takes the nearest timestamp before it. Older entries have sparser timestamps. An
 //! age is never underestimated, and is overestimated by at most about a factor of two. spec: bnd-4
@@ -36,7 +37,12 @@ impl Timestamps {
         u128::from(now_ns.saturating_sub(written_ns).max(1))
     }
 
-    /// Drops the timestamp whose loss distorts an age by the smallest factor.
+    /// Drops the timestamp whose loss distorts an age by the smallest factor. The first and the
+    /// last are kept.
+    ///
+    /// The entries of a dropped timestamp take the age of the one before it, but may be as young as
+    /// the one after it. With ages of 100, 90 and 80 ms, dropping the middle one costs a factor of
+    /// at most 100 / 80.
     fn drop_one(&mut self, now_ns: u64) {
         let mut best = 0;
         let mut best_older = u128::MAX;

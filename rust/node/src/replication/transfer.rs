@@ -1,14 +1,15 @@
 //! Starts and follows snapshot transfers: catch-up when a member joins, and hand-over when it
 //! leaves.
 //!
-//! A joining member requests a snapshot of all counts from the peer that `catch_up` chooses. The
-//! request and its completion travel in the status section of frames. spec: rep-15
+//! A joining member requests a snapshot (a bulk copy) of all counts from the peer that `catch_up`
+//! chooses. The request and its completion travel in the *status*, a message in which a member
+//! describes itself to a peer, and which is resent until it is acknowledged. spec: rep-15
 //!
 //! A leaving member must not take counts with it. It publishes its pending rows, and finishes the
 //! snapshots that it is serving. It may also be the last holder of the counts of departed origins
-//! (earlier runs of members), so it sends those to its newest peer that is not leaving too. It then
-//! waits for the acks for half its shutdown time, at most 5 s, and gives up on a peer after three
-//! retransmissions.
+//! (earlier runs of members). It sends those to its *heir*: the newest peer that is not leaving
+//! too, which is likely to stay longest. It then waits for the acks for half its shutdown time, at
+//! most 5 s, and gives up on a peer after three retransmissions.
 // defines: rep-17
 
 use gabion_wire::Status;
@@ -98,6 +99,7 @@ impl Replication {
         self.streams[link_id].snapshot.is_running()
     }
 
+    /// Starts all running snapshots over, because compaction has moved counts between origins.
     pub(crate) fn rescan_snapshots(&mut self) {
         for stream in &mut self.streams {
             stream.snapshot.rescan();
@@ -150,6 +152,7 @@ impl Replication {
         self.publish_all(forwarding, cx);
         self.catch_up.hand_over_head = self.log.head();
         let mut skipped = live_origins(membership, cx);
+        // The greatest tuple wins: a peer that stays, and then the latest to come up.
         let candidates = (0..membership.links().len()).filter_map(|link_id| {
             let link = membership
                 .links()
