@@ -1,9 +1,13 @@
 //! Registers: the replicated values that are not counts.
 //!
-//! They are the limiters' reset generations (`era` in the code), flags, tombstones (key resets,
-//! bans and retirements), manual bans and exemptions, customers' names, and the keys that have left
-//! a lookup. Merging keeps the higher value, so the result does not depend on arrival order and
-//! needs no coordinator. The number of registers of each kind is bounded.
+//! An operator's command at one member, such as a reset, must take effect at all members. It is
+//! therefore written to a *register*, a named value that members pass on to each other.
+//!
+//! The registers are the limiters' reset generations (`era` in the code; raising one restarts a
+//! limiter's counters), flags, tombstones (key resets, bans and retirements), manual bans and
+//! exemptions, customers' names, and the keys that have left a lookup. Merging keeps the higher
+//! value, so the result does not depend on arrival order and needs no coordinator. The number of
+//! registers of each kind is bounded.
 //!
 //! # Replication
 //!
@@ -174,7 +178,8 @@ pub(crate) struct Registers {
     /// The register whose latest change is at each position.
     log: BTreeMap<u64, Name>,
     head: u64,
-    /// The position of the latest change that a snapshot must wait for.
+    /// The position of the latest change that a peer must have before it is sent a snapshot, the
+    /// bulk copy of counts for a member that is catching up.
     head_before_bans: u64,
 }
 
@@ -279,6 +284,7 @@ impl Registers {
         &self.tombstones
     }
 
+    /// Stores a tombstone if it is new, and removes those that it supersedes from the log.
     pub(crate) fn merge_tombstone(&mut self, tombstone: Tombstone) -> Merged {
         match self.tombstones.insert(tombstone, self.head + 1) {
             Ok((stored, superseded)) => {
@@ -294,9 +300,9 @@ impl Registers {
 
     /// Drops the tombstones that have been expired for a minute, and returns them.
     ///
-    /// During that minute a tombstone is out of the log, so it is neither sent nor saved. A member
-    /// that got it from a peer or a file would start the minute again, and the tombstone would last
-    /// for as long as members are replaced. spec: ord-15
+    /// During that minute a tombstone is out of the log, so it is neither sent nor saved. Otherwise
+    /// a member that got it from a peer or a file would start the minute again, and the tombstone
+    /// would last for as long as members are replaced. spec: ord-15
     pub(crate) fn expire_tombstones(&mut self, now: Now) -> Vec<Tombstone> {
         let mut dropped = Vec::new();
         let mut revived = BTreeMap::new();
@@ -359,7 +365,7 @@ impl Registers {
     }
 
     /// Whether the next register after `cursor` may be sent. `is_lacked` says whether the peer may
-    /// lack the one at a position.
+    /// lack the register at a log position.
     pub(crate) fn has_next(&self, cursor: u64, is_lacked: &dyn Fn(u64) -> bool) -> bool {
         if !self.has_changes_after(cursor) {
             return false;

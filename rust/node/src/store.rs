@@ -96,7 +96,8 @@ pub(crate) struct Cells {
     dropped: VecDeque<(u32, DroppedPages)>,
     /// Shelves that still count, ordered by the cluster time at which they stop.
     live: BTreeSet<(u64, u32)>,
-    /// Shelves in their grace period, by the cluster time at which it ends.
+    /// Shelves that no longer count but are still kept (their grace period), by the cluster time at
+    /// which it ends.
     ended: BTreeSet<(u64, u32)>,
     limiters: Vec<LimiterSpec>,
     /// How many cells and chunks each rule holds, which decides whose counts are evicted.
@@ -114,11 +115,13 @@ pub(crate) struct Cells {
     retired: Retired,
     /// For limiters that have lost counts, the cluster time until which those would have counted.
     losses: BTreeMap<u16, u64>,
-    /// The (limiter, epoch) of the losses that the pump has yet to learn of.
+    /// The (limiter, epoch) of the losses that the node's caller has yet to learn of.
     lost_epochs: BTreeSet<(u16, u64)>,
-    /// The (limiter, epoch) whose loss mark is saved, whether or not it has a cell.
+    /// The (limiter, epoch) whose *loss mark*, a reserved key which says that the epoch lacks
+    /// counts, is saved whether or not it has a cell.
     loss_marks: BTreeSet<(u16, u64)>,
-    /// For each limiter, the last previous period that was dropped for lack of capacity.
+    /// For each fixed window, the latest ended epoch that was dropped for lack of capacity. Such an
+    /// epoch is otherwise kept for usage exports, and is no longer repaired once it is listed here.
     given_up: BTreeMap<u16, u64>,
     /// The cluster time of the last expiry.
     expired_ns: u64,
@@ -149,10 +152,12 @@ impl Cells {
         &self.origins
     }
 
+    /// The 16-bit index that stands for an origin in the store; `None` if no index is free.
     pub(crate) fn intern(&mut self, origin: Origin) -> Option<OriginIdx> {
         self.origins.intern(origin)
     }
 
+    /// Frees the indexes of the origins that have no counts left.
     pub(crate) fn collect_origins(&mut self) {
         self.origins.collect();
     }
@@ -335,9 +340,9 @@ impl Cells {
 
     /// Publishes a cell: copies its local count to its published count, and updates the digest.
     ///
-    /// The caller appends the cell to the dirty log at position `pos`. Links and digests use only
-    /// published counts, so a digest describes exactly what peers are sent, even while a hot key's
-    /// local count keeps rising.
+    /// The caller appends the cell at position `pos` to the dirty log, from which links send. Links
+    /// and digests use only published counts, so a digest describes exactly what peers are sent,
+    /// even while a hot key's local count keeps rising.
     // defines: rep-4
     pub(crate) fn publish(&mut self, shelf: u32, id: u32, pos: u64) {
         let Some(c) = self.cells.get_mut(id) else {

@@ -1,8 +1,9 @@
 //! The registers of *former keys*: keys that have left a lookup. spec: use-8
 //!
-//! A usage export lists the keys of a lookup, and must still list a customer who was removed during
-//! the period. Each removal is therefore replicated, and kept until its expiry. The same registers
-//! carry *notes*, which say what an export may lack.
+//! A *lookup* is an operator's list of keys, such as customers, and a *register* is a value that
+//! every member stores and passes on. A usage export lists the keys of a lookup, and must still
+//! list a customer who was removed during the period. Each removal is therefore replicated, and
+//! kept until its expiry. The same registers carry *notes*, which say what an export may lack.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::limits::{MAX_EXPORT_NOTES, MAX_FORMER_KEYS};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FormerKeys {
-    /// Each with its position in the log.
+    /// Each entry by its id, with its position in the log from which registers are sent to peers.
     entries: BTreeMap<Key, (FormerKey, u64)>,
     /// How many of the entries are [notes](is_note).
     notes: usize,
@@ -51,7 +52,8 @@ fn is_note(entry: &FormerKey) -> bool {
     entry.left_s == 0
 }
 
-/// Orders the values of one register: the later departure wins, and then the entry with a text.
+/// Orders the values of one register: the later departure wins, and then the greater text. A
+/// withheld text is empty, so an entry that has its text beats one without.
 fn rank(entry: &FormerKey) -> impl Ord + '_ {
     (entry.left_s, &entry.sealed, entry.until_s)
 }
@@ -61,6 +63,8 @@ impl Registers {
         &self.former
     }
 
+    /// Keeps the entry of the higher rank. An entry that has expired is ignored, so that a peer
+    /// cannot bring it back.
     pub(crate) fn merge_former(&mut self, new: FormerKey, now_s: u64) -> Merged {
         let former = &mut self.former;
         let pos = match former.entries.get(&new.id) {
@@ -83,6 +87,7 @@ impl Registers {
         Merged::Newer
     }
 
+    /// Drops the expired entries. `first_expiry_s` spares most calls the scan.
     pub(crate) fn expire_former(&mut self, now_s: u64) {
         let former = &mut self.former;
         if now_s < former.first_expiry_s {

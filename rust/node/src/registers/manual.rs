@@ -1,5 +1,9 @@
 //! The registers of bans and exemptions that an operator has given manually. spec: ban-13
 //!
+//! A ban denies a client's requests, and an exemption frees a client from limits. Each is a
+//! *register*: a value that members pass on to each other, and merge so that all end up with the
+//! same one. A change moves the entry to the end of the register log, from which each link sends.
+//!
 //! An entry has a *term*, which says when the ban or exemption was given and when it ends, and a
 //! separate expiry of the register. An entry that has ended or was lifted stays until that expiry,
 //! so that an older copy at a peer cannot bring it back.
@@ -20,14 +24,15 @@ pub(super) struct ManualEntries {
     by_end: BTreeSet<(u64, manual::Name)>,
 }
 
-/// When it ends or was lifted, and its name.
+/// The key of an entry in `by_end`: when it ends or was lifted, and its name.
 fn end_of(manual: &Manual) -> (u64, manual::Name) {
     let end_ms = manual.term.until_ms().max(manual.term.at_ms());
     (end_ms, manual.name())
 }
 
 impl Registers {
-    /// Keeps the greater term, and the later expiry.
+    /// Merges an entry. The greater term wins, which is the command that was given later. The later
+    /// expiry is kept, whichever entry it came with.
     pub(crate) fn merge_manual(&mut self, mut new: ManualEntry, now_ms: u64) -> Merged {
         if new.until_ms <= now_ms {
             return Merged::Older;
@@ -70,6 +75,7 @@ impl Registers {
         self.manual.entries.get(name).map(|(entry, _)| entry)
     }
 
+    /// The entries that changed after a position in the register log.
     pub(crate) fn manual_after(&self, cursor: u64) -> impl Iterator<Item = &ManualEntry> {
         let log = self.log.range(cursor + 1..);
         log.filter_map(|(_, name)| match name {

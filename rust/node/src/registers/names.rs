@@ -1,5 +1,9 @@
 //! The part of the register log that replicates customers' names, for usage exports. spec: use-8
 //!
+//! Counter keys are hashes, so an export needs the customers' names to label its figures. Members
+//! share them through the *register log*, the numbered list of changed values from which each link
+//! sends. The *adapter* is the program that embeds the node.
+//!
 //! A member can have a name for each of its customers, so the node keeps no copy of them. Its log
 //! only says which *places* (indexes) in the adapter's store have changed, and a frame gets what is
 //! there when it is sent. The adapter *seals* (encrypts) the names, so they are opaque bytes here.
@@ -12,13 +16,13 @@ use std::sync::Arc;
 
 use super::Registers;
 
-/// Bounds what waits for an adapter that never takes it.
+/// The most bytes of received names that are kept, in case the adapter never takes them.
 const RECEIVED_BYTES_MAX: usize = 1 << 24;
 
 /// The adapter's store of names.
 pub trait NameSource: Debug + Send + Sync + RefUnwindSafe {
-    /// Seals the names at the first few `places` into at most `room` bytes. Returns those, and how
-    /// many places it has used, which is at least one.
+    /// Seals the names at the first few `places` into at most `room` bytes. Returns the sealed
+    /// bytes, and how many places it has used, which is at least one.
     fn for_peers(&self, places: &mut dyn Iterator<Item = u32>, room: usize) -> (Vec<u8>, usize);
 
     /// Seals all names, with the texts that peers must not get.
@@ -36,7 +40,7 @@ pub(crate) struct NameLog {
     pub(crate) source: Option<Arc<dyn NameSource>>,
     /// In the order of their positions.
     changes: Vec<Change>,
-    /// How many changes were left when those of the same place were last dropped.
+    /// The length of `changes` after the last `compact`.
     distinct: usize,
     /// Sealed names from peers and from the state file.
     pub(crate) waiting: Vec<Vec<u8>>,
@@ -60,7 +64,8 @@ impl NameLog {
         Some(self.after(cursor).first()?.position)
     }
 
-    /// A section with the next names between two positions, and the position of its last.
+    /// Seals as many of the names after position `cursor` and before position `before` as fit in
+    /// `room` bytes. Returns the bytes, and the position of the last name in them.
     pub(super) fn section(&self, cursor: u64, before: u64, room: usize) -> Option<(Vec<u8>, u64)> {
         let changes = self.after(cursor);
         let due = changes.iter().take_while(|change| change.position < before);

@@ -11,7 +11,13 @@
 //!
 //! Each kind has its own capacity, and further tombstones are rejected. A member keeps as many key
 //! resets as reset generations, as many retirements again, and 65,535 retained limiters.
-// spec: ord-15
+//!
+//! A *retired origin* is a past run of a member, whose counts have been merged with those of other
+//! past runs. A *retained limiter* is a removed rule whose counts are kept. Both use the
+//! `Retirement` record, and a ban uses the record of a key reset. A *register* is a value that
+//! members pass on to each other through a log, and this module keeps each tombstone's position in
+//! that log.
+// defines: ord-15
 
 use std::collections::BTreeMap;
 
@@ -41,12 +47,15 @@ struct Entry {
 pub(super) enum Expiry {
     /// It looks expired, and is kept in case the clock is wrong.
     Lingers,
-    /// The clock was wrong.
+    /// It no longer looks expired, so the clock was wrong. It must be sent again.
     Revived,
+    /// It has looked expired for a minute, and is removed.
     Dropped,
 }
 
 impl Entry {
+    /// Compares the tombstone's expiry with cluster time, and returns its change of state, if any.
+    /// The minute is measured on the monotonic clock, which a wrong cluster time does not affect.
     fn review(&mut self, tombstone: &Tombstone, now: Now) -> Option<Expiry> {
         let until_ms = match tombstone {
             Tombstone::Reset(reset) => reset.until_ms,
@@ -204,6 +213,7 @@ impl Tombstones {
         &mut self,
         new: Retirement,
     ) -> Result<(Retirement, Vec<Retirement>), Merged> {
+        // The entries that are left after these retire origins, and have a capacity of their own.
         let others = self.resets + self.bans + self.limiters.len();
         let is_full = self.entries.len() - others >= self.max;
         match Subject::of(&new) {

@@ -15,6 +15,10 @@
 //!   the total at 30. Late counts of 25 and 10 raise it to 35.
 //!
 //! Epochs that count for ten minutes or less are never compacted, since they soon expire anyway.
+//!
+//! The store has a *cell* for each key's counts in one *epoch* (time bucket), and a *shelf* for the
+//! cells of one limiter and epoch. A token bucket's epochs are called *slots*. An *incarnation* is
+//! the number of one run, and a *dated* one sorts by its start time, which makes ranges possible.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +110,9 @@ impl Sums {
         *sum = combine(self.epoch, *sum, count.into());
     }
 
-    /// A lower bound on what all retired origins admitted.
+    /// A lower bound on what all retired origins admitted. Counts of origins that were retired
+    /// earlier may be in the archive, so only the larger of the two is taken. Counts that are being
+    /// retired now cannot be in it, and are added.
     fn archived(&self) -> u64 {
         combine(self.epoch, self.archive.max(self.retired), self.retiring)
     }
@@ -358,7 +364,8 @@ impl Cells {
             node: ARCHIVE_NODE,
             incarnation: hash,
         });
-        // After interning, which must not reuse an index that cells still hold.
+        // The old indexes are released only now. Interning the archive could otherwise reuse an
+        // index that cells still hold.
         for origin in roles.keys() {
             self.origins.release(*origin);
         }

@@ -1,9 +1,13 @@
 //! Makes space for a new count when the store's pool of cells or of chunks is full.
 //!
+//! The store holds the replicated counts. A *cell* is the record of one key in one epoch, and its
+//! *chunks* hold the counts of remote *origins* (runs of other members). All rules draw both from
+//! shared pools of a fixed size, and each insertion calls `ensure_capacity` first.
+//!
 //! Space is taken in this order:
 //!
 //! 1. From shelves (the cells of one limiter and epoch) that have expired but are not freed yet.
-//! 2. From epochs that have ended, and are only kept for their grace period.
+//! 2. From epochs that no longer count, and are only kept for a while longer (their grace period).
 //! 3. From the *donor*, the rule that [`Usage`] names. Among rules of equal priority that is the
 //!    largest, so a flood of keys under one rule never stops a smaller rule's replication. The
 //!    donor loses the cell with the lowest total among 16 sampled cells.
@@ -98,6 +102,8 @@ impl Cells {
                 return Err(Refused::Full);
             } else if !self.drop_ended_shelf(limiter, epoch, is_donor) {
                 let victim = self.choose_victim(resource, claim);
+                // Either the victim's shelf or the new count's shelf loses a count, which is
+                // recorded for the reported bound. A refusal then returns at the `?`.
                 if victim.is_err()
                     && let Some(shelf) = self.shelf_mut(claim.shelf)
                 {
@@ -148,6 +154,7 @@ impl Cells {
         }
     }
 
+    /// What a cell is compared by in an eviction: its total, or the maximum for a loss mark.
     fn worth(&self, id: u32) -> u64 {
         if self.cell(id).key() == LOSS_MARK {
             MARK_WORTH.into()
@@ -183,8 +190,8 @@ impl Cells {
         let shelf = self.sample_shelf(rule, resource)?;
         let ids = shelf.index.ids_from(self.sample_seed).take(SEARCH_CELLS);
         let sample = ids.filter(|id| Some(*id) != spare && self.holds(*id, resource));
-        // Among equal totals, prefer to keep queued cells, then own counts, which the table would
-        // only offer again.
+        // Among equal totals, prefer to keep queued cells, and then cells with an own count, which
+        // the counter table would only pass to the node again.
         sample.take(SAMPLE_CELLS).min_by_key(|id| {
             let cell = self.cell(*id);
             (self.worth(*id), cell.has(!CHAIN_MASK), cell.own > 0)

@@ -1,6 +1,10 @@
 //! Drops shelves (the cells of one limiter and epoch) whose epoch is over, and frees their records
 //! in bounded batches, so that the end of a large epoch does not stall gossip. spec: time-5
 //!
+//! An *epoch* is one time bucket, and a *cell* holds one key's counts in it. The node calls
+//! `expire` periodically and `reclaim` until nothing is left. A full store also drops ended epochs
+//! early, through `drop_ended_shelf`.
+//!
 //! An epoch has two deadlines: when it stops counting, and when it is dropped. The time between
 //! them is its *grace period*:
 //!
@@ -117,15 +121,16 @@ impl Cells {
             && !self.cell_usage.priority(limiter).is_quota()
     }
 
-    /// Stops the repair of a previous period, which would only fill the store again.
+    /// Records that an ended period has lost counts, and stops its repair from peers, which would
+    /// only fill the store again.
     pub(super) fn give_up(&mut self, limiter: u16, epoch: u64) {
         self.note_loss(limiter, epoch);
         self.given_up.insert(limiter, epoch);
     }
 
-    /// Whether the ended period of `owner` must be kept, because the rule holds quotas (it is above
-    /// the lowest priority). A period shorter than a day is dropped all the same if the rule must
-    /// make space at its own cost. spec: use-4
+    /// Whether the ended period of the rule `owner` must be kept for usage exports, because the
+    /// rule holds quotas (it is above the lowest priority). A period shorter than a day is dropped
+    /// all the same if the rule must make space at its own cost. spec: use-4
     fn keeps_previous(&self, owner: u16, is_own_cost: bool) -> bool {
         let is_long = self.limiters[usize::from(owner)].epoch_ns >= DAY_NS;
         self.periods_of(owner).is_some()

@@ -1,5 +1,12 @@
 //! The index from keys to cell ids for one (limiter, epoch), using extendible hashing.
 //!
+//! A *cell* is the store's record of one key's counts. The index keeps only 4 bytes per slot and no
+//! keys, so each operation takes a `key_of` function that reads a key from its cell.
+//!
+//! Repair compares keys with a peer by *partition*, which is the set of keys with the same leading
+//! bits. The index is ordered by the same bits, so `visit` can list a partition without a full
+//! scan.
+//!
 //! A directory maps a key's leading bits to a page with linear probing. Growth splits one page at a
 //! time, which avoids memory spikes and long pauses. Consecutive digest partitions
 //! ([`gabion_wire::partition_of`]) lie in consecutive directory entries. Keys are normally uniform
@@ -117,6 +124,7 @@ pub(crate) struct Index {
     pages: Vec<Page>,
 }
 
+/// Mixes both halves of a key, for its slot and its tag within a page.
 fn hash(key: Key) -> u64 {
     (key.b ^ key.a.rotate_left(17)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
@@ -219,7 +227,8 @@ impl Index {
         }
     }
 
-    /// Every id once, starting at a position that `seed` selects.
+    /// Every id once, starting at a position that `seed` selects, so that eviction can take a
+    /// different sample each time.
     pub(crate) fn ids_from(&self, seed: u64) -> impl Iterator<Item = u32> + '_ {
         let mixed = (seed ^ (seed >> 31)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let start = Key::new(mixed >> 16, seed);
@@ -288,6 +297,8 @@ impl Index {
     /// Calls back with every id whose key may be in one of the partitions `first..first + n` of a
     /// split into 2^`bits`. The caller checks each key's partition.
     pub(crate) fn visit(&self, bits: u8, first: usize, n: usize, f: &mut dyn FnMut(u32)) {
+        // In a directory of depth 3, partition 1 of 2 covers entries 4 to 7, and partition 5 of 16
+        // lies within entry 2. A page that fills several entries is visited once.
         let (from, to) = if bits <= self.depth {
             let shift = self.depth - bits;
             (first << shift, (first + n) << shift)

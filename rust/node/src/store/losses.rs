@@ -1,10 +1,12 @@
 //! Remembers where the store has lost counts for lack of capacity. spec: bnd-13, use-6
 //!
-//! A loss has two readers. The reported over-admission bound allows for it until the lost counts
-//! would have expired. A usage export must say that its figures are incomplete, so the pump (which
-//! moves counts between the node and the counter table) takes each lost epoch and sets its *loss
-//! mark*: a reserved key that replicates like a count. The marks are also kept here, outside the
-//! pools, so that they reach the state file even when no cell is free.
+//! The store holds the replicated counts, by limiter and *epoch* (time bucket), in pools of a fixed
+//! size. When it must refuse or evict a count, two readers need to know. The reported
+//! over-admission bound allows for it until the lost counts would have expired. A usage export must
+//! say that its figures are incomplete, so the pump (which moves counts between the node and the
+//! counter table) takes each lost epoch and sets its *loss mark*: a reserved key that replicates
+//! like a count. The marks are also kept here, outside the pools, so that they reach the state file
+//! even when no cell is free.
 
 use gabion_wire::Origin;
 
@@ -22,6 +24,7 @@ impl Cells {
         }
     }
 
+    /// The next (limiter, epoch) whose loss mark the pump has yet to set.
     pub(crate) fn take_lost_epoch(&mut self) -> Option<(u16, u64)> {
         self.lost_epochs.pop_first()
     }
@@ -53,6 +56,7 @@ impl Cells {
         self.expired_ns < drop_ns
     }
 
+    /// Like `note_loss`, for the limiter and epoch of a shelf, the store's group of their cells.
     pub(super) fn note_loss_on(&mut self, shelf: u32) {
         if let Some(shelf) = self.shelf(shelf) {
             self.note_loss(shelf.limiter, shelf.epoch);

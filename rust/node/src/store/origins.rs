@@ -11,7 +11,8 @@ use gabion_wire::Origin;
 
 /// Index of an origin in [`Origins`].
 pub(crate) type OriginIdx = u16;
-/// Marks an empty slot in a chunk. Elsewhere it stands for this member.
+/// An index that no origin gets. It marks an empty place among a key's remote counts. Elsewhere it
+/// stands for this member, whose own counts need no index.
 pub(crate) const NO_ORIGIN: OriginIdx = u16::MAX;
 
 /// The node id under which the summed counts of retired origins travel. spec: rep-19
@@ -56,7 +57,9 @@ impl Origins {
         if self.free.is_empty() && self.names.len() >= usize::from(self.max) {
             self.collect();
         }
-        // Compaction must work in a full table. A shelf accepts only one archive.
+        // An archive, the merged counts of retired origins, may exceed the capacity. Merging frees
+        // indexes, so it must work in a full table. A shelf accepts only one archive, which bounds
+        // the excess.
         let max = if is_archive(name) {
             NO_ORIGIN - 1
         } else {
@@ -90,10 +93,12 @@ impl Origins {
         }
     }
 
+    /// Records that one more shelf has counts of this origin.
     pub(crate) fn hold(&mut self, idx: OriginIdx) {
         self.shelves[usize::from(idx)] += 1;
     }
 
+    /// Undoes a `hold`. The index stays allocated until the next `collect`.
     pub(crate) fn release(&mut self, idx: OriginIdx) {
         let i = usize::from(idx);
         self.shelves[i] = self.shelves[i].saturating_sub(1);

@@ -1,7 +1,12 @@
 //! A bounded slab of fixed-size records.
 //!
+//! The store of replicated counts keeps its millions of small records in two such pools, and links
+//! them by 32-bit ids instead of pointers. An id is a page number times 128 plus a slot, so id 300
+//! is slot 44 of page 2.
+//!
 //! Records live in pages, so ids stay valid while the slab grows and there is no reallocation
-//! spike. The lowest free id is used first, and an empty page returns to the allocator.
+//! spike. The lowest free id is used first, which packs records into the early pages, and an empty
+//! page returns to the allocator.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +15,8 @@ const PAGE_RECORDS: u32 = u128::BITS;
 
 /// What a pool holds. A free id holds the default.
 pub(super) trait Record: Copy + Default {
-    /// True at least for the default.
+    /// Whether the record looks like a free one. It must be true for the default, and may be true
+    /// for a record in use.
     fn is_blank(&self) -> bool;
 }
 

@@ -1,8 +1,13 @@
 //! Brings the cells of a batch of keys into the CPU's caches.
 //!
+//! The store can hold millions of *cells*, each with one key's counts in one epoch and a linked
+//! list of *chunks* for the counts of other members. The node calls these methods just before it
+//! works through a batch, such as the counts of a received frame. They affect only speed.
+//!
 //! Finding a key's counts is a chain of cache misses: its index slot, its cell, then each chunk.
 //! The chains of different keys are independent, so taking one step for all keys before the next
-//! lets the processor overlap them. The loads are ordinary ones, whose results are discarded.
+//! lets the processor overlap them. This crate has no unsafe code, so the loads are ordinary ones
+//! and not prefetch instructions. `black_box` keeps the compiler from removing them.
 
 use std::hint::black_box;
 
@@ -12,7 +17,8 @@ use super::{CHAIN_END, CHAIN_MASK, Cells};
 use crate::limits::{PREFETCH_FROM_CELLS, PREFETCH_KEYS};
 
 impl Cells {
-    /// Loads what a shelf holds for the first [`PREFETCH_KEYS`] of `keys`.
+    /// Loads what a shelf (the cells of one limiter and epoch) holds for the first
+    /// [`PREFETCH_KEYS`] of `keys`.
     pub(crate) fn prefetch(&self, shelf: u32, keys: &[Key]) {
         if !self.exceeds_caches() {
             return;
@@ -28,7 +34,8 @@ impl Cells {
         let mut ids = [0; PREFETCH_KEYS];
         let mut found = 0;
         for key in keys {
-            // Accepting the first matching tag reads no cell.
+            // An index slot has a few bits of its key's hash, its tag. The closure makes the search
+            // accept the first matching tag, so it reads no cell.
             if let Some(id) = shelf.index.find(*key, &|_| *key) {
                 ids[found] = id;
                 found += 1;
@@ -74,6 +81,7 @@ impl Cells {
             *id = self.first_chunk(*id);
         }
         while !ids.is_empty() {
+            // Moves the chains that have not ended to the front, without a branch.
             let mut left = 0;
             for index in 0..ids.len() {
                 ids[left] = ids[index];

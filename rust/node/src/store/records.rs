@@ -1,5 +1,8 @@
 //! The store's two kinds of record.
 //!
+//! The store holds every count that a member knows, for up to millions of keys, so these records
+//! are as small as possible. An *epoch* is one time bucket of a limiter.
+//!
 //! A *cell* holds one key's local count in one epoch. The counts of remote origins (runs of other
 //! members) hang off it in a linked list of *chunks*, its *chain*. Both kinds live in pools and
 //! refer to each other by id, which takes half the space of a pointer.
@@ -14,13 +17,14 @@ use super::pool::Record;
 /// The word `0x4000_0005` thus belongs to an [`URGENT`] cell whose first chunk has the id 5.
 const CHAIN_BITS: u32 = 29;
 pub(super) const CHAIN_MASK: u32 = (1 << CHAIN_BITS) - 1;
+/// The chunk id that ends a chain.
 pub(super) const CHAIN_END: u32 = CHAIN_MASK;
 
-/// Cell flag: queued for the next flush.
+/// Cell flag: its unpublished hits are not urgent, and wait for the next periodic flush.
 pub(crate) const COLD: u32 = 1 << 29;
-/// Cell flag: queued for the next send round.
+/// Cell flag: its unpublished hits must reach peers soon, and wait for the next send round.
 pub(crate) const URGENT: u32 = 1 << 30;
-/// Cell flag: its new total is waiting to be polled.
+/// Cell flag: the sum of its remote counts has risen, and waits for the node's caller to poll it.
 pub(crate) const TOTAL_QUEUED: u32 = 1 << 31;
 
 /// One key's counts in one epoch. Packed into 29 bytes, since there may be ten million.
@@ -28,15 +32,17 @@ pub(crate) const TOTAL_QUEUED: u32 = 1 << 31;
 #[repr(C, packed)]
 pub(crate) struct Cell {
     pub(super) key: [u8; 12],
-    /// Own count of this incarnation.
+    /// The hits that this run of the member has admitted.
     pub(crate) own: u32,
     /// The published part of `own`, which links send and the digest covers.
     pub(crate) emitted: u32,
-    /// The low byte of its latest dirty log position. One superseded entry in 256 is mistaken for
-    /// the latest, which only costs a duplicate row.
+    /// The low byte of its latest position in the dirty log, the list of published cells. Links
+    /// skip a cell's entries at other positions. One superseded entry in 256 is mistaken for the
+    /// latest, which only costs a duplicate row.
     pub(crate) pos: u8,
     /// The id of its first chunk, and the flags.
     pub(super) chain: u32,
+    /// The id of its shelf, which gives its limiter and epoch.
     pub(super) shelf: u32,
 }
 

@@ -1,5 +1,9 @@
 //! Applies a configuration reload to the store, without moving a cell.
 //!
+//! The store holds the replicated counts, with a *cell* for each key and epoch (time bucket). It
+//! names a limiter by its index in the configuration, and a reload can change both those indexes
+//! and the store's capacities.
+//!
 //! Cells refer to their limiter only through their shelf (the cells of one limiter and epoch). So a
 //! reload drops the shelves that no longer apply, and changes the limiter's index in the others.
 
@@ -10,7 +14,8 @@ use crate::limits::Tunables;
 use crate::renumbering::Renumbering;
 
 impl Cells {
-    /// Keeps the shelves whose old limiter and epoch `stay`, under their new limiters.
+    /// Switches to the new `limiters`. Shelves for whose old limiter index and epoch `stay` returns
+    /// false are dropped, and the others get their limiter's new index.
     pub(crate) fn renumber(
         &mut self,
         limiters: &[LimiterSpec],
@@ -50,6 +55,7 @@ impl Cells {
 
     /// Sets every capacity. A store that holds more evicts when it next needs space.
     pub(crate) fn set_capacity(&mut self, t: &Tunables) {
+        // A remote member with this many counts on one shelf is taken to be flooding the store.
         let share_ppm = u64::from(t.origin_share_ppm.min(1_000_000));
         let share = u64::from(t.max_cells) * share_ppm / 1_000_000;
         self.share = u32::try_from(share).unwrap_or(u32::MAX).max(1);
@@ -59,12 +65,14 @@ impl Cells {
         self.max_shelves = t.max_shelves;
         self.spare_shelves = Tunables::most_shelves(t.max_cells).saturating_sub(t.max_shelves);
         self.sums_left = t.max_origin_sums();
-        // The tunables cover only configured limiters. Retained ones add their own shelves.
+        // The tunables cover only configured limiters. Retained ones, which are removed rules whose
+        // counts are kept, add their own shelves.
         for spec in self.limiters.clone() {
             if spec.digest == LimiterSpec::UNLISTED {
                 self.add_shelves_for(&spec);
             }
         }
+        // `sums_left` is the room for further per-origin digests, so those in use are subtracted.
         let sums = self
             .shelves
             .iter()

@@ -11,7 +11,7 @@ use crate::memory::SUMS_PER_SHELF;
 use crate::slot::Slot;
 
 impl Cells {
-    /// Adds the limiter with the next index.
+    /// Adds a retained limiter, under the next index.
     pub(crate) fn push_limiter(&mut self, spec: LimiterSpec) {
         self.limiters.push(spec);
         self.cell_usage.push_rule();
@@ -20,7 +20,11 @@ impl Cells {
     }
 
     /// Raises the shelf limit for a retained limiter, since the tunables cover configured ones
-    /// only. It allows for a token bucket.
+    /// only.
+    ///
+    /// The limiter may be a token bucket, which needs a shelf for each time slot that it keeps, so
+    /// it asks for at least three times that many shelves. All retained limiters draw from
+    /// `spare_shelves`, which bounds their memory.
     pub(super) fn add_shelves_for(&mut self, spec: &LimiterSpec) {
         let epochs = u64::from(spec.live_epochs.max(3 * Slot::LIVE)) + GRACE_EPOCHS;
         let more = u32::try_from(epochs)
@@ -52,6 +56,7 @@ impl Cells {
         }
     }
 
+    /// Drops all counts of a limiter whose retention has ended.
     pub(crate) fn drop_limiter(&mut self, limiter: u16) {
         for (_, shelf_id) in Vec::from_iter(self.shelves_of(limiter)) {
             self.drop_shelf(shelf_id);

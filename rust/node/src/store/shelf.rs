@@ -1,14 +1,22 @@
 //! A *shelf*: the part of the store for one limiter and epoch, whose cells expire together.
 //!
+//! The store holds every count that a member knows. An *epoch* is one time bucket of a limiter, and
+//! a *cell* holds one key's counts in it. A *row* is one origin's count of one key.
+//!
 //! A shelf has the index from keys to cells, and a running digest for each origin (one run of a
 //! member) that has counts on it. A digest is a row count and a sum of row hashes, so it can be
-//! updated with each count and compared with a peer's without reading any cell.
+//! updated with each count and compared with a peer's without reading any cell. If two digests
+//! differ, *repair* fetches the missing rows from that peer.
+//!
+//! Origins that have departed are eventually *retired*: their counts are merged into one count per
+//! key, the *archive*.
 
 use super::archive::Role;
 use super::index::Index;
 use crate::store::origins::OriginIdx;
 
-/// When a digest may be repaired again.
+/// When a digest may be repaired again. Some differences last, so the wait grows while repairs
+/// change nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Backoff {
     pub(crate) next_ns: u64,
@@ -22,12 +30,13 @@ pub(crate) struct Backoff {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OriginSum {
     pub(crate) origin: OriginIdx,
+    /// Whether the origin is active, retired, or the archive itself.
     pub(super) role: Role,
     pub(crate) rows: u32,
     pub(crate) sum: u64,
     pub(crate) backoff: Backoff,
-    /// A peer with a lower node id that announced the same digest, and when. While it does, this
-    /// member need not. spec: rep-10
+    /// For a departed origin: a peer with a lower node id that announced the same digest, and when.
+    /// While that peer announces the digest, this member need not. spec: rep-10
     pub(crate) served_by: u64,
     pub(crate) served_at_ns: u64,
 }
@@ -46,8 +55,9 @@ pub(crate) struct Shelf {
     /// Counts were refused or evicted, which explains why digests differ. spec: rep-9
     pub(super) lossy: bool,
     pub(super) index: Index,
-    /// Identifies the set of retired origins; 0 for none.
+    /// A hash of the set of origins that the archive covers; 0 for none.
     pub(super) archive: u64,
+    /// Whether this member itself is retired here, because its peers took it for departed.
     pub(super) own_role: Role,
     /// Counts of a retired origin have arrived since the last compaction.
     pub(super) has_late_counts: bool,

@@ -1,9 +1,14 @@
 //! Tracks how many records of one pool (cells or chunks) each rule holds, and chooses the *donor*:
 //! the rule that gives up a record when the pool is full.
 //!
+//! The store of replicated counts has two pools of records of a fixed size, which all rules share.
+//! A flood of keys under one rule must not evict the counts of the others, so eviction asks
+//! `donor_for` whose record to take. A rule's `Priority` is higher if it is a *quota*: a limit over
+//! a long period, or with limits per customer.
+//!
 //! Among rules of the same priority the donor is the largest, which shares the pool max-min fairly.
-//! Rules of a higher priority keep their records until together they hold more than the pool's
-//! rated load.
+//! Rules of a higher priority keep their records until together they hold more than 82% of the
+//! pool, its *rated load*.
 //!
 //! Rules are ranked by their count rounded down to five significant bits. The ranking therefore
 //! changes rarely, and two rules of nearly equal size do not take records from each other in turn.
@@ -23,6 +28,7 @@ const SPARED_DIVISOR: u64 = 8;
 #[derive(Debug, Default)]
 struct Class {
     held: u64,
+    /// The rules that hold records, by their rounded count.
     ranking: BTreeSet<(u32, RuleIdx)>,
 }
 
@@ -111,6 +117,7 @@ impl Usage {
             let Some((size, largest)) = self.largest(priority) else {
                 continue;
             };
+            // The margin of one keeps two rules from swapping a record back and forth.
             let is_larger = size > self.of(rule) + 1;
             let donates = match priority.cmp(&claimant) {
                 // A lower priority donates even if it is smaller, unless it holds very little or
@@ -129,7 +136,8 @@ impl Usage {
         rule
     }
 
-    /// Whether `rule` can grow at another's cost: one of lower priority, or over twice its size.
+    /// Whether `rule` can still grow in a full pool, because its donor has a lower priority or is
+    /// over twice its size.
     pub(super) fn is_small(&self, rule: RuleIdx) -> bool {
         let donor = self.donor_for(rule);
         self.priority(donor) < self.priority(rule) || self.of(rule) < self.of(donor) / 2
