@@ -1,5 +1,11 @@
 //! The node, which owns the components and routes inputs and outputs between them.
 //!
+//! A node is one member's part in replicating counts across the cluster. It does no I/O and decides
+//! no requests. Its caller, the *driver*, passes it datagrams, local counts and the time through
+//! `handle`. The driver then sends the frames from `poll_transmit`, and applies what `poll_effect`
+//! returns, such as the peers' new total for a key. A *link* is the state for one peer address, and
+//! an *origin* is one run of a member.
+//!
 //! Membership, replication, repair and forwarding each keep their own state, including per-link
 //! state, and learn of changes to links through [`LinkEvent`]. None of them refers to the node.
 //!
@@ -56,21 +62,27 @@ pub struct Node {
     replication: Replication,
     repair: Repairer,
     forwarding: Forwarding,
+    /// The replicated values that are not counts, such as resets, flags and bans.
     registers: Registers,
     /// The keys that this member has lately denied.
     denials: DenialLog,
     /// Denials from peers, each with its sender's member id, until they are taken.
     received_denials: Vec<(u64, Denials)>,
+    /// The reliable message streams to peers, for exact limits.
     channels: Channels,
     parcels: parcels::Queues,
     clock: Clock,
+    /// Decides when the counts of departed origins can be merged.
     compactor: Compactor,
     /// Recent hit rates of all origins, for the reported bound.
     flows: Flows,
+    /// Recent pauses of the driver, for the reported bound.
     stalls: Stalls,
     timers: Timers,
     /// The configured ack delay. The one in the context is stretched to match the send rounds.
     ack_delay_ns: u64,
+    /// For keys that were reset, the hits that have left the counter table but remain in this
+    /// member's replicated count.
     bases: Bases,
     /// Reused buffers for the rows of a received section.
     received: counts::Batch,
@@ -78,6 +90,7 @@ pub struct Node {
     restoring: bool,
     /// Whether [`Node::hand_over`] has been called.
     handing_over: bool,
+    /// How far this member has come in announcing its final stop.
     stop: Stop,
     /// Monotonic time at which this node was created.
     started_ns: u64,
@@ -255,6 +268,8 @@ impl Node {
                 .on_link_event(link_id, &event, self.forwarding.is_active(), &mut self.cx);
             match event {
                 LinkEvent::Proven { old, new } => {
+                    // A successor at the same address shows that the old process has exited, so its
+                    // counts may be compacted soon.
                     if let Some(old) = old {
                         self.compactor.note_exit(old.incarnation, now);
                     }

@@ -7,8 +7,8 @@
 //! [`Node::poll_channels`] for those that arrive. Members are named by *member id*, a hash of node
 //! id and incarnation.
 //!
-//! A link has a channel while it is up, both ends have exact rules or slots, and they share the
-//! counter secret.
+//! A link has a channel while it is up, both ends have exact rules or *slots* (limits on requests
+//! in flight), and they share the secret that counter keys are hashed with.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -32,8 +32,8 @@ pub(super) struct Channels {
     /// The channels by link id, and the link ids by member id.
     by_link: BTreeMap<usize, Channel>,
     link_of: BTreeMap<u64, usize>,
-    /// The latest generation of any channel. It survives a reset, so that new channels supersede
-    /// old ones at the peers.
+    /// The latest generation of any channel. A generation numbers one start of a channel's stream.
+    /// It survives a reset, so that new channels supersede old ones at the peers.
     generation: u64,
     was_given_up: bool,
     peer_timeouts: u64,
@@ -166,8 +166,9 @@ impl Node {
         self.send_messages(ping.into_iter());
     }
 
-    /// Queues the messages whose counts have arrived, and returns whether others still wait. With
-    /// `prompt`, those peers are pinged, because an ack for rows alone is delayed. spec: exa-6
+    /// Queues the messages that waited for the peer to acknowledge this member's counts and now may
+    /// go, and returns whether others still wait. With `prompt`, the peers that messages still wait
+    /// for are pinged, because an ack for rows alone is delayed. spec: exa-6
     pub fn release_deferred(&mut self, prompt: bool) -> bool {
         let mut waiting = false;
         let mut changed = Vec::new();
@@ -223,12 +224,14 @@ const SETTLE_NS: u64 = SECOND;
 /// How long a peer that fell silent is suspected of admitting requests, before it counts as down.
 const SUSPECT_NS: u64 = 10 * SECOND;
 
-/// Whether a link's peer is of a release that does not serve tenants in turn.
+/// Whether a link's peer is of a release that serves queued requests in order of arrival, and so
+/// ignores `fair_by`.
 fn is_unfair(link: &Link) -> bool {
     let release = link.release();
     link.is_up() && release.is_some_and(|release| release < RELEASE_WITH_TENANTS)
 }
 
+/// Whether a link has been up for long enough that its channel should be open.
 fn has_settled(link: &Link, now: Now) -> bool {
     link.is_up()
         && link
@@ -369,8 +372,10 @@ impl Node {
         links.filter(|link| !link.has_departed())
     }
 
-    /// Whether members that this one cannot ask may be admitting requests. Silence does not tell a
-    /// dead peer from a distant one, so after a while only the smaller side of a partition says so.
+    /// Whether members that this one cannot ask may be admitting requests. Silence does not show
+    /// whether a peer is dead or behind a partition. A silent peer is therefore a suspect only for
+    /// a while. After that, this is true only if more peers are down than this side has members, so
+    /// that one dead peer does not make a rule inexact for ever.
     fn may_be_partitioned(&self, now: Now) -> bool {
         let down = self
             .staying_links()

@@ -8,8 +8,9 @@
 //! - A flag change carries a version, and the higher version wins.
 //! - A key reset is a *tombstone* that says how much of the key's count is forgiven.
 //!
-//! Tombstones also record retired origins and retained limiters, so those arrive here as well.
-//! Released names call a command an *order*.
+//! Tombstones also record retired origins and retained limiters, so those arrive here as well. A
+//! retired origin is a past run of a member whose counts are compacted, and a retained limiter is a
+//! removed rule whose counts are kept. Released names call a command an *order*.
 
 use std::collections::BTreeSet;
 
@@ -177,7 +178,8 @@ impl Node {
     /// [`OrderError::TooManyResets`]; nothing changed.
     pub fn reset_keys(&mut self, keys: &[(RuleIdx, Key)], now: Now) -> Result<(), OrderError> {
         self.advance_to(now);
-        // Refunds that stayed would cancel later hits. spec: bud-5
+        // A key's refunds are counted under a second key. That key is reset too, because refunds
+        // that stayed would cancel later hits. spec: bud-5
         let refunds = keys.iter().map(|&(limiter, key)| (limiter, key.refunds()));
         let refunds = refunds.filter(|&(limiter, key)| self.counter(limiter, key).is_known());
         let resets = keys
@@ -203,7 +205,8 @@ impl Node {
         self.counter(limiter, key).forgiven(epoch)
     }
 
-    /// The keys that were reset since the last call. Their rows must be rebuilt.
+    /// The keys that were reset since the last call. The caller must rebuild their rows in the
+    /// counter table.
     pub fn take_reset_keys(&mut self) -> BTreeSet<(RuleIdx, Key)> {
         self.cx.outbox.take_resets()
     }
@@ -273,13 +276,18 @@ impl Node {
         }
     }
 
-    /// Applies tombstones. A checkpoint of a token bucket includes the debt of hits that a reset
-    /// forgives, so this returns further resets that void the checkpoints held here. spec: ord-14
+    /// Applies tombstones.
+    ///
+    /// A token bucket's history has *checkpoints*, which state its debt at some time. That debt
+    /// includes hits that a reset forgives, so this returns further resets that void the
+    /// checkpoints held here. spec: ord-14
     fn apply_tombstones(&mut self, tombstones: &[Tombstone]) -> Vec<Tombstone> {
         let mut retired = Vec::new();
         let mut follow_ups = Vec::new();
         for tombstone in tombstones {
             match *tombstone {
+                // A reset with an expiry of 0 is only the state file's encoding of a base (see
+                // `saved`), and forgives nothing.
                 Tombstone::Reset(KeyReset { until_ms: 0, .. }) => {} // a saved base
                 Tombstone::Reset(reset) => {
                     follow_ups.extend(self.apply_reset(reset).into_iter().map(Tombstone::Reset))
@@ -295,6 +303,7 @@ impl Node {
             }
         }
         if !retired.is_empty() {
+            // Retiring moves counts between origins, so running snapshots must start over.
             self.cx.cells.retire(retired, self.cx.me);
             self.replication.rescan_snapshots();
         }

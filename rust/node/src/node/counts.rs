@@ -3,7 +3,8 @@
 //! Counts merge by maximum per origin (one run of a member), so repeated or reordered updates do no
 //! harm. A local increase is queued for publication. A remote increase queues the key's new total
 //! as an effect, and may be relayed or forwarded. Both are also recorded as hit rates, for the
-//! reported bound.
+//! reported bound on over-admission. To *publish* a count is to release it for sending, and a
+//! cell's `emitted` is its last published count.
 //!
 //! Remote counts arrive in two forms. A *rows* section has the counts of one origin, and a *spread*
 //! section has forwarded counts of many. Each section covers one limiter and epoch, whose cells
@@ -24,7 +25,8 @@ use crate::slot::{Record, Slot, hits_between};
 use crate::store::Refused;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
-/// Hits wait at most a heartbeat, which is two of the shortest slots.
+/// How many earlier slots of a token bucket can have unpublished hits. Hits wait at most a
+/// heartbeat (500 ms), which is two of the shortest slots.
 const WAITING_SLOTS: u64 = 2;
 
 /// The rows of a received section, decoded once. The buffers are reused between sections.
@@ -87,6 +89,8 @@ impl Node {
         self.received = batch;
     }
 
+    /// Checks the limiter and epoch of a decoded section, merges its rows, and credits them to any
+    /// repair that is waiting for them.
     fn on_batch(&mut self, link_id: usize, scope: &Scope, batch: &Batch) {
         let count = batch.keys.len() as u64;
         self.cx.stats.rows_in += count;
@@ -132,7 +136,7 @@ impl Node {
             self.on_own_echo(shelf, batch);
             return;
         }
-        // An archive of other retired origins than those known here could count hits twice.
+        // An archive (summed counts) of another set of retired origins could count hits twice.
         if !self.cx.cells.accepts(shelf, origin) {
             return;
         }
@@ -188,8 +192,9 @@ impl Node {
 
     /// Adopts counts of this incarnation that a peer kept and this node lacks, and publishes them.
     ///
-    /// A peer may hold a higher count than this node after a change of leader or an eviction.
-    /// Without adopting it, this member's further hits would stay hidden behind the peer's maximum.
+    /// A peer may hold a higher count than this node after an eviction, or after another nginx
+    /// worker has taken over gossip with a new node. Without adopting it, this member's further
+    /// hits would stay hidden behind the peer's maximum.
     // defines: rep-11
     fn on_own_echo(&mut self, shelf: u32, batch: &Batch) {
         for row in batch.rows() {

@@ -1,11 +1,12 @@
 //! Keeps a link with a channel working when its direct path fails, by sending a copy of each frame
 //! through a third member, the *relay*. spec: link-21
 //!
-//! Counts can be relayed as rows, but slots, grants and leases need a conversation between the two
-//! ends. The sender wraps the frame in an [`Envelope`] that names the receiver. The relay passes it
-//! on with the sender's name in that place, and the receiver handles the frame as if it had come
-//! directly. The frames are unchanged, so every protocol above the link works as before, and the
-//! replay window drops whichever copy arrives second.
+//! A link has a *channel*, a reliable message stream, if both members have exact rules or limits on
+//! requests in flight. A third member can pass plain counts on by itself, but those features need a
+//! conversation between the two ends. The sender wraps the frame in an [`Envelope`] that names the
+//! receiver. The relay passes it on with the sender's name in that place, and the receiver handles
+//! the frame as if it had come directly. The frames are unchanged, so every protocol above the link
+//! works as before, and the replay window drops whichever copy arrives second.
 //!
 //! A relay uses only links that need no detour themselves, so a detour has exactly two hops.
 
@@ -23,6 +24,7 @@ fn takes_envelopes(link: &Link) -> bool {
     link.is_up() && status.is_some_and(|status| status.release() >= RELEASE_WITH_DETOURS)
 }
 
+/// Whether the peer has announced that it keeps channels.
 fn has_channels(link: &Link) -> bool {
     link.status().peer().is_some_and(|status| status.exact)
 }
@@ -71,7 +73,8 @@ impl Node {
         }
     }
 
-    /// Whether a link must put off its leave message, since it may have to carry another link's.
+    /// Whether a stopping member must put off its leave message on this link. That message is the
+    /// link's last, and the link may still have to relay the leave message for another peer.
     pub(super) fn stays_as_relay(&self, link: &Link) -> bool {
         if !self.channels.is_enabled || !self.can_relay(link) {
             return false;
@@ -91,12 +94,14 @@ impl Node {
         }
     }
 
+    /// Acts as the relay: passes an envelope on, with its sender's name in place of the receiver's.
     fn forward_envelope(&mut self, from: usize, to: usize, envelope: Envelope) {
         let links = self.membership.links();
         let (Some(sender), Some(receiver)) = (links.get(from), links.get(to)) else {
             return;
         };
-        // A copy of this member's own frame would take the envelope back, and round again.
+        // If the link to the receiver needed a detour itself, the frame with this envelope would be
+        // copied through a relay too, and the envelope could go round in a circle.
         if !self.can_relay(receiver) || !has_channels(receiver) {
             return;
         }
@@ -110,6 +115,7 @@ impl Node {
         self.touch(to);
     }
 
+    /// Acts as the receiver: handles the enclosed frame as if `sender` had sent it directly.
     fn open_envelope(&mut self, sender: usize, envelope: Envelope) {
         let Some(link) = self.membership.link_mut(sender) else {
             return;

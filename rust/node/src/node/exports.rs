@@ -1,18 +1,19 @@
 //! What an export of usage needs from the node. An export lists each customer's hits in a period,
 //! for billing, so it must be complete or say what it lacks. spec: use-4 to use-6
 //!
-//! - *Losses.* A full store keeps the counts of quotas in preference to others, and a member that
-//!   loses some all the same replicates a [`LOSS_MARK`].
+//! - *Losses.* A full store keeps the counts of quotas (limits over long periods, or per customer)
+//!   in preference to others, and a member that loses some all the same replicates a [`LOSS_MARK`].
 //! - *Sources.* [`Node::sources`] tells for each peer whether its counts are here.
 //! - *Names.* Counter keys are hashes, so members replicate the customers' names, and the keys that
-//!   have left a lookup (*former keys*). Any member can then export their usage. spec: use-8
+//!   have left a lookup, the operator's list of customers (*former keys*). Any member can then
+//!   export their usage. spec: use-8
 //! - *Stops.* A peer that is down leaves no gap if it handed over all its counts first.
 //!   spec: use-15
 //!
 //! A leave message does not show such a stop: nginx also sends one at each reload, and a member
 //! sends one when its hand-over has timed out. So the member that stops announces the fact in its
-//! status. Its peers write the stop into a register for its address, which reaches later members
-//! too. Whoever hears a hello from that address overwrites the register.
+//! status. Its peers write the stop into a *register* (a replicated value) for its address, which
+//! reaches later members too. Whoever hears a hello from that address overwrites the register.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -74,10 +75,12 @@ pub struct Source {
     pub silent_ns: u64,
 }
 
-/// No honest member keeps a former key for longer.
+/// The furthest expiry that is accepted for a peer's former key, in seconds from now. No honest
+/// member keeps one for longer.
 const KEPT_MAX_S: u64 = 3 * (MAX_WINDOW_NS / SECOND);
 
-/// Stands for the lookup in the registers of stops, which are stored like former keys.
+/// The registers of stops reuse the format of former keys, with this value in place of a lookup's
+/// name.
 pub const STOPS: u64 = u64::from_be_bytes(*b"stopped ");
 /// The register of a stop lasts this long. Members that list its address renew it half-way.
 const KEPT_S: u64 = 600;
@@ -209,7 +212,8 @@ impl Node {
         }
     }
 
-    /// Keeps names from a state file, in their sealed wire form, for [`Node::take_names`].
+    /// Keeps names from a state file, in their *sealed* (encrypted) wire form, for
+    /// [`Node::take_names`].
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -355,7 +359,8 @@ impl Node {
         for link in self.membership.links().iter() {
             let register = self.former_key(id_of(link.addr()));
             let shared = register.and_then(presence_in).unwrap_or_default();
-            // A return stays on record for as long as this member could write the stop again.
+            // Only an address with a stop on record needs a register. A member's *return* after a
+            // stop stays on record for as long as this member could write the stop again.
             if !link.is_configured() || !(link.presence().has_stopped || shared.has_stopped) {
                 continue;
             }

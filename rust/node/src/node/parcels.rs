@@ -3,9 +3,11 @@
 //!
 //! Three features use parcels, and each has its own queue of arrivals:
 //!
-//! - *Leases*, the slots that a request holds in gabiond, which any member may be asked to release.
+//! - *Leases*, the concurrency slots that a request holds in gabiond, which any member may be asked
+//!   to release.
 //! - *Surveys*, in which a member asks its peers for their busiest keys. spec: wire-99
-//! - The *envelopes* of detours, which the node handles itself.
+//! - *Envelopes*, which carry a frame through a third member when the direct path fails. The node
+//!   handles these itself.
 //!
 //! Peers are named by *member id*, a hash of node id and incarnation.
 
@@ -39,7 +41,7 @@ pub struct Peer {
 pub enum Arrival {
     /// A parcel.
     Parcel(u64, Parcel),
-    /// It has stopped, or its driver has.
+    /// The peer has sent its leave message: it has stopped, or its gossip thread has.
     Left(u64),
 }
 
@@ -62,7 +64,7 @@ impl Queues {
         self.by_link.contains_key(&link_id)
     }
 
-    /// Queues a parcel for a link, unless that is busy.
+    /// Queues a parcel for a link, or drops it if the link's queue is full.
     pub(super) fn push(&mut self, link_id: usize, parcel: &Parcel) {
         let queue = self.by_link.entry(link_id).or_default();
         if queue.len() < QUEUED_MAX {
@@ -70,6 +72,8 @@ impl Queues {
         }
     }
 
+    /// Queues an arrival for its reader. It is dropped if that queue is full, or if it is not part
+    /// of a survey and nobody reads about leases.
     pub(super) fn receive(&mut self, arrival: Arrival) {
         if let Arrival::Parcel(from, Parcel::Survey(token, message)) = arrival {
             let arrival = SurveyArrival {
@@ -119,7 +123,8 @@ const LACKING_MAX: usize = 64;
 pub enum Respondent {
     /// It can, under this member id.
     Member(u64),
-    /// It can, but its release takes no inquiry, and would drop the parcels beside one.
+    /// It can, but its release does not know the later kind of survey message, the *inquiry*. It
+    /// would drop the other parcels in a frame that has one.
     WithoutInquiries(u64),
     /// Its link is down.
     Down,
@@ -202,7 +207,8 @@ impl Node {
         self.touch(link_id);
     }
 
-    /// Whether a peer has listed its limiters, and not the one that has this wire name here.
+    /// Whether a peer is known to lack the limiter with this wire name. False until the peer's list
+    /// of limiters has arrived.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -251,7 +257,8 @@ impl Node {
                 Respondent::Member(origin_weight(origin))
             }
             (Some(origin), Some(1..)) => Respondent::WithoutInquiries(origin_weight(origin)),
-            // Its status may be on its way, unless it is of the release that sends none.
+            // The peer has sent no status. Unless the cluster has members of release 0.1, which
+            // send none, the status is still on its way.
             (_, None) if !self.has_legacy_peer() => Respondent::Down,
             _ => Respondent::Earlier,
         }

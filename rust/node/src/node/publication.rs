@@ -1,10 +1,12 @@
 //! Lets the node's caller see and steer when local counts are published.
 //!
-//! A changed count is *urgent* once its unpublished hits reach this member's share of the error
-//! budget, and then goes out in the next *send round*. Other counts wait for a flush within the
-//! heartbeat, or longer if they are *deferred*. Replication implements that schedule. These methods
-//! pass it what only the caller knows: which counts are refunds, which keys have limits of their
-//! own, and which limiters may be deferred.
+//! To *publish* a count (a *row*) is to release it for sending to peers. Sending each hit at once
+//! would be costly, so the *error budget* lets the members hold back a small part of a key's
+//! remaining quota. A changed count is *urgent* once its unpublished hits reach this member's share
+//! of the error budget, and then goes out in the next *send round*. Other counts wait for a flush
+//! within the heartbeat (500 ms by default), or longer if they are *deferred*. Replication
+//! implements that schedule. These methods pass it what only the caller knows: which counts are
+//! refunds, which keys have limits of their own, and which limiters may be deferred.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +16,8 @@ use crate::node::Node;
 
 impl Node {
     /// During a burst, the time until the next send round may run, so that the caller can collect
-    /// new hits by then. `None` unless a round has just run and saved rounds remain.
-    /// spec: rep-3, pmp-8
+    /// new hits by then. A quiet member saves up rounds, which it can then run faster than usual.
+    /// `None` unless a round has just run and saved rounds remain. spec: rep-3, pmp-8
     pub fn hurries_ns(&self) -> Option<u64> {
         self.replication
             .burst_round_in_ns(&self.forwarding, &self.cx)
@@ -83,9 +85,10 @@ impl Node {
     /// Sets the limit under which a key was last charged here; `None` if that is not known.
     ///
     /// In a window whose keys have limits of their own, that limit decides when the key's hits are
-    /// urgent. Decisions leave it for the pump in a direct-mapped cache of 16,384 keys. A key that
-    /// is not in the cache gets the rule's smallest limit, and so is published too early rather
-    /// than too late. The reported bound uses the largest limit that this member has seen.
+    /// urgent. Decisions leave that limit for the pump, which passes their counts to the node, in a
+    /// direct-mapped cache of 16,384 keys. A key that is not in the cache gets the rule's smallest
+    /// limit, and so is published too early rather than too late. The reported bound uses the
+    /// largest limit that this member has seen.
     ///
     /// Unstable.
     // defines: rep-26
@@ -94,8 +97,9 @@ impl Node {
         self.cx.key_limits.set(limiter, key, limit);
     }
 
-    /// By a limiter's name, the largest limit of a key, which is the one that its bound is for.
-    /// Only limiters with a key above their own limit are listed.
+    /// Each limiter's wire name, with the largest limit that any of its keys has had. The limiter's
+    /// reported bound is computed for that limit. Only limiters with a key above their own limit
+    /// are listed.
     ///
     /// Unstable.
     #[doc(hidden)]

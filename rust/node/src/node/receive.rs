@@ -1,5 +1,9 @@
 //! The receive path: checks a datagram, and routes its sections to the components.
 //!
+//! A datagram holds one *frame*: a header and a list of typed *sections*, such as counts (*rows*),
+//! an ack, or hashes of counts (*digests*). A *link* is the state for one peer address. Membership
+//! owns the links, the store merges counts, and repair compares digests to find lost rows.
+//!
 //! Membership authenticates the frame and finds its link. An *introduction* only advances the
 //! handshake. A *sequenced* frame is accepted once, and only from the link's verified session. Any
 //! section can change a link, so link events are dispatched after each.
@@ -51,7 +55,8 @@ impl Node {
         }
     }
 
-    /// Handles a frame, and then the envelopes that it carries.
+    /// Handles a frame, and then its *envelopes*: copies of frames that travel through a third
+    /// member because the direct path has failed.
     pub(super) fn take_frame(
         &mut self,
         from: SocketAddr,
@@ -97,6 +102,7 @@ impl Node {
         self.dispatch_events();
     }
 
+    /// Accepts a frame of the link's verified session, and applies each of its sections.
     fn take_sequenced(
         &mut self,
         link_id: usize,
@@ -173,7 +179,7 @@ impl Node {
         let former = read_former(frame);
         let names = read_names(frame);
         let lookups = read_lookups(frame);
-        // The decoder counts all of these as unknown.
+        // The decoder counts all of these as unknown, so they are subtracted from its count.
         self.cx.stats.sections_unknown += frame.unknown_sections() as u64
             - u64::from(status.is_some())
             - u64::from(tombstones.is_some())
@@ -213,6 +219,8 @@ impl Node {
         }
     }
 
+    /// Applies an ack to the link, takes a clock sample from it, and requeues what it shows as
+    /// lost.
     fn on_ack(&mut self, link_id: usize, header: &Header, ack: &Ack) {
         let now = self.cx.now;
         let Some(link) = self.membership.link_mut(link_id) else {
@@ -242,7 +250,8 @@ impl Node {
             self.repair.relist(link_id);
         }
         if self.revision > 0 && lost.iter().any(|sent| sent.carried.status) {
-            // The peer forgets the listed limiters when the status arrives after all.
+            // The resent status may be the first to tell the peer of a reload, and then makes it
+            // forget this member's limiters. They must therefore be listed again.
             self.repair.list_again(link_id);
         }
         for packets in lost.iter().rev().filter_map(|sent| sent.carried.packets) {
@@ -267,7 +276,8 @@ impl Node {
         };
         self.review_channel(link_id);
         if change.has_reloaded {
-            // It has dropped the counts of the limiters that it did not have.
+            // The peer may have gained limiters, whose counts it has been dropping. Digests of all
+            // origins let it fetch them.
             self.repair.list_all(link_id, self.forwarding.is_active());
         }
         let report = (status.host_offset_ms, status.clock_age_ms);
@@ -289,7 +299,8 @@ impl Node {
         self.replication
             .choose_snapshot_source(&mut self.membership, &mut self.cx);
         if status.leaving && self.handing_over {
-            // This peer may have been the last other member with some limiter.
+            // Both members are leaving, and the peer may have been the last other member with some
+            // limiter. The remaining members must then be made to keep that limiter's counts.
             let has_orphans = self.retain_orphans();
             if has_orphans {
                 self.begin_hand_over(true);

@@ -3,8 +3,8 @@
 //!
 //! The node's state refers to limiters by index, and a reload may reorder, add or remove them. Each
 //! old limiter is therefore matched to the new one that counts under the same name, and the
-//! resulting [`Renumbering`] is applied to every component. A removed limiter is retained, in case
-//! it returns.
+//! resulting [`Renumbering`] is applied to every component. A removed limiter is *retained*: it is
+//! no longer enforced, but its counts are kept in case it returns.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -45,6 +45,8 @@ impl Node {
         let has_changed = limiters[..] != self.cx.limiters[..self.cx.limiters.configured()];
         let mut renumbering = self.match_limiters(&limiters);
         let retained = self.keep_removed(&mut limiters, &mut renumbering);
+        // What peers have said of their limiters is stored by index. It is taken out under the old
+        // indexes here, and compared with the new limiters below.
         let heard = self.membership.take_limits(&self.cx.limiters);
         let old = std::mem::replace(&mut self.cx.limiters, limiters);
         self.renumber(&old, &renumbering);
@@ -62,7 +64,8 @@ impl Node {
         renumbering
     }
 
-    /// Reports every total of a limiter again.
+    /// Queues the peers' total of every key of a limiter as an effect again, so that the caller can
+    /// rewrite them in its counter table.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -95,6 +98,8 @@ impl Node {
         Renumbering(successors)
     }
 
+    /// Applies the new indexes to every component. The store keeps an epoch's counts only if they
+    /// travel under the same wire name as before.
     fn renumber(&mut self, old: &Limiters, renumbering: &Renumbering) {
         let new = &self.cx.limiters;
         // A token bucket's plain epochs, for release 0.1, get another name with another rate.
@@ -140,7 +145,8 @@ impl Node {
         for link in self.membership.links().iter().filter(|link| link.is_up()) {
             self.repair.list_again(link.id());
         }
-        // Earlier releases do not answer a new revision.
+        // A peer answers a new revision with its digests, but a peer of an earlier release must be
+        // asked for them.
         Repairer::request_all_digests(&mut self.membership, &mut self.cx);
     }
 }

@@ -1,6 +1,10 @@
 //! Keeps the counts of limiters that this member does not have, so that they survive reloads and
 //! restarts while their rule is absent.
 //!
+//! A *limiter* is a rule's set of counters. If a rule is removed by mistake and restored an hour
+//! later, its clients should not get a fresh quota. The *table* holds the counters that decide
+//! requests, with a *row* per key, and the node holds their replicated copy.
+//!
 //! A reload keeps a removed rule's rows in the table, after those of the configured rules, for 24
 //! hours or for as long as its hits can count, if that is shorter. The first reload after that
 //! frees them. The rule is not enforced or charged, but is still replicated and saved, so its
@@ -12,10 +16,11 @@
 //! *unlisted* limiter.
 //!
 //! Members that start later have no such rows, so the node writes a *limiter tombstone*, which
-//! describes the limiter and its expiry. The tombstone replicates like any register, and each
-//! member that learns of it accepts the limiter's counts until then. A restart can remove a rule
-//! too. A state file therefore describes every limiter that has counts, and a leaving member writes
-//! tombstones for the limiters that no remaining peer has (*orphans*). spec: ret-2, ret-3
+//! describes the limiter and its expiry. The tombstone is a record that every member stores and
+//! passes on, and each member that learns of it accepts the limiter's counts until then. A restart
+//! can remove a rule too. A state file therefore describes every limiter that has counts, and a
+//! leaving member writes tombstones for the limiters that no remaining peer has (*orphans*).
+//! spec: ret-2, ret-3
 // defines: ret-1
 
 use std::collections::BTreeSet;
@@ -46,7 +51,8 @@ fn is_unlisted(spec: &LimiterSpec) -> bool {
 
 impl Node {
     /// The entries that only a state file needs: the limiters that have counts, in case it is
-    /// loaded by a member that lacks some of them, and the bases of [`Node::keep_base`].
+    /// loaded by a member that lacks some of them, and the bases of [`Node::keep_base`], which
+    /// record what resets have taken out of the table.
     pub fn file_tombstones(&self) -> Vec<Tombstone> {
         let described = self
             .counting()
@@ -116,6 +122,8 @@ impl Node {
     /// Retains the rules that were removed by the last reload, or an earlier one.
     pub(super) fn retain_unlisted(&mut self) {
         if self.cx.limiters.iter().any(is_unlisted) {
+            // The retention counts from the time at which the limiters were configured, so that
+            // repeated calls do not prolong it.
             let age_ns = self.cx.now.mono_ns.saturating_sub(self.configured_ns);
             let since_ns = self.cx.now.cluster_ns.saturating_sub(age_ns);
             self.retain_where(since_ns, |node, limiter| {

@@ -1,10 +1,10 @@
 //! Retires departed origins, so that memory does not grow with every restart in the cluster.
 //!
-//! Each run of a member is an origin with its own counts. Retiring origins merges their counts into
-//! one *archive* count per key, and a replicated tombstone makes every member do the same. The
-//! compactor decides which origins have departed, and this module decides when it is safe to act. A
-//! live member that was retired by mistake, as in a partition, continues under a new incarnation.
-//! spec: rep-21, rep-24, rep-25
+//! Each run of a member is an *origin* with its own counts, and is numbered by an *incarnation*.
+//! Retiring origins merges their counts into one *archive* count per key, and a replicated record
+//! (a *tombstone*) makes every member do the same. The compactor decides which origins have
+//! departed, and this module decides when it is safe to act. A live member that was retired by
+//! mistake, as in a partition, continues under a new incarnation. spec: rep-21, rep-24, rep-25
 
 use gabion_wire::{Origin, Retirement, Tombstone, origin_weight};
 
@@ -58,6 +58,8 @@ impl Node {
         self.advance_to(now);
         self.cx.me.incarnation = incarnation;
         self.bases = Default::default();
+        // The store moves this member's counts to the old origin, where they are remote counts.
+        // Every remote total therefore changes, and is reported again.
         if self.cx.cells.disown(old, self.cx.me) > 0 {
             self.cx.refused(Refused::Full, None);
         }
@@ -97,7 +99,8 @@ impl Node {
         let at_ms = self.cx.now.cluster_ns / MS;
         let mut waits =
             self.restoring || self.cx.leaving || self.membership.has_legacy_peer(&self.cx);
-        // Only members with a dated incarnation understand ranges.
+        // A dated incarnation sorts by its start time, so one range can retire many. Only members
+        // that have such an incarnation themselves understand ranges.
         let mut by_range = DATED.contains(&self.cx.me.incarnation);
         for link in self.membership.links().members() {
             waits |= !self.membership.is_reached(link, now, &self.cx);

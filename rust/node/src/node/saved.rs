@@ -6,6 +6,10 @@
 //! The *bases* of reset keys are saved with the counts, so that they survive a reload. A reset
 //! clears a key's row in the table, but replicated counts only grow. The pump, which moves counts
 //! between the table and the node, therefore adds a base to the row's count. spec: pmp-16
+//!
+//! For example, a key that is reset after 70 local hits has a base of 70. Five hits later its row
+//! shows 5, and this member publishes 75. The *table* holds the counters that decide requests, and
+//! an *incarnation* is one run of this member.
 
 use std::collections::BTreeMap;
 
@@ -87,6 +91,8 @@ impl Node {
         }
         let next = (cursor < self.cx.cells.id_limit()).then_some(cursor);
         if next.is_none() {
+            // The marks that say which epochs lack counts come last. A full store may have no cell
+            // for them.
             counts.extend(self.saved_loss_marks());
         }
         (counts, next)
@@ -142,7 +148,8 @@ impl Node {
 
     /// Keeps a base until its epoch stops counting, to be saved with the counts.
     pub fn keep_base(&mut self, base: Base) {
-        // A retired member rebuilds every row, and its next incarnation starts without bases.
+        // A member that its peers have retired as departed rebuilds every row, and its next
+        // incarnation starts without bases.
         if base.count > 0 && !self.is_retired() {
             self.bases
                 .kept
@@ -165,8 +172,9 @@ impl Node {
         });
     }
 
-    /// Encodes the bases as expired resets. The limiter name is masked with this origin's weight,
-    /// so that only the same incarnation can restore them.
+    /// Encodes the bases as key resets that have expired, which the state file can already hold.
+    /// The limiter's name is XORed with a hash of this member's node id and incarnation, so that
+    /// only the same incarnation can restore them.
     pub(super) fn saved_bases(&self) -> impl Iterator<Item = KeyReset> + '_ {
         self.bases.kept.values().filter_map(|base| {
             Some(KeyReset {

@@ -1,5 +1,13 @@
 //! The node's status interface: bounds, readiness, peers and statistics, and the settings that it
 //! announces to peers.
+//!
+//! The node replicates one member's counts, and its caller reads these methods for readiness
+//! checks, metrics and status pages. Most only gather what the node's components know.
+//!
+//! The *bound* estimates how many hits the cluster may admit beyond a limit. A starting member is
+//! *caught up* once it has its peers' counts, which arrive as a bulk copy (a *snapshot*) or by
+//! comparing hashes (*digests*). A *link* is the state for one peer address, and a member's
+//! *status* is a message that describes it to its peers.
 
 use std::net::SocketAddr;
 
@@ -116,7 +124,8 @@ impl Node {
     }
 
     /// Whether this node has the counts that its predecessor and its peers had, or has waited long
-    /// enough for them. Resets wait for that. spec: ord-12
+    /// enough for them. Key resets wait for that, since a reset forgives only the hits that are
+    /// known here. spec: ord-12
     pub fn is_warm(&self, now: Now) -> bool {
         let wait_ns = match self.progress() {
             _ if self.restoring => WARM_CATCH_UP_NS,
@@ -162,8 +171,8 @@ impl Node {
         &self.cx.stats
     }
 
-    /// Sets the digests of this member's lookups. They are sent with its status, so that members
-    /// can report lookups that differ. spec: lkp-7
+    /// Sets the digests of this member's lookups, the operator's lists that rules consult. They are
+    /// sent with its status, so that members can report lookups that differ. spec: lkp-7
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -1,7 +1,9 @@
 //! The node's periodic work, and the computation of its next deadline.
 //!
-//! A tick publishes due rows, runs link and repair timers, adjusts the clock and expires epochs.
-//! Once a second it also runs upkeep. At [`Node::next_deadline`], a tick followed by
+//! The node has no thread or clock of its own, so its caller gives it a *tick* at the time that it
+//! asks for. A tick publishes the counts (*rows*) that are due, runs the timers of repairs and of
+//! *links* (one per peer), adjusts the cluster clock and expires *epochs* (time buckets). Once a
+//! second it also runs the slower tasks in `upkeep`. At [`Node::next_deadline`], a tick followed by
 //! `poll_transmit` until `None` clears that deadline, so a caller that waits for it neither spins
 //! nor runs late.
 //!
@@ -17,7 +19,8 @@ use crate::membership::link::Link;
 use crate::node::Node;
 use crate::repair::Repairer;
 
-/// Cells of dropped shelves freed per call, which bounds the time that one call takes.
+/// The store drops all records (cells) of an expired epoch (a shelf) at once, but frees only this
+/// many per call, which bounds the time that one call takes.
 const CELLS_PER_CALL: usize = 4_096;
 /// The interval of upkeep: warnings, relays, compaction and gauges.
 const UPKEEP_EVERY_NS: u64 = SECOND;
@@ -79,7 +82,8 @@ impl Node {
             Repairer::request_all_digests(&mut self.membership, &mut self.cx);
             self.replication
                 .restart_catch_up(&mut self.membership, &mut self.cx);
-            // The table dropped or misdated the totals that it got under the old clock.
+            // The caller's counter table dropped or misdated the totals that it got under the old
+            // clock.
             self.queue_all_totals();
         }
         if self.timers.reclaiming {
@@ -91,6 +95,7 @@ impl Node {
         self.update_gauges();
     }
 
+    /// Reports the peers' total of every key to the caller again.
     pub(super) fn queue_all_totals(&mut self) {
         for id in 0..self.cx.cells.id_limit() {
             if let Some(shelf) = self.cx.cells.shelf_of(id) {
@@ -99,7 +104,8 @@ impl Node {
         }
     }
 
-    /// Forgets the reports of departed peers. During a tie, peers get a fresh one. spec: time-6
+    /// Forgets the clock reports of departed peers. While the cluster is split evenly between two
+    /// times (a *tie*), the clocks' ages decide, so peers get a fresh report. spec: time-6
     fn review_clock_reports(&mut self) {
         let nodes = self.membership.links().iter().filter_map(Link::node);
         self.clock.retain_reports(&nodes.collect());
@@ -260,6 +266,7 @@ impl Node {
         }
     }
 
+    /// The work that runs once a second: warnings, link health, expiry, relays and gauges.
     fn upkeep(&mut self) {
         let now = self.cx.now.mono_ns;
         self.timers.upkeep = Chore::after(now, UPKEEP_EVERY_NS);

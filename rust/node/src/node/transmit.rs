@@ -1,5 +1,11 @@
 //! The send path: visits due links round-robin, and fills each frame from the components.
 //!
+//! The node's caller polls `poll_transmit` for datagrams (*frames*) to send. A *link* is the state
+//! for one peer. For each frame, the components first reserve space in a `Plan`, which is then
+//! written in one pass. A *row* is one count, a *register* is a replicated setting such as a reset
+//! or a flag, and a *digest* is a hash of counts that lets the peer find lost rows. A *snapshot* is
+//! a bulk copy of counts for a peer that is catching up.
+//!
 //! Links send one frame at a time, or up to 32 while a link has published rows left, so that its
 //! peer wakes once for them.
 //!
@@ -54,6 +60,8 @@ impl Node {
         self.repair
             .choose_departed_digest(&self.forwarding, &self.membership, &self.cx);
         self.refresh();
+        // The scan starts at the link whose turn it is and wraps round, so that a busy link cannot
+        // starve those after it.
         let n = self.membership.links().len();
         let turn = self.membership.links().turn();
         for (mut from, end) in [(turn, n), (0, turn)] {
@@ -202,6 +210,8 @@ impl Node {
         Some(())
     }
 
+    /// Adds this member's status, if the link owes one and it fits. Each component supplies its own
+    /// fields.
     fn plan_status(&mut self, link_id: usize, plan: &mut Plan) {
         let bytes = Status::MAX_BYTES + LookupDigest::section_bytes(self.lookups.len());
         if let Some(mut status) = self.membership.take_status(link_id, plan, bytes, &self.cx) {
