@@ -1,4 +1,14 @@
 //! The node's configuration, inputs and effects.
+//!
+//! The node is the replication state machine of one cluster member, and does no I/O. Its caller,
+//! the *driver*, builds it from a `Config`, passes each event to it as an `Input`, and applies each
+//! `Effect` that comes out. For example, a local hit enters as `Input::Own`. Once it has reached a
+//! peer, it leaves that peer's node as `Effect::RemoteTotal`, which goes into the counters that
+//! decide requests.
+//!
+//! A *limiter* is a rule's set of counters, and an *epoch* is one of its time buckets. Counts are
+//! kept per *origin*: a node id with an *incarnation*, which together name one run of a member.
+//! *Cluster time* is Unix time plus a correction on which the members agree.
 
 use std::net::SocketAddr;
 
@@ -21,7 +31,8 @@ pub struct LimiterSpec {
     pub live_epochs: u32,
     /// Limit (or burst), hits.
     pub limit: u32,
-    /// The error budget, in parts per million of the remaining quota.
+    /// The error budget: how much of a key's remaining quota all members together may admit before
+    /// they must replicate those hits, in parts per million.
     pub error_budget_ppm: u32,
 }
 
@@ -40,7 +51,7 @@ pub struct Config {
     pub incarnation: u64,
     /// Increases whenever a new driver takes over those counters.
     pub session: u32,
-    /// Cluster tag.
+    /// Identifies the cluster. Frames with another tag are dropped.
     pub cluster: u32,
     /// Signing keys; with `None`, frames are unsigned.
     pub keys: Option<KeyRing>,
@@ -110,7 +121,7 @@ pub enum Effect {
     ClockOffset {
         /// The sum of all corrections that this node has made, nanoseconds.
         offset_ns: i64,
-        /// Stepped (true) or slewed.
+        /// True if the clock must jump at once (a step), and false if it moves gradually (a slew).
         step: bool,
     },
     /// A peer's session was verified at this address, or came back after a silence.
@@ -179,7 +190,8 @@ pub enum Note {
         /// The source address.
         addr: SocketAddr,
     },
-    /// The cell store is full and is dropping counts; raise `max_cells`.
+    /// The store of replicated counts, which has one *cell* per key and epoch, is full and is
+    /// dropping counts; raise `max_cells`.
     CellsFull,
     /// One origin has used its share of the cell store.
     OriginShareFull {
@@ -187,8 +199,8 @@ pub enum Note {
         node: u64,
     },
     /// A peer's frames arrive, but it does not acknowledge this member's. In a full mesh, a member
-    /// that reaches both relays rows to it. Also a peer whose frames arrive only through a third
-    /// member.
+    /// that reaches both relays rows to it. The warning is also given for a peer whose frames
+    /// arrive only through a third member.
     OneWay {
         /// Address of the peer.
         addr: SocketAddr,
@@ -253,7 +265,8 @@ pub struct PeerView {
     pub staleness_ns: u64,
     /// Frames in flight.
     pub in_flight: usize,
-    /// Entries of the dirty log it has not been sent.
+    /// Entries of the dirty log, the list of this member's published updates, that the peer has not
+    /// been sent.
     pub backlog: u64,
     /// How its limiters differ from this member's.
     pub differences: Differences,

@@ -1,5 +1,6 @@
-//! A reliable, ordered stream of [`Message`]s to and from one peer, which carries the claims and
-//! grants of exact limits and slots. spec: exa-11, exa-12
+//! A reliable, ordered stream of [`Message`]s to and from one peer, which carries the requests for
+//! quota and the grants of exact limits, and the numbers of requests in flight.
+//! spec: exa-11, exa-12
 //!
 //! Each side numbers its messages. A [`Segment`] carries some of them, and a cumulative ack of the
 //! other side's. After a timeout, everything from the first unacknowledged message is sent again.
@@ -9,6 +10,10 @@
 //! has said, which is how the grants of a member that stopped answering come back. A new channel
 //! has an even generation. A channel that gives up on a *silent* peer takes an odd one, so that the
 //! peer can tell that it was taken for dead.
+//!
+//! A channel does no I/O. The node queues messages with `push`, calls `transmit` whenever it fills
+//! a frame for the peer, and passes each segment that arrives to `receive`. What the channel
+//! delivers, and its opening and closing, become events for `crate::ownership`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,9 +28,10 @@ const WINDOW: usize = 512;
 const QUEUE_MAX: usize = 1 << 21;
 /// How long an ack, or the release of a charged grant, waits for another frame to carry it.
 const DELAY_NS: u64 = 2 * MS;
-/// Added to two round trips for the first retransmission. It covers that delay.
+/// Added to two round trips for the first retransmission, since the peer may hold its ack back for
+/// `DELAY_NS`.
 const RETRY_SLACK_NS: u64 = 5 * MS;
-/// The delay doubles up to this, unless the round trip is longer.
+/// Later retransmissions wait for one round trip plus a backoff, which doubles up to this.
 const RETRY_MAX_NS: u64 = 30 * MS;
 /// A peer is silent if it has acknowledged nothing for this long and for this many transmissions.
 const SILENT_NS: u64 = 250 * MS;
@@ -49,7 +55,8 @@ pub(crate) struct Channel {
     queue: VecDeque<Message>,
     acked: u64,
     sent: usize,
-    /// Messages that wait until the peer has the dirty log up to a position.
+    /// Messages that must not overtake this member's counts. Each waits until the peer has
+    /// acknowledged the log of published counts (the dirty log) up to the given position.
     pub(crate) deferred: VecDeque<(u64, Message)>,
     /// The number of the next message to deliver.
     received: u64,
@@ -86,7 +93,7 @@ impl Timer {
 pub(crate) struct Env<'e> {
     pub(crate) now_ns: u64,
     pub(crate) round_trip_ns: u64,
-    /// The node's latest generation.
+    /// The latest even generation that any channel of the node has taken.
     pub(crate) generation: &'e mut u64,
     pub(crate) events: &'e mut VecDeque<Event>,
 }
@@ -175,6 +182,8 @@ impl Channel {
         if !is_current {
             return;
         }
+        // `fresh` is the number of messages that this ack covers for the first time. An ack that is
+        // old, or that goes beyond the queue, is ignored.
         let fresh = usize::try_from(segment.received.saturating_sub(self.acked));
         if let Some(fresh) = fresh.ok().filter(|n| (1..=self.queue.len()).contains(n)) {
             // The ack opens the window for messages that were waiting.
@@ -189,6 +198,8 @@ impl Channel {
             self.sent = self.sent.saturating_sub(fresh);
             self.timer = (self.sent > 0).then(|| Timer::start(env.now_ns, env.round_trip_ns));
         }
+        // Duplicates and messages beyond the window are dropped. The rest wait in `early` until all
+        // messages before them have been delivered.
         let wanted = self.received..self.received + WINDOW as u64;
         let numbered = (segment.first..u64::MAX).zip(segment.messages);
         self.early
@@ -243,6 +254,7 @@ impl Channel {
             self.generation += 1;
         }
         self.is_silent |= timed_out;
+        // The backoff is 4, 8 and 16 ms, and then 30 ms.
         let backoff_ns = (DELAY_NS << timer.tries.min(8)).min(RETRY_MAX_NS);
         let delay_ns = if self.is_silent {
             PROBE_NS

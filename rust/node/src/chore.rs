@@ -1,8 +1,13 @@
-//! Periodic work that shares its wake-up with other work.
+//! Schedules the node's periodic tasks (*chores*), such as expiry and upkeep, so that they rarely
+//! wake an idle thread.
 //!
-//! A chore runs in the first call of the node after it is due, but asks for a call of its own only
-//! a little later. A chore of one second thus drifts until it meets a keepalive, which has the same
-//! period, and from then on costs an idle driver no wake-up.
+//! A chore runs in the first call of the node after it is due, but its deadline, at which the
+//! driver (the loop that calls the node) must wake up for it, is an eighth of a period later.
+//!
+//! For example, a chore with a period of 1 s is due after 1 s and has its deadline after 1.125 s.
+//! Each run at the deadline shifts the chore by 125 ms, until a keepalive, which is sent every
+//! second anyway, falls between the two times. From then on the chore runs in the keepalive's call,
+//! and needs no wake-up of its own.
 
 /// A chore may be late by its period divided by this.
 const SLACK_PART: u64 = 8;

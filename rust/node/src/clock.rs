@@ -8,6 +8,12 @@
 //!
 //! Agreement alone would let the cluster drift away from real time, so [`hosts`] also pulls cluster
 //! time towards the wall clocks of the members' hosts.
+//!
+//! The node passes samples to `Clock::sample` as acks arrive, and calls `Clock::adjust` on every
+//! tick. The clock only computes the correction, which the node's caller applies. Agreement matters
+//! because an *epoch* is a limiter's time bucket: members whose clocks differ would count
+//! simultaneous hits in different buckets. A clock's *age* is the time since it started, or since
+//! its host's wall clock last jumped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,6 +66,7 @@ pub(crate) struct Clock {
     slew_ppm: i64,
     /// When the last large step happened; 0 for never.
     settled_ns: u64,
+    /// This member's node id.
     node: u64,
     hosts: Hosts,
     /// Adjustments in a row that found a tie.
@@ -98,6 +105,8 @@ impl Clock {
         clock
     }
 
+    /// Sets the step threshold and the slew rate. The threshold is at most a quarter of the
+    /// shortest epoch, so that an offset which matters to that limiter is corrected at once.
     pub(crate) fn retune(&mut self, t: &Tunables, smallest_epoch_ns: u64) {
         let step_ns = t.clock_step_ns.min(smallest_epoch_ns / 4).max(1);
         self.step_ns = i64::try_from(step_ns).unwrap_or(i64::MAX);
@@ -246,6 +255,7 @@ impl Clock {
                     .keys()
                     .any(|peer| self.hosts.age_ns(*peer, now_ns).is_none()));
         let by = if undecided { 0 } else { by };
+        // In a new cluster, a majority of the hosts' wall clocks can overrule the median.
         let newest = self.peers.iter();
         let newest = newest.filter_map(|(peer, samples)| Some((*peer, *samples.last()?)));
         let by = self.hosts.overrule(by, newest, members, now).unwrap_or(by);
@@ -271,6 +281,7 @@ impl Clock {
             return None;
         }
         self.offset_ns = self.offset_ns.saturating_add(by).saturating_add(decay);
+        // Samples are relative to this member's clock, which has just moved by `by`.
         for s in self.peers.values_mut().flatten() {
             s.offset_ns = s.offset_ns.saturating_sub(by);
         }

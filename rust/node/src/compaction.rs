@@ -1,8 +1,9 @@
 //! Decides which departed origins to retire, and when.
 //!
-//! An origin is one run of a member. Retiring it merges its counts into one archive count per key
-//! (see `store::archive`), so that memory does not grow with restarts. Retiring an origin that is
-//! still running loses hits, so the conditions are cautious:
+//! An origin is one run of a member: its node id and a number for the run, the *incarnation*.
+//! Retiring it merges its counts into one archive count per key (see `store::archive`), so that
+//! memory does not grow with restarts. Retiring an origin that is still running loses hits, so the
+//! conditions are cautious:
 //!
 //! - Only the longest-running member retires origins. It must reach every listed peer, have no
 //!   repair running, and have seen no recent member of release 0.1. The node checks these
@@ -14,6 +15,10 @@
 //! - At least four origins must be eligible, since retiring takes a pass over the store.
 //!
 //! A member without gossip that holds 16 origins does not wait for their counts to settle.
+//!
+//! Once a second the node passes a hash (*digest*) of each origin's counts to `Compactor::review`,
+//! which times how long they stay unchanged. The node then replicates a retirement for the origins
+//! that `review` returns, where possible as the ranges of `Compactor::ranges`.
 // defines: rep-21
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +37,10 @@ const SETTLE_NS: u64 = 3 * SECOND;
 const ISOLATED_NS: u64 = 600 * SECOND;
 /// How long a member that vanished without a leave message is assumed to be merely partitioned.
 const SILENT_NS: u64 = 3_600 * SECOND;
-/// A standalone member with this many origins does not wait, since its runs are too short.
+/// A standalone member with this many origins does not wait. It may be in a crash loop, in which no
+/// run lasts long enough for the wait to end.
 const CRASH_LOOP_ORIGINS: usize = 16;
+/// The most incarnations that are protected at once. Further ones get no protection.
 const PROTECTED_MAX: usize = 8_192;
 
 /// The digest of an origin's counts, and since when it has been unchanged.
@@ -109,9 +116,11 @@ impl Compactor {
     }
 
     /// The incarnation ranges that retire the `eligible` origins of the last review, which must
-    /// have dated incarnations. Below the newest of those, they also cover every incarnation over
-    /// an hour old that is neither protected nor still waiting to be eligible, so the retired set
-    /// has gaps only for members that may be alive. spec: rep-24
+    /// have *dated* incarnations: numbers that sort by the minute at which the run began.
+    ///
+    /// Below the newest eligible incarnation, the ranges also cover every incarnation over an hour
+    /// old that is neither protected nor still waiting to be eligible, so the retired set has gaps
+    /// only for members that may be alive. spec: rep-24
     pub(crate) fn ranges(
         &self,
         eligible: &[Origin],

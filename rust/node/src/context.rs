@@ -1,5 +1,14 @@
 //! The state that all of a node's components share: configuration, the current time, the cell
 //! store, pending effects and statistics. Also decides which epochs are accepted.
+//!
+//! The components (membership, replication, repair and forwarding) each own their private state,
+//! and borrow the `Context` for everything else. None of them therefore needs a reference to the
+//! node or to the node's other fields.
+//!
+//! An *epoch* is one time bucket of a limiter. The store has a *cell* for each limiter, epoch and
+//! key, and groups the cells of one limiter and epoch into a *shelf*. A cell holds a count per
+//! *origin*, which is one run of a member. An *effect* is an output that waits for the node's
+//! caller, such as a key's new total.
 
 use std::cmp::Ordering;
 
@@ -99,8 +108,9 @@ impl Context {
     /// Like [`Context::queue_total`], for a rise by hits that may be old.
     ///
     /// That matters only for a token bucket's plain count per epoch, which is kept for release 0.1
-    /// and has no timestamps. The pump dates such hits to the start of their epoch, so that it
-    /// never charges for tokens that have been refilled. spec: bkt-9
+    /// and has no timestamps. The pump, which copies totals into the counters that decide requests,
+    /// dates such hits to the start of their epoch, so that it never charges for tokens that have
+    /// been refilled. spec: bkt-9
     pub(crate) fn queue_undated_total(&mut self, shelf: u32, id: u32) {
         self.queue_total(id);
         let Some(s) = self.cells.shelf(shelf) else {
@@ -155,6 +165,7 @@ impl Context {
     // spec: time-5
     pub(crate) fn classify_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
         let spec = self.limiters.get(usize::from(limiter))?;
+        // A token bucket's time slot has no wire name if the limiter is no token bucket here.
         let unnamed = self.limiters.wire_name(limiter, epoch).is_none();
         let (_, drop_ns) = self.cells.deadlines_ns(limiter, epoch);
         Some(if unnamed || is_future(spec, epoch, &self.t, self.now) {
@@ -166,7 +177,8 @@ impl Context {
         })
     }
 
-    /// Whether an epoch will be needed for long enough to be worth a digest. spec: rep-6
+    /// Whether an epoch will be needed for longer than one keepalive interval. Only then is it
+    /// worth comparing with peers by digest, and repairing. spec: rep-6
     pub(crate) fn is_lasting(&self, limiter: RuleIdx, epoch: u64) -> bool {
         if usize::from(limiter) >= self.limiters.len() {
             return false;

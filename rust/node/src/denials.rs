@@ -1,11 +1,16 @@
 //! Shares denied keys with peers, and encodes bans as replicated registers. spec: ban-6, ban-8
 //!
+//! Operators can list the keys that the cluster is denying, so each member tells its peers how
+//! often it has denied each key. Those figures are only informational. A *ban* denies a key's
+//! requests for a set time, and does affect decisions.
+//!
 //! The denial log has one entry for each key that this member has denied recently or banned. A key
 //! moves to the end of the log when its entry changes, and each link sends the entries after its
 //! cursor. Peers do not forward them.
 //!
-//! A ban must reach every member, so it travels as a tombstone instead. It uses the encoding of a
-//! key reset with an impossible epoch, which releases without bans pass on unharmed.
+//! A ban must reach every member, so it travels instead as a *tombstone*: a record that every
+//! member stores and passes on until it expires. It uses the encoding of a key reset with an
+//! impossible epoch, which releases without bans pass on unharmed.
 
 use std::collections::BTreeMap;
 
@@ -46,6 +51,7 @@ pub(crate) fn ban_of(tombstone: &Tombstone) -> Option<((Scope, Key), Dated)> {
 pub(crate) struct DenialLog {
     /// Each entry with its expiry, by position.
     log: BTreeMap<u64, (Denials, u64)>,
+    /// Each key's position in `log`, so that a change can remove the key's earlier entry.
     positions: BTreeMap<(Scope, Key), u64>,
     /// The position of the latest entry.
     head: u64,
@@ -53,6 +59,9 @@ pub(crate) struct DenialLog {
 
 impl DenialLog {
     /// Moves a key to the end of the log. A full log drops its first entry.
+    ///
+    /// The entry is kept while the key's last denial is recent or the key is banned, so that a peer
+    /// which connects meanwhile gets it too.
     pub(crate) fn push(&mut self, denials: Denials, banned_until_ms: u64) {
         self.head += 1;
         if let Some(old) = self
@@ -70,11 +79,13 @@ impl DenialLog {
         }
     }
 
+    /// Drops the entries that have expired, from both maps.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         self.log.retain(|_, (denials, until_ms)| {
             if *until_ms > now_ms {
                 return true;
             }
+            // Every entry has a position, so this returns false, which drops the entry.
             let position = self.positions.remove(&(denials.scope, denials.key));
             position.is_none()
         });

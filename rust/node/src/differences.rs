@@ -1,5 +1,12 @@
-//! Records how one peer's limiters differ from this member's, for operators. The lists are bounded
-//! and purely informational: each member enforces its own limits.
+//! Records how one peer's limiters (the counters of its rules) differ from this member's, for
+//! operators.
+//!
+//! When a link comes up, and after a reload, each member sends a *digest* (hash) of each limiter's
+//! settings. The link keeps one `Differences`, which is updated as those digests arrive and is
+//! shown on status pages. An operator can thus see, for example, a rollout that has changed a limit
+//! on only some members.
+//!
+//! The lists are bounded and purely informational: each member enforces its own limits.
 
 use gabion_rule::RuleIdx;
 
@@ -26,13 +33,14 @@ impl Differences {
         }
     }
 
-    /// Records a limiter that only the peer has.
+    /// Records a limiter that only the peer has, under its wire name `short`.
     pub(crate) fn heard_unknown(&mut self, short: u64, digest: u64) {
         self.not_here.retain(|(known, _)| *known != short);
         self.left_off += u64::from(!push(&mut self.not_here, (short, digest)));
     }
 }
 
+/// Appends an entry unless the list is full, and returns whether it did.
 fn push<T>(list: &mut Vec<T>, entry: T) -> bool {
     let fits = list.len() < MAX_DIFFERENCES;
     if fits {

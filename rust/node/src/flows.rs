@@ -1,13 +1,18 @@
 //! Measures how fast each origin admits hits for each limiter, as input to the reported bound.
 //! spec: bnd-5
 //!
+//! The *bound* estimates how many hits the cluster may admit beyond a limit. It depends on how many
+//! hits can be in transit between members, and so on how fast each member admits them. The node
+//! calls `Flows::note` whenever a count rises. An *origin* is one run of a member.
+//!
 //! A *flow* is the traffic of one origin on one limiter, across all keys. It keeps three maxima
 //! over the last 5 to 10 s: the hits in a 100 ms slot, the burst above that rate (the peak level of
 //! a leaky bucket that drains at the rate), and the largest single increase of one count.
 //!
 //! Callers leave out increases that say nothing about the current rate: those from catching up with
-//! a newly connected peer, and deferred increases that are no larger than a member may hold back.
-//! The sender marks the latter by naming itself as their origin.
+//! a newly connected peer, and *deferred* increases, which the sender has delayed on purpose to
+//! gather hits, if they are no larger than a member may hold back. The sender marks the latter by
+//! naming itself as their origin.
 //!
 //! Recording costs one update per rows section or local count. Beyond [`FLOWS_MAX`] flows, new
 //! origins are attributed to this member, which can understate the bound, because their hits then
@@ -92,6 +97,10 @@ impl Flow {
         self.in_slot = 0;
     }
 
+    /// Records hits, and updates the three maxima.
+    ///
+    /// For example, 7 hits at once in an otherwise empty slot give a rate of 70 per second and a
+    /// burst of 7. The leaky bucket has drained again 100 ms later.
     fn note(&mut self, now_ns: u64, hits: u64, jump: u32, pause_ns: u64) {
         self.roll(now_ns);
         self.in_slot = self.in_slot.saturating_add(hits);

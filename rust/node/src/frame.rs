@@ -1,11 +1,19 @@
 //! Assembles one outgoing frame.
 //!
-//! The components add content to a [`Plan`] in priority order, each reserving an upper bound of its
-//! size, so that writing cannot run out of space. The plan is then written, and yields a
-//! [`Carried`], which says what to resend if the frame is lost.
+//! A frame is one datagram to one peer, and consists of typed *sections*. The node's components add
+//! content to a [`Plan`] in priority order, each reserving an upper bound of its size, so that
+//! writing cannot run out of space. The plan is then written, and yields a [`Carried`], which says
+//! what to resend if the frame is lost.
 //!
-//! A plan holds rows only as references to cells. Their counts are read when the frame is written,
-//! and rows of the same shelf (limiter and epoch) and origin then share one section.
+//! A *row* is one key's count from one *origin* (run of a member). A plan holds rows only as
+//! references to *cells*, the store's records for one limiter, epoch and key. Their counts are read
+//! when the frame is written, and rows of the same shelf (limiter and epoch) and origin then share
+//! one section.
+//!
+//! Two logs say what a link has yet to send. The *dirty log* lists this member's published rows,
+//! and the *register log* lists changes to replicated settings, such as resets and flags. A *digest
+//! list* gives the peer hashes of this member's counts, from which the peer finds the rows that it
+//! lacks.
 
 use gabion_rule::denied::Denials;
 use gabion_wire::internal::{LookupDigest, write_lookups, write_parcels};
@@ -118,8 +126,9 @@ impl SpreadPlan {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Row {
     shelf: u32,
-    /// `None` is this member. So is [`NO_ORIGIN`], but its section then names the origin, which
-    /// marks the rows as deferred.
+    /// `None` is this member. [`NO_ORIGIN`] is this member too, but its section then names the
+    /// origin explicitly. That tells the peer that the rows were *deferred*: delayed to gather
+    /// hits.
     origin: Option<u16>,
     /// Keeps the planned order within a section when rows are sorted.
     order: u32,
@@ -149,9 +158,9 @@ pub(crate) struct Plan {
     pub(crate) status: Option<Status>,
     /// The digests of this member's lookups, which go with the status.
     pub(crate) lookups: Vec<LookupDigest>,
-    /// Messages and an ack of the link's channel.
+    /// Messages and an ack of the link's channel, the reliable stream for exact limits.
     pub(crate) segment: Option<Segment>,
-    /// Encoded parcels, one after the other.
+    /// Encoded parcels (single messages that are never resent), one after the other.
     pub(crate) parcels: Vec<u8>,
     pub(crate) leave: bool,
     pub(crate) rows: Vec<Row>,
@@ -321,6 +330,7 @@ impl Plan {
         if new && self.scopes.len() >= SECTIONS_MAX {
             return false;
         }
+        // Only the first row of a section pays for the section's head.
         let head = match origin {
             _ if !new => 0,
             Some(_) => SCOPE_BYTES,

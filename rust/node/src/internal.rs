@@ -1,4 +1,7 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
+//!
+//! The modules that define these items are private. Re-exporting them here, and not at the crate's
+//! root, keeps them apart from the public API that releases must preserve.
 
 pub use crate::membership::address::canonical;
 pub use crate::node::exports::{LOSS_MARK, STOPS, Source, Standing};

@@ -1,8 +1,11 @@
-//! Remembers the limits of recently charged keys that have a limit of their own. spec: rep-26
+//! Remembers the limits of recently charged keys that have a limit of their own, as under a rule
+//! with tiers. spec: rep-26
 //!
 //! How soon a key's hits must be replicated depends on how close the key is to its limit, but the
 //! store knows only the limiter's smallest limit. This cache supplies the real one. A key that is
-//! missing is treated as if it had the smallest limit, which only publishes its hits sooner.
+//! missing is treated as if it had the smallest limit, which only publishes its hits sooner. The
+//! cache can therefore be small and lossy: each key has one possible slot, and overwrites any other
+//! key in it.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +17,12 @@ use crate::limits::KEY_LIMIT_SLOTS;
 pub(crate) struct KeyLimits {
     /// A direct-mapped cache, which is allocated at its first use.
     slots: Vec<Option<(Key, u32)>>,
-    /// The largest limit seen for each limiter, for the reported bound. Unlimited keys are left
-    /// out.
+    /// The largest limit seen for each limiter, for the reported bound on over-admission, since a
+    /// key with a larger limit holds back more hits. Unlimited keys are left out.
     largest: BTreeMap<RuleIdx, u32>,
 }
 
+/// Keys are hashes already, so one half of a key serves as the hash.
 fn slot_of(key: Key) -> usize {
     usize::try_from(key.b % KEY_LIMIT_SLOTS as u64).unwrap_or(0)
 }

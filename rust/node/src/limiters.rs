@@ -23,7 +23,8 @@ pub(crate) struct Limiters {
     specs: Vec<LimiterSpec>,
     configured: usize,
     by_name: BTreeMap<u64, RuleIdx>,
-    /// Wire name, width and rate of the slots of replayed token buckets.
+    /// For each token bucket whose history is replicated as time slots: the slots' wire name, and a
+    /// sample slot (the *series*) that gives their width and rate.
     buckets: BTreeMap<RuleIdx, (u64, Slot)>,
     shortest_epoch_ns: u64,
 }
@@ -37,7 +38,8 @@ impl std::ops::Deref for Limiters {
 }
 
 impl Limiters {
-    /// Truncates the list and raises zero lengths to 1. If two share a name, the first keeps it.
+    /// Takes at most `MAX_LIMITERS` limiters. An epoch length or a number of live epochs of 0 is
+    /// raised to 1. If two limiters share a name, the first keeps it.
     pub(crate) fn new(mut specs: Vec<LimiterSpec>) -> Self {
         specs.truncate(MAX_LIMITERS);
         let mut by_name = BTreeMap::new();
@@ -89,8 +91,8 @@ impl Limiters {
         self.buckets.get(&limiter).map(|(_, series)| *series)
     }
 
-    /// The name under which members compare a limiter. Release 0.1 knows a token bucket only by one
-    /// that depends on its rate.
+    /// The name under which members compare a limiter. Release 0.1 knows a token bucket only by the
+    /// name that depends on its rate, so that name is used while there is such a *legacy* peer.
     pub(crate) fn listed_name(&self, index: usize, has_legacy_peer: bool) -> u64 {
         let bucket = RuleIdx::try_from(index)
             .ok()
@@ -101,7 +103,8 @@ impl Limiters {
         }
     }
 
-    /// Each limiter with the name of its counts. That of a token bucket outlasts a change of rate.
+    /// Each limiter with the name of its counts. For a token bucket this is the name of its slots,
+    /// which stays the same when its rate changes.
     pub(crate) fn counter_names(&self) -> impl Iterator<Item = (RuleIdx, u64)> + '_ {
         (0..=RuleIdx::MAX)
             .zip(&self.specs)
@@ -111,13 +114,14 @@ impl Limiters {
             })
     }
 
-    /// Adds a limiter for the counts of one that is not configured; `None` when every index is
-    /// taken.
+    /// Adds a retained limiter, which holds the counts of a rule that is not configured here;
+    /// `None` when every index is taken.
     pub(crate) fn push_retained(&mut self, limiter: &RetainedLimiter) -> Option<RuleIdx> {
         if self.len() >= MAX_LIMITERS {
             return None;
         }
         let index = RuleIdx::try_from(self.len()).ok()?;
+        // A token bucket is described by an epoch length of 0, since its slots state their own.
         let is_bucket = limiter.epoch_ns == 0;
         self.by_name.insert(limiter.name, index);
         self.specs.push(LimiterSpec {
@@ -125,7 +129,8 @@ impl Limiters {
             digest: LimiterSpec::UNLISTED,
             epoch_ns: if is_bucket { SECOND } else { limiter.epoch_ns },
             live_epochs: limiter.live_epochs.max(1),
-            // No count is near this limit, so none displaces a higher one.
+            // A full store lets a count of half the limit or more evict any other. No count is near
+            // this limit, so none displaces a higher one.
             limit: u32::MAX,
             error_budget_ppm: 0,
         });

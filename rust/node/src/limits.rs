@@ -1,17 +1,30 @@
 //! The node's fixed limits and tunable settings.
+//!
+//! The node replicates one member's counts. Every queue and table in it is bounded, so that no peer
+//! or client can make it use unlimited memory or time. The constants are the bounds that are fixed
+//! at compile time, and `Tunables` has those that the node's caller chooses.
+//!
+//! A *link* is the state for one peer, and a *frame* is one datagram. A *cell* holds one key's
+//! counts in one *epoch* (time bucket), with a count for each *origin* (run of a member). A *row*
+//! is one such count in transit. Changed rows are *published* by appending them to the *dirty log*,
+//! from which each link sends. *Urgent* rows are published in the next send round, and the others
+//! (*cold* rows) within the heartbeat. Lost rows are found by comparing *digests* (hashes of
+//! counts), and fetched by a *repair*. A *register* is a replicated value that is not a count, such
+//! as a flag or a reset.
 
 /// Rate and burst limit, per source, on frames from unverified sessions (unknown senders).
 pub const STRANGER_FRAMES_PER_S: u64 = 200;
 /// The number of budgets that sources are hashed into.
 pub const STRANGER_SOURCES: usize = 256;
-/// The same limit for all sources outside the peer set together: about 10 ms of CPU per second.
+/// The rate and burst limit on such frames from all sources outside the peer set together: about 10
+/// ms of CPU per second.
 pub const UNLISTED_FRAMES_PER_S: u64 = 2_000;
 /// One millisecond in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
 /// One second in nanoseconds.
 pub(crate) const SECOND: u64 = 1_000 * MS;
 
-/// Slots of a new index page.
+/// Slots of a new page of the store's hash index.
 pub(crate) const PAGE_SLOTS_MIN: usize = 7;
 /// Slots at which an index page splits instead of growing.
 pub(crate) const PAGE_SLOTS_SPLIT: usize = 896;
@@ -53,7 +66,8 @@ pub(crate) const MAX_EFFECTS: usize = 1_024;
 pub const MAX_PEERS: usize = 1_024;
 /// Most peers that this member announces as unreachable. spec: link-12
 pub(crate) const MAX_UNREACHED: usize = 16;
-/// Most differing limiters recorded per peer, and likewise of those that only the peer has.
+/// Most differing limiters recorded per peer. As many limiters that only the peer has are recorded
+/// too.
 pub const MAX_DIFFERENCES: usize = 64;
 /// Limiters a configuration may hold.
 pub const MAX_LIMITERS: usize = u16::MAX as usize;
@@ -66,12 +80,13 @@ pub const UNPROVEN_REPLY_FACTOR: u64 = 3;
 pub const MAX_ERAS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
 pub const MAX_FLAGS: usize = 1_024;
-/// Registers of keys that have left a lookup that a member keeps for release 0.4. spec: use-12
+/// Most registers of *former keys*, which have left a lookup. They are kept for members of release
+/// 0.4. spec: use-12
 pub(crate) const MAX_FORMER_KEYS: usize = 65_536;
 /// Most registers that describe usage exports (lapses, coverage, versions and stops). spec: use-8
 pub(crate) const MAX_EXPORT_NOTES: usize = 16_384;
-/// Key resets (one per key and epoch) that a member keeps with the smallest cell budget, and as
-/// many retirements. spec: ord-15
+/// Most key resets (one per key and epoch) that a member with the smallest cell budget keeps. It
+/// keeps as many retirements of departed origins. spec: ord-15
 pub const MAX_TOMBSTONES: usize = 4_096;
 /// Most registers in one frame, which leaves about half of it for rows.
 pub(crate) const REGISTERS_PER_FRAME: usize = 24;
@@ -88,7 +103,7 @@ pub(crate) const MAX_DENIED_KEYS: usize = 8_192;
 
 /// (limiter, origin) pairs whose rates are kept; further origins are counted as this member.
 pub(crate) const FLOWS_MAX: usize = 1 << 14;
-/// The length of the slots over which hit rates are measured.
+/// The length of the time intervals over which hit rates are measured.
 pub(crate) const FLOW_SLOT_NS: u64 = 100 * MS;
 
 /// Non-urgent rows are flushed this long before the heartbeat expires, nanoseconds. The margin
@@ -163,8 +178,8 @@ pub struct Tunables {
     pub max_cells: u32,
     /// Most pairs of per-origin counts held (16 bytes each).
     pub max_chunks: u32,
-    /// Share of `max_cells` beyond which a remote origin's counts displace only lower ones from a
-    /// full store, parts per million.
+    /// The share of `max_cells`, in parts per million, from which a remote origin is taken to be
+    /// flooding the store. In a full store, that origin's counts then evict only lower counts.
     pub origin_share_ppm: u32,
     /// Most origins (node, incarnation) known at once.
     pub max_origins: u16,

@@ -1,6 +1,11 @@
 //! Derives the node's capacities from one cell budget, and computes the most memory that they
 //! allow.
 //!
+//! The operator sets one size, and every table of the node is capped by a number that follows from
+//! it. The node's caller uses `set_cell_budget` when it builds the node's settings. The constants
+//! below are estimates of the bytes per entry of each table, which `memory_bound` multiplies by the
+//! caps.
+//!
 //! The default budget, which the driver chooses, is one cell per 40 bytes of table, and at least
 //! 4,096. It is one per 16 bytes if any rule is a token bucket or has more than two live buckets. A
 //! budget allows an average of four remote origins per cell, and one known origin per 32 cells,
@@ -8,7 +13,9 @@
 //! `gabion_driver::memory_bound` computes the total for a member.
 //!
 //! A *cell* holds the counts of one limiter, epoch and key, a *shelf* holds the cells of one
-//! limiter and epoch, and a *chunk* holds two remote origins' counts of a cell.
+//! limiter and epoch, and a *chunk* holds two remote origins' counts of a cell. An *origin* is one
+//! run of a member, and a *digest* (`sum` in the code) is a running hash of one origin's counts on
+//! one shelf.
 // defines: rep-14
 
 use crate::limits::{FUTURE_EPOCHS_MAX, GRACE_EPOCHS, MAX_TOMBSTONES, Tunables};
@@ -48,6 +55,7 @@ impl Tunables {
             .sum();
         let epochs = u32::try_from(epochs).unwrap_or(u32::MAX);
         self.max_cells = cells;
+        // Two chunks per cell hold the average of four remote origins.
         self.max_chunks = cells.saturating_mul(2);
         self.max_shelves = epochs.clamp(256, Tunables::most_shelves(cells));
         self.max_origins = u16::try_from((cells / 32).min(ORIGINS_MAX))

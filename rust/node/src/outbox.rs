@@ -1,7 +1,13 @@
 //! Holds what the node has to tell its caller until that is polled: events, throttled warnings,
 //! changed totals, and keys whose rows in the table need attention.
 //!
-//! Totals are queued by cell id and read when polled, so repeated increases yield one effect.
+//! The node does no I/O, so its components leave their outputs (*effects*) here. The reader is the
+//! *pump*, which moves counts between the node and the *table*, the counters that decide requests.
+//! Every queue is bounded or holds a key only once, since the pump may fall behind.
+//!
+//! A *total* is the sum of the other members' counts in one *cell*, the store's record for a
+//! limiter, epoch and key. Totals are queued by cell id and read when polled, so repeated increases
+//! yield one effect.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -29,7 +35,8 @@ pub(crate) struct Outbox {
     max_cells: usize,
     /// Keys that were reset, whose rows the pump must rebuild.
     resets: BTreeSet<(RuleIdx, Key)>,
-    /// Keys whose own count a peer or a file has raised.
+    /// Keys whose own count has *returned*: a peer or a state file had a higher count for this
+    /// member than the node did. The table may lack those hits.
     returned: Vec<(RuleIdx, Key)>,
     /// Token buckets' plain totals per epoch, kept for release 0.1, that rose by hits of unknown
     /// age.
@@ -57,6 +64,7 @@ impl Outbox {
         self.max_cells = max_cells as usize;
     }
 
+    /// Follows a reload, which may have changed the limiters' indexes or removed limiters.
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering) {
         renumbering.set(&mut self.resets, |(limiter, _)| limiter);
         renumbering.set(&mut self.undated, |(limiter, ..)| limiter);
@@ -164,7 +172,7 @@ impl Outbox {
                 });
             }
         }
-        // Every total has been polled, so any remaining marks belong to none.
+        // Every total has been polled, so any entries left in `undated` are stale.
         self.undated.clear();
         None
     }

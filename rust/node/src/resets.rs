@@ -1,8 +1,9 @@
 //! Computes what resetting a key forgives, and what still counts afterwards. spec: ord-12 to ord-14
 //!
-//! Replicated counts merge by maximum, so a peer would restore any count that a reset lowered. A
-//! reset therefore leaves the counts alone and replicates a [`KeyReset`], a tombstone that says how
-//! much of one epoch's count is *forgiven*. Each member subtracts that amount.
+//! Replicated counts merge by maximum, so a peer would restore any count that a reset lowered. An
+//! operator's reset of a key therefore leaves the counts alone and replicates a [`KeyReset`], a
+//! tombstone that says how much of one epoch's count is *forgiven*. Each member subtracts that
+//! amount.
 //!
 //! For a window, an epoch is one period of counting. If a key has 70 hits when it is reset, 70 are
 //! forgiven. After 5 more hits the replicated count is 75, of which 5 count against the limit.
@@ -77,7 +78,8 @@ impl Counter<'_> {
         self.cells().next().is_some()
     }
 
-    /// What a reset must forgive to cancel a cell: all its hits, or its highest checkpoint.
+    /// What a reset must forgive to cancel a cell, which holds all members' counts of the key in
+    /// one epoch: all its hits, or its highest checkpoint.
     fn amount_to_forgive(&self, epoch: u64, id: u32) -> u64 {
         let Some(slot) = Slot::of(epoch) else {
             return self.cells.total(id);
@@ -132,7 +134,8 @@ impl Counter<'_> {
     }
 
     /// The resets that forgive all known hits. The current epoch always gets one, so that every
-    /// member clears the key's row in its counter table. A period that has ended stays as it was.
+    /// member clears the key's row in its counter table. A fixed window's period that has ended is
+    /// not reset, so usage exports still show its hits.
     pub(crate) fn reset_all(&self) -> Vec<KeyReset> {
         if let Some(periods) = self.cells.periods_of(self.limiter) {
             let current = periods.at(self.now_ns);
@@ -153,7 +156,8 @@ impl Counter<'_> {
         self.resets(at_ms, Slot::holds_checkpoints, None)
     }
 
-    /// Calls `f` with the records of a token bucket that still count.
+    /// Calls `f` with the records of a token bucket that still count. Without a reset those are all
+    /// records, and otherwise what the latest reset has not forgiven.
     pub(crate) fn each_record(&self, f: &mut dyn FnMut(Slot, Record)) {
         let emptied_ns = self.emptied_ms().map(|ms| ms * MS);
         for (epoch, id) in self.cells() {

@@ -4,8 +4,12 @@
 //! member), whose counts are then compacted. It can also name a range of incarnations to compact,
 //! or a removed limiter whose counts must be kept.
 //!
-//! The last two use a reserved node id and a time beyond every epoch, so that earlier releases
-//! store and forward them without applying them.
+//! The record's wire format is fixed: an origin (node id and incarnation), the time of the
+//! retirement (`at_ms`) and an expiry. The two later meanings are therefore packed into those
+//! fields, under a reserved node id. Their `at_ms` lies beyond every epoch (time bucket), so that
+//! earlier releases store and forward them without applying them.
+//!
+//! `of_range` and `of_limiter` encode, and `Subject::of` decodes.
 
 use std::ops::Range;
 
@@ -17,6 +21,7 @@ const RANGE_NODE: u64 = u64::from_le_bytes(*b"\xffretired");
 const LIMITER_NODE: u64 = u64::from_le_bytes(*b"\xfflimiter");
 /// The top bit of `at_ms`, which puts a limiter's tombstone beyond every epoch.
 const NEVER: u64 = 1 << 63;
+/// The low bits of a limiter's `at_ms` that hold its epoch length.
 const EPOCH_BITS: u32 = 56;
 
 /// A limiter whose counts are kept by members that do not have it. spec: ret-2
@@ -37,7 +42,8 @@ pub(crate) struct RetainedLimiter {
 pub(crate) enum Subject {
     /// One origin, in some epochs. spec: rep-19
     Origin,
-    /// All origins with these dated incarnations, permanently. spec: rep-24
+    /// All origins with these incarnations, permanently. Only *dated* incarnations, which sort by
+    /// the time at which the run began, are retired by range. spec: rep-24
     Range(Range<u64>),
     Limiter(RetainedLimiter),
 }
@@ -77,8 +83,10 @@ pub(crate) fn of_range(range: Range<u64>) -> Retirement {
     }
 }
 
-/// Packs the epochs into `at_ms` as `1 | live_epochs7 | epoch_ns56`. Two live epochs of one second
-/// give `0x8200_0000_3b9a_ca00`.
+/// The retirement that retains a limiter. Its name travels as the incarnation.
+///
+/// `at_ms` has a set top bit, 7 bits of `live_epochs` and 56 bits of `epoch_ns`. Two live epochs of
+/// one second give `0x8200_0000_3b9a_ca00`.
 pub(crate) fn of_limiter(limiter: RetainedLimiter) -> Retirement {
     let live_epochs = u64::from(limiter.live_epochs.min(127));
     Retirement {

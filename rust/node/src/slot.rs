@@ -1,8 +1,14 @@
 //! Encodes a token bucket's history as epochs and counts, so that it replicates like a window's.
 //!
-//! Each origin records, per key and time slot, its hits and the time of the first. Members *replay*
-//! all origins' records in time order to compute the bucket's *debt*: the tokens that are spent and
-//! not yet refilled. The layouts, with each field's width in bits, are:
+//! The node replicates hits as counts: numbers per key, epoch (time bucket) and origin (one run of
+//! a member), which merge by maximum. A token bucket's state depends on when its hits came, so it
+//! is not such a count. Each origin therefore records, per key and time slot, its hits and the time
+//! of the first. Members *replay* all origins' records in time order to compute the bucket's
+//! *debt*: the tokens that are spent and not yet refilled.
+//!
+//! A slot travels as an epoch number, and a record as a count. A *checkpoint* is a second kind of
+//! record, which states a debt that the recorded hits alone do not show. The layouts, with each
+//! field's width in bits, are:
 //!
 //! ```text
 //! epoch       1 | midpoint35 | rate11 | checkpoint1
@@ -17,10 +23,13 @@
 //! or `0b1010`. The lowest set bit, 2, is half the width, so the slot spans units 8 to 12. Three
 //! hits, the first of them a quarter into the slot, have the count `3 << 10 | 256`.
 
+/// The unit of a slot's midpoint: half the shortest slot.
 const UNIT_NS: u64 = 128_000_000;
+/// The bit of an epoch number that tells a slot from a window's epoch.
 const MARK_BIT: u32 = 47;
 const MIDPOINT_SHIFT: u32 = 12;
 const MIDPOINT_MASK: u64 = (1 << (MARK_BIT - MIDPOINT_SHIFT)) - 1;
+/// The time of a slot's first hit is stored in 1024ths of the slot's width.
 const FIRST_BITS: u32 = 10;
 const HITS_MANTISSA_BITS: u32 = 18;
 const DEBT_MANTISSA_BITS: u32 = 27;
@@ -57,7 +66,8 @@ impl Slot {
     /// The largest rate code.
     pub const RATE_MAX: u16 = 0x7ff;
 
-    /// A placeholder series for a retained bucket, which this member does not write.
+    /// A placeholder width and rate for a token bucket whose rule was removed. This member keeps
+    /// that bucket's records, but writes none.
     pub(crate) const SHORTEST: Slot = Slot {
         start_ns: 0,
         width_ns: 2 * UNIT_NS,
@@ -110,6 +120,7 @@ impl Slot {
         (1 << MARK_BIT) | (midpoint << MIDPOINT_SHIFT) | (u64::from(self.rate) << 1)
     }
 
+    /// Whether an epoch number stands for a slot's checkpoints, and not for its hits or a window.
     pub(crate) fn holds_checkpoints(epoch: u64) -> bool {
         Slot::of(epoch).is_some() && epoch & 1 == 1
     }
@@ -132,6 +143,7 @@ impl Slot {
         (epoch, u32::try_from(value).unwrap_or(u32::MAX))
     }
 
+    /// The inverse of `encode`, apart from its rounding.
     pub(crate) fn decode(self, epoch: u64, value: u32) -> Record {
         let value = u64::from(value);
         if epoch & 1 == 1 {

@@ -1,4 +1,14 @@
 //! The node's counters and gauges, including one for every cause of a drop. Their names are stable.
+//!
+//! The node's components update the fields directly, and `NodeStats::named` lists them for metrics
+//! and status pages. A macro generates the struct and that list from one table, so that the two
+//! cannot differ.
+//!
+//! A *frame* is one datagram between members. A *row* is one key's count in one *epoch* (time
+//! bucket) from one *origin* (run of a member), and a *cell* stores all origins' counts of that key
+//! and epoch. The *dirty log* lists this member's published rows for sending. A *digest* is a hash
+//! of counts, which members compare to find and *repair* lost rows. With *forwarding*, rows travel
+//! in *packets* through a few random peers, and not directly to every member.
 
 use gabion_wire::WireError;
 

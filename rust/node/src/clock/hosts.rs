@@ -1,5 +1,9 @@
 //! Tracks each member's host wall clock and clock age, as reported in its status.
 //!
+//! Members agree on a *cluster time* by following the median of each other's clocks (see `clock`).
+//! That alone neither keeps the time near real time, nor decides between two halves of a cluster
+//! that disagree. This module supplies both from the hosts' own clocks.
+//!
 //! A clock's *age* is the time for which it has run undisturbed. It restarts when the host's wall
 //! clock jumps by more than 1 s against its monotonic clock, after a step or a suspend. The ages
 //! break ties between distant cluster clocks. spec: time-6
@@ -27,7 +31,8 @@ struct Report {
     offset_ms: i64,
     age_ns: u64,
     received_ns: u64,
-    /// The peer's host clock minus this member's monotonic time, which no step changes.
+    /// The peer's host clock minus this member's monotonic time. Unlike `offset_ms`, it stays valid
+    /// when either member corrects its cluster time.
     base_ns: i128,
 }
 
@@ -45,7 +50,8 @@ pub(super) struct Hosts {
     peers: BTreeMap<u64, Report>,
 }
 
-/// A host's clock minus this member's cluster time.
+/// A host's clock minus this member's cluster time. `base_ns` is that host's clock minus this
+/// member's monotonic time.
 fn offset_ns(base_ns: i128, now: Now) -> i64 {
     let offset_ns = base_ns + i128::from(now.mono_ns) - i128::from(now.cluster_ns);
     i64::try_from(offset_ns).unwrap_or(i64::MAX).max(-i64::MAX)
@@ -156,6 +162,7 @@ impl Hosts {
         )
     }
 
+    /// Stores a peer's report, which the peer sent at its cluster time `sent_ns`.
     pub(super) fn on_report(
         &mut self,
         peer: u64,
@@ -199,6 +206,7 @@ impl Hosts {
         if agreed_ms.unsigned_abs() <= DEAD_BAND_MS {
             return 0;
         }
+        // One part per million of a second is 1,000 ns.
         let most_ns = DECAY_MAX_PPM as i64 * 1_000;
         agreed_ms
             .saturating_mul(MS_I64 / 100)
