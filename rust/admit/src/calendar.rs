@@ -1,8 +1,10 @@
 //! Calendar months in UTC, numbered from January 1970, for windows that reset on the first of each
 //! month.
 //!
-//! The window arithmetic assumes that all epochs have one length. [`split`] therefore presents
-//! every month as 31 days long, and lets a shorter month start part of the way in.
+//! A rule with `window: calendar_month` uses a month as its *epoch*, the interval for which the
+//! counter table keeps one count. The window arithmetic assumes that all epochs have one length.
+//! [`split`] therefore presents every month as 31 days long, and lets a shorter month start part of
+//! the way in. The time until the reset is then always that length minus the offset.
 
 use gabion_rule::limits::CALENDAR_MONTH_NS;
 
@@ -29,7 +31,8 @@ pub(crate) fn start_ns(month: u64) -> u64 {
 /// [`LONGEST_NS`]: a month of 30 days starts at an offset of one day.
 #[cold]
 pub(crate) fn split(now_ns: u64) -> (u64, u64) {
-    // Months start within four days of a multiple of their mean length.
+    // `CALENDAR_MONTH_NS` is the mean length of a month, and month n starts within four days of n
+    // times that length. So rounding gives either the current month or the next one.
     let nearest = now_ns.saturating_add(CALENDAR_MONTH_NS / 2) / CALENDAR_MONTH_NS;
     let month = if now_ns < start_ns(nearest) {
         nearest - 1

@@ -1,5 +1,10 @@
 //! Fast division by a divisor that is fixed when the rule is loaded: one multiplication and one
 //! correction.
+//!
+//! Every decision divides the current time by the length of its rule's time bucket, to find which
+//! bucket to count in. A hardware division is much slower than a multiplication, so `Divisor`
+//! multiplies by a precomputed reciprocal instead. The module also has the crate's narrowing
+//! conversions.
 
 /// Divides `u64` by a fixed divisor, exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

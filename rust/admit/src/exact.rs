@@ -1,10 +1,15 @@
 //! The values that an adapter and the gossip thread exchange under `pace: exact`.
 //!
-//! Under that pace one member, the key's *owner*, grants the key's quota to all others. The adapter
-//! parks the request and submits a [`Claim`] for each counter. It gets a [`Ruling`] back. A grant
-//! keeps its hits from other requests for as long as its [`Hold`] says, and the adapter then
-//! reports an [`Ending`]. If the owner does not answer within the [`Timeout`], the member decides
-//! from its own counts, which is a [`Lapse`].
+//! Normally each member of the cluster decides from its own copy of the counts, which lags behind.
+//! Under `pace: exact` one member, the key's *owner*, grants the key's quota to all others instead,
+//! so the lag cannot cause over-admission. For one request:
+//!
+//! 1. The *adapter* (the code that handles requests in nginx, Envoy, gabiond or the library)
+//!    suspends the request, and submits a [`Claim`] for each counter to the gossip thread.
+//! 2. The gossip thread asks the owner, and returns a [`Ruling`]. If the owner does not answer
+//!    within the [`Timeout`], the member decides from its own counts, which is a [`Lapse`].
+//! 3. A grant keeps its hits from other requests for as long as its [`Hold`] says. The adapter then
+//!    reports an [`Ending`], which tells the owner whether the hits were charged.
 //!
 //! A *slot* is the weight that a request in flight holds on a key. The protocol between members is
 //! in `docs/spec/exact.md`.
@@ -34,13 +39,15 @@ pub struct Claim {
 pub enum Hold {
     /// Until the request is decided.
     Decision = 0,
-    /// Until any member reports a response for the counter, or the grant expires.
+    /// Until any member reports a response for the counter, or the grant expires. This is for
+    /// gabiond, whose caller may report the response to another member.
     Report = 1,
     /// Until this member knows the response.
     Response = 2,
     /// Until the request has its slot. Slots in use count against the claim. spec: slt-7
     Slot = 3,
-    /// As [`Hold::Slot`], but the asking member judges the claim itself. spec: slt-6
+    /// As [`Hold::Slot`], but the asking member judges the claim itself, after its peers have
+    /// confirmed which slots they hold. spec: slt-6
     Confirm = 4,
 }
 
@@ -72,7 +79,7 @@ pub enum Ruling {
     Granted(Reading),
     /// The hits do not fit.
     Denied(Verdict),
-    /// There is no answer, so the member decides as `fast` does.
+    /// There is no answer, so the member decides from its own counts, as under `pace: fast`.
     Local(Lapse),
     /// The owner was not asked, because another claim was denied.
     Unasked,

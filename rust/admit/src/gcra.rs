@@ -1,5 +1,8 @@
 //! Token bucket arithmetic, by the generic cell rate algorithm (GCRA).
 //!
+//! The counter table stores the buckets, and calls `GcraPlan` to decide each charge. The gossip
+//! thread uses the same plan to account for the hits of other members. Nothing here has state.
+//!
 //! A bucket stores one number: its theoretical arrival time (TAT), at which it is full again. Its
 //! *debt* is max(0, TAT - now). If one hit takes T to refill, h hits are admitted when debt + h * T
 //! <= burst * T, and the TAT becomes now + debt + h * T. At 10 hits a second with a burst of 5, a
@@ -8,10 +11,10 @@
 //! Time is measured in *ticks* of the rule's own clock. A hit is exactly 2^k ticks, so rates have
 //! no rounding error that could add up.
 //!
-//! Members replicate a bucket in one of two ways. A *replayed* bucket exchanges when its hits
-//! happened, grouped in time *slots*, and each member recomputes the debt from them. Otherwise
-//! members exchange a total per epoch and *fold* each increase into the debt, which is the method
-//! of release 0.1.
+//! Members replicate a bucket in one of two ways. For a *replayed* bucket they exchange when its
+//! hits happened, grouped in time *slots*, and each member recomputes the debt from them. Otherwise
+//! they exchange a total per *epoch* (a fixed interval of time) and add (*fold*) each increase into
+//! the debt, which is the method of release 0.1.
 // defines: adm-10
 
 use crate::Reading;
@@ -32,6 +35,7 @@ pub struct GcraPlan {
     burst: u32,
     tick_shift: u32,
     depth_ticks: u64,
+    /// How far the hits of other members may take the debt past the depth.
     slack_ticks: u64,
     /// How far costs that are already spent may take the debt past the depth.
     overdraft_ticks: u64,
@@ -41,7 +45,9 @@ pub struct GcraPlan {
     /// ns = ticks * to_ns >> to_ns_shift. The factor and the result are rounded up.
     to_ns: u64,
     to_ns_shift: u32,
+    /// Divides a time by the length of an epoch.
     epochs: Divisor,
+    /// The id of a replayed bucket's counters; `None` if the bucket is folded instead.
     lineage: Option<u64>,
     rows_per_key: u8,
 }
@@ -82,7 +88,7 @@ impl GcraPlan {
             lineage: None,
             rows_per_key: 1,
         };
-        // The upper bound keeps the maximum debt within the range of a 46-bit TAT.
+        // The table stores a TAT in 46 bits. The upper bound keeps the maximum debt in that range.
         plan.slack_ticks = plan.ticks(FOLD_SLACK_NS).clamp(1, 1 << 43);
         plan
     }
@@ -97,6 +103,9 @@ impl GcraPlan {
     }
 
     /// The same bucket, able to owe at least what it refills in this time beyond its depth.
+    ///
+    /// A dry run of a rule with a queue needs this, since it keeps the hits that would wait as
+    /// debt.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -121,8 +130,9 @@ impl GcraPlan {
         self.lineage
     }
 
-    /// The same bucket for a rule with tiers. Each key takes a second row of the table, a *marker*
-    /// that records under which tier its debt was counted. spec: bkt-15
+    /// The same bucket for a rule with tiers, whose rate depends on the request. Each key takes a
+    /// second row of the table, a *marker* that records under which tier its debt was counted.
+    /// spec: bkt-15
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -157,9 +167,12 @@ impl GcraPlan {
         GcraPlan { epochs, ..self }
     }
 
-    /// The width of a second, wider series of slots. They hold checkpoints (replicated records of
-    /// the debt) for debts that outlast this plan's own slots. `None` unless
-    /// [`GcraPlan::with_epoch`] has shortened the epoch. spec: bkt-11
+    /// The width of a second, wider series of slots; `None` unless [`GcraPlan::with_epoch`] has
+    /// shortened the epoch to less than half of the time in which the bucket refills.
+    ///
+    /// Members keep only a fixed number of slots, so with a short epoch the hits expire before a
+    /// large debt is paid. The wider slots hold checkpoints (replicated records of the debt) for
+    /// such debts. spec: bkt-11
     pub fn long_slot_ns(&self) -> Option<u64> {
         let fill_ns = self.ticks_to_ns(self.depth_ticks);
         let long = self.with_epoch(fill_ns.saturating_mul(2)).in_slots();
@@ -191,7 +204,8 @@ impl GcraPlan {
     /// Nanoseconds until a bucket that admitted a request with `reading` owes at most `hits`.
     pub fn drain_ns(&self, reading: &Reading, hits: u32) -> u64 {
         // `used` is rounded up, and `reset_ns` is the time in which its last hit drains. The hits
-        // before that one are whole.
+        // before that one are whole. With a debt of 4.3 hits, `used` is 5. To owe at most 2, the
+        // bucket must drain the 0.3 and then 5 - (2 + 1) = 2 whole hits.
         let Some(whole) = reading.used.checked_sub(u64::from(hits) + 1) else {
             return 0;
         };
@@ -311,7 +325,8 @@ impl GcraPlan {
     }
 
     /// The debt, in ticks, of an epoch's remote `total` when there is no earlier total to compare
-    /// it with. Assumes that all hits came at the start of the epoch. spec: adm-15
+    /// it with. Assumes that all hits came at the start of the epoch, so it never charges for hits
+    /// that may have refilled already. spec: adm-15
     pub fn debt_without_baseline(&self, total: u32, epoch: u64, now_ns: u64) -> u64 {
         let start_ns = epoch.saturating_mul(self.epochs.by());
         let drained = self.ticks(now_ns).wrapping_sub(self.ticks(start_ns));
@@ -342,7 +357,8 @@ impl GcraPlan {
             let short = if debt > self.depth_ticks {
                 debt - self.depth_ticks + hit
             } else {
-                // With 1,024 ticks to a hit and 2,500 left, 452 are towards the third: 572 to go.
+                // With 1,024 ticks to a hit, 2,500 ticks left are two hits and 452 ticks. The third
+                // hit is complete after another 1,024 - 452 = 572.
                 hit - (left & (hit - 1))
             };
             self.ticks_to_ns(short.min(debt))

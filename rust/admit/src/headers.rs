@@ -1,4 +1,17 @@
-//! Formats the rate-limit response headers for every adapter.
+//! Formats the rate-limit response headers, so that nginx, Envoy, gabiond and the library all send
+//! the same ones.
+//!
+//! When a policy loads, the caller prepares a `RuleText` for each rule. After a decision it passes
+//! that and the counter's state (`Shown`) to `headers`, which hands each header to a callback. For
+//! a rule `per-ip` of 100 hits a minute, the two IETF headers look like this:
+//!
+//! ```text
+//! RateLimit-Policy: "per-ip";q=100;w=60
+//! RateLimit: "per-ip";r=41;t=30
+//! ```
+//!
+//! Under `pace: paced` or `strict`, each member of a cluster may use only a *share* of the limit. A
+//! denial by that share is marked, because the limit itself has not been reached.
 //!
 //! The remaining count never exceeds the limit, `Retry-After` is at least 1, and formatting does
 //! not allocate. The caller chooses which headers are sent.
@@ -108,6 +121,7 @@ impl Shown {
     #[inline]
     pub fn remaining_of(&self, limit: u64) -> u64 {
         match self.remaining() {
+            // The count has saturated too, so it is worked out again from the full limit.
             u32::MAX => limit.saturating_sub(self.reading.used).max(u32::MAX.into()),
             left => left.into(),
         }
@@ -180,6 +194,7 @@ pub fn full_headers<E>(
             seconds => text.add(";w=").add(window.format(seconds)),
         };
         send("RateLimit-Policy", &text.bytes)?;
+        // Both headers start with the quoted name, so the buffer keeps that part.
         text.bytes.truncate(rule.quoted.len());
         text.add(";r=").add(left).add(";t=").add(reset);
         if shown.is_on_share() {
@@ -196,8 +211,8 @@ pub fn full_headers<E>(
     Ok(())
 }
 
-/// Builds a header value on the stack, five times as fast as `fmt`. Text that does not fit is
-/// dropped, which the bound on rule names rules out.
+/// Builds a header value on the stack, five times as fast as `fmt`. Text that does not fit would be
+/// dropped, but rule names are too short for that to happen.
 struct Text {
     bytes: ArrayVec<u8, HEADER_BYTES_MAX>,
 }

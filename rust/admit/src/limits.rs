@@ -1,4 +1,10 @@
 //! The crate's bounds and tunables. Names end in their unit.
+//!
+//! They serve three parts of the crate. A window counts hits in *buckets* of time, which are
+//! *closed* once they have ended, and a key's counts are one *row* of the counter table. A token
+//! bucket measures its debt in *ticks*, which are fractions of a hit, and its *depth* is its burst
+//! in ticks. A *replayed* token bucket is replicated as hits per *slot* of time. Finally,
+//! `pace: paced` gives each member a share of the remaining quota per *slice* of time.
 
 /// A window is divided into at most this many buckets, which bounds the length of a row.
 pub const BUCKETS_MAX: u64 = 64;
@@ -14,7 +20,8 @@ pub const FOLD_SLACK_NS: u64 = 20_000_000;
 /// The shortest slot of a replayed token bucket; others are a power of two times as long.
 pub const SLOT_MIN_NS: u64 = 256_000_000;
 
-/// A replayed token bucket's slot is its epoch divided by this, then rounded to a valid width.
+/// A replayed token bucket's slot is its epoch (its replication interval) divided by this, then
+/// rounded to a valid width.
 pub(crate) const SLOTS_PER_EPOCH: u64 = 8;
 
 /// Slots are at most 2^this times the shortest: two years.

@@ -1,5 +1,9 @@
 //! Pacing: how members divide a window's limit, as set by a rule's `pace`.
 //!
+//! The members of a cluster learn of each other's hits with a delay, during which they can all
+//! spend the same quota. The counter table checks each charge against `Pacing` and `Crowd` to limit
+//! that.
+//!
 //! With `fast`, the default, a member admits while its own hits, the remote hits that it knows and
 //! the new hits fit the limit. Hits that are not replicated yet therefore cause over-admission.
 //! `paced` and `strict` also restrict each member to a *share*, and so can deny below the limit.
@@ -7,9 +11,10 @@
 //!
 //! With `paced`, time is divided into *slices* that are long enough for a hit to replicate. In each
 //! slice a member may use a share of the remaining quota, small enough that all shares fit
-//! together. Members also take turns at using up to half of it, or all of it when too little
-//! remains to divide. These shares apply only in the library's synchronous check. Wherever a
-//! request can wait, `paced` asks the key's owner, as `exact` does.
+//! together. A costly request might never fit a share, so members also take turns at using up to
+//! half of the remaining quota, or all of it when too little remains to divide. These shares apply
+//! only in the library's synchronous check. Wherever a request can wait, `paced` instead asks the
+//! one member that grants the key's quota (its *owner*), as `pace: exact` does.
 //!
 //! With `strict`, each member has a fixed share, assigned by its configured ordinal, and needs no
 //! replication. The cluster's hits in the counted epochs then never exceed the limit, despite loss,
@@ -83,6 +88,8 @@ impl Pacing {
 }
 
 /// The cluster membership as `paced` needs it, packed into one word of the table.
+///
+/// The gossip thread writes that word, and decisions read it, since they cannot ask the thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Crowd {
     /// Live members, including this one. Both 0 and 1 mean that it is alone.

@@ -1,8 +1,13 @@
 //! The periods of fixed windows, and the priority of a rule when memory is full.
 //!
-//! A *period* is one epoch of a fixed or calendar window, such as an hour or a month. A usage
-//! export names a period, usually after it has ended, so the counts of a period are kept until the
-//! next one ends. spec: use-1
+//! A fixed or calendar window counts from zero again in each *period*, such as an hour or a month.
+//! A usage export asks for the counts of one period, usually after it has ended, so those counts
+//! are kept until the next period ends. `Periods` says when that is. spec: use-1
+//!
+//! Counts are kept in two places of bounded size: the *table*, in which requests charge one row per
+//! key, and the gossip node's *store*, which has the counts of all members. When either is full,
+//! `Priority` decides whose counts are evicted, so that a flood of keys under a short rate limit
+//! cannot erase a monthly quota.
 
 use std::ops::Range;
 
@@ -16,7 +21,8 @@ pub const SHORTEST_NS: u64 = 2 * SECOND_NS;
 /// One day.
 pub const DAY_NS: u64 = 86_400 * SECOND_NS;
 
-/// The periods of one fixed window. They are numbered like its epochs.
+/// The periods of one fixed window. They are numbered from 1970, like the window's *epochs*, which
+/// are the intervals for which the table keeps one count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Periods {
     length_ns: u64,
@@ -30,6 +36,8 @@ impl Periods {
 
     /// The same from [`Plan::epoch_ns`] and [`Plan::live_epochs`], which is all that gossip knows.
     pub fn of_epochs(epoch_ns: u64, live_epochs: u32) -> Option<Periods> {
+        // Only one epoch of a fixed window counts at a time. A calendar month is fixed too, but
+        // replication gives it two live epochs because its length varies.
         let is_fixed = live_epochs == 1 || epoch_ns == CALENDAR_MONTH_NS;
         (is_fixed && epoch_ns >= SHORTEST_NS).then_some(Periods {
             length_ns: epoch_ns,
@@ -80,7 +88,8 @@ pub fn length_ns(plan: &Plan) -> u64 {
 /// higher. Such a window of exactly one day ranks with the longer rules that have one limit. A rule
 /// above the lowest priority holds *quotas*.
 ///
-/// The table and the store follow the same policy:
+/// The table and the store follow the same policy. The *pool* is the memory that the rules share,
+/// and to *take* from a rule is to evict its counts:
 ///
 /// - A rule takes nothing from a rule of higher priority, unless that holds more than 82% of the
 ///   pool, alone or with other such rules.
@@ -120,7 +129,8 @@ impl Priority {
     /// limit of `u32::MAX`.
     pub fn of(plan: &Plan) -> Priority {
         let has_plans = plan.as_window().is_some() && plan.limit() == u32::MAX;
-        // A bucket's time is rounded up, and that of a day must not count as longer.
+        // A token bucket's refill time is rounded up. The extra hour keeps a bucket that refills in
+        // exactly one day from counting as longer than a day.
         match (length_ns(plan) > DAY_NS + DAY_NS / 24, has_plans) {
             (false, false) => Priority::Rate,
             (false, true) if length_ns(plan) >= DAY_NS => Priority::Long,

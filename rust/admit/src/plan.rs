@@ -1,6 +1,13 @@
 //! A rule's algorithm in precomputed form, and the questions that other crates ask about it.
 //!
-//! The arithmetic of each algorithm is in a module of its own: `window` and `gcra`.
+//! A `Plan` is built once per rule, when a policy loads. The counter table decides charges by it,
+//! and replication asks it how long counts matter. Most callers use the methods here rather than
+//! match on the variants, so they need not know which algorithm a rule has. The arithmetic of each
+//! algorithm is in a module of its own: `window` and `gcra`.
+//!
+//! Both algorithms divide time into *epochs* of equal length, numbered from 1970. A window keeps
+//! one count per epoch, so its epoch is one of its buckets, and a bucket is *closed* once its epoch
+//! has ended. A token bucket uses epochs only for replication.
 
 use crate::{GcraPlan, Pacing, WindowPlan};
 use gabion_rule::{Algorithm, Sliding};
@@ -86,7 +93,8 @@ impl Plan {
         self.as_window().is_some_and(|w| w.closed == 0)
     }
 
-    /// The [`GcraPlan::lineage`] of a token bucket.
+    /// The [`GcraPlan::lineage`] of a token bucket: an id for its counters that stays the same when
+    /// its rate or burst changes.
     #[inline]
     pub fn lineage(&self) -> Option<u64> {
         self.as_bucket()?.lineage()
@@ -130,13 +138,14 @@ impl Plan {
         }
     }
 
-    /// How many epochs still count, the current one included: the window's number of buckets for
-    /// `live`, one more for `strict` and `weighted`, and 2 for token buckets and calendar months.
-    /// spec: adm-4
+    /// How many epochs still count, the current one included. That is the window's number of
+    /// buckets if it slides as `live`, one more for `strict` and `weighted`, and 2 for token
+    /// buckets and calendar months. spec: adm-4
     #[inline]
     pub fn live_epochs(&self) -> u32 {
         match self {
-            // Replication expires a month by its mean length, which can be days early.
+            // Replication expires a month by its mean length, which can be days before the month
+            // really ends. The second epoch keeps the counts for those days.
             Plan::Window(w) if w.is_calendar() => 2,
             Plan::Window(w) => u32::from(w.closed) + 1,
             Plan::Gcra(_) => 2,

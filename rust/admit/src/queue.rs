@@ -1,9 +1,13 @@
 //! The values that an adapter and the gossip thread exchange about a request that may wait in a
 //! queue, for a slot or for quota, instead of being denied.
 //!
-//! Queues reuse the protocol of `pace: exact`, in which a key's owner grants a parked request's
-//! [`Claim`]. The adapter adds a [`Queueing`] to its claims. The answer is an ordinary [`Ruling`],
-//! whose reading encodes the [`Exit`] from the queue.
+//! Queues reuse the protocol of `pace: exact`. There the *adapter*, which handles requests,
+//! suspends a request and submits a [`Claim`] for each counter that it needs. One member, the key's
+//! *owner*, grants or denies each claim. To wait in a queue, the adapter adds a [`Queueing`] to its
+//! claims. The answer is an ordinary [`Ruling`], whose reading encodes the [`Exit`] from the queue.
+//!
+//! A *slot* is what a request holds under a concurrency limit while it runs. A request's *turn* is
+//! the owner's grant, after which the request takes its slot or quota.
 
 use gabion_rule::Key;
 use gabion_rule::queue::{Queue, Tenant};
@@ -19,16 +23,18 @@ pub struct Place {
     /// Whether every request asks the key's owner. Otherwise requests ask only while
     /// a mark ([`mark_id`]) shows that the key has waiters.
     pub is_exact: bool,
-    /// The tenant on whose behalf the request waits. Tenants are served in turn.
+    /// The tenant on whose behalf the request waits: a hash of its value of the rule's `fair_by`.
+    /// Tenants are served in turn.
     pub tenant: Tenant,
-    /// It orders a request's queues, whatever the request's tier.
+    /// The position of this queue in the order in which a request passes several queues. It depends
+    /// only on the rule, so that no two requests wait for each other.
     pub rank: u64,
 }
 
 /// How a request waits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Queueing {
-    /// One for each claim. At least one claim has a place.
+    /// The queue of each claim, or `None` for a claim without one. At least one claim has a queue.
     pub places: Vec<Option<Place>>,
     /// When the request arrived, in monotonic time. It sets the order, and the deadlines.
     pub arrived_ns: u64,
@@ -61,9 +67,10 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// The ruling that carries it. The reading has the key's requests that were ahead of this one,
-    /// as far as they are known: none, those that use the limit, or also a waiter. A denied request
-    /// is told to wait for `wait_ns`.
+    /// Encodes the exit as a ruling. A denied request is told to wait for `wait_ns`.
+    ///
+    /// A ruling has no field for the exit, so the reading's `used` tells the exits apart. It is 0
+    /// for `AtOnce`, the limit for `Served` and `TimedOut`, and one more than the limit for `Full`.
     pub fn ruling(self, claim: &Claim, wait_ns: u64) -> Ruling {
         let limit = claim.limit;
         let taken = |waiters: u64| Reading {
@@ -80,8 +87,8 @@ impl Exit {
         }
     }
 
-    /// The reverse of [`Exit::ruling`]. An owner's own grant leaves room for its hits, and so is
-    /// [`Exit::AtOnce`].
+    /// The reverse of [`Exit::ruling`]. An ordinary grant, which has not passed through a queue,
+    /// has quota remaining for its hits, and so reads as [`Exit::AtOnce`].
     pub fn of(ruling: Ruling, claim: &Claim) -> Option<Exit> {
         match ruling {
             Ruling::Granted(reading) if reading.remaining > 0 => Some(Exit::AtOnce),
@@ -123,30 +130,33 @@ pub fn accrual_ns(
     };
     let limit = u64::from(reading.limit.max(1));
     if plan.is_fixed_window() {
-        // Under a limit of 10, the first 10 hits that are short wait for this window's end, and the
-        // next 10 for one more.
+        // `short` is the hits that do not fit now. Under a limit of 10, the first 10 of them wait
+        // for this window's end, and the next 10 for one more window.
         let later_ns = ((short - 1) / limit).saturating_mul(window.window_ns);
         return plan.epoch_rest_ns(now_ns).saturating_add(later_ns);
     }
-    // Under a limit of 10, hit 23 is admitted when hit 13 has left the window, and that when hit 3
-    // has. A hit stays for the window's length, less up to one bucket.
+    // A sliding window. Under a limit of 10, hit 23 is admitted when hit 13 has left the window,
+    // and hit 13 when hit 3 has. So the wait is that of 3 hits, plus twice the time for which a hit
+    // stays in the window. That time is the window's length, less up to one bucket.
     let first = u32::try_from((hits - 1) % limit + 1).unwrap_or(u32::MAX);
     let later_ns = ((hits - 1) / limit).saturating_mul(window.window_ns - window.bucket_ns);
     wait_ns(first).saturating_add(later_ns)
 }
 
-/// The id of a key's *mark* in the slot table. The mark has a weight while any member has waiters
-/// for the key. New requests then ask the owner, so that none overtakes a waiter. spec: que-3
+/// The id of a key's *mark* in the slot table. A mark is a pseudo-slot that is held while any
+/// member has waiters for the key, and that replicates like a real slot. New requests then ask the
+/// owner, so that none overtakes a waiter. The XOR only gives the mark an id of its own.
+/// spec: que-3
 #[inline]
 pub fn mark_id(key: Key) -> u64 {
     key.slot_id() ^ u64::from_be_bytes(*b"waiters!")
 }
 
-/// The key whose [`Key::slot_id`] is the complement of this one's. A rule that counts alone keeps
-/// its slots there.
+/// The key whose [`Key::slot_id`] is the bitwise complement of this one's. A rule that is not
+/// replicated keeps its slots there, apart from the slots that peers report for the same key.
 pub fn complement(key: Key) -> Key {
-    // The id is `a ^ (b << 16)`, of halves with 48 bits: `b` covers all but its lowest 16. So the
-    // zero key becomes 0xffff ^ 0xffff_ffff_ffff_0000, which is all ones.
+    // A key has two halves of 48 bits, and its id is `a ^ (b << 16)`. Inverting `b` inverts the
+    // upper 48 bits of the id, and inverting the lowest 16 bits of `a` inverts the rest.
     Key::new(key.a ^ 0xffff, key.b ^ 0xffff_ffff_ffff)
 }
 

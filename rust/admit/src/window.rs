@@ -1,5 +1,8 @@
 //! The arithmetic of fixed and sliding windows: usage, remaining quota and waits.
 //!
+//! The counter table stores the counts, and calls `WindowPlan` to decide each charge. *Local* hits
+//! are those that this member admitted, and *remote* hits those of the rest of its cluster.
+//!
 //! Cluster time is divided into *epochs*, each one bucket long and numbered from 1970. The table
 //! keeps a count per epoch, and a bucket is *closed* once its epoch has ended. spec: adm-1
 //!
@@ -41,7 +44,8 @@ pub struct WindowPlan {
     /// How much of the oldest bucket is inside the window when the current one starts:
     /// `window - (B - 1) * bucket` for B buckets, in `1..=bucket`.
     oldest_inside_ns: u64,
-    /// The hits in one unit of the counts and of `limit`. spec: bud-1
+    /// The hits in one unit of the counts and of `limit`. Counts have 32 bits, so a larger limit is
+    /// counted in units of many hits. spec: bud-1
     unit: u32,
 }
 
@@ -132,7 +136,11 @@ impl WindowPlan {
     }
 
     /// Nanoseconds until every counted epoch began at or after `born_ns`, when the counters were
-    /// created; `None` if that is so already. Until then, earlier hits may be missing. spec: pace-7
+    /// created; `None` if that is so already.
+    ///
+    /// Until then, hits from before a restart may be missing, so a rule with `pace: strict` admits
+    /// nothing. Counters of a fixed minute that were created at 0:20 are complete from 1:00.
+    /// spec: pace-7
     #[inline]
     pub fn unknown_ns(&self, born_ns: u64, now_ns: u64) -> Option<u64> {
         let (epoch, into_ns) = self.split(now_ns);
@@ -238,6 +246,8 @@ impl WindowPlan {
             let oldest = by_age.get(closed - step).copied().unwrap_or(0);
             rest -= u128::from(oldest);
             let younger = clamp_u64(rest);
+            // `quota` is what the oldest bucket may count. If the younger ones alone leave no room
+            // for the hits, another bucket must expire first.
             let Some(quota) =
                 u64::from(self.limit).checked_sub(younger.saturating_add(u64::from(hits)))
             else {
@@ -270,8 +280,9 @@ impl WindowPlan {
     /// Nanoseconds from `into_ns` until the prorated count of `oldest` has fallen to `quota`, which
     /// must be below its current value.
     fn fade_ns(&self, oldest: u64, into_ns: u64, quota: u64) -> u64 {
-        // floor(oldest * inside / bucket) <= quota is equivalent to
-        // inside <= ((quota + 1) * bucket - 1) / oldest.
+        // floor(oldest * inside / bucket) <= quota is equivalent to inside <= ((quota + 1) *
+        // bucket - 1) / oldest. So 25 hits in a bucket of 10 s count as at most 9 once less than 4
+        // s of the bucket are inside the window.
         let inside_ns = clamp_u64(
             ((u128::from(quota) + 1) * u128::from(self.bucket_ns) - 1) / u128::from(oldest.max(1)),
         );
