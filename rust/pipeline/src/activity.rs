@@ -11,7 +11,7 @@ use crate::stats::{Counter, RuleStats};
 /// The word among a rule's statistics that holds the time of its last match, in seconds since 1970.
 /// No [`Counter`] has this index.
 pub const LAST_MATCH: usize = 11;
-/// The requests that pass before it is reported that they match nothing.
+/// How many requests must fail to match before a warning says so.
 pub const UNMATCHED_MIN: u64 = 100;
 
 impl RuleStats {

@@ -1,13 +1,16 @@
 //! The steps that bans add to a decision.
 //!
+//! A decision works on a `Batch`, which has one `Check` for each rule that applies to a request.
+//! Bans are kept apart from the counters, in the member's `DeniedKeys`, and gossip replicates them.
+//!
 //! A rule with `ban` shuts a key out for a while once its limit has denied it often enough:
 //!
-//! 1. Before anything is charged, `find_bans` looks up each key. A banned key denies the
-//!    request, which then charges only overdrafts.
-//! 2. After the charge, `strike` counts each denial by a rule's own limit as a *strike*.
-//!    Members share their strikes, and `ban_after` of them start a ban. spec: ban-3, ban-4
-//! 3. `Banned::apply` rewrites the verdicts of banned keys. The wait is the rest of the ban, or
-//!    the limit's own wait if that is longer, and the reading shows the limit as used up.
+//! 1. Before anything is charged, `find_bans` looks up each key. A banned key denies the request,
+//!    which then charges only overdrafts (checks that record their hits even on a denial).
+//! 2. After the charge, `strike` counts each denial by a rule's own limit as a *strike*. Members
+//!    share their strikes, and `ban_after` of them start a ban. spec: ban-3, ban-4
+//! 3. `Banned::apply` rewrites the verdicts of banned keys. The wait is the rest of the ban, or the
+//!    limit's own wait if that is longer, and the reading shows the limit as used up.
 //!
 //! The denials of a banned key neither extend its ban nor count towards the next. An operator's
 //! manual ban, and a limit of 0, deny through the same steps.
@@ -48,7 +51,7 @@ pub enum BanState {
 /// The ban options of a check's rule.
 #[derive(Clone, Copy, Debug)]
 pub struct Ban {
-    /// The rule's counters.
+    /// Names the rule's counters and their reset generation. A ban is for one key within a scope.
     pub scope: Scope,
     /// The length of a ban.
     pub seconds: u32,
@@ -86,7 +89,7 @@ impl Check {
         self.mode == Mode::DryRun || self.is_trial
     }
 
-    /// Whether it is denied whatever its counter shows.
+    /// Whether it is denied whatever its counter shows: its limit is 0, or it has a manual ban.
     #[inline]
     pub(super) fn is_refused(&self) -> bool {
         matches!(self.standing, Standing::Closed | Standing::Banned { .. })
@@ -161,9 +164,12 @@ impl Batch {
         (banned, denies)
     }
 
-    /// Counts the overflows of a decision as strikes, and adds the bans that result to `banned`. A
-    /// denial on this member's share of a paced limit, or by another rule, is no strike. The
-    /// verdicts are still this member's own, without the `rulings` of the keys' owners.
+    /// Counts each check that is over its limit as a strike, and adds the bans that result to
+    /// `banned`. A denial on this member's share of a paced limit, or by another rule, is no
+    /// strike.
+    ///
+    /// Under `pace: exact` one member, the key's *owner*, rules on each request. The verdicts here
+    /// are still this member's own; the owners' `rulings` replace them afterwards.
     pub(super) fn strike(
         &mut self,
         store: &impl Store,
@@ -175,12 +181,14 @@ impl Batch {
             let check = self.checks[position];
             let verdict = self.charges[position].verdict;
             let is_denied = verdict.outcome == Outcome::Denied;
-            // Grants and reservations may come back, so only charged hits overflow a rate.
+            // Quota that is only granted or reserved may come back unused, so only charged hits put
+            // a key over a rate. `HELD_WAIT_NS` marks a denial that reservations alone have caused.
             let is_over = match check.meter.holds {
                 Holds::Slot => is_denied || is_denied_by_owner(rulings, position),
                 Holds::Reservation => is_denied && verdict.retry_after_ns != HELD_WAIT_NS,
                 Holds::Nothing => is_denied && !verdict.reading.is_share_used_up(),
             };
+            // If its rule were enforced, this request would wait in a queue and not be denied.
             let would_wait = check.is_queued && check.is_dry_run();
             if check.ban != BanState::Clear || !is_over || would_wait {
                 continue;

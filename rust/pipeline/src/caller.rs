@@ -20,11 +20,13 @@ use crate::{Descriptor, Entry};
 
 /// The most addresses that are kept of one list.
 const HOPS_MAX: usize = 8;
-/// The lengths to which a `map` cuts an address by replacing its end with zeros.
+/// The prefix lengths to which a configuration, such as an nginx `map`, may have cut an address by
+/// replacing its end with zeros.
 const MASKS_IPV4: [u8; 2] = [24, 16];
 const MASKS_IPV6: [u8; 4] = [64, 56, 48, 32];
 
-/// The last addresses of a list. A client can only invent the first ones.
+/// The last addresses of a forwarded list. Each proxy appends to the list, so a client can only
+/// invent the first ones, and those are dropped if there are too many.
 #[derive(Debug, Default)]
 struct Hops(SmallVec<[Network; HOPS_MAX]>);
 
@@ -39,9 +41,10 @@ impl Hops {
 
 /// The addresses of one request.
 ///
-/// First call the `follow` methods with the addresses that bans go by, and then the `compare`
-/// methods with the forwarded headers; [`Caller::read`] does both. Addresses are [`Network`]s,
-/// because a configuration may have masked their last bits.
+/// To *follow* an address is to record that bans are looked up under it. First call the `follow`
+/// methods with those addresses, and then the `compare` methods with the forwarded headers;
+/// [`Caller::read`] does both. Addresses are [`Network`]s, because a configuration may have masked
+/// their last bits.
 #[derive(Debug, Default)]
 pub struct Caller {
     client: Option<Network>,
@@ -69,7 +72,8 @@ impl Caller {
         &self.ignored.0
     }
 
-    /// Whether the client has forwarded the request for someone else.
+    /// Whether the client has forwarded the request for someone else. That is so if the headers
+    /// have another caller before the client, or have other addresses but not the client's.
     pub fn is_proxy(&self) -> bool {
         self.is_preceded || (!self.is_named && !self.ignored().is_empty())
     }
@@ -100,7 +104,7 @@ impl Caller {
         }
     }
 
-    /// Follows the forwarded addresses in a rule's key, unless it has followed any.
+    /// Follows the forwarded addresses in a rule's key, unless some address is followed already.
     pub fn follow_key(&mut self, descriptor: Descriptor<'_>, table: &RuleTable, rule: RuleIdx) {
         if !self.is_unknown() || !counts_by_forwarded(table, rule) {
             return;
@@ -133,6 +137,7 @@ impl Caller {
             self.is_named = true;
             return;
         }
+        // A list that starts with `unknown` has a caller before its first address.
         let mut is_after_ignored = !starts_with_address(list);
         for hop in hops_in(list) {
             // The client is this hop with its end zeroed, so it stands for a network.
@@ -145,7 +150,8 @@ impl Caller {
                 self.is_preceded |= is_after_ignored;
             } else if !self.hops().contains(&hop) {
                 self.ignored.push(hop);
-                // An office's proxy forwards private addresses, and is a client all the same.
+                // A public client that forwards a private address is an office's own proxy. That is
+                // the right address to ban, so the private hop does not make it count as a proxy.
                 is_after_ignored = !hop.is_private() || client.is_private();
             }
         }
@@ -161,6 +167,7 @@ impl Caller {
         if self.is_unknown() {
             each_address(table, descriptors.clone(), &mut |hop| self.follow(hop));
         }
+        // The policy can name a forwarded header of its own, beside the well-known ones.
         let bound = table.attributes().forwarded_name().map(str::as_bytes);
         for entries in descriptors {
             for (name, list) in entries.as_ref() {

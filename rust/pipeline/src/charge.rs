@@ -1,9 +1,18 @@
 //! Charges the checks of a request, across any number of tables.
 //!
+//! This is the step after selection, which has filled a `Batch` with one `Check` for each rule that
+//! applies. Each check becomes a `Charge`, which asks a counter table for hits and receives its
+//! verdict. A *zone* is one such table; only nginx can have several.
+//!
 //! Usually one table call decides all checks. Checks in several zones, or more than one call takes,
 //! are first all read and then charged call by call. Either way a denied request charges only its
 //! overdrafts (checks that record their hits regardless). The exception is a race: if a counter
 //! fills up after it was read, the counters that were already charged can keep the request's hits.
+//!
+//! `decide_slowly` also takes the checks that the table cannot decide alone. Those have a ban, a
+//! *ruling* from the member that owns an exact key, or are *metered*: they involve concurrency
+//! slots, reserved estimates, refunds or very large limits. The modules `scaled` and `metered` turn
+//! them into plain charges, and then call back into `peek` and `in_two_passes` here.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +30,8 @@ use super::own_limit::Standing;
 use super::{Batch, Check, Finding, Store, Summary, scaled, waits};
 
 impl Check {
-    /// Whether it is denied because no counter can hold its hits.
+    /// Whether it is denied because its hits exceed the 32 bits of a counter. Its charge saturates
+    /// at `u32::MAX`, so the table alone might admit it.
     #[inline]
     fn is_impossible(&self) -> bool {
         let most = u64::from(u32::MAX);
@@ -33,14 +43,15 @@ impl Check {
     /// charged after the response, peeks at its counter. spec: pol-16
     #[inline(always)]
     pub(super) fn charge(&self) -> Charge {
-        // The table's charge only reads for a refund, which `metered` gives back.
+        // A refund is given back by `metered`, so its charge only reads the counter.
         let hits = if self.refund {
             0
         } else {
             u32::try_from(self.hits).unwrap_or(u32::MAX)
         };
         let mode = match self.mode {
-            // A dry run counts past the limit and never denies, as a late charge must.
+            // A refund or a charge after the response must count past the limit and never deny,
+            // which is how the table treats a dry run.
             Mode::Enforce | Mode::DenyAll if self.is_passive() => Mode::DryRun,
             mode => mode,
         };
@@ -167,7 +178,7 @@ impl Batch {
         let (mut banned, is_banned) = self.find_bans(store, now_ns);
         let refused = is_banned || rulings.iter().any(|(_, r)| matches!(r, Ruling::Denied(_)));
         if !self.takes_slots {
-            // Nothing will settle a reservation, so its estimate is charged now.
+            // This adapter will not report the real cost, so each estimate is charged now.
             for check in self.checks.iter_mut().filter(|check| check.reserves()) {
                 check.counted = Counted::Now;
             }
@@ -178,6 +189,8 @@ impl Batch {
             let action = Action::Decide { refused, slots };
             scaled::run(store, checks, charges, action, now_ns)
         });
+        // Strikes go by the local verdicts, so they come before the owners' verdicts replace those.
+        // Bans are applied last, since they override both.
         self.strike(store, &rulings, &mut banned, now_ns);
         overrule(&rulings, &self.checks, &mut self.charges, denied);
         banned.apply(&mut self.charges, now_ns);
@@ -212,8 +225,10 @@ impl Batch {
         summary
     }
 
-    /// Builds the charges. A token bucket that is shared with release 0.1 has a second, legacy key,
-    /// whose usage is imported here.
+    /// Builds the charges, applies manual bans and exemptions, and chooses how to decide.
+    ///
+    /// Release 0.1 counts a token bucket under another key, the *legacy* key. While such a member
+    /// is in the cluster, that key's usage is imported here, and `report` adds the new hits to it.
     // spec: bkt-9
     #[inline(always)]
     fn prepare(&mut self, store: &impl Store, now_ns: u64) -> Route {
@@ -236,6 +251,7 @@ impl Batch {
                     check.follow_manual(store, table, &mut client, now_ns);
                 }
                 if let Some(limit) = check.limit {
+                    // The gossip thread judges by a key's own limit how urgent its hits are.
                     keys.note_limit(check.key, limit);
                 }
             }

@@ -1,6 +1,10 @@
 //! Finds a request's client address among its entries, and whether an operator has banned or
 //! exempted its network.
 //!
+//! A request's *entries* are the names and values of its descriptors. While any network has a
+//! manual ban or exemption, an adapter calls `Client::among` to look the request up in
+//! `DeniedKeys`, where those are stored. The decision then denies or spares the request's checks.
+//!
 //! The client comes from the first of these sources that gives an address:
 //!
 //! 1. the policy's first `client_address` attribute,
@@ -9,8 +13,8 @@
 //! 4. any entry but `host` that holds an address. Such a client is only *presumed*, since the
 //!    caller may have chosen the value.
 //!
-//! Without a `client_address`, a rule that counts by a forwarded header also follows the addresses
-//! in its own key. spec: ban-18
+//! Without a `client_address`, a rule may count by a forwarded header such as `X-Forwarded-For`.
+//! For that rule, the addresses in its own key are looked up too. spec: ban-18
 
 use std::net::IpAddr;
 
@@ -30,7 +34,7 @@ pub const ADDRESS_NAMES: [&str; 2] = ["remote_address", "peer"];
 pub struct Client {
     /// Its address.
     pub address: IpAddr,
-    /// What holds for it.
+    /// The ban or exemption, with its end and the prefix length of its network.
     pub hold: Hold,
     /// Whether the address is from an entry that the client itself may have chosen.
     pub is_presumed: bool,
@@ -47,8 +51,8 @@ impl Client {
         })
     }
 
-    /// The client of a request. If that has several addresses, a ban of any one holds, and an
-    /// exemption only if all have one.
+    /// The client of a request, if it is banned or exempt. A request with several addresses is
+    /// banned if any one is, but exempt only if all are, so adding an address gains nothing.
     pub fn among<'e>(
         table: &RuleTable,
         descriptors: impl Iterator<Item = impl AsRef<[Entry<'e>]>> + Clone,
@@ -159,7 +163,7 @@ fn may_name_client(name: &[u8]) -> bool {
 /// Whether proxies name their client in a header or entry of this name.
 #[inline]
 pub fn is_forwarded(name: &[u8]) -> bool {
-    // Nearly all other names differ in their last two letters.
+    // This runs for many names, and their last two letters rule out nearly all of them.
     let [.., before_last, last] = *name else {
         return false;
     };
@@ -213,7 +217,8 @@ pub fn counts_by_forwarded(table: &RuleTable, rule: RuleIdx) -> bool {
     table.attributes().client_name().is_none() && parts.any(|part| is_forwarded(&part.key))
 }
 
-/// Implements [`crate::Store::client_in_key`] for such a rule.
+/// Implements [`crate::Store::client_in_key`] for a rule for which `counts_by_forwarded` holds:
+/// looks up the forwarded addresses in the rule's key.
 pub fn forwarded_in_key(
     descriptor: Descriptor<'_>,
     table: &RuleTable,
@@ -227,7 +232,7 @@ pub fn forwarded_in_key(
     })
 }
 
-/// Implements [`crate::Store::counts_by_address`].
+/// Implements [`crate::Store::counts_by_address`]: whether the rule's key has an address.
 pub fn counts_by_address(descriptor: Descriptor<'_>, table: &RuleTable, rule: RuleIdx) -> bool {
     descriptor.with_key(table, rule, |key| {
         each_named(std::iter::once(key), may_name_client, &mut |_| {})

@@ -4,10 +4,13 @@
 //! first of any duplicate keys wins. In nginx a request is one set, which is bound to variables
 //! instead. An empty attribute counts as absent.
 //!
+//! This module adapts a descriptor to the matching code of `gabion-rule`, for the selection of
+//! rules and for later steps that need the request's values, such as logs and queues.
+//!
 //! Rules read a descriptor in one of two ways. A rule that matches whole descriptors sees the
 //! [entries](Descriptor::entries) as they are. A `match: request` rule looks up
 //! [attributes](Descriptor::with_attributes) by name, including those that the policy derives. The
-//! other methods choose the way by the rule.
+//! other methods use whichever way their rule has.
 // defines: pol-1
 
 use gabion_rule::attributes::{Found, Resolver, Source};
@@ -34,6 +37,7 @@ pub struct Lookup<'e> {
 
 impl<'e> Source<'e> for Lookup<'e> {
     fn raw(&self, slot: u16) -> Found<'e> {
+        // The rule table has numbered the names that its rules read, and `slot` is such a number.
         let name = self.table.sources().name(slot);
         let entry = self.descriptor.0.iter().find(|(key, _)| *key == name);
         found(name, entry.map(|(_, value)| *value))
@@ -74,8 +78,9 @@ impl<'e> Descriptor<'e> {
         self.with_attributes_of(table, false, f)
     }
 
-    /// The same, where `is_counted` says that they decide what a real request is charged. A list
-    /// that is missing or stale then remembers the request. spec: use-14
+    /// The same, where `is_counted` says that the values decide what a real request is charged,
+    /// rather than an explanation. A lookup list that is missing or stale then records that a
+    /// request has depended on it. spec: use-14
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -136,7 +141,8 @@ impl<'e> Descriptor<'e> {
         })
     }
 
-    /// Implements [`super::Store::legacy_key`].
+    /// Implements [`super::Store::legacy_key`]: the key under which members of release 0.1 count
+    /// this request, if the rule is a token bucket.
     pub fn legacy_key(self, rules: &impl Rules, rule: RuleIdx) -> Option<Key> {
         let table = rules.table();
         self.with_key(table, rule, |entries| {

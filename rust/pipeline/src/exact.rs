@@ -1,8 +1,10 @@
 //! The steps that `pace: exact` and the slots of peers add to a decision.
 //!
-//! Local counts can deny a request, but cannot always admit it. Under an exact rule, one member
-//! (the key's *owner*) grants the quota to all others. Under a concurrency rule, the slots that
-//! peers last reported may have been freed since, so they deny only once they are confirmed.
+//! A `Batch` has one `Check` for each rule that applies to a request. Local counts can deny the
+//! request, but cannot always admit it. Under an exact rule, one member (the key's *owner*) grants
+//! the quota to all others. Under a concurrency rule, each request in flight holds a *slot*, and a
+//! *reservation* is a slot that weighs the request's estimated cost. The slots that peers last
+//! reported may have been freed since, so they deny only once the peers have confirmed them.
 //! spec: exa-7, slt-6
 //!
 //! 1. [`Batch::claims`] lists what must be asked, as one [`Claim`] per counter. The adapter parks
@@ -11,7 +13,8 @@
 //!    table, and `overrule` puts the owners' verdicts in place of the local ones.
 //! 3. [`ending`] tells whether each grant was used, so that its owner can be told.
 //!
-//! [`crate::lifecycle`] takes these steps in order.
+//! [`crate::lifecycle`] takes these steps in order. A check that is *seated* has already got its
+//! slot through a queue, and a check that is *queued* waits for quota instead of being denied.
 
 use std::collections::BTreeMap;
 
@@ -43,8 +46,8 @@ impl Check {
         self.is_exact && !self.is_seated && self.is_enforced() && (self.hits > 0 || reserves)
     }
 
-    /// Whether slots that may have been freed already could deny it, among these `checks`. `sure`
-    /// says which slots are known to be in use.
+    /// Whether slots that may have been freed already could deny this check. `checks` are all those
+    /// of its request, and `sure` says which slots are known to be in use.
     fn is_in_doubt(&self, checks: &[Check], store: &impl Store, sure: Sight, now_ns: u64) -> bool {
         if !self.holds() || !self.is_enforced() || self.is_seated {
             return false;
@@ -52,6 +55,8 @@ impl Check {
         let Some(slots) = store.slots() else {
             return false;
         };
+        // A token bucket with tiers has one row for each rate, and holds slots under that row's
+        // key.
         let key = Plans::of(store, self, now_ns).map_or(self.key, |plans| plans.row());
         let in_use = slots.read(Check { key, ..*self }.slot_id(store));
         let unsure = match sure {
@@ -90,9 +95,13 @@ pub(super) struct Ask {
 }
 
 impl Finding<'_> {
-    /// What the check asks for. A key can have several rows (see [`Tally`]), and an owner judges
-    /// only one. So the claim is on the row that the check charges, under the limit that the key's
-    /// other rows leave. A claim that `is_for_slots` is on the row under which the slots are held.
+    /// What the check asks of its key's owner.
+    ///
+    /// A key can be counted in several rows of the table, which differ in how many hits make one
+    /// unit (see [`Tally`]), but an owner judges only one row. So the claim is on the row that the
+    /// check charges, under the limit that the key's other rows leave. With a limit of 1,000 and
+    /// 300 hits in other rows, it claims under a limit of 700 hits. A claim that `is_for_slots` is
+    /// on the row under which the slots are held.
     pub(super) fn ask(self, store: &impl Store, is_for_slots: bool, now_ns: u64) -> Ask {
         let check = self.check;
         let mut ask = Ask {
@@ -123,7 +132,8 @@ impl Finding<'_> {
     pub(super) fn claimed_limit(self) -> u32 {
         match (self.check.full_limit(), self.check.limit) {
             (Some(_), _) => self.check.limit_in_units(),
-            // It may be that of a newer configuration, which this table does not know.
+            // In an nginx worker that a reload has replaced, a waiter has the new configuration's
+            // limit, which this worker's table does not know.
             (None, Some(limit)) if self.check.is_queued => limit,
             (None, _) => self.charge.verdict.reading.limit,
         }
@@ -131,7 +141,8 @@ impl Finding<'_> {
 }
 
 impl Batch {
-    /// Whether a finding's check has a queue, and time alone will end its denial.
+    /// Whether a finding's check has a queue, and time alone will end its denial. Waiting cannot
+    /// help a banned key, or a cost above the whole limit.
     pub(super) fn awaits_quota(&self, found: Finding<'_>) -> bool {
         let check = found.check;
         if !check.is_queued || check.is_refused() || check.ban == BanState::Banned {
@@ -155,6 +166,7 @@ impl Batch {
         store: &impl Store,
         now_ns: u64,
     ) -> Vec<Claim> {
+        // Without rulings, this only marks which checks are exact.
         self.apply(names, &[]);
         let sure = Sight::sure_of(until);
         let has_doubt = self
@@ -165,7 +177,8 @@ impl Batch {
         if !may_wait {
             return Vec::new();
         }
-        // The owner of a new plan's row must learn what the key owes before the request is decided.
+        // A key that has changed its tier gets a new row, which begins with the key's debt. The
+        // owner of that row must learn of the debt before the request is decided.
         for check in &self.checks {
             if let Some(mut plans) = Plans::of(store, check, now_ns) {
                 plans.begin(check);
@@ -251,10 +264,12 @@ pub(super) fn overrule(
         let charge = &mut charges[*position];
         let check = &checks[*position];
         let local = charge.verdict.reading;
-        // An owner's reading is in units or parts, and leaves out slots.
+        // An owner's reading is in its row's units, and leaves out slots. It can therefore replace
+        // the local reading only for a rule that counts plain hits.
         let is_plain = check.meter.is_plain() && check.full_limit == 0;
         match *ruling {
-            // The queue knows who else waits, and the counter what has been charged since.
+            // The wait is the longer of two: the queue knows who else waits, and the local counter
+            // knows what has been charged since. `HELD_WAIT_NS` is only a guess, so it is ignored.
             Ruling::Denied(verdict) if check.is_queued => {
                 let reset_ns = match charge.verdict.retry_after_ns {
                     HELD_WAIT_NS => verdict.retry_after_ns,
@@ -267,11 +282,11 @@ pub(super) fn overrule(
                 };
                 charge.verdict = Verdict::denied(reading, reset_ns);
             }
-            // It would have waited.
+            // A dry run whose request would have waited in the queue counts as allowed.
             Ruling::Granted(_) if check.is_queued && check.is_dry_run() => {
                 charge.verdict = Verdict::allowed(local)
             }
-            // The turn of a waiter comes without the owner's reading.
+            // The grant that ends a wait in a queue has no real reading, so the local one stays.
             Ruling::Granted(before) if check.is_queued && before.remaining == 0 => {}
             Ruling::Denied(verdict) if charge.verdict.outcome == Outcome::Allowed => {
                 let reset_ns = verdict.retry_after_ns;
@@ -281,7 +296,9 @@ pub(super) fn overrule(
                     Verdict::denied(Reading { reset_ns, ..local }, reset_ns)
                 };
             }
-            // The local reading may include later grants, and so give two requests one delay.
+            // The local reading may include later grants. A `delay` is computed from the reading,
+            // so two requests could get the same one. The owner's reading is in the order of
+            // grants.
             Ruling::Granted(before) if !denied && is_plain => {
                 charge.verdict.reading = Reading {
                     limit: local.limit,
@@ -303,6 +320,7 @@ pub(super) fn overrule(
 /// How a decision at `now_ns` ends the claim on a counter: whether it charged that counter, and for
 /// a reservation how much.
 pub fn ending(counter: Counter, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) -> Ending {
+    // A denial by envoyproxy/ratelimit's quota mode comes after the hits were charged.
     let withheld = summary.denied && !summary.denied_by_quotas;
     let mut on_counter = summary
         .findings()

@@ -1,8 +1,12 @@
 //! Interprets the verdicts of a decision.
 //!
-//! A [`Finding`] pairs one check with the table's verdict on it, and says what that counts as in
-//! headers and statistics. A request can meet several rules, but its response describes only one. A
-//! [`Summary`] picks that finding: the *tightest*, which constrains the client most.
+//! A *check* is one rule that applies to a request, and its *charge* holds the counter table's
+//! verdict on it. A [`Finding`] pairs the two, and says what the verdict counts as in headers and
+//! statistics. A request can meet several rules, but its response describes only one. A [`Summary`]
+//! picks that finding: the *tightest*, which constrains the client most.
+//!
+//! Adapters get both types from a decision or a preview. A check that *fails open* was admitted
+//! without being counted, for example because the table was full.
 
 use std::cmp::Reverse;
 
@@ -29,7 +33,8 @@ pub struct Finding<'b> {
 }
 
 impl<'b> Finding<'b> {
-    /// The rule's own verdict.
+    /// The rule's own verdict, whatever the request's other rules say. A refund or a charge after
+    /// the response is always allowed.
     #[inline]
     pub fn said(self) -> Said {
         if self.charge.verdict.outcome == Outcome::Allowed || self.check.is_passive() {
@@ -56,12 +61,14 @@ impl<'b> Finding<'b> {
     #[inline]
     pub fn recorded_hits(self, denied: bool) -> u32 {
         match self.check.overdraft {
+            // Only a rule with `overdraft` records the hits of a denied request.
             None if denied => 0,
             _ => self.charge.hits,
         }
     }
 
-    /// The limit, which the reading saturates to 32 bits.
+    /// The limit to report, in full, since the reading saturates it to 32 bits. It is 0 for a key
+    /// whose own limit is 0, and for a banned key that has no limit to show.
     #[doc(hidden)]
     #[inline]
     pub fn limit(self) -> u64 {
@@ -73,8 +80,11 @@ impl<'b> Finding<'b> {
         }
     }
 
-    /// As [`Finding::recorded_hits`], with the weight of a slot instead if it holds one. A new ban
-    /// weighs like a hit, so that it wakes the driver.
+    /// How much this finding gives the gossip thread to replicate, which decides whether to wake
+    /// it.
+    ///
+    /// That is [`Finding::recorded_hits`], or the weight of the slot or reservation that the check
+    /// holds. A new ban weighs one hit, so that peers learn of it soon.
     #[doc(hidden)]
     #[inline]
     pub fn weight(self, denied: bool) -> u32 {
@@ -113,7 +123,8 @@ impl<'b> Finding<'b> {
         if self.check.full_limit <= u32::MAX.into() {
             return is_near(reading.used, reading.limit);
         }
-        // The reading's limit has only 32 bits, so both figures are scaled down to fit.
+        // `is_near` takes a limit of 32 bits, so both figures are divided alike. A limit of 2^33
+        // has a divisor of 5, which brings it below 2^31.
         let divisor = (self.check.full_limit >> 31) + 1;
         let is_limited = self.check.standing != Standing::Exempt;
         is_limited
@@ -145,8 +156,9 @@ impl<'b> Finding<'b> {
         }
     }
 
-    /// The finding that constrains the client more. In order: a denial, the longer wait, an
-    /// enforced rule, one that did not fail open, less remaining, a later reset. `self` wins a tie.
+    /// The finding that constrains the client more. The criteria are, in order: a denial, the
+    /// longer wait, an enforced rule, a check that did not fail open, less remaining, and a later
+    /// reset. `self` wins a tie.
     #[inline]
     pub fn tighter(self, other: Self) -> Self {
         if other.tightness() > self.tightness() {

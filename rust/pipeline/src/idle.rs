@@ -1,17 +1,19 @@
 //! Lets the gossip thread (the *driver*) sleep while its member has no requests.
 //!
-//! A driver normally polls the table for new hits every few milliseconds. One that *rests* does
-//! not, and the next request wakes it, after its decision. In nginx that goes through a pipe which
-//! all workers inherit. Resting is cheaper than polling while requests are rarer than polls, and
-//! their hits are sent sooner. But a wake-up costs the request a system call.
+//! Requests count their hits in a table, and the driver normally polls that table every few
+//! milliseconds to send new hits to its peers. A *rest* is a longer sleep without those polls. The
+//! next request ends the rest by waking the driver, after its decision. In nginx that goes through
+//! a pipe which all workers inherit. Resting is cheaper than polling while requests are rarer than
+//! polls, and their hits are sent sooner. But a wake-up costs the request a system call.
 //!
 //! So the driver rests only while requests come less often than every 15 ms on average, and it can
-//! save up three wake-ups. It does not rest while an urgent row waits. A driver that rests polls
-//! 250 ms after the last request and then every second, or every 50 ms with exact rules or slots.
-//! It also polls for a datagram or a timer.
+//! save up three wake-ups. It does not rest while a count that peers need urgently is unsent. A
+//! resting driver still polls 250 ms after the last request and then every second, or every 50 ms
+//! with exact rules or concurrency slots. It also polls when a datagram arrives or a timer is due.
 //!
-//! A rest does not count as a stall in the reported bound, since no hits wait during it. Any time
-//! from the request that ends it to the next turn does.
+//! A member reports a bound on over-admission, which grows when its driver stalls. A rest does not
+//! count as a stall, since no hits wait during it. Any time from the request that ends it to the
+//! driver's next poll does.
 //!
 //! The adapter notes each request in an [`Idle`], and the driver plans its rests with a [`Rest`].
 // defines: pmp-18
@@ -25,9 +27,9 @@ use crate::wake::{Allowance, POLL_MAX_NS, POLL_MIN_NS, Sleep};
 const WAKE_EVERY_NS: u64 = POLL_MAX_NS * 3 / 2;
 /// Random arrivals come in small clusters, so a driver saves up three wake-ups.
 const WAKE_CREDIT_NS: u64 = 3 * WAKE_EVERY_NS;
-/// The driver polls once more this long after the last request, for work that the pump spaces out,
-/// such as a round of denied keys. tokio wakes up to 64 ms before any timer, so a shorter time
-/// would add wake-ups between the requests of light traffic.
+/// The driver polls once more this long after the last request, for periodic work that the request
+/// may have left, such as sending the denied keys. tokio wakes up to 64 ms before any timer, so a
+/// shorter time would add wake-ups between the requests of light traffic.
 const LAST_POLL_AFTER_NS: u64 = 250_000_000;
 /// The longest rest. A wake-up that is lost delays hits by no more than this.
 pub const REST_MAX_NS: u64 = 1_000_000_000;
@@ -108,6 +110,8 @@ impl Rest {
     pub fn start_poll(&mut self, idle: &Idle, now_ns: u64) {
         if idle.state.swap(QUIET, SeqCst) == ACTIVE {
             self.request_ns = now_ns;
+            // A poll that follows a request takes one wake-up from the token bucket. The upper
+            // bound limits the debt, so that rests resume soon after heavy traffic ends.
             self.paid_ns = self.paid_ns.clamp(now_ns, now_ns + WAKE_CREDIT_NS) + WAKE_EVERY_NS;
         }
         // A request writes its row and then reads the state. Either that request sees the swap
@@ -147,7 +151,8 @@ impl Rest {
         self.until_ns.is_some()
     }
 
-    /// Call it after any sleep. If that was a rest, returns how long ago it should have ended.
+    /// Call it after any sleep. If that was a rest, returns how long ago it should have ended, by
+    /// its plan or by a request. That delay counts as a stall.
     pub fn end(&mut self, idle: &Idle, now_ns: u64) -> Option<u64> {
         let mut due_ns = self.until_ns.take()?;
         if idle.state.load(SeqCst) == ACTIVE {

@@ -1,8 +1,9 @@
 //! Keeps the requests in flight that callers in other processes will end.
 //!
-//! gabiond does not see a request's response. It keeps what the request holds under a *lease*,
-//! whose id is that of the member (its *issuer*) and 64 random bits. A lease ends in one of three
-//! ways:
+//! gabiond answers a proxy's call, and does not see the request's response. Yet an admitted request
+//! can hold concurrency *slots*, and *reservations* of an estimated cost, until it ends. gabiond
+//! keeps those under a *lease*, and returns its id to the caller. The id is that of the member (the
+//! lease's *issuer*) and 64 random bits. A lease ends in one of three ways:
 //!
 //! - The caller sends a *release*. That ends the lease once, however often it is repeated.
 //! - The caller cancels the call that the lease came from, so it never learns the id. The lease
@@ -14,8 +15,11 @@
 //!   nothing but has a reservation stays as a *record*, which takes a cost for 24 hours.
 //!
 //! A member has at most 1,048,576 leases, and further requests hold nothing. Beyond 131,072 records
-//! it drops the oldest. [`LeaseBook`] is the bounded collection. The other items serve a lease that
-//! moves to a peer because its member stops.
+//! it drops the oldest. [`LeaseBook`] is the bounded collection.
+//!
+//! The other items serve a lease that moves to a peer because its member stops. It travels as a
+//! `Transfer`, which has one `Part` (a rule's counter, a key and hits) for each slot or
+//! reservation.
 // defines: slt-9
 
 use std::cell::RefCell;
@@ -57,8 +61,8 @@ pub enum Custody {
     Unreachable,
 }
 
-/// Ends a request that another member has taken over. Charges the estimates of the reservations
-/// that are not among the `moved` parts.
+/// Ends a request that another member has taken over. The `moved` parts cost nothing here, since
+/// that member will charge them. Any other reservation is charged its estimate.
 pub fn charge_unmoved(
     request: &mut Lifecycle,
     moved: &[Part],
@@ -89,8 +93,8 @@ impl Lease<Lifecycle> {
         !transfer.parts.is_empty() && !transfer.parts.iter().any(counts)
     }
 
-    /// Takes over another member's lease at this cluster time. Also returns the grants to register
-    /// with their owners.
+    /// Takes over another member's lease at this cluster time. Also returns the quota that it holds
+    /// under exact rules, which must be registered with the members that own those keys.
     pub fn adopt(transfer: &Transfer, host: &impl Host, now_ns: u64) -> (Self, Vec<Claim>) {
         let (mut request, mut claims) = Lifecycle::adopt(&transfer.parts, host);
         // It has expired on the way. Its grants were never registered, so no owner is told.
@@ -191,7 +195,8 @@ impl<T> LeaseBook<T> {
         adopted.len()
     }
 
-    /// Calls `expire` for each lease that is due. It returns the request if it still takes a cost.
+    /// Calls `expire` for each lease that is due, and drops the records that are too old or too
+    /// many. If `expire` returns the request, that still takes a cost, and stays as a record.
     pub fn expire(&mut self, now_ns: u64, mut expire: impl FnMut(u64, Lease<T>) -> Option<T>) {
         while let Some(&(expiry_ns, lease)) = self.open.first() {
             if expiry_ns > now_ns {

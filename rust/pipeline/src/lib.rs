@@ -7,10 +7,14 @@
 //! Adapters call [`Batch::run`], which takes all three steps for an ordinary request. [`lifecycle`]
 //! adds the steps of a request that waits, or that outlasts its decision.
 //!
-//! A decision that needs more than one table call passes through layers, each of which hides one
-//! feature from the next. `bans` denies banned keys, `scaled` converts token buckets with tiers,
-//! `metered` allows for slots, reservations, refunds and large limits, and `charge` calls the
-//! table.
+//! A decision that needs more than one call of the counter table passes through layers, each of
+//! which hides one feature from the next:
+//!
+//! - `bans` denies banned keys.
+//! - `scaled` converts token buckets with *tiers*, whose rate depends on the request.
+//! - `metered` allows for refunds, for limits beyond 32 bits, and for what requests hold while they
+//!   run: concurrency *slots*, and *reservations* of an estimated cost.
+//! - `charge` calls the table.
 //!
 //! An adapter supplies its configuration as [`Rules`] and its memory as a [`Store`]. Nothing here
 //! locks. A typical request that fits its [`Batch`] does not allocate. Tracking `replaces` and
@@ -94,7 +98,8 @@ pub trait Rules {
     fn table(&self) -> &RuleTable;
     /// Hashes values into counter keys.
     fn hasher(&self) -> &KeyHasher;
-    /// The reset generation of a rule.
+    /// The reset generation of a rule. It is hashed into the rule's keys, so raising it gives the
+    /// rule fresh counters.
     fn generation(&self, rule: RuleIdx) -> u32;
     /// What an operator set a flag to; `None` for its default.
     fn flag(&self, flag: FlagIdx) -> Option<Share>;
@@ -127,7 +132,8 @@ pub trait Store {
     type Mem: Mem;
     /// The table of a zone. Checks on a missing table fail open.
     fn counters(&self, zone: u16) -> Option<&Table<Self::Mem>>;
-    /// The check's [`RuleTable::legacy_key`]. Called only during an upgrade from release 0.1.
+    /// The check's [`RuleTable::legacy_key`], under which members of release 0.1 count a token
+    /// bucket. Called only during an upgrade from that release.
     fn legacy_key(&self, check: &Check) -> Option<Key>;
     /// The slots in use. Checks that need them fail open if there are none.
     #[doc(hidden)]
@@ -158,7 +164,8 @@ pub trait Store {
     fn client_in_key(&self, _check: &Check, _keys: &DeniedKeys, _now_ms: u64) -> Option<Client> {
         None
     }
-    /// Whether a check's key has an address. Only such a check is spared for a presumed client.
+    /// Whether a check's key has an address. If the request's client is only presumed, and may thus
+    /// be forged, its exemption lifts only such checks.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -185,7 +192,7 @@ pub struct Check {
     pub mode: Mode,
     /// Replaces a window's limit, or lowers a token bucket's burst.
     pub limit: Option<u32>,
-    /// When the hits are counted.
+    /// Whether the hits are counted now or after the response.
     pub counted: Counted,
     /// Whether the hits are given back instead of charged. Such a check cannot deny.
     pub refund: bool,
@@ -204,7 +211,8 @@ pub struct Check {
     /// Unstable.
     #[doc(hidden)]
     pub notifies: bool,
-    /// Set by [`Batch::apply`] if an owner decides, so that the shares of `paced` do not apply.
+    /// Set by [`Batch::apply`] if one member, the key's *owner*, grants the quota to all others.
+    /// The per-member shares of `pace: paced` then do not apply.
     is_exact: bool,
     /// Set if it waits in a queue for its slot. The life cycle takes that slot before the decision,
     /// so the decision neither takes one nor denies.
@@ -217,7 +225,8 @@ pub struct Check {
     meter: Meter,
     /// The limit in hits if the rule has a meter that is not plain or a scale, and otherwise 0.
     full_limit: u64,
-    /// The parts that a hit takes of a token bucket with tiers; 0 in any other rule.
+    /// A token bucket with tiers counts *parts* of its burst instead of hits. This is the parts
+    /// that one hit takes at the request's rate; 0 in any other rule.
     scale: u32,
     /// Whether something overrides its counter, such as a limit of 0 or a manual ban.
     standing: Standing,
@@ -325,7 +334,8 @@ pub struct Batch {
     pub checks: SmallVec<[Check; INLINE_CHECKS]>,
     /// For each check, what is asked of the table, and the table's verdict.
     charges: SmallVec<[Charge; INLINE_CHECKS]>,
-    /// The owners' rulings for the next decision, with the position of their check.
+    /// The answers of the owners of exact keys, each with the position of its check. The next
+    /// decision follows them.
     rulings: Vec<(usize, Ruling)>,
     /// Set by an adapter that releases [`Batch::slots`]. Otherwise decisions take none, and
     /// charge the estimates of reservations at once.
@@ -334,9 +344,12 @@ pub struct Batch {
     /// The slots that decisions have taken, until the adapter removes them.
     #[doc(hidden)]
     pub slots: SmallVec<[Slot; 8]>,
-    /// What a selection remembers is kept here, so that a reused batch need not set it up again.
+    /// This field and the next two are working memory of a selection, kept here so that a reused
+    /// batch need not set it up again. This one has the flags that have been read.
     flags: KnownFlags,
+    /// The rules that the selected ones override, by `replaces` or `last`.
     aside: Aside,
+    /// The cached first part of each rule's key hash.
     key_states: KeyStates,
 }
 

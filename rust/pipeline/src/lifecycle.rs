@@ -2,16 +2,21 @@
 //!
 //! An ordinary request is decided at once and leaves nothing behind. A [`Lifecycle`] is for a
 //! request that must wait, or that still matters after its decision: it holds a concurrency *slot*,
-//! *reserves* an estimate of its cost, or is charged by the status of its response. A *claim* is
-//! what a waiting request asks of the member that owns a key, and a *ruling* is the answer.
+//! *reserves* an estimate of its cost, or is charged by the status of its response.
 //!
-//! Every adapter keeps one order: refuse, delay, queue, take. spec: que-14
+//! A request waits when a rule is exact or has a queue. One member of the cluster, the key's
+//! *owner*, then grants the quota. A *claim* is what the request asks of the owner, and a *ruling*
+//! is the answer. The *adapter* (nginx, Envoy, gabiond or the library) does the waiting, and its
+//! *driver*, the gossip thread, talks to the owners.
+//!
+//! Every adapter keeps one order. It first denies a request that local counts refuse, then applies
+//! any `delay`, then waits in queues, and only then takes slots and charges hits. spec: que-14
 //!
 //! 0. If [`delay_first`] leaves only the rules with `delay`, the request takes steps 1 and 2 for
 //!    those, is delayed, and takes them again for the rest.
-//! 1. [`Lifecycle::begin`] follows each selection. If it returns claims, the adapter waits for
-//!    their owners, calls [`Lifecycle::resume`], and selects and begins again. Only a request in a
-//!    queue can get claims more than once.
+//! 1. The adapter selects the request's rules into a batch, and calls [`Lifecycle::begin`]. If that
+//!    returns claims, the adapter waits for their owners, calls [`Lifecycle::resume`], and selects
+//!    and begins again. Only a request in a queue can get claims more than once.
 //! 2. The adapter decides the batch, and calls [`Lifecycle::conclude`].
 //! 3. [`Lifecycle::respond`] takes the status, as soon as that is known.
 //! 4. [`Lifecycle::finish`] takes the cost, and frees the slots.
@@ -95,7 +100,8 @@ impl Terms {
     }
 }
 
-/// Whether a check of the claim's key does more than read. One whose price is 0 does.
+/// Whether any check of the claim's key does more than read. A check without hits only reads,
+/// unless it was its rule's price that came to 0. `is_kin` matches all rows of one counter.
 fn is_charged(batch: &Batch, claim: &Claim) -> bool {
     let (_, key) = claim.counter;
     batch
@@ -180,6 +186,7 @@ pub struct Lifecycle {
     has_responded: bool,
     /// Set once it has been sent to a queue.
     wait: Option<Box<Wait>>,
+    /// How its time in a queue ended, for statistics and logs.
     queued: Option<Queued>,
 }
 
@@ -199,6 +206,7 @@ impl Lifecycle {
         if self.wait.is_some() || queue::has_any(batch, host) {
             return self.begin_queued(batch, host, terms, now_ns);
         }
+        // The rulings have arrived, or there is nobody to ask, so the decision can follow.
         if self.is_resumed() || !terms.can_ask {
             self.claims.apply(batch, host, now_ns);
             return None;
@@ -252,6 +260,7 @@ impl Lifecycle {
         self.claims.end(host.slots(), |claim| match claim.hold {
             // The grant stays open until the late charge.
             Hold::Response if !summary.denied => None,
+            // The response may be reported to any member, so the driver keeps the grant.
             Hold::Report if !summary.denied => Some(Ending::Running),
             _ => Some(ending(claim.counter, names, &summary, decided.now_ns)),
         });
@@ -260,6 +269,8 @@ impl Lifecycle {
         }
         let sees_status = self.end == End::Seen;
         for check in &batch.checks {
+            // Two kinds of check need the request's end: one with a slot or a reservation, and one
+            // that is charged by the status of the response.
             let outlasts_decision = if check.holds() {
                 check.is_held()
             } else {
@@ -298,7 +309,8 @@ impl Lifecycle {
         self.expire(slots);
     }
 
-    /// Frees the slots and returns the grants, but still takes a cost. spec: slt-9
+    /// Frees the slots and returns the grants, but a later `finish` still charges the reservations.
+    /// This is for a request whose time is up while its cost may yet be reported. spec: slt-9
     pub fn expire(&mut self, slots: Option<&dyn Slots>) {
         self.claims.end(slots, |_| Some(Ending::Unused));
         for slot in self.slots.drain(..) {

@@ -1,8 +1,9 @@
 //! Applies the bans and exemptions that an operator has given manually.
 //!
-//! Either can be for one key of a rule, or for a network. A network's holds under every rule that
-//! applies to a request from it, which is why checks look up the request's *client*. A ban of the
-//! key or of the client comes before an exemption of the other.
+//! Either can be for one key of a rule, or for a network, and both are stored in `DeniedKeys`. The
+//! ban or exemption of a network applies under every rule that a request from that network meets,
+//! so each *check* (one such rule) also looks up the address of the request's *client*. If the key
+//! is banned and the client exempt, or the reverse, the ban wins.
 //!
 //! This module only changes a [`Check`] before its decision. A banned check gets
 //! [`Standing::Banned`], and [`crate::bans`] denies it. An exempt check is never denied: a window
@@ -18,12 +19,12 @@ use super::own_limit::Standing;
 use super::{Batch, Check, Store};
 use crate::clients::Client;
 
-/// Whether any of the keys may have a manual ban or exemption. A short path that skips
-/// [`Check::follow_manual`] must then give way to a full decision. The adapter checks the client
-/// itself.
+/// Whether any of the keys may have a manual ban or exemption. A fast path that skips
+/// [`Check::follow_manual`] must then fall back to a full decision. This does not cover the
+/// client's network, which the adapter checks itself.
 #[inline(always)]
 pub(super) fn has_manual(table: &Table<impl Mem>, checks: &[Check]) -> bool {
-    // Built for size, `is_some_and` is a call.
+    // A `match`, because `is_some_and` is not inlined in a build that is optimised for size.
     match table.denied_keys() {
         Some(keys) => keys.has_any_manual() && any_may_be_manual(keys, checks),
         None => false,
@@ -54,7 +55,8 @@ impl Batch {
 pub(super) struct LazyClient(Option<Option<Client>>);
 
 impl Check {
-    /// Its client, if that is banned or exempt. A ban of either of its addresses comes first.
+    /// Its client, if that is banned or exempt. Both the request's own address and any forwarded
+    /// address in the check's key are looked up, and a ban of either wins.
     fn client(
         &self,
         store: &impl Store,
@@ -68,7 +70,7 @@ impl Check {
         }
     }
 
-    /// Its client, if the ban of that has denied it.
+    /// The request's client, if a ban of its network has denied this check.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -102,8 +104,8 @@ impl Check {
         }
         match self.client(store, keys, client, now_ms) {
             Some(client) if client.hold.kind == Kind::Ban => Some(Kind::Ban),
-            // A presumed address may be the client's own invention, so its exemption lifts only the
-            // rules that count by an address.
+            // A presumed address comes from an entry that the client may have set itself. So its
+            // exemption lifts only the rules that count by an address.
             Some(client) if !client.is_presumed || store.counts_by_address(self) => {
                 of_key.or(Some(Kind::Exemption))
             }
@@ -136,6 +138,7 @@ impl Check {
         let goes_on_counting = is_window && self.mode.counts() && self.meter.holds != Holds::Slot;
         match kind {
             Kind::Exemption if goes_on_counting => self.exempt(),
+            // The request was admitted earlier, so a new ban or exemption does not change its cost.
             _ if self.is_passive() => {}
             Kind::Exemption => self.waive(Standing::Exempt),
             Kind::Ban => {

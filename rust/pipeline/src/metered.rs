@@ -1,10 +1,15 @@
 //! Decides checks whose usage is more than their counter shows.
 //!
-//! The table only compares a 32-bit count with a limit. Three features go beyond that:
+//! A *check* is one rule that applies to a request. The counter table only compares the 32-bit
+//! count in a key's *row* with a limit. Three features go beyond that, and `run` handles them on
+//! the slow path of a decision:
 //!
-//! - Concurrency slots and reservations add the weight that requests in flight *hold*.
-//! - Refunds are counted under a second key, and subtract from the usage.
+//! - Requests in flight *hold* weight in a separate slot table: 1 for a concurrency *slot*, and the
+//!   estimated cost for a *reservation*. That weight adds to the usage.
+//! - Refunds are counted under a second key, since replicated counts can only grow. They subtract
+//!   from the usage.
 //! - A limit beyond 32 bits is counted in *units* of many hits, with a remainder beside the count.
+//!   A key whose own limit does not suit the unit gets further rows (see `tallies`).
 //!
 //! Each such check gets [`Offsets`], which turn it into a plain charge under the limit that makes
 //! the table's verdict the right one. The reading is converted back afterwards. For example, under
@@ -36,16 +41,16 @@ pub(super) const HELD_WAIT_NS: u64 = SECOND_NS;
 pub(super) enum Sight {
     /// No slots count.
     None,
-    /// Only this member's slots count. Those of peers may be stale, so only an owner or a
-    /// confirmation lets them deny. spec: slt-6
+    /// Only this member's slots count. Those of peers may have been freed, so they can deny only
+    /// after the peers have confirmed them, or through the owner of an exact key. spec: slt-6
     Own,
     /// Peers' slots count too, as they were last reported.
     All,
 }
 
 impl Sight {
-    /// The slots that can deny without a wait. With [`Hold::Report`] even this member's are
-    /// released late.
+    /// The slots that can deny without a wait. With [`Hold::Report`] even this member's slots are
+    /// in doubt, because the caller releases them only some time after the response.
     pub(super) fn sure_of(until: Hold) -> Sight {
         match until {
             Hold::Report => Sight::None,
@@ -87,7 +92,9 @@ impl Check {
         if self.is_fine() { 1 } else { self.meter.unit }
     }
 
-    /// The key under which its slots and reservations are held, unless it is counted in parts.
+    /// The key under which its slots and reservations are held. A check is *fine* if its limit is
+    /// so small that it counts single hits in a row of its own, although its rule counts units. A
+    /// token bucket with tiers uses the row of its rate instead of this key.
     #[inline]
     pub(super) fn slot_key(&self) -> Key {
         if self.is_fine() {
@@ -97,7 +104,8 @@ impl Check {
         }
     }
 
-    /// Its hits in the counter's units or parts, rounded up.
+    /// Its hits in the counter's units, rounded up. A token bucket with tiers counts *parts* of its
+    /// burst instead, of which one hit takes `scale`.
     #[inline]
     pub(super) fn weight(&self) -> u32 {
         match self.slot_unit() {
@@ -321,6 +329,11 @@ impl<'s, M: Mem> Offsets<'s, M> {
     }
 
     /// The charge in units, under the limit that leaves room for everything else.
+    ///
+    /// Take a unit of 100 hits, a limit of 1,000, a `rest` of 30 and a request for 250. The table
+    /// is asked for 2 units under a limit of (1,000 - 30 - 50) / 100 = 9, rounded down. So the
+    /// request fits while the row has at most 7 units, and indeed 700 + 30 + 250 is within the
+    /// limit.
     fn charge(&self, sight: Sight) -> Charge {
         let needed = self.needed();
         let room = i128::from(self.limit) - self.rest - i128::from(needed % self.unit);
@@ -333,6 +346,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         // `needed` already has the one hit that an overdraft must fit.
         check.overdraft = check.overdraft.map(|_| Overdraft::PastLimit);
         let mut charge = check.charge();
+        // `peek` is the units that must fit, even if the charge records fewer or none.
         charge.peek = narrow(needed / self.unit);
         if limit < 0 {
             // The table's limit stops at 0, which a check of no hits would pass.
@@ -377,7 +391,8 @@ impl<'s, M: Mem> Offsets<'s, M> {
         }
     }
 
-    /// Converts the table's result to the check's. `is_admitted` if the request was decided so.
+    /// Converts the table's result back to hits under the check's real limit. `is_admitted` means
+    /// that this is a real decision which has admitted the request, so its own slot counts as used.
     fn restore(&self, charge: &mut Charge, sight: Sight, is_admitted: bool, now_ns: u64) {
         let check = self.check;
         let found = charge.verdict;
@@ -396,6 +411,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
             reset_ns: found.reading.reset_ns,
             used,
         };
+        // An empty row has no reset time, but the key can have hits in its other rows.
         if reading.reset_ns == 0 && (self.has_other_rows || self.tally == Tally::Coarse) {
             let plan = self.table.plan(check.index);
             reading.reset_ns = plan.map_or(0, |plan| plan.epoch_rest_ns(now_ns));
@@ -441,7 +457,8 @@ impl<'s, M: Mem> Offsets<'s, M> {
         }
     }
 
-    /// Lets peers know that a further row is about to be charged.
+    /// Lets peers know that a row other than the key's ordinary one is about to be charged. Members
+    /// read such rows only for the rules that are known to have them.
     fn open_row(&self, now_ns: u64) {
         if self.tally != Tally::Ordinary && self.check.charge().hits > 0 {
             let limit = narrow(self.limit.div_ceil(self.unit));
@@ -476,7 +493,7 @@ pub(super) fn run<S: Store>(
         Action::Decide { .. } => (Sight::Own, true),
     };
     for offsets in &mut all {
-        // Beside a rate, a refund is not meant for a limit of requests in flight.
+        // A refund that also meets a rate is meant for that rate, so a concurrency rule skips it.
         let is_for_rate = |check: &Check| check.refund && check.meter.holds != Holds::Slot;
         if is_for_rate(offsets.check) || !checks.iter().any(is_for_rate) {
             offsets.refund(is_real, now_ns);

@@ -1,7 +1,10 @@
 //! Applies a limit that depends on the request, under a rule with `tiers` or `limit_from`.
 //!
-//! All keys of such a rule share one kind of counter, so the limit travels with each [`Check`].
-//! Take a rule of `100r/m` whose tiers are `pro: 1000r/m`, `blocked: 0` and `staff: unlimited`:
+//! `tiers` chooses a limit from a list by an attribute of the request, and `limit_from` reads the
+//! limit itself from an attribute. All keys of such a rule share one kind of counter, so the limit
+//! travels with each [`Check`] (the rule as it applies to one request). Selection calls
+//! `Check::limited` to put it there. Take a rule of `100r/m` whose tiers are `pro: 1000r/m`,
+//! `blocked: 0` and `staff: unlimited`:
 //!
 //! - A `pro` request is checked against 1,000. A key that changes tier keeps its usage.
 //! - A `blocked` request is denied. It is not charged, and does not count towards a ban.
@@ -44,7 +47,9 @@ impl Check {
         match limit {
             OwnLimit::Window { units, hits } => {
                 self.limit = Some(units);
-                // It stays 0 in a plain rule, which the table decides alone if one row is enough.
+                // A `full_limit` of 0 lets the table decide the check alone, which is faster. So it
+                // is set only if the rule is metered anyway, or the limit does not fit a 32-bit
+                // count.
                 if self.full_limit > 0 || units == OPEN_LIMIT {
                     self.full_limit = hits;
                 }

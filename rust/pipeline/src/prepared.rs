@@ -1,7 +1,12 @@
 //! [`Prepared`], a wrapper of a [`Batch`] whose checks are built once, and only get new keys for
 //! each request.
 //!
-//! No adapter uses it: they call [`Batch::run`] instead. It stays because it has been released.
+//! It serves a caller that knows in advance which rules apply to every request, so that no
+//! selection is needed. The caller adds each rule with `Prepared::with`, which refuses any rule
+//! that does more than count hits, and then calls `Prepared::decide` for each request.
+//!
+//! No adapter uses it any more: they call [`Batch::run`] instead. It stays because it is part of a
+//! released API.
 
 use gabion_admit::Reading;
 use gabion_rule::{Applies, Counted, Key, Mode, Overdraft, RuleIdx, RuleTable, ValueHasher};
@@ -14,8 +19,8 @@ use super::manual::has_manual;
 use super::{Batch, Check, Cost, Finding, Store, Summary};
 use crate::stats::{Counter, is_near};
 
-/// Enforced rules of one zone, each of which charges every request one hit, keyed by one value.
-/// It gives the results of a [`super::Batch`] without selecting the rules again.
+/// Enforced rules of one zone (counter table), each of which charges every request one hit, keyed
+/// by one value. It gives the results of a [`super::Batch`] without selecting the rules again.
 #[derive(Debug, Default)]
 pub struct Prepared {
     zone: u16,
@@ -61,6 +66,7 @@ impl Prepared {
         }
         let applies = Applies {
             rule,
+            // A placeholder: each decision sets the request's key.
             key: Key::new(0, 0),
             limit,
             counted: Counted::Now,

@@ -1,34 +1,39 @@
 //! Applies the prices of rules to checks, and counts how reservations were settled.
 //!
-//! A rule can have two prices. Its `estimate` is what a request reserves while it runs, and its
-//! `cost` is what the request is charged. [`gabion_rule::price`] computes them.
+//! A *check* is one rule that applies to a request, and its *hits* are what the request counts as.
+//! By default the adapter sets the hits, but a rule can compute them from the request's attributes,
+//! for example from the tokens of an LLM call. A rule can have two such prices. Its `estimate` is
+//! what a request reserves while it runs, and its `cost` is what the request is charged.
+//! [`gabion_rule::price`] computes them. Selection calls `Check::price`, and the adapter calls
+//! `late_cost` when a request with a reservation has ended.
 //!
 //! # The sum
 //!
 //! A price is a number, or the sum of attributes times weights. Each value is rounded up to a
 //! millionth. The sum is exact, is rounded up once, and saturates at 2^64 - 1. So 3 input tokens at
-//! 0.5 and 1 output token at 1.25 cost 2.75, which is 3 hits. Prices are in a rule's digest, but
-//! not in the identity of its counters, so a new price keeps the counts.
+//! 0.5 and 1 output token at 1.25 cost 2.75, which is 3 hits. Prices are in the digest by which
+//! members compare their rules, but not in the identity of a rule's counters, so a new price keeps
+//! the counts.
 //!
-//! A request of 0 hits only reads, and is not priced. One whose estimate comes to 0 still waits for
-//! its turn. A request that no upstream received pays no price (spec: slt-13).
+//! A request of 0 hits only reads, and is not priced. A request whose estimate comes to 0 still
+//! waits for its turn in a queue. A request that no upstream received pays no price (spec: slt-13).
 //!
 //! # Missing values
 //!
 //! A sum that lacks a value is a lower bound. The hits are then the higher of that sum and what
 //! they would be without the price.
 //!
-//! A weight can come from a lookup, which gives its highest weight to a request that it does not
-//! list. If the lookup has only part of its entries, it may lack the highest, so the sum is again a
-//! lower bound. A list is faulty if it has a value that is no weight, or if several of its fields
-//! could be the weight.
+//! A weight can come from a *lookup*, a list that maps an attribute such as a model's name to a
+//! value. A request that the list lacks gets its highest weight. If only part of the list is
+//! loaded, the highest may be missing, so the sum is again a lower bound. A list is faulty if it
+//! has a value that is no weight, or if several of its fields could be the weight.
 //!
 //! # Precedence
 //!
-//! An adapter's setting for one rule comes before that rule's price, and the price comes before a
-//! setting for all rules. In gabiond a complete price comes before any `hits_addend`, but a release
-//! with 0 hits and no attributes is free. A cost is worked out under the policy of the member that
-//! sees the request end.
+//! An adapter's setting for one rule overrides that rule's price, and the price overrides a setting
+//! for all rules. In gabiond a complete price overrides the call's `hits_addend`, but a call that
+//! ends a request with 0 hits and no attributes is free. A cost is worked out under the policy of
+//! the member that sees the request end.
 // defines: prc-1, prc-2, prc-3, prc-4
 
 use gabion_rule::price::{self, Amount, Kind};
@@ -75,6 +80,7 @@ impl Check {
         let kind = match self.counted {
             _ if self.hits == 0 || !self.mode.counts() => return,
             _ if self.reserves() => Kind::Estimate,
+            // The check is charged after the response, and is priced then.
             Counted::Read => return,
             Counted::Now | Counted::Late => Kind::Cost,
         };
@@ -114,9 +120,9 @@ impl Check {
 /// How many of a rule's reservations a member has charged.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Settlements {
-    /// Those that were charged their real cost.
+    /// The reservations that were charged their real cost.
     pub by_cost: u64,
-    /// Those that were charged their estimate, because no cost was known.
+    /// The reservations that were charged their estimate, because no cost was known.
     pub by_estimate: u64,
 }
 
@@ -126,7 +132,7 @@ const BY_COST: u64 = u64::from_be_bytes(*b"by cost ");
 const BY_ESTIMATE: u64 = u64::from_be_bytes(*b"estimate");
 
 impl Settlements {
-    /// Those of the rule whose counters have this name.
+    /// The counts of the rule whose counters have this name.
     pub fn read(keys: &DeniedKeys, name: u64) -> Settlements {
         Settlements {
             by_cost: keys.total(name ^ BY_COST),

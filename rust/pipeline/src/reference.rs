@@ -1,9 +1,14 @@
 //! Decides as envoyproxy/ratelimit (the "reference") does, for rules read from its configuration
-//! format. It differs in quotas, and in the mode of limit overrides, which a request supplies.
+//! format.
 //!
-//! A quota is a rule under `quota_mode` or `QUOTA_MODE`. It is charged as a dry run, so it does not
-//! deny by itself. The request is then denied if all the quotas that it meets are used up, unless
-//! `SHADOW_MODE` is set.
+//! gabiond can replace that service, and calls `Batch::decide_in` so as to give the same answers.
+//! That wraps an ordinary decision, and differs in two things: quotas, and the mode of *limit
+//! overrides*, which are limits that a request supplies in a descriptor. The reference also charges
+//! descriptors one by one, whereas Gabion charges them together; `InOrder` converts the results.
+//!
+//! A quota is a rule under `quota_mode` or the global `QUOTA_MODE`. It is charged as a dry run, so
+//! it does not deny by itself. The request is then denied if all the quotas that it meets are used
+//! up, unless the global `SHADOW_MODE` is set, under which the reference only reports denials.
 
 use gabion_rule::reference::Entry;
 use gabion_rule::{Mode, OverrideUnit, RuleIdx, RuleTable};
@@ -47,6 +52,9 @@ pub struct InOrder {
 impl InOrder {
     /// Computes it for one of the findings of `summary`. Descriptors that share a counter get one
     /// reading for all their hits, so the hits of later descriptors are left out here.
+    ///
+    /// If two descriptors charge 3 and 4 hits to a counter that had 10, both have a reading of 17.
+    /// The first one's `used` is then 13.
     pub fn of(finding: Finding<'_>, summary: &Summary<'_>) -> Self {
         let own = finding.check;
         let reading = finding.charge.verdict.reading;
@@ -101,6 +109,7 @@ impl ReferenceMode {
             Some(ReferenceRule { entry, is_limited })
         }));
         let mut entry = Entry::default();
+        // Every reference rule carries the global settings, so the first one gives them.
         match rules.iter().flatten().next() {
             Some(first) => {
                 entry.global_shadow = first.entry.global_shadow;
@@ -113,6 +122,7 @@ impl ReferenceMode {
             entry,
             is_limited: true,
         };
+        // Each unit of time that an override can have is an extra rule, after the configured ones.
         rules.extend(OverrideUnit::ALL.map(|_| Some(for_override)));
         Some(Self {
             quotas: table.rules().iter().map(|rule| rule.quota).collect(),

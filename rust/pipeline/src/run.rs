@@ -1,9 +1,13 @@
 //! The request path: the one function with which every adapter decides a request.
 //!
 //! Most requests meet only enforced rules that count hits, and are admitted. [`Batch::run`] selects
-//! their rules, charges them in one table call and counts them, in little enough code that a proxy
-//! pays few cache misses for it. Any other request leaves the function early, and its adapter
-//! continues with the same batch. No rule is selected twice, and no key is hashed twice.
+//! their rules, making one `Check` for each, charges them in one call of the counter table, and
+//! updates the statistics. It does so in little enough code that a proxy pays few cache misses for
+//! it, which is why so much here is inlined or marked as cold.
+//!
+//! Any other request is *rare*, and leaves the function early. `Progress` tells its adapter (nginx,
+//! Envoy, gabiond or the library) how to continue with the same batch, so no rule is selected
+//! twice, and no key is hashed twice. `Batch::run_sole` is the same path for a single rule.
 //!
 //! Only the rules that apply to a request can make it leave. For example, a queue on `/export`
 //! costs the requests for other paths nothing.
@@ -67,8 +71,8 @@ impl Sole {
 impl Batch {
     /// Selects a request's rules as [`Batch::select`] does, and decides them if they only count.
     ///
-    /// `now_ns` gives the time in a zone. If the request is admitted, `count` gets each finding and
-    /// that time.
+    /// `now_ns` gives the time in a zone, which is one counter table. If the request is admitted,
+    /// `count` gets each finding and that time.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -112,7 +116,8 @@ impl Batch {
                 return Progress::Selected;
             };
             if has_many_rows {
-                // The lines arrive while the clock is read, and the misses of several keys overlap.
+                // The table is too large for the CPU's caches. The rows' cache lines arrive while
+                // the clock is read, and the misses of several keys overlap.
                 cold_path();
                 table.prefetch_key(check.index, check.key);
             }
@@ -214,7 +219,8 @@ fn admit<'b>(
     let mut least_room = (u64::MAX, Reverse(0));
     for finding in summary.findings() {
         count(finding, now_ns);
-        // Among rules that have counted a request, this is the order of `Finding::tighter`.
+        // The response describes the rule with the least remaining, and then the latest reset. For
+        // an admitted request, `Finding::tighter` comes down to this order.
         let reading = &finding.charge.verdict.reading;
         let room = (reading.remaining.into(), Reverse(reading.reset_ns));
         if room < least_room {
@@ -225,8 +231,9 @@ fn admit<'b>(
     Progress::Admitted(summary)
 }
 
-/// The charge of a check whose rule only counts. `None` if the check needs more all the same,
-/// because of its request or of an upgrade from release 0.1.
+/// The charge of a check whose rule only counts. `None` if the check still needs the slow path: it
+/// is a refund, is in another zone, has hits beyond 32 bits, or its rule has the extra (*legacy*)
+/// rows that members of release 0.1 read.
 #[inline(always)]
 fn plain_charge(check: &Check, zone: u16, table: &Table<impl Mem>) -> Option<Charge> {
     let hits = u32::try_from(check.hits).ok()?;

@@ -5,9 +5,11 @@
 //! 1,000 parts, a hit takes 100 for a key with a burst of 10, and 10 for a key with ten times that
 //! rate and burst. spec: pol-24
 //!
-//! [`run`] converts hits to parts, has [`metered::run`] decide, and converts the readings back to
-//! hits. Each rate (*plan*) that a key has had lately has a row of its own, which [`Plans`] finds
-//! and keeps up to date.
+//! Every decision on the slow path passes through [`run`], with one *check* for each rule that
+//! applies to the request. It converts hits to parts, has [`metered::run`] decide, and converts the
+//! readings back to hits. A debt in parts means nothing at another rate, so each rate (*plan*) that
+//! a key has had lately has a row of its own in the table, which [`Plans`] finds and keeps up to
+//! date.
 
 mod plans;
 #[cfg(test)]
@@ -24,9 +26,9 @@ pub use plans::Plans;
 /// The parts that count against a check, and that its row does not show.
 #[derive(Clone, Copy, Default)]
 struct Beside {
-    /// Owed under the key's earlier plan.
+    /// The debt from the key's earlier plan, as far as the new plan's row does not have it yet.
     owed: u64,
-    /// Reserved under its other plans.
+    /// The estimates that requests in flight have reserved under the key's other plans.
     reserved: u64,
 }
 
@@ -37,6 +39,7 @@ impl Check {
         let limit = (self.full_limit * scale).saturating_sub(beside.owed + beside.reserved);
         Check {
             hits: self.hits.saturating_mul(scale),
+            // At least 1, because a `full_limit` of 0 means that the check has none.
             full_limit: limit.max(1),
             scale: 0,
             ..*self
@@ -64,7 +67,8 @@ impl Check {
         let reset_ns = if is_held {
             HELD_WAIT_NS
         } else {
-            // The time until one more whole hit fits.
+            // The time until one more whole hit fits. With a scale of 100 and 250 parts owed,
+            // `used` is 3, and falls to 2 when the debt has drained to 200.
             plan.drain_ns(&parts, narrow(used.min(burst).saturating_sub(1) * scale))
         };
         verdict.reading = Reading {

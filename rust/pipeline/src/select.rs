@@ -1,16 +1,19 @@
 //! Selects the rules that apply to a request, and makes a [`Check`] for each.
 //!
-//! An adapter calls [`Batch::select`], and describes its request to the [`Selector`] that it gets.
-//! There are two kinds of rule. Some match a whole descriptor, as in Envoy's rate limit service,
-//! and `match: request` rules read attributes by name. Each domain's rules are compiled into a
-//! [`Program`].
+//! This is the first step of every decision. An adapter calls [`Batch::select`], and describes its
+//! request to the [`Selector`] that it gets. There are two kinds of rule. Some match a whole
+//! *descriptor* (a list of keys and values), as in Envoy's rate limit service, and `match: request`
+//! rules read attributes by name. Rules are grouped in named *domains*, and each domain's rules are
+//! compiled into a [`Program`]. `gabion-rule` does the matching and hashes the keys; this module
+//! turns each match into a check, with the rule's options and the request's cost.
 //!
 //! This is the request path, so most methods have a short inlined case and a fallback that is kept
 //! out of line. A rule that needs more than a charge of its counter is *rare*, and makes the
 //! request leave [`Batch::run`].
 //!
-//! Selection charges and counts nothing. It does record the customer of a billed rule, since only
-//! selection has the request's attributes.
+//! Selection charges and counts nothing. It has one side effect: for a rule whose usage is exported
+//! for billing, it records which customer a key belongs to, since only selection has the request's
+//! attributes.
 
 use std::cell::RefCell;
 use std::hint::cold_path;
@@ -65,7 +68,8 @@ pub struct Matched {
     pub untrusted_peer: Option<IpAddr>,
 }
 
-/// Adds the checks of one request to a [`Batch`]. It reads each flag once.
+/// Adds the checks of one request to a [`Batch`]. It reads each of the operator's flags once, so
+/// all rules see the same value.
 pub struct Selector<'s, R, F> {
     /// The cost of the checks that are added next.
     pub cost: Cost,
@@ -129,6 +133,7 @@ impl Batch {
     ) -> T {
         self.checks.clear();
         self.flags.clear();
+        // Whether any rule can override another, by `replaces` or `last`.
         let any_aside = rules.table().any_aside();
         if any_aside {
             cold_path();
@@ -183,7 +188,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         let mut any = matched.any;
         let mut untrusted_peer = None;
         if table.any_requests() {
-            // Only an explanation scans all rules.
+            // Only an explanation scans all rules, and it must not count as a real request.
             attributes.with_attributes_of(table, self.scan != Scan::All, |values| {
                 any |= self.domain(domain, values, &[]);
                 untrusted_peer = values.untrusted_peer();
@@ -239,7 +244,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     fn whole_by_index(&mut self, domain: &[u8], descriptor: Descriptor<'_>) -> Matched {
         let table = self.scene.rules.table();
         let entries = descriptor.entries();
-        // The index calls one closure at a time.
+        // Both closures need the selector. The index calls one at a time, so no borrow can fail.
         let selector = RefCell::new(self);
         let report = table.for_each_match_if(
             domain,
@@ -362,8 +367,9 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
                 self.selected.push(rules, applies, self.cost, values);
             }
             Err(why) => {
-                // The rule waits for a list to load. The rules that it replaces must not limit in
-                // its place. spec: lkp-6
+                // The rule cannot be evaluated until a lookup list has loaded. The rules that it
+                // would replace are skipped too, so that they do not limit in its place.
+                // spec: lkp-6
                 if why == Dropped::Unreadable && is_awaited_by(table, rule) {
                     self.aside.note_awaited(table, rule);
                 }
@@ -373,7 +379,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     }
 
     /// Adds the result of a rule that the adapter evaluated. An index beyond the configured rules
-    /// is an enforced limit override.
+    /// stands for a *limit override*, a limit that the request itself supplies, and is enforced.
     #[inline(always)]
     pub fn add(&mut self, rule: RuleIdx, result: Result<Applies, Dropped>) {
         let rules = self.scene.rules;
@@ -434,7 +440,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     }
 }
 
-/// Whether a rule applies now, or in the request's other phase.
+/// Whether a rule applies now, or in the request's other phase (before or after the response).
 #[inline(always)]
 fn concerns_request(result: Result<Applies, Dropped>) -> bool {
     matches!(result, Ok(_) | Err(Dropped::Phase | Dropped::Status))
@@ -478,6 +484,7 @@ fn push_with_options(
     if price::any(table) {
         check.price(rules, values);
     }
+    // The rule's limit depends on the request, by `tiers` or `limit_from`.
     if is_deferred(table, index)
         && let Some(rule) = table.rule(index)
     {

@@ -1,5 +1,10 @@
 //! Decision statistics: what is counted, and counters for it in process memory.
 //!
+//! Adapters update these after each decision, and metrics and the admin API read them. `RuleStats`
+//! has the counters of one rule, and `Tally` those of the whole process, including each `Cause` for
+//! which a request *failed open*: it was admitted without being counted. nginx keeps the same rule
+//! counters in shared memory instead.
+//!
 //! A rule's counts describe its own verdict, whatever other rules say about the same request. The
 //! exception is [`Counter::Hits`], because any rule's denial withholds the hits. All counts are
 //! running totals, updated with relaxed atomics.
@@ -223,6 +228,7 @@ impl RuleStats {
 
     /// Moves the counts of `other` here.
     pub fn absorb(&self, other: &mut RuleStats) {
+        // This word is a time, so the later one wins. Taking it first keeps it out of the sums.
         let last_match_s = std::mem::take(other.0[LAST_MATCH].get_mut());
         self.0[LAST_MATCH].fetch_max(last_match_s, Ordering::Relaxed);
         for (word, more) in self.0.iter().zip(&mut other.0) {

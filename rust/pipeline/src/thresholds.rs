@@ -1,8 +1,12 @@
 //! Finds the share of its limit that a key has reached, for rules with `notify`.
 //!
 //! Such a rule raises an event when a key passes a threshold, such as 80 %, once in each
-//! [`Period`]. This takes two steps. [`Level::at_most`] gives an upper bound from the request's own
-//! finding, without another read. That can include hits which are never charged, so
+//! [`Period`]. The code that raises events calls this module after a decision, with the `Finding`
+//! that has the rule's verdict and reading.
+//!
+//! That takes two steps, so that most requests cost no further read. [`Level::at_most`] gives an
+//! upper bound from the finding alone. The bound can include hits which are never charged, such as
+//! the estimates that requests in flight have reserved. So if it passes a threshold,
 //! [`Level::confirmed`] reads the counter again before an event is raised. spec: evt-2
 
 use gabion_admit::Plan;
@@ -68,7 +72,8 @@ impl Level {
             return None;
         }
         let reading = finding.charge.verdict.reading;
-        // The denial of a queue has the reading of a share that is used up.
+        // A paced member can deny on its own share of the limit, which does not exhaust the key. A
+        // queue's denial has the same kind of reading, but does mean that the quota is used up.
         let is_on_share = reading.is_share_used_up() && !check.is_queued;
         // A cost above the whole limit is denied whatever the key has used.
         let could_fit = check.hits <= limit;
@@ -89,6 +94,7 @@ impl Level {
         was_reset: bool,
         now_ns: u64,
     ) -> Option<Level> {
+        // Preview a copy of the check that has no hits and ignores what requests in flight hold.
         let mut meter = check.meter;
         meter.holds = Holds::Nothing;
         let mut batch = Batch::default();
@@ -108,8 +114,8 @@ impl Level {
         }
         let used = self.used.min(found.charge.verdict.reading.used);
         let would_fit = used.saturating_add(check.hits.max(1)) <= self.limit;
-        // A denial that the counter no longer bears out came from reservations, or preceded a
-        // reset.
+        // If the request would fit now, its denial came from reservations or preceded a reset, and
+        // so does not show that the key is exhausted.
         let is_temporary = would_fit && (was_reset || check.reserves());
         Some(Level {
             used,

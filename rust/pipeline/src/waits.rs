@@ -35,7 +35,8 @@ pub(super) fn extend_hopeless(checks: &[Check], charges: &mut [Charge]) {
     }
 }
 
-/// Whether even an unused counter would deny it.
+/// Whether even an unused counter would deny the check. A ban or a limit of 0 is left out, since
+/// the code for bans sets that wait.
 fn never_fits(checks: &[Check], found: Finding<'_>) -> bool {
     let check = found.check;
     // An overdraft is already charged, so its cost is not retried.

@@ -1,16 +1,18 @@
 //! Decides when the gossip thread (the *driver*) polls the table for new hits.
 //!
-//! A poll costs far more than the few rows that it finds, so polls should be rare. But hits that
-//! wait for a poll are unknown to peers, who may spend the same quota. An adapter that shares a
-//! process with the driver therefore reports its hits to an [`Allowance`], and wakes the driver
-//! when that is spent. The interval can then double even under load, from 1 ms to 10 ms, counted
-//! from the last wake-up or urgent send round. nginx does not attach an allowance.
+//! Requests count their hits in the table, and the driver's *pump* polls it to send them to the
+//! peers. A poll costs far more than the few rows that it finds, so polls should be rare. But hits
+//! that wait for a poll are unknown to peers, who may spend the same quota. An adapter that shares
+//! a process with the driver therefore reports its hits to an [`Allowance`], and wakes the driver
+//! when that is spent. The interval can then double even under load, from 1 ms to 10 ms. It starts
+//! over at a wake-up, and when the gossip node sends updates that it considers urgent. nginx does
+//! not attach an allowance, since its workers are separate processes.
 //!
 //! The allowance is spent by any hit on a key that has used half of its limit, or once the hits
 //! since the last poll have taken 1 / (2 n) of their keys' remaining quota, for n members. With 5
 //! members and a key that has 1,000 hits left, that is about 100 hits.
 //!
-//! The driver and the simulator supply the timers. spec: pmp-8
+//! `PollSchedule` only computes times. The driver and the simulator supply the timers. spec: pmp-8
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
@@ -41,6 +43,7 @@ impl HitWeight {
         } else if reading.remaining <= reading.limit / 2 {
             WHOLE
         } else {
+            // 100 hits that leave 900 took a tenth of what the key had.
             hits * WHOLE / (i64::from(reading.remaining) + hits)
         };
         self.0 = self.0.max(weight);
@@ -71,6 +74,7 @@ impl Allowance {
         }
         // The release pairs with the acquire in `renew`, so the next poll sees these hits.
         let left_before = self.left.fetch_sub(weight, Ordering::AcqRel);
+        // Only the request that takes the allowance from above 0 to 0 or less wakes the driver.
         (1..=weight).contains(&left_before)
     }
 
@@ -174,6 +178,7 @@ impl PollSchedule {
             self.rounds = rounds;
             self.urgent_ns = self.polled_ns;
         }
+        // Waiting for as long as it has been calm doubles the interval: 1, 2, 4, 8 and then 10 ms.
         let calm_ns = self.polled_ns.saturating_sub(self.urgent_ns);
         if self.woken {
             self.due_ns.min(self.polled_ns + POLL_MIN_NS)

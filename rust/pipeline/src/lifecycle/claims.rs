@@ -1,14 +1,16 @@
 //! Tracks the claims of one request, from the ask to the return of each grant.
 //!
-//! A *claim* is what a request asks of the member that owns an exact key or a queue. The owner
-//! answers with a [`Ruling`]. If it does not answer in time, the claim *lapses*, and local counts
-//! decide. Every claim finally gets an [`Ending`], which tells the owner whether its hits were
-//! charged.
+//! Under an exact rule or a queue, one member (the key's *owner*) grants the key's quota to all
+//! others. A *claim* is what a request asks of that owner, which answers with a [`Ruling`]. If it
+//! does not answer in time, the claim *lapses*, and local counts decide. Every claim finally gets
+//! an [`Ending`], which tells the owner whether its hits were charged. A request's `Lifecycle`
+//! keeps these steps in `Claims`, and the adapter passes the endings to the gossip thread (the
+//! *driver*).
 //!
 //! A rule that charges by the response's status, such as one for failed logins, charges nothing
-//! while its requests (*attempts*) run. The owner limits them by its grants. So that a lapse does
-//! not admit any number at once, each member also counts its own attempts, in its slot table.
-//! spec: exa-16
+//! while its requests (*attempts*) run. The owner limits them by its grants. Without the owner, the
+//! counter alone would admit any number of attempts at once. So each member also counts its own
+//! attempts, as *slots* in the table that otherwise serves concurrency limits. spec: exa-16
 
 use std::collections::BTreeSet;
 
@@ -208,7 +210,7 @@ impl Claims {
 
 impl Asked {
     /// The claim with its check's key. A rule that is not replicated queues under the complement of
-    /// the key, which is undone here.
+    /// the key, to stay apart from the slots of peers. That is undone here.
     fn of_check(&self) -> Claim {
         let mut claim = self.claim;
         if self.place.is_some() && claim.hold == Hold::Confirm {
@@ -233,6 +235,7 @@ impl Asked {
         };
         let (name, key) = counter;
         let is_lapsed = matches!(self.ruling, Ruling::Local(_));
+        // This slot only counts the attempt. It has no limit, and peers do not learn of it.
         let want = Want {
             id: attempt_id(key, is_lapsed),
             name,
@@ -241,7 +244,8 @@ impl Asked {
             is_enforced: false,
             is_shared: false,
         };
-        // An attempt is charged before its slot is freed, so in this order none is missed.
+        // The slots are read here, and the counter below. An attempt is charged before its slot is
+        // freed, so one that ends in between is seen in at least one of the two.
         let Ok((attempt, alike)) = slots.take(&want) else {
             return;
         };
@@ -257,6 +261,7 @@ impl Asked {
         let Some(found) = findings.find(|found| is_own(found.check)) else {
             return;
         };
+        // Under a token bucket with tiers, claims are in parts, of which one hit takes `scale`.
         let scale = u64::from(found.check.scale.max(1));
         let found = found.charge;
         let is_crowded =

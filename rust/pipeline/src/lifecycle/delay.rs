@@ -5,6 +5,10 @@
 //! the charge of the bucket, so the rules with `delay` are decided first, and the others once the
 //! delay has passed. The request keeps that first charge even if it is then denied, so it is
 //! previewed against all its rules beforehand. spec: que-14
+//!
+//! An adapter calls `delay_first` after it has selected the request's rules into a `Batch`, and
+//! before `Lifecycle::begin`. A *slot* is what a request holds under a concurrency limit, and a
+//! *preview* finds the verdicts without charging anything.
 
 use gabion_rule::{Counted, Holds};
 
@@ -32,6 +36,8 @@ pub fn delay_first(
     is_queued_elsewhere: bool,
     now_ns: u64,
 ) -> First {
+    // Take the limits of any newer configuration, and mark the checks that can wait in a queue, so
+    // that the preview does not count their lack of room as a refusal.
     queue::follow_present(batch, host);
     let has_queue = queue::select(batch, host);
     let is_refused = batch.is_refused(host, Sight::Own, now_ns);
@@ -44,7 +50,8 @@ pub fn delay_first(
     if is_refused {
         return First::Refusal;
     }
-    // Requests that a queue lets go together would otherwise be delayed with their slots.
+    // With a queue, the delay comes first even if there is none now. A queue can let several
+    // requests go together, and they would then be delayed while they hold their slots.
     let must_be_first = has_queue || is_queued_elsewhere;
     let comes_first = batch
         .findings()
@@ -56,12 +63,14 @@ pub fn delay_first(
     First::Delay
 }
 
-/// Whether a previewed check is delayed. Only the owner knows that of an exact one.
+/// Whether a previewed check is delayed. An exact check is assumed to be, since only the member
+/// that owns its key knows the bucket's true debt.
 fn is_delayed(found: Finding<'_>, host: &impl Host) -> bool {
     let check = found.check;
     let undelayed = host.catalog().undelayed(check.rule).unwrap_or(0);
     let mut excess = found.charge.verdict.reading.used;
-    // A preview leaves out the request's own hits. One hit is never an excess.
+    // A preview leaves out the request's own hits, so they are added. The bucket's first hit is no
+    // excess: with a debt of 3, a request of one hit is the third excess request.
     if check.counted == Counted::Now {
         excess = excess.saturating_add(check.hits).saturating_sub(1);
     }

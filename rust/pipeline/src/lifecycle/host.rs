@@ -1,8 +1,10 @@
 //! What a request's [life cycle](super::Lifecycle) needs of its adapter.
 //!
-//! A request can outlive a reload, so a life cycle keeps no reference to rules or tables. Each step
-//! gets a [`Host`] instead, which has the present ones. Its [`Catalog`] finds a rule again from a
-//! [`Part`]: the counter name, key, hits and limit that the request has kept.
+//! The *adapter* is nginx, Envoy, gabiond or the library, and the life cycle follows one request
+//! through waits, its response and its final charge. A request can outlive a reload, so a life
+//! cycle keeps no reference to rules or tables. Each step gets a [`Host`] instead, which has the
+//! present ones. A reload can also renumber the rules, so the host's [`Catalog`] finds a rule again
+//! from a [`Part`]: the counter name, key, hits and limit that the request has kept.
 //!
 //! Several methods serve nginx alone. A worker that a reload has replaced goes on serving its
 //! requests, but cannot load the new rules, and may have lost its counters to a new zone.
@@ -21,8 +23,8 @@ pub trait Catalog {
     /// As [`Catalog::counter_name`], if the rule is exact, so that the owners of its keys are
     /// asked.
     fn exact_name(&self, rule: RuleIdx) -> Option<u64>;
-    /// A check of the rule that has the part's counters, which is probably `likely`. `None` if a
-    /// reload has removed it.
+    /// Rebuilds a check for the rule that has the part's counters. `likely` is the index to try
+    /// first. `None` if a reload has removed the rule.
     fn check_of(&self, part: &Part, likely: RuleIdx) -> Option<Check>;
     /// The *plan* of a check whose rule is a token bucket with tiers: which tier or rate it has.
     fn plan_of(&self, _check: &Check) -> Option<Plan> {
@@ -81,7 +83,9 @@ impl<R: Rules> Catalog for R {
 
     fn late_check(&self, part: &Part, likely: RuleIdx) -> Option<Check> {
         let check = self.check_of(part, likely)?;
-        // A plan holds a rate to 7 digits, and a scale that is one part off has another row.
+        // The limit is rebuilt only if the plan has changed. A plan stores its rate to just 7
+        // digits, and a limit that was rebuilt from it could be slightly off, and so select another
+        // row.
         if self.plan_of(&check) == part.plan {
             return Some(check);
         }
@@ -159,7 +163,8 @@ pub trait Host: Store {
     /// Learns that a request has waited in a check's queue.
     fn note_wait(&self, _check: &Check, _tenant: Tenant, _waited_ns: u64) {}
 
-    /// The request's tenant in a check's queue. A queue serves its tenants in turn.
+    /// The request's *tenant* in a check's queue: a hash of its value of the rule's `fair_by`. A
+    /// queue serves its tenants in turn.
     fn tenant(&self, _check: &Check) -> Tenant {
         Tenant::NONE
     }
@@ -170,7 +175,8 @@ pub trait Host: Store {
         None
     }
 
-    /// Whether a reload has moved a check's counters to memory that only the driver has.
+    /// Whether a reload has moved a check's counters to a new zone, which this process cannot read.
+    /// Only the driver (the gossip thread) then has the present counts.
     fn has_moved(&self, _check: &Check) -> bool {
         false
     }
@@ -180,8 +186,9 @@ pub trait Host: Store {
         false
     }
 
-    /// Whether the adapter has passed a charge on, because nobody reads its counters any more.
-    /// The part has the hits to charge, and is for [`Catalog::late_check`].
+    /// Offers the adapter a charge to pass on to the new counters, if a reload has replaced these.
+    /// Returns whether it did, in which case the charge must not be counted here. The part has the
+    /// hits to charge, and is for [`Catalog::late_check`].
     fn diverts(&self, _check: &Check, _part: &Part) -> bool {
         false
     }

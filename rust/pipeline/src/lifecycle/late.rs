@@ -5,20 +5,26 @@
 //! [`Lifecycle::finish`] settles the reservations. Both are *late charges*: they count even past
 //! the limit, and never deny.
 //!
+//! Under an exact rule, the request also has a *claim*: quota that the member which owns the key
+//! has granted. A late charge ends the claim, so that the owner learns what was really used. When a
+//! gabiond member stops, `parts` describes each request in flight, and a peer calls `adopt`.
+//!
 //! # Reservations
 //!
-//! A reservation is a slot whose weight is the request's estimate. It fits if the hits used, the
-//! weight held and the estimate (at least 1) are within the limit. Under a limit of 10,000 with
-//! 5,000 used and 2,000 held, an estimate of 3,000 fits and one of 3,001 does not.
+//! A *slot* is a weight that a request holds on a key while it runs, and a reservation is a slot
+//! whose weight is the request's estimated cost. It fits if the hits used, the weight held and the
+//! estimate (at least 1) are within the limit. Under a limit of 10,000 with 5,000 used and 2,000
+//! held, an estimate of 3,000 fits and one of 3,001 does not.
 //!
 //! Settling charges the cost to the rule's counter, whatever its size, and only then releases the
 //! slot, so other requests always see one of the two. Without a cost it charges the estimate. If
 //! the rule has `charge.status`, another status is charged nothing, except a hang-up (499 or 0).
 //!
-//! A token bucket with tiers charges at the present rate of the request's *plan*. That is the
-//! rule's own rate, else the first tier that had the request's rate, else that rate itself. If a
-//! reload has removed the tier, a hit takes the same part of the burst as before. A lease keeps its
-//! plans when it moves or is saved.
+//! A token bucket with tiers charges at the present rate of the request's *plan*, since a reload
+//! can change the rates while the request runs. The plan is the rule's own rate if the request had
+//! that, else the first tier that had the request's rate, else that rate itself. If a reload has
+//! removed the tier, a hit takes the same part of the burst as before. A request keeps its plans
+//! when it moves to another member or is saved.
 // defines: slt-8
 
 use std::cell::Cell;
@@ -80,8 +86,9 @@ impl Lifecycle {
         self.charge(host, Holds::Nothing, hits, charging);
     }
 
-    /// Charges each reservation its `cost`, or else its estimate unless no upstream received the
-    /// request. Then frees everything.
+    /// Charges each reservation its `cost`, and then frees everything. Without a cost it charges
+    /// the estimate, or nothing if the request `is_unserved`, which means that no upstream received
+    /// it.
     pub fn finish(
         &mut self,
         host: &impl Host,
@@ -122,6 +129,7 @@ impl Lifecycle {
             let (Some(shared), Some(total)) = (shared, total) else {
                 return report.cost_of(name, check.key, check.hits);
             };
+            // The first reservation of the key pays the total, and the others nothing.
             Some(if shared.is_paid.replace(true) {
                 0
             } else {
@@ -169,7 +177,8 @@ impl Lifecycle {
         self.respond(host, &digits[..length], cost, charging);
     }
 
-    /// Charges the pending checks of one kind, and then ends their claims.
+    /// Charges the pending checks of one kind, and then ends their claims. The kind is
+    /// `Reservation` for reservations, and `Nothing` for the rules that count a status.
     fn charge(
         &mut self,
         host: &impl Host,
@@ -187,6 +196,7 @@ impl Lifecycle {
             }
             if let Some(check) = host.catalog().late_check(&pending.part, pending.rule) {
                 batch.checks.push(Check {
+                    // This lets the steps below find the check's `Pending` again.
                     descriptor: position,
                     ..check.settled(Some(hits(&check)))
                 });
@@ -319,7 +329,8 @@ impl Pending {
     }
 }
 
-/// Passes on the hits of a check whose counters have moved. spec: slt-14
+/// Passes on the hits of a check whose counters a reload of nginx has replaced, so that they count
+/// in the new ones. spec: slt-14
 #[cold]
 pub fn divert(check: &Check, host: &impl Host) {
     if let Some(Pending { mut part, .. }) = Pending::under(check, host) {

@@ -1,8 +1,9 @@
 //! Finds the checks that have a queue, takes their slots, and counts their waits.
 //!
-//! A rule with a queue lets a request wait instead of denying it. The request waits either for a
-//! concurrency slot, which this module handles, or for the quota of a rate (`quota`). `waiting`
-//! puts the steps in order.
+//! A *check* is one rule that applies to a request. A rule with a queue lets the request wait
+//! instead of denying it. The request waits either for a concurrency *slot*, which this module
+//! handles, or for the quota of a rate, which the module `quota` handles. The module `waiting`
+//! calls both in the right order. The queues themselves are in the gossip thread.
 //!
 //! A decision that found a key's slots full would have to deny. So the slots of rules with a queue
 //! are taken before the decision, and their checks are marked as *seated*, which makes the decision
@@ -21,7 +22,7 @@ use super::{Catalog as _, Host, Present, quota};
 use crate::own_limit::Standing;
 use crate::{Batch, Check};
 
-/// What became of a request that met a full key.
+/// What became of a request that found no free slot or quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It had its turn after a wait.
@@ -71,13 +72,14 @@ pub struct QueueTotals {
     pub waited_us: u64,
 }
 
-/// The name of a rule's total with this index: that of an outcome, or the next for the time.
+/// The name under which one of a rule's totals is stored. Indexes 0 to 3 are the outcomes, and 4 is
+/// the sum of the waits.
 fn total_name(rule_name: u64, index: usize) -> u64 {
     rule_name.wrapping_add(index as u64 + 1)
 }
 
 impl QueueTotals {
-    /// Those of the rule whose counters have this name.
+    /// The totals of the rule whose counters have this name.
     pub fn read(keys: &DeniedKeys, name: u64) -> Self {
         QueueTotals {
             outcomes: std::array::from_fn(|index| keys.total(total_name(name, index))),
@@ -111,7 +113,8 @@ impl Queued {
     }
 }
 
-/// The queue of a check that takes a slot or quota. Any newer configuration has the last word.
+/// The queue of a check; `None` if it has none, or takes nothing and so never waits. In an nginx
+/// worker that a reload has replaced, the new configuration's queue applies.
 pub(super) fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
     if check.is_passive() || (check.hits == 0 && !check.reserves()) {
         return None;
@@ -153,8 +156,8 @@ pub(super) fn follow_present(batch: &mut Batch, host: &impl Host) {
     }
 }
 
-/// Marks the enforced checks that have a queue, as seated if it is for a slot. Returns whether
-/// there are any.
+/// Marks each enforced check that has a queue: as *seated* if it waits for a slot, and as *queued*
+/// if it waits for quota. Returns whether there are any. The slots are taken later, by `seat`.
 pub(super) fn select(batch: &mut Batch, host: &impl Host) -> bool {
     let mut has_any = false;
     for check in &mut batch.checks {
@@ -199,7 +202,7 @@ pub(super) fn is_for(claim: &Claim, check: &Check, host: &impl Host) -> bool {
     (own.counter, own.limit) == (claim.counter, claim.limit)
 }
 
-/// The claims of the seated checks.
+/// The claims of the seated checks, each with its queue. Checks of one counter share a claim.
 pub(super) fn claims(batch: &Batch, host: &impl Host) -> Vec<(Claim, Option<Place>)> {
     let mut claims = Vec::<(Claim, Option<Place>)>::new();
     for check in batch.checks.iter().filter(|check| check.is_seated) {
@@ -238,6 +241,8 @@ pub(super) fn seat(batch: &mut Batch, host: &impl Host, rivals: Rivals) -> bool 
         };
         match table.take(&check.want(host, room)) {
             Ok((slot, _)) => taken.push(slot),
+            // `Full` means that the slot table has no memory, and `NoRoom` that the key is at its
+            // limit.
             Err(Refusal::Full) => check.is_seated = false, // the decision fails open
             Err(Refusal::NoRoom(_)) => {
                 is_seated = false;
@@ -301,7 +306,7 @@ pub(super) fn count_exits(
             continue;
         };
         let queued = Queued::count(check, outcome, waited.for_ns, host);
-        // The last that was not served, or else the last.
+        // A denial explains the verdict, so show the last exit that is one, or else the last exit.
         if outcome != Outcome::Served || shown.is_none_or(|shown| shown.outcome == Outcome::Served)
         {
             shown = Some(queued);

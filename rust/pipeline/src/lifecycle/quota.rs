@@ -4,10 +4,13 @@
 //! makes a *claim* on the owner like any other exact check. The difference is that the owner keeps
 //! a claim that does not fit, and grants it once enough quota has accrued.
 //!
-//! The functions here use this member's own counts, in two places. Before the wait, [`too_late`]
-//! finds a request that could not be served within its timeout, which is denied at once. After the
-//! wait, [`is_lacking`] finds one whose grant the local counter does not bear out, which waits
-//! again. spec: que-10
+//! The request's life cycle calls the functions here, which use this member's own counts in two
+//! places. Before the wait, [`too_late`] finds a request that could not be served within its
+//! timeout, and so is denied at once. After the wait, [`is_lacking`] finds a request that has its
+//! grant but still does not fit the local counter, and so waits again. spec: que-10
+//!
+//! A *check* is one rule that applies to the request, and a batch of checks is *previewed* when it
+//! has verdicts but has not been charged.
 
 use gabion_admit::exact::Claim;
 use gabion_admit::queue::Place;
@@ -52,8 +55,8 @@ fn lacking(batch: &Batch) -> impl Iterator<Item = Finding<'_>> {
     denials.filter(|found| batch.awaits_quota(*found))
 }
 
-/// Whether a request that has had its turns lacks quota all the same. That happens if this member's
-/// clock is behind the owner's, so that its window is still used up.
+/// Whether a request lacks quota although the owners have granted its claims. That happens if this
+/// member's clock is behind the owner's, so that its window is still used up.
 pub(super) fn is_lacking(batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
     if !batch.checks.iter().any(|check| check.is_queued) {
         return false;
@@ -82,7 +85,7 @@ pub(super) fn refuse(check: &Check, waited_ns: u64, host: &impl Host) -> Queued 
     Queued::count(check, Outcome::Full, waited_ns, host)
 }
 
-/// Lets only the owner decide the checks whose counters have moved. spec: que-8
+/// Lets only the owner decide the checks whose counters a reload of nginx has replaced. spec: que-8
 pub(super) fn trust_grants(batch: &mut Batch, host: &impl Host) {
     for check in &mut batch.checks {
         let is_charged_now = check.counted == Counted::Now && !check.holds();

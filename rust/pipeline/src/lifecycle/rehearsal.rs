@@ -2,11 +2,14 @@
 //!
 //! A dry run never makes a request wait, but it should report what enforcing the rule would do. A
 //! request over the limit either *would wait*, and is then counted as allowed, or would be denied.
+//! `rehearse` runs just before the decision, and marks each *check* (a rule that applies to the
+//! request) so that the decision gives that result.
 //!
 //! - Under a concurrency rule, a request that finds no free slot takes one anyway, so the slots
-//!   beyond the limit stand for the waiters. It would wait if the requests beyond the limit, or
-//!   else all those of its member, fit the queue. With a limit of 10 and a queue of 5 at one
-//!   member, the 11th to 15th request would wait, and the 16th would be denied.
+//!   beyond the limit stand for the waiters. Each member has its own queue, whose length is taken
+//!   to be the slots beyond the limit, but at most the member's own slots. The request would wait
+//!   if that length fits the queue's size. With a limit of 10 and a queue of 5 at one member, the
+//!   11th to 15th request would wait, and the 16th would be denied.
 //! - Under a rate, a request would wait if its hits accrue within the queue's timeout, and the hits
 //!   beyond the limit fit the queue. A token bucket keeps those hits as debt, and counts none that
 //!   would be denied.
@@ -49,7 +52,8 @@ pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queu
     queued
 }
 
-/// Seats a check that would wait for a slot, and returns whether it would.
+/// Gives a check that would wait for a slot one beyond the limit, and returns whether it would
+/// wait. The check is then *seated*, so the decision neither takes another slot nor denies it.
 fn take_slot(batch: &mut Batch, position: usize, queue: Queue, host: &impl Host) -> bool {
     let Some(table) = host.slots() else {
         return false;
@@ -57,7 +61,8 @@ fn take_slot(batch: &mut Batch, position: usize, queue: Queue, host: &impl Host)
     let check = &mut batch.checks[position];
     let in_use = table.read(check.slot_id(host));
     let excess = (in_use.own + in_use.remote + 1).saturating_sub(check.full_limit);
-    // Each member has a queue of its own, which holds only its own requests.
+    // This request's position in its member's queue, which holds only that member's requests. It is
+    // 0 if a slot is free.
     let ahead = excess.min(in_use.own + 1);
     if !(1..=queue.size.into()).contains(&ahead) {
         return false;
@@ -74,8 +79,8 @@ fn take_slot(batch: &mut Batch, position: usize, queue: Queue, host: &impl Host)
     true
 }
 
-/// Grants a check that would wait for quota, and returns whether it would. The grant is a ruling,
-/// as a key's owner would give it.
+/// Grants a check that would wait for quota, and returns whether it would. The grant takes the form
+/// of a ruling, which an enforced queue would get from the member that owns the key.
 fn take_quota(
     batch: &mut Batch,
     position: usize,
@@ -94,6 +99,7 @@ fn take_quota(
         .used
         .saturating_add(hits)
         .saturating_sub(found.limit());
+    // The queue's size is in requests, so the excess hits are divided by this request's cost.
     let would_wait = found.said() == Said::WouldDeny
         && batch.awaits_quota(found)
         && quota::least_wait_ns(found) <= queue.timeout_ns

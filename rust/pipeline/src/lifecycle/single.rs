@@ -1,7 +1,9 @@
 //! A compact form of the [`Lifecycle`] of a request with one slot or reservation.
 //!
-//! A member can keep a million leases until their callers report, and most hold just one thing.
-//! [`Single::of`] packs such a life cycle, and `From` restores it when the request ends.
+//! A life cycle records what an admitted request holds until it ends: a *slot* of a concurrency
+//! limit, or a *reservation* of its estimated cost. gabiond keeps one for each request in flight,
+//! until the caller reports the request's end. There can be a million of them, and most hold just
+//! one thing. [`Single::of`] packs such a life cycle, and `From` restores it when the request ends.
 
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::Plan;
@@ -27,7 +29,9 @@ pub struct Single {
 }
 
 impl Single {
-    /// `None` if the life cycle has anything else that its remaining steps need.
+    /// `None` if the life cycle has anything else that its remaining steps need. The patterns name
+    /// every field of `Lifecycle` and `Pending`, so a new field fails to compile until it is
+    /// handled.
     pub fn of(life: &Lifecycle) -> Option<Self> {
         let Lifecycle {
             claims,

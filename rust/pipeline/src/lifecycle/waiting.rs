@@ -1,6 +1,8 @@
 //! Takes a request through the queues of its rules, up to its decision.
 //!
-//! One member, a key's *owner*, serves the key's queue, whatever the rule's pace.
+//! A rule with a queue lets a request wait for a concurrency *slot* or for quota, instead of
+//! denying it. One member, a key's *owner*, serves the key's queue for the whole cluster, whatever
+//! the rule's pace. The request reaches the owner through the gossip thread (the *driver*).
 //! [`Lifecycle::begin`] comes here when the request arrives, and again after each wait:
 //!
 //! 1. [`Lifecycle::enter`] denies a request that no wait could help. It takes the request's slots
@@ -27,7 +29,8 @@ use crate::finding::hits_with;
 use crate::metered::Sight;
 use crate::{Batch, Check};
 
-/// A lapse that comes sooner is not the driver's, so asking again would end in the same way.
+/// The least time that a lapse must have taken for the request to ask again. A quicker lapse did
+/// not come from the driver's wait for an owner, so asking again would end in the same way.
 const LAPSE_MIN_NS: u64 = 10_000_000;
 
 /// A request that has been sent to a queue. Times are cluster time.
@@ -36,7 +39,8 @@ pub(super) struct Wait {
     arrived_ns: u64,
     /// When its current claims were made.
     asked_ns: u64,
-    /// Its arrival in monotonic time, once that is known. It is its place in every line.
+    /// Its arrival in monotonic time, once that is known. Queues are ordered by this time, so a
+    /// request that enters again keeps its place.
     place_ns: Option<u64>,
     /// See [`Queueing::has_lacked_quota`].
     has_lacked_quota: bool,
@@ -92,11 +96,14 @@ impl Lifecycle {
         if !has_queue && !is_returning {
             return self.ask(batch, host, terms, now_ns);
         }
+        // The claims other than those for queued slots: of exact rules, and to confirm peers'
+        // slots.
         let others = terms.claims(batch, host, now_ns);
         if self.is_refused(batch, host, terms, now_ns) {
             return None;
         }
-        // One that has waited must not overtake those that come back with it.
+        // A request that comes back must ask again rather than take a free slot at once, or it
+        // could overtake earlier waiters that come back with it.
         let is_returning = is_returning && has_queue;
         if others.is_empty() && !is_returning && queue::seat(batch, host, Rivals::All) {
             return None;
@@ -130,7 +137,8 @@ impl Lifecycle {
             };
             self.queued = Some(quota::refuse(check, waited_ns, host));
         }
-        // The denial may end before the decision, which must not then admit it out of turn.
+        // Quota or a slot may come free before the decision, which must not then admit the request
+        // ahead of the waiters. So each denial is fixed as a ruling, unless it can never end.
         for (position, (check, charge)) in batch.checks.iter().zip(&batch.charges).enumerate() {
             let never_fits = hits_with(&batch.checks, check)
                 > check
@@ -169,7 +177,8 @@ impl Lifecycle {
         let is_denied = self.claims.is_denied();
         let has_time = waited.for_ns < self.claims.longest_wait_ns();
         if is_granted && !is_denied {
-            // A change during the wait has given the request other slots or limits.
+            // If a change during the wait has given the request other slots or limits, its grants
+            // are for the wrong ones, and it must ask again.
             if has_time && !self.covers(batch, host) {
                 return false;
             }
@@ -177,6 +186,7 @@ impl Lifecycle {
         }
         let lacks_quota = !is_denied && quota::is_lacking(batch, host, now_ns);
         if lacks_quota || (!is_denied && !queue::seat(batch, host, Rivals::Own)) {
+            // The request is not denied, but finds no room here. It waits again if it has time.
             if (is_granted || has_lapsed) && has_time {
                 if let Some(wait) = &mut self.wait {
                     wait.has_lacked_quota = lacks_quota && is_granted;
@@ -254,8 +264,10 @@ fn placed_claims(
     claims
 }
 
-/// The wire name under which a check has claims: that of an exact rule, or after a wait that of any
-/// rule whose counters a reload has moved.
+/// The name by which members know the counter of a check's claims; `None` if it makes none.
+///
+/// A check of an exact rule has claims. After a wait, so has any check whose counters a reload of
+/// nginx has replaced, since only the driver can judge it then.
 pub(super) fn name_of(check: &Check, host: &impl Host, has_waited: bool) -> Option<u64> {
     match host.exact_name(check) {
         None if has_waited && is_judged_by_driver(check, host) => {
@@ -295,7 +307,7 @@ fn claims_of_moved<'b>(
 }
 
 /// The claims for the slots and reservations that have no queue and no claim yet. Peers can fill
-/// those during the wait, so their slots are confirmed afterwards.
+/// those during the wait, so each claim has them confirm what they hold once the wait is over.
 fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host, now_ns: u64) -> Vec<Claim> {
     let mut all = Vec::<Claim>::new();
     for found in batch.findings() {

@@ -9,7 +9,12 @@
 //! - The *coarse* row counts 100,000 units at a time, once the ordinary row is nearly full.
 //!
 //! A key's limit can change, so its usage is always the sum of its rows. This module chooses the
-//! row to charge, adds up the others, and spreads a refund over all three. spec: bud-3, bud-4
+//! row to charge, adds up the others, and spreads a refund over all three. The parent module calls
+//! it while it decides a `Check`, which is one rule as it applies to a request. spec: bud-3, bud-4
+//!
+//! For example, take a rule whose unit is 10,000 hits. A key with a limit of 500 would not fill one
+//! unit, so it counts in its fine row. A key with a limit beyond 2^32 units would overflow its
+//! ordinary row, so it continues in its coarse row.
 
 use gabion_rule::own_limits::rows::{self, Rows as _, Tally, WHOLE_MAX};
 use gabion_table::limits::OPEN_LIMIT;
@@ -33,12 +38,14 @@ impl Check {
     #[inline(never)]
     fn has_few_units(&self) -> bool {
         let unit = u64::from(self.meter.unit);
+        // A fine row counts single hits, so the limit in hits must also fit a count (`WHOLE_MAX`).
         let units = self.limit.unwrap_or(OPEN_LIMIT);
         let is_small = units < UNITS_MIN && u64::from(units) * unit <= WHOLE_MAX;
         is_small && self.standing != Standing::Exempt
     }
 
-    /// Whether its key's usage can pass what an ordinary row holds.
+    /// Whether its key's usage can pass what an ordinary row holds. That is so if its limit in
+    /// units has saturated at `OPEN_LIMIT`, or if an exemption lets it count without any limit.
     pub(super) fn is_large(&self) -> bool {
         let has_large_limit = self.limit == Some(OPEN_LIMIT) && self.full_limit > 0;
         has_large_limit || self.standing == Standing::Exempt
@@ -60,7 +67,8 @@ impl Check {
         let is_window = table
             .plan(self.index)
             .is_some_and(|plan| plan.as_window().is_some());
-        // A fine or coarse row sets the same mark as a refund, so other rules read only one row.
+        // A rule's first fine or coarse row sets the same flag as its first refund. Without that
+        // flag there are no further rows, so most rules read only one.
         let has_further_rows = table.has_refunds(self.index) && is_window;
         if tally == Tally::Ordinary && !has_further_rows {
             return 0;
@@ -69,7 +77,8 @@ impl Check {
         let unit = self.meter.unit;
         let others = Tally::ALL.into_iter().filter(|other| *other != tally);
         let mut hits: u64 = others.map(|other| other.hits(&rows, self.key, unit)).sum();
-        // The ordinary row is full, so further remainders are counted under another key.
+        // Hits that make no whole coarse unit go to the ordinary row. Once that is full, they are
+        // counted under another key.
         if tally == Tally::Ordinary && rows.count(self.key) >= rows::REMAINDERS_MAX {
             hits += rows.count(rows::loose_key(self.key)) * u64::from(unit);
         }
@@ -92,8 +101,8 @@ impl Check {
             hits -= u64::from(self.refund_units(table, Tally::Fine, hits, 0, now_ns));
             let coarse = u64::from(Tally::Coarse.unit(unit));
             let ordinary = Tally::Ordinary.hits(&table.rows_at(index, now_ns), key, unit);
-            // If the ordinary row lacks the remainder, a whole coarse unit is refunded, and the
-            // excess is charged again.
+            // Refund the whole coarse units in `hits`. If the ordinary row has too few hits for the
+            // rest, one more coarse unit is refunded, and the excess is charged again.
             let units = (hits / coarse).max(hits.saturating_sub(ordinary).div_ceil(coarse));
             let units = self.refund_units(table, Tally::Coarse, units, 0, now_ns);
             let refunded = u64::from(units) * coarse;
@@ -102,7 +111,8 @@ impl Check {
             hits = hits.saturating_sub(refunded);
         }
         let units = hits / u64::from(unit);
-        // A large key goes on in its coarse row, so the ordinary one needs no room for the limit.
+        // The table refuses a refund if the row's refunds plus `limit` would overflow a count. A
+        // large key goes on in its coarse row, so its ordinary row needs no room for the limit.
         let limit = match self.is_large() {
             true => 0,
             false => narrow(limit.div_ceil(unit.into())),

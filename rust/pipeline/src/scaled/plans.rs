@@ -1,8 +1,10 @@
 //! Keeps the hits that a key owes when its plan changes.
 //!
-//! Under a token bucket with tiers, a key's *plan* is its rate. The bucket counts *parts* of its
-//! burst, and the plan's *scale* is the parts that one hit takes, so a larger plan has a smaller
-//! scale. A debt in parts thus means nothing under another plan.
+//! Under a token bucket with tiers, a key's *plan* is its rate, which changes when a customer
+//! upgrades, for example. The bucket counts *parts* of its burst, and the plan's *scale* is the
+//! parts that one hit takes, so a larger plan has a smaller scale. A debt in parts thus means
+//! nothing under another plan. The parent module calls `Plans::of` and `begin` before it charges a
+//! request, and `conclude` afterwards.
 //!
 //! Each plan that a key has had lately therefore has a row of its own. A request is decided by its
 //! plan's row, and by what is reserved under any plan. Its hits are also charged to the rows of the
@@ -11,17 +13,20 @@
 //! returns to a plan owes what it would have owed there. Beyond 8 plans at once, a further one
 //! shares the row of the nearest.
 //!
-//! A plan lasts while its *marker* has debt. That is one more row of the bucket, which requests
-//! keep above the debts that they leave, and which drains and replicates like any other.
+//! To find those rows again, each plan has a *marker*: one more row of the bucket, whose key holds
+//! the scale. A plan lasts while its marker has debt. Each request raises the marker's debt above
+//! the real debts that it leaves, and the marker drains and replicates like any other row. The
+//! *first* plan of a key is charged under the key itself, and later ones under derived keys.
 //! spec: bkt-15
 //!
 //! The first request under a new plan *seeds* its row with the hits that the key owes. Take a key
 //! that has spent 10 of 10, and buys 1,000. The new bucket begins with a debt of 10. The old one
 //! stays empty while the key is busy, and is forgotten once its marker has drained.
 //!
-//! Markers all drain alike, so their order can tell which plan a key has left for which. A request
-//! keeps its marker level with those of larger plans, and ahead of those of smaller ones.
-//! spec: bkt-16
+//! A new plan must be seeded from the plan that the key really had, not from an old one that it has
+//! outgrown. Markers all drain alike, so their order can tell the two apart. A request keeps its
+//! marker level with those of larger plans, and ahead of those of smaller ones. A plan whose marker
+//! is behind that of a larger plan has therefore been left. spec: bkt-16
 // defines: bkt-17
 
 use gabion_rule::own_limits::buckets::KeyPlan;
@@ -36,9 +41,11 @@ use crate::{Check, Store};
 const PLANS_MAX: usize = 8;
 /// Markers are compared in steps of this part of the burst.
 const STEPS: u64 = 128;
-/// The lead that a marker is given over those of smaller plans. Half of it still counts as one.
+/// The lead that a marker is given over those of smaller plans. A marker that is ahead by more than
+/// half of this counts as leading.
 const LEAD_STEPS: u64 = 4;
-/// No marker is raised beyond this for a lead, or a key that alternates would raise them for ever.
+/// No marker is raised beyond 1.75 bursts for a lead. Otherwise a key that alternates between two
+/// plans would raise their markers for ever.
 const LEADING_STEPS_MAX: u64 = STEPS * 7 / 4;
 
 /// The buckets of one key, as a request under one plan sees them.
@@ -103,7 +110,8 @@ impl<'t, M: Mem> Plans<'t, M> {
         if let Some(known) = found {
             (own, marked) = known;
         } else if others.is_empty() {
-            // A debt can outlast its marker, as when that is evicted.
+            // The key has no markers, so this is its first plan, unless the derived row still has
+            // debt. A debt can outlast its marker, as when the marker is evicted.
             own.is_first = table.read(rule, own.row(key), now_ns).used == 0;
         } else if others.len() >= PLANS_MAX {
             let all = others.iter().copied();
@@ -141,8 +149,8 @@ impl<'t, M: Mem> Plans<'t, M> {
         self.row
     }
 
-    /// The key of the row that tells what is owed now. Until a new plan has begun, it is that of
-    /// another one.
+    /// The key of the row that tells what is owed now. Until a new plan has been seeded, that is
+    /// the row of an earlier plan.
     pub fn source(&self) -> Key {
         if !self.is_new() {
             return self.row;
@@ -150,8 +158,8 @@ impl<'t, M: Mem> Plans<'t, M> {
         self.most_owing().unwrap_or(self.row)
     }
 
-    /// The row with the most hits, of the other plans that the key has not left for a larger one.
-    /// Those include its last plan and its largest.
+    /// The row that owes the most hits, among the other plans that the key has not left for a
+    /// larger one. Those include its last plan and its largest.
     #[cold]
     fn most_owing(&self) -> Option<Key> {
         let mut markers = SmallVec::<[(KeyPlan, u64); 2 * PLANS_MAX]>::new();
@@ -198,7 +206,8 @@ impl<'t, M: Mem> Plans<'t, M> {
         }
     }
 
-    /// Converts another plan's parts to the own plan's, keeping the number of hits.
+    /// Converts another plan's parts to the own plan's, keeping the number of hits. 300 parts at a
+    /// scale of 100 are 3 hits, which are 30 parts at a scale of 10.
     fn converted(&self, parts: u64, from: KeyPlan) -> u64 {
         parts.saturating_mul(self.own.scale.into()) / u64::from(from.scale)
     }
@@ -236,14 +245,15 @@ impl<'t, M: Mem> Plans<'t, M> {
         self.seed(check).saturating_sub(self.owed(self.row))
     }
 
-    /// Gives the row of a new plan the hits that the key owes. A key that is refused anyway has no
-    /// plan.
+    /// Gives the row of a new plan the hits that the key owes. A request that is banned or has a
+    /// limit of 0 begins no plan.
     pub(crate) fn begin(&mut self, check: &Check) {
         if !self.is_new() || check.is_refused() {
             return;
         }
         let seed = self.seed(check);
-        // A thread marks the plan before it charges. Without a marker, `seed` has none of its hits.
+        // Another thread may be beginning the same plan, so look again. That thread sets the marker
+        // before it charges. If there is still no marker, `seed` has none of its hits.
         *self = Plans::find(self.table, self.rule, self.key, self.own.scale, self.now_ns);
         if self.is_new() {
             self.table.seed_plan(self.rule, self.row, seed, self.now_ns);
@@ -263,7 +273,8 @@ impl<'t, M: Mem> Plans<'t, M> {
                 self.table.refund(self.rule, row, (parts, 0), self.now_ns);
             } else if hits > 0 {
                 let parts = hits.saturating_mul(scale);
-                // The key's own row must not seem unclaimed while it has this debt.
+                // The marker must outlast this debt too. If all markers drained first, the next
+                // plan would count as a first one, and take the key's own row with this debt in it.
                 owed = owed.max(self.table.mirror(self.rule, row, parts, self.now_ns));
             }
         }
@@ -284,6 +295,7 @@ impl<'t, M: Mem> Plans<'t, M> {
         let step = self.step();
         let leading = (self.smaller_marked + LEAD_STEPS * step).min(LEADING_STEPS_MAX * step);
         let wanted = leading.max(self.larger_marked);
+        // A difference within one step is left alone, so that most requests write nothing.
         if wanted > marked + step {
             table.raise_marker(self.rule, marker, marked, wanted, self.now_ns);
         }
