@@ -1,5 +1,10 @@
 //! The pump's bookkeeping beside the counter table, all of which is bounded in size.
 //!
+//! The *pump* moves counts between the counter table, in which requests charge one *row* per key,
+//! and the gossip node, which replicates them. Counts are per key and *epoch* (one time bucket of a
+//! window). The pump passes (*announces*) each local count to the node as an absolute value, so it
+//! must notice when a row was evicted and has started from zero again.
+//!
 //! - [`Bases`] keeps the local hits of rows that the table has evicted.
 //! - [`FutureTotals`] keeps the keys for which a peer has sent a total too early.
 //! - [`RowHistory`] remembers which key each row held, to tell when a row has started from zero.
@@ -47,7 +52,8 @@ impl Bases {
         self.map.len()
     }
 
-    /// Follows a reload, and keeps the bases of the rules that `stay`, by their new index.
+    /// Follows a reload, which can give each rule a new index. Keeps only the bases of the rules
+    /// for whose new index `stay` holds.
     pub(crate) fn renumber(
         &mut self,
         renumbering: &Renumbering,
@@ -98,7 +104,7 @@ impl Bases {
         Some(rule)
     }
 
-    /// Drops at most `budget` bases of `rule` older than `oldest` (an epoch).
+    /// Drops at most `budget` bases of `rule` whose epoch is before `oldest`.
     pub(crate) fn expire(&mut self, rule: RuleIdx, oldest: u64, budget: usize) {
         let low = (rule, 0, KEY_MIN);
         let high = (rule, oldest, KEY_MIN);
@@ -173,8 +179,9 @@ pub(crate) enum RowChange {
 
 /// Which (generation, key) the pump last saw in each row: 4 bytes per row.
 ///
-/// A wrong `Changed` would announce a count twice, while a wrong `Same` only delays a base until
-/// the count is seen to be lower than announced. So an unknown rule gives `Same`.
+/// `Changed` makes the key's announced hits its base. If that is wrong, the row still holds those
+/// hits, and they are announced twice. A wrong `Same` only delays a base until the count is seen to
+/// be lower than announced. So an unknown rule gives `Same`.
 #[derive(Debug, Default)]
 pub(crate) struct RowHistory {
     rules: Vec<RuleRows>,
@@ -193,9 +200,9 @@ struct RuleRows {
 /// The tags in one page, which takes 4 KiB.
 const PAGE_TAGS: usize = 1_024;
 
-/// Includes 15 bits of the key, to detect a generation that wrapped while the driver was stalled.
-/// Never 0, which means "never seen". Generation 5 of a key whose halves end in 0xab and 0xcc has
-/// the tag 0x0005_abcd.
+/// Packs a row's generation and 15 bits of its key into a *tag*. The key's bits detect a generation
+/// that wrapped while the gossip thread was stalled. The lowest bit is always set, because 0 means
+/// "never seen". Generation 5 of a key whose halves end in 0xab and 0xcc has the tag 0x0005_abcd.
 fn tag_of(generation: u16, key: Key) -> u32 {
     let [a, ..] = key.a.to_le_bytes();
     let [b, ..] = key.b.to_le_bytes();
@@ -214,7 +221,7 @@ impl RowHistory {
         !self.rules.is_empty()
     }
 
-    /// Whether this row was in its slot at the last visit.
+    /// Whether the row had the same generation and key at the last visit.
     pub(crate) fn has_visited(&self, row: &DirtyRow) -> bool {
         let rule = self.rules.get(usize::from(row.rule));
         let pool = rule.and_then(|rule| self.rules.get(usize::from(rule.pool)));

@@ -1,16 +1,26 @@
 //! Moves token buckets between the counter table and the gossip node.
 //!
-//! A bucket's *debt* is the tokens that are spent and not yet refilled. A plain total cannot give
-//! it, because it depends on when the hits came. So members replicate a *history*: each one's hits
-//! per key and *slot* of time, with the time of the first. [`Buckets::absorb`] passes the local
-//! hits to the node. [`Buckets::replay`] computes the debt from all members' history, and raises
-//! the key's row to it. Debts are in *ticks* of the bucket's clock; one hit is `1 << tick_shift`
-//! ticks.
+//! Requests charge a key's *row* in the table, and the node replicates to the other members. The
+//! *pump* runs between them on the gossip thread, and calls this module for each bucket row that
+//! has changed, and for each key that a peer has updated.
+//!
+//! A bucket's *debt* (the table's *level*) is the tokens that are spent and not yet refilled. A
+//! plain total cannot give it, because it depends on when the hits came. So members replicate a
+//! *history*: each one's hits per key and *slot* of time, with the time of the first.
+//! [`Buckets::absorb`] passes (*announces*) the local hits to the node. [`Buckets::replay`]
+//! computes the debt from all members' history, and raises the key's row to it. Debts are in
+//! *ticks* of the bucket's clock; one hit is `1 << tick_shift` ticks.
+//!
+//! A row that was evicted starts from zero again. The hits that it had announced are kept as the
+//! key's *base*, and are added to what the new row counts.
 //!
 //! Slots expire. A *checkpoint* records a lower bound on the debt at the end of a slot, so that the
 //! debt survives the hits that caused it. `history` replays a key and writes its checkpoints,
 //! `lone` skips replays that would change nothing, and `carried` keeps debts over a change of rate.
 //! spec: bkt-3, bkt-4, bkt-5
+//!
+//! When a reload changes a rate, a *marker* in the history records the time (see `rates`). Whenever
+//! rows may disagree with the history, as after a late marker, a *rescan* replays all of them.
 
 mod carried;
 mod history;
@@ -74,11 +84,12 @@ impl Bucket {
     }
 
     /// By how much a row may differ from its history before it gets a checkpoint: 1% of the burst,
-    /// and at least an eighth of a hit. The owner of an exact key learns of the hits of a release
-    /// 0.1 peer only from checkpoints, so with such a peer the 1% does not apply.
-    /// spec: bkt-6, bkt-9
+    /// and at least an eighth of a hit. The member that grants an exact key's quota (its *owner*)
+    /// learns of the hits of a release 0.1 peer only from checkpoints, so with such a peer the 1%
+    /// does not apply. spec: bkt-6, bkt-9
     fn tolerance_ticks(&self, has_legacy_peer: bool) -> u64 {
         let plan = &self.plan;
+        // Where charges can lower the burst, the epoch is the refill time of the smallest burst.
         let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
         let share = if has_legacy_peer {
             0
@@ -106,10 +117,10 @@ impl Bucket {
 /// that member restarts 10 s later, its file alone shows a debt of 70, although the bucket is full.
 /// So it replays the key only after its peers have sent the reset.
 ///
-/// - While the member is meeting its peers, it leaves the rows of an inherited table alone. They
-///   lack peers' new hits meanwhile.
-/// - Up to 65,536 keys without a row, and the checkpoints that renew old debts, wait until it is
-///   warm.
+/// - While the member waits for its peers' first answers, it leaves alone the rows of a table that
+///   it has inherited from an earlier pump. They lack peers' new hits meanwhile.
+/// - Up to 65,536 keys without a row, and the checkpoints that renew old debts, wait until the
+///   member is *warm*: it has its peers' counts, or has waited long enough.
 ///
 /// All are replayed afterwards. If a marker arrives late, the rows whose debt came from a replay
 /// without it are lowered.
@@ -142,8 +153,9 @@ impl CatchUp {
         self.phase < Phase::Warm && node.is_restoring()
     }
 
-    /// Whether rows must be left alone. They do not wait for a long snapshot, since they lack
-    /// peers' new hits meanwhile, and resets are sent ahead of it.
+    /// Whether existing rows must be left alone. They wait only until the peers have answered, and
+    /// not for a long transfer of all counts. They would lack peers' new hits for all that time,
+    /// and peers send their resets ahead of the counts.
     fn holds_rows(&self, node: &Node) -> bool {
         self.is_loading(node) || self.has_inherited && self.phase == Phase::Meeting
     }
@@ -162,7 +174,8 @@ pub(crate) struct Buckets {
     rules: BTreeMap<RuleIdx, Bucket>,
     /// Local hits of a key's earlier rows, by the start of their slot.
     bases: Bases,
-    /// Keys to replay again at a cluster time. Keys that do not fit are left to the scrub.
+    /// Keys to replay again at a cluster time. Keys that do not fit are left to the *scrub*, the
+    /// pump's periodic scan of all rows.
     timers: BTreeSet<(u64, RuleIdx, Key)>,
     timers_max: usize,
     /// Keys without a row that wait for their whole history; at most `timers_max`.
@@ -171,10 +184,10 @@ pub(crate) struct Buckets {
     rates: Rates,
     /// The records of the key being replayed. The buffer is reused between keys.
     history: Vec<Entry>,
-    /// Its refunds, which `history` allows for.
+    /// That key's refunds, which have already been subtracted from `history`.
     refunds: Vec<Entry>,
     carried: Carried,
-    /// The keys that the next local hit must replay.
+    /// The keys whose rows a replay has raised lately, so that their next local hit needs a replay.
     raised: Raised,
     /// The rules, of any algorithm, that have refunds.
     refunded: BTreeSet<RuleIdx>,
@@ -182,7 +195,8 @@ pub(crate) struct Buckets {
     needs_rescan: bool,
     /// Whether the rescan must also write checkpoints, which waited for the whole history.
     pub(crate) owes_checkpoints: bool,
-    /// Whether this turn has met a key, of any algorithm, that has used half of its limit.
+    /// Whether this run of the pump has met a key, of any algorithm, that has used half of its
+    /// limit. The pump then keeps its pauses short.
     pub(crate) saw_half_used: bool,
 }
 
@@ -219,7 +233,8 @@ impl Buckets {
         self.rates.start_ns(now)
     }
 
-    /// Drops all bases, when the member changes its incarnation.
+    /// Drops all bases, when the member continues under a new identity (*incarnation*). Its earlier
+    /// hits then count as those of a peer.
     pub(crate) fn forget_bases(&mut self, tunables: &Tunables) {
         self.bases = Bases::new(tunables.bases_max);
     }
@@ -300,6 +315,7 @@ impl Buckets {
         let Some(&Bucket { series, .. }) = self.rules.get(&rule) else {
             return false;
         };
+        // A seed is no real key's row. It only carries a debt over a change of tier.
         if self.absorb_seed(m, row) {
             return true;
         }
@@ -324,7 +340,8 @@ impl Buckets {
                 base = least;
                 rebased = true;
             }
-            // The node may have evicted its record of when the base's hits came.
+            // The node may have evicted its record of when the base's hits came. They are then
+            // dated at the start of the slot, which can forgive debt but invents none.
             let undated = base > 0 && known == 0;
             let first_ns = if undated {
                 slot.start_ns
@@ -342,7 +359,8 @@ impl Buckets {
         if raised && let Some(before) = refunded_debt {
             self.add_to_refunded_debt(m, rule, key, before, new_hits);
         }
-        // Announced hits that the row lacks are from an earlier row, or precede a change of rate.
+        // If the row has no hits in the current slot, any announced ones are from an earlier row,
+        // or precede a change of rate. They become the base for the row's next hits.
         let current = series.at(now_ns);
         if !row.slots().any(|(at_ns, _)| series.at(at_ns) == current)
             && let Some((known, _)) = m.node.own_hits(rule, key, current)
@@ -350,7 +368,8 @@ impl Buckets {
             self.bases.set(rule, current.start_ns, key, known);
         }
         if rebased && m.table.has_refunds(rule) {
-            // Without the base, a replay may have taken this row's refunds for announced.
+            // Before the base was set, a replay may have mistaken this row's new refunds for ones
+            // that were announced already, so the key is replayed again.
             self.replay(m, rule, key, false);
         }
         raised
@@ -387,7 +406,8 @@ impl Buckets {
         }
     }
 
-    /// Whether a key's `rows` have more local hits in some slot than still count there.
+    /// Whether a key's `rows` hold local hits that a reset has forgiven. That shows as more
+    /// announced hits in some slot than the history still counts there.
     pub(crate) fn holds_forgiven<T: ?Sized>(
         &self,
         m: &Member<'_, T>,
@@ -468,7 +488,8 @@ impl Buckets {
         let may_lower = !own_row;
         if m.table.has_refunds(rule) {
             self.expect_refunds(rule);
-            // Nothing shows whether a key counts hits or the refunds of another.
+            // Refunds are counted under a derived key, which looks like any other. In case this is
+            // such a key, the key that it would belong to is replayed too.
             self.replay_key(m, rule, key.refunded(), false, may_lower);
         }
         self.replay_key(m, rule, key, own_row, may_lower);
@@ -510,7 +531,9 @@ impl Buckets {
         has_room
     }
 
-    /// Returns whether a key's replay must wait for its whole history. spec: bud-7
+    /// Returns whether a key's replay must wait for its whole history. Saved counts can bring hits
+    /// before the refunds that cancel them, so a rule with refunds also waits for those. A key with
+    /// a row is left to the next rescan, and any other joins `waiting`. spec: bud-7
     fn postpone<T: Counters + ?Sized>(
         &mut self,
         m: &Member<'_, T>,
@@ -564,7 +587,7 @@ impl Buckets {
         self.is_rescan_due(node) || self.has_waiting_keys() && !self.catch_up.holds_keys(node)
     }
 
-    /// Has a key replayed again at this cluster time.
+    /// Sets a timer to replay a key again at this cluster time.
     pub(crate) fn wake(&mut self, at_ns: u64, rule: RuleIdx, key: Key) {
         if self.timers.len() < self.timers_max {
             self.timers.insert((at_ns, rule, key));

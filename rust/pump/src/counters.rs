@@ -1,11 +1,17 @@
 //! The pump's interface to the counters that it replicates.
 //!
+//! The *pump* runs on the gossip thread. It reads local counts from the counter table, passes
+//! (*announces*) them to the gossip node, and *publishes* the totals of the other members by
+//! writing them into the table.
+//!
 //! [`Counters`] is implemented by one [`Table`], and by [`Joined`] for the several tables of an
 //! nginx instance. Both forward nearly every call to a table, so one macro writes the methods that
 //! concern a single rule.
 //!
-//! A *row* holds one key's counts, and a *dirty* row has changed since the pump last read it. The
-//! *level* of a token bucket is its debt, in ticks of the bucket's clock.
+//! A *row* holds one key's counts, one for each *epoch* (time bucket of a window), and a *slot* is
+//! a position in the table that can hold a row. A *dirty* row has changed since the pump last read
+//! it, and the *scrub* is a periodic scan of all rows. The *level* of a token bucket is its debt,
+//! in ticks of the bucket's clock.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -43,7 +49,8 @@ pub trait Counters {
     /// Visits `rows` rows from `cursor`, which is advanced and wraps.
     fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow));
 
-    /// Stores the total of all other origins, if the key has a row.
+    /// Stores the total of all other members, and of this member's earlier runs, if the key has a
+    /// row.
     fn publish_remote(
         &self,
         rule: RuleIdx,
@@ -75,7 +82,8 @@ pub trait Counters {
         self.publish_remote(rule, key, epoch, total, now_ns)
     }
 
-    /// As `publish_remote`, for a token bucket's total whose increase may be old.
+    /// As `publish_remote`, for a token bucket's total whose increase may be old. Those hits are
+    /// dated at the start of their epoch rather than now, so refilled tokens are not charged again.
     fn publish_undated(
         &self,
         rule: RuleIdx,
@@ -87,7 +95,8 @@ pub trait Counters {
         self.publish_remote(rule, key, epoch, total, now_ns)
     }
 
-    /// Raises the debt of a replayed token bucket. Counters without any need not implement it.
+    /// Raises the debt of a token bucket to what a replay of all members' hits has given, and
+    /// returns the row's level. Counters without such buckets need not implement it.
     fn merge_level(
         &self,
         _rule: RuleIdx,
@@ -194,7 +203,8 @@ pub trait Counters {
         0
     }
 
-    /// Records the number of the latest rebuild of reset keys.
+    /// Records the number of the latest rebuild of reset keys. The table can outlive its pump, and
+    /// the next pump tells by this number which resets have been applied.
     fn set_rebuilds(&self, _rebuilds: u64) {}
 
     /// Adjusts the given slots of each table after a backward clock step: [`Table::rewind`].
@@ -210,7 +220,8 @@ pub trait Counters {
     /// Records whether members of release 0.1 are in the cluster.
     fn set_legacy_peers(&self, _present: bool) {}
 
-    /// The latest change of incarnation; `None` for counters that cannot record one.
+    /// The latest change of *incarnation*, the identity under which peers know this run of the
+    /// member. `None` for counters that cannot record one.
     fn renewal(&self) -> Option<Renewal> {
         None
     }
@@ -308,7 +319,8 @@ macro_rules! delegate_by_rule {
             let Some((table, rule)) = $route(self, rule) else {
                 return true;
             };
-            // Requests copy debt from the row that is kept for release 0.1, so that goes first.
+            // While a peer runs release 0.1, a token bucket has a second row in that release's
+            // form. Requests copy debt from it, so it must be cleared first.
             Table::forget_legacy(table, rule, key);
             Table::forget(table, rule, key) != Forget::Busy
         }

@@ -1,15 +1,16 @@
 //! Delivers each release to the member that holds its lease, and hands leases over when this member
 //! stops.
 //!
-//! gabiond keeps the slots and reservations of a request in flight under a *lease*, and gives the
-//! caller its id. The caller ends the lease with a *release*, which may reach any member. The
-//! member that gave the lease out is its *issuer*, and any member that can hold leases is a
-//! *lessor*. spec: slt-9
+//! gabiond keeps the concurrency slots and reserved costs of a request in flight under a *lease*,
+//! and gives the caller its id. The caller ends the lease with a *release*, which may reach any
+//! member. The member that gave the lease out is its *issuer*, and any member that can hold leases
+//! is a *lessor*. spec: slt-9
 //!
-//! The [`Courier`] sends releases and offers of leases as *parcels*, which are datagrams that need
-//! no session or channel. It therefore outlives nodes, sessions and channels. It repeats every
-//! parcel until it has an answer, and remembers its own answers, so that a repeated parcel changes
-//! nothing.
+//! The [`Courier`] runs on the gossip thread, which calls `Courier::turn` in its loop. It sends
+//! releases and offers of leases as *parcels*, which are single datagrams outside the gossip node's
+//! sessions and ordered channels. Its work therefore survives a restart of any of those. It repeats
+//! every parcel until it has an answer, and remembers its own answers, so that a repeated parcel
+//! changes nothing.
 //!
 //! `releases` has the sending side of releases (spec: slt-11), and `handover` the offers of a
 //! member that stops (spec: slt-12). This module answers the parcels of peers.
@@ -37,7 +38,7 @@ const ROLL_CALL_NS: u64 = 100 * MS;
 /// How long a member stays after it has accepted a lease, so that it can repeat its answer.
 const LINGER_NS: u64 = 500 * MS;
 
-/// The leases of an adapter.
+/// The leases that this member holds, as the courier needs them.
 pub trait Lessor {
     /// Ends a lease, and returns whether this member had it.
     fn release(&mut self, lease: u64, report: &Report) -> bool;
@@ -49,24 +50,27 @@ pub trait Lessor {
     fn free_adopted(&mut self);
     /// Whether every lease has ended or expired.
     fn is_idle(&self) -> bool;
-    /// Sets all leases aside. They keep their slots, but take no release.
+    /// Sets all leases aside for a hand-over, and describes each. They keep their slots, but take
+    /// no release.
     fn pack(&mut self) -> Vec<Transfer>;
-    /// Lets go of leases that were set aside.
+    /// Disposes of leases that `pack` has set aside, according to what became of them.
     fn unpack(&mut self, transfers: &[Transfer], fate: Fate);
     /// Keeps releases that a member stops too soon to deliver, for the process that follows it.
     fn save_releases(&mut self, releases: &[Release]);
-    /// Removes those that an earlier process has left.
+    /// Removes and returns the releases that an earlier process has saved.
     fn take_saved_releases(&mut self) -> Vec<Release>;
 }
 
 /// What became of a lease when its member stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// A peer holds the parts that its transfer has. The others are charged their estimates.
+    /// A peer has accepted the slots and reservations that the transfer lists. Any other
+    /// reservations of the lease are charged their estimates.
     Moved,
-    /// No peer does.
+    /// No peer has taken the lease. It is saved for the next process, or charged its estimates.
     Stranded,
-    /// No peer does, and the next process may be of a release that reads no saved leases.
+    /// No peer has taken the lease, and a peer runs version 0.2. The next process may be of that
+    /// version too, which reads no saved leases, so the lease is charged its estimates.
     RolledBack,
     /// A peer may hold it, but has not answered.
     Uncertain,
@@ -90,7 +94,7 @@ impl Round<'_> {
         self.peers().iter().any(|peer| peer.member == member)
     }
 
-    /// Whether a peer is of release 0.2, which sends a release only to the lease's issuer.
+    /// Whether a peer runs version 0.2, which sends a release only to the lease's issuer.
     fn has_earlier_peer(&mut self) -> bool {
         let mut peers = self.peers().iter();
         peers.any(|peer| peer.role == Some(LeaseRole::Earlier))
@@ -116,7 +120,8 @@ pub(crate) struct Courier {
     offered: Memory<Answer>,
     /// The members that have said that they leave.
     left: Memory<()>,
-    /// When each of the others was last up.
+    /// When each other peer was last up, in the past `EXPECTED_NS`. A silent peer that is still
+    /// here may come back, so releases and the hand-over wait for it.
     seen: BTreeMap<u64, u64>,
     /// When `seen` is next updated.
     roll_call_ns: u64,
@@ -187,7 +192,8 @@ impl Courier {
         if let Some(handover) = &mut self.handover {
             let expects_peer = self.seen.keys().any(|member| !round.is_up(*member));
             handover.turn(expects_peer, round);
-            // When all members stop, a lease may be in the state file of one that has left.
+            // When all members stop, a release's lease may be in the state file of a member that
+            // has left already. So the release is saved, to be delivered after the restart.
             if handover.is_done() && self.releases.is_idle() {
                 round
                     .lessor
@@ -246,7 +252,8 @@ impl Courier {
 
     /// Answers a peer's offer of a lease. A member that is stopping refuses.
     fn consider(&mut self, from: u64, transfer: &Transfer, round: &mut Round<'_>) -> Answer {
-        // A lease that this member has passed on can come back, and that offer is a new one.
+        // Answers are remembered by sender and lease. A lease that this member has passed on can
+        // come back from another peer, and that offer must not get the old answer.
         let offer = from ^ transfer.lease;
         let answer = if let Some(earlier) = self.offered.get(offer) {
             earlier

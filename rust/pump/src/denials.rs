@@ -1,17 +1,21 @@
 //! Moves bans and denials between a member's table of denied keys and its gossip node.
 //!
-//! Requests record their denials and bans in [`DeniedKeys`]. In each turn of the pump, [`Exchange`]
-//! does three things with them:
+//! A rule with `ban` shuts a key out once it has been denied often enough, anywhere in the cluster.
+//! Requests record their denials and bans in [`DeniedKeys`], and the node replicates them. The
+//! gossip thread calls [`Exchange`] in each turn of its loop, which does three things:
 //!
 //! - It publishes new bans at once, and also *strikes*, which are the denials that count towards a
-//!   ban. Other denials only feed the list of denied keys, so they are sent in periodic *rounds*.
-//!   spec: ban-8
-//! - It copies the bans that the node has received into the table. Bans replicate as registers that
-//!   merge by maximum, and a ban of length 0 *lifts* an earlier one. spec: ban-6
+//!   ban. Other denials only feed the list of denied keys that operators see, so they are sent in
+//!   periodic *rounds*. spec: ban-8
+//! - It copies the bans that the node has received into the table. Each ban replicates as a
+//!   *register*, a value that merges by maximum, and a ban of length 0 *lifts* an earlier one. The
+//!   node keeps a log of the changes to its registers, which also has operators' resets of keys
+//!   (its *orders*). spec: ban-6
 //! - It adds up the latest report of each peer on a key, and writes the sum into the table, so that
 //!   strikes at different members together start a ban.
 //!
-//! A *subject* is a key within a *scope*, which names the counters of one rule.
+//! A *subject* is a key within a *scope*, which names the counters of one rule. A `Dated` is a time
+//! and a number in one word: the start and length of a ban, or the start and count of strikes.
 
 use std::collections::BTreeMap;
 
@@ -62,7 +66,7 @@ pub(crate) struct Exchange {
     expire_ns: u64,
     /// By subject and peer.
     reports: BTreeMap<(Subject, u64), Report>,
-    /// The position in the node's register log up to which rows follow the resets.
+    /// The position in the node's register log up to which the counters have had their resets.
     applied_cursor: u64,
     /// The bans that this member has begun; at most [`REPORTS_MAX`].
     begun: BTreeMap<(Key, Scope), Dated>,
@@ -70,8 +74,10 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    /// Returns whether a ban has changed. No ban is lifted while rows `await_resets`, or a request
-    /// would find its counter full and ban the key again. spec: ban-5
+    /// Runs the exchange once, and returns whether a ban has changed.
+    ///
+    /// `await_resets` means that some counters have yet to be cleared for a reset. No ban is lifted
+    /// meanwhile, or a request would find its counter full and ban the key again. spec: ban-5
     pub(crate) fn turn(
         &mut self,
         keys: &DeniedKeys,
@@ -102,6 +108,8 @@ impl Exchange {
         }
         let peers = node.peer_count();
         if now.mono_ns >= self.round_ns && peers > 0 {
+            // Every key goes to every peer, so a larger cluster gets smaller and rarer rounds. With
+            // 8 peers that is 256 keys every 500 ms, and with 64 peers 64 keys every second.
             self.round_ns = now.mono_ns + ROUND_NS * peers.div_ceil(PEERS_PER_ROUND) as u64;
             let most = KEYS_PER_ROUND / peers.min(PEERS_PER_ROUND);
             for entry in keys.take_changed(&mut self.changed_cursor, most) {
@@ -146,7 +154,7 @@ impl Exchange {
                 continue;
             };
             let reset_ms = node.reset_ms_at(key, u64::MAX);
-            // Rows already followed a reset as late as this one.
+            // The counters had already had a reset as late as this one, so it forgives nothing new.
             if reset_ms <= node.reset_ms_at(key, applied) {
                 continue;
             }
@@ -173,6 +181,7 @@ impl Exchange {
             // if a peer's ban under such a scope were accepted. spec: ban-14
             let bans = node.bans_since(self.register_cursor);
             for (subject, ban) in bans.filter(|((scope, _), _)| scope.is_shared()) {
+                // Only a lifting has a reset time.
                 if ban.reset_ms() == 0 {
                     keys.merge_ban(subject, ban, now_ms);
                 } else {
@@ -217,6 +226,7 @@ impl Exchange {
         if (known.last_ms, known.count) <= (new.last_ms, new.count) {
             *known = new;
         }
+        // Sum the recent denials since the last lifting, and the strikes that still count.
         let ban = keys.ban(subject, now_ms);
         let since_ms = ban.reset_ms().max(now_ms.saturating_sub(RECENT_MS));
         let mut count = 0u64;
@@ -235,8 +245,8 @@ impl Exchange {
     }
 }
 
-/// Passes a key's denials to the node, with its ban while that lasts or is recent. Keys of local
-/// rules stay here.
+/// Passes a key's denials to the node, with its ban while that lasts, or its lifting while that is
+/// recent. Keys of rules that are not replicated stay here.
 fn publish(Entry { mut own, ban, .. }: Entry, node: &mut Node, now_ms: u64) {
     if own.scope.is_shared() {
         if ban.until_ms().max(ban.reset_ms() + RECENT_MS) > now_ms && ban.0 != 0 {
@@ -247,8 +257,8 @@ fn publish(Entry { mut own, ban, .. }: Entry, node: &mut Node, now_ms: u64) {
     }
 }
 
-/// Removes a key's sealed text if it was marked as a credential that must not leave this member.
-/// spec: ban-11
+/// Removes a key's *sealed* (encrypted) text, which peers use to display the key, if it was marked
+/// as a credential that must not leave this member. spec: ban-11
 fn withhold_credential(sealed: &mut Vec<u8>) {
     if sealed.starts_with(UNSENT) {
         sealed.clear();

@@ -1,12 +1,19 @@
 //! Runs the protocols of exact limits, queues and concurrency slots over a member's table and node.
 //!
 //! Under `pace: exact`, one member (the key's *owner*) grants a key's quota to all others. An
-//! adapter parks a request under a *ticket*, and submits its *claims*, one per counter. Once each
-//! claim has a [`Ruling`], the ticket comes back and the adapter resumes the request.
+//! *adapter*, which handles requests, suspends a request under a *ticket*, and submits its
+//! *claims*, one per counter. Once each claim has a [`Ruling`], the ticket comes back and the
+//! adapter resumes the request. Queues use the same claims. A *slot* is what a request holds under
+//! a concurrency limit, and each member tells its peers how many it holds.
 //!
 //! The protocol itself is the node's [`Ownership`], which does no I/O. [`Grants`] connects it to
-//! its surroundings. In each turn it feeds in the messages from the peers' channels, the adapter's
-//! commands and the changes of the slots, and sends the messages that result.
+//! its surroundings, and the gossip thread (the *driver*) calls `Grants::turn` in its loop. A turn
+//! feeds in the adapter's commands, the changes of the slots, and the messages from each peer's
+//! *channel*, which is a reliable, ordered stream. It then sends the messages that result. The
+//! protocol reads the counter table through `TableBooks`.
+//!
+//! gabiond keeps what a request holds under a *lease*, which the caller ends with a *release*. The
+//! `Courier` carries releases to the member that has the lease.
 //!
 //! When a key moves to another owner, that owner must know all earlier hits before it grants any.
 //! Some messages are therefore deferred until the peer has acknowledged this member's counts.
@@ -99,7 +106,8 @@ pub struct Grants {
     timeout: Timeout,
     commands: Vec<Instruction>,
     courier: Courier,
-    /// The slot that counts each attempt which awaits its report, by ticket and index.
+    /// The slot that counts each *attempt*, by ticket and index. An attempt is an admitted request
+    /// that will be charged by its response, which has yet to be reported.
     attempts: BTreeMap<(u64, usize), Slot>,
     /// See [`Grants::take_lost_weight`].
     lost_weight: u64,
@@ -164,7 +172,7 @@ impl Grants {
             self.courier.releases.for_channels.clear();
         }
         let releases = &mut self.courier.releases;
-        // Members of release 0.2 take a release only over their channel.
+        // Members of version 0.2 take a lease's release only over their channel.
         for release in releases.for_channels.drain(..) {
             let message = Message::Settle {
                 id: release.lease,
@@ -204,7 +212,7 @@ impl Grants {
         std::mem::take(&mut self.lost_weight)
     }
 
-    /// Frees the slots that counted requests whose response has now been reported. Also adds up the
+    /// Frees the slots of the attempts whose response has now been reported. Also adds up the
     /// weight that peers held when they fell silent, unless they had said that they leave.
     pub(super) fn follow_attempts(&mut self) {
         for grant in self.ownership.take_reported() {
@@ -229,7 +237,8 @@ impl Grants {
         self.recent.renumber(renumbering, changed);
     }
 
-    /// Gives this member's keys to others. It keeps asking.
+    /// Stops this member from being an owner, so that its keys move to others. Its own requests
+    /// still ask their owners.
     pub fn leave(&mut self) {
         self.is_leaving = true;
     }
@@ -424,7 +433,8 @@ impl Grants {
             }
         }
         if has_other_rules || had_slots != self.slots.is_some() {
-            // Earlier releases take new rules only over a new channel. spec: exa-18
+            // Peers of version 0.2 learn of new rules only when a channel opens, so with such a
+            // peer all channels restart. Otherwise they stay open. spec: exa-18
             let mut roles = node.parcel_peers().into_iter().map(|peer| peer.role);
             let has_earlier = roles.any(|role| role == Some(LeaseRole::Earlier));
             self.is_started &= was_enabled && self.is_enabled() && !has_earlier;
@@ -457,6 +467,7 @@ impl Grants {
         deadlines.into_iter().flatten().min()
     }
 
+    /// How long the driver may sleep without a turn if no request comes.
     pub(crate) fn longest_rest_ns(&self) -> u64 {
         if !self.is_enabled() {
             u64::MAX
@@ -476,8 +487,8 @@ impl Grants {
         self.ownership.is_idle() && self.prompt_ns.is_none()
     }
 
-    /// Whether no peer can still be asking this member, after [`Grants::leave`], and no grant
-    /// awaits a report. It would return early if this member stopped.
+    /// Whether this member can stop, after [`Grants::leave`]: no peer still takes it for an owner,
+    /// and no grant awaits the report of a response. Stopping would free such a grant too early.
     pub fn has_left(&self) -> bool {
         !self.is_enabled() || !self.ownership.is_named() && !self.ownership.awaits_reports()
     }

@@ -1,7 +1,12 @@
 //! The crate's bounds and tunables. Names end in their unit.
 //!
-//! A *turn* is one run of the pump, the *scrub* is its background scan of the table, and a *base*
-//! is the hits of a key's evicted rows. The crate's documentation says more.
+//! The *pump* moves counts between the counter table, which has one *row* per key, and the gossip
+//! node. A *turn* is one run of it. A turn reads the rows that requests have changed (*dirty*
+//! rows), and takes the node's *effects*, which are mostly new totals of the other members. The
+//! budgets here keep each turn short, since the same thread serves the gossip socket.
+//!
+//! The *scrub* is a background scan of the table, a *base* is the hits of a key's evicted rows, and
+//! an *epoch* is one time bucket of a window.
 
 /// A millisecond, in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
@@ -22,7 +27,8 @@ pub const EPOCH_BITS: u32 = 22;
 pub const SCRUB_PASSES_PER_WRAP: u64 = 8;
 /// Pause after a turn that moved something, for a member with peers.
 pub const PAUSE_BUSY_NS: u64 = 1_000_000;
-/// With this many cells, a turn that moves only keys far from their limit counts as idle.
+/// With this many *cells* (the node's entries for one key and epoch), a turn that moves only keys
+/// far from their limit counts as idle. Among so many keys, some row has always changed.
 pub(crate) const CALM_FROM_CELLS: u64 = 65_536;
 /// The shortest pause, during a burst of urgent updates.
 pub const PAUSE_BURST_NS: u64 = 200_000;

@@ -1,15 +1,20 @@
-//! Decides how far a starting member has caught up. Everything that waits for that reads the one
-//! [`Phase`]: token buckets, resets, ownership of exact keys and readiness. spec: rep-16
+//! Decides how far a starting member has caught up with its cluster's counts.
 //!
-//! Part of a history can be worse than none. It can have hits without the reset, the refund or the
-//! faster rate that cancels them. No wait is endless, since peers can be down.
+//! Everything that waits for that reads the one [`Phase`]: token buckets, resets, ownership of
+//! exact keys and readiness. The *pump*, which moves counts between the gossip node and the counter
+//! table, calls `Startup::observe` after each of its turns. spec: rep-16
+//!
+//! Acting on part of the counts can be worse than waiting, and can deny a client within its limit.
+//! The part can have hits without the reset, the refund or the faster rate that cancels them. But
+//! no wait is endless, since peers can be down.
 
 use gabion_node::limits::WARM_CATCH_UP_NS;
 use gabion_node::{Node, Progress};
 
 use crate::limits::MS;
 
-/// How long a first peer is awaited. In nginx, the previous leader still has the port meanwhile.
+/// How long a first peer is awaited. In nginx, the worker that ran gossip before a reload still has
+/// the port meanwhile.
 const FIRST_PEER_NS: u64 = 2_000 * MS;
 /// How long the other peers are awaited after that.
 const OTHER_PEERS_NS: u64 = 250 * MS;
@@ -43,7 +48,7 @@ pub enum Readiness {
     TimedOut,
 }
 
-/// What the driver knows of its way to the peers.
+/// Whether the *driver*, which runs the gossip thread, can reach the peers yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connection {
     /// It waits for the state file before it binds. No deadline runs meanwhile.
@@ -101,6 +106,7 @@ impl Startup {
             progress => progress,
         };
         let next = phase(progress, backlog.is_writing, self.first_peer_ns, waited_ns);
+        // A warm member never goes back. Before that, the phase can move either way.
         self.phase = match self.phase {
             Phase::Warm => next.max(Phase::Warm),
             _ => next,
@@ -111,6 +117,9 @@ impl Startup {
 }
 
 /// The phase of a member that started `waited_ns` ago, and met a peer after `first_peer_ns`.
+///
+/// The first arm that matches wins, so the arms for readiness come first. A transfer that is under
+/// way is awaited for longer than a peer that does not answer, which may be down.
 fn phase(
     progress: Progress,
     is_writing: bool,

@@ -1,6 +1,8 @@
 //! The pump's turn, which moves counts between the counter table and the gossip node.
 //!
-//! The driver runs one turn per iteration of its loop. A turn
+//! Requests charge one *row* per key in the table, and never talk to the node, which replicates
+//! counts to the other members. The gossip thread (the *driver*) runs one turn per iteration of its
+//! loop to keep the two in step. A turn
 //!
 //! 1. passes (*announces*) the local counts of rows that requests have changed to the node
 //!    (`outward`),
@@ -8,8 +10,10 @@
 //! 3. writes the totals that peers have sent into the table (`inward`), and
 //! 4. visits (*scrubs*) a slice of the table, to find changes that were never marked.
 //!
-//! Counts are per key and *epoch*, which is one time bucket of a window. Token buckets replicate a
-//! history instead, which [`Buckets`] handles.
+//! Counts are per key and *epoch*, which is one time bucket of a window. They are announced as
+//! absolute values, so when the table evicts a row, the pump keeps its announced hits as the key's
+//! *base*, and adds them to the next row's count. Token buckets replicate a history of their hits
+//! instead, from which [`Buckets`] *replays* each key's debt.
 //!
 //! The [`Tunables`] bound the work of each step, so that a turn never keeps the driver from its
 //! socket for long. If work remains, the next turn starts at once. Otherwise [`Pump::choose_pause`]
@@ -62,7 +66,7 @@ pub struct Turn {
 /// A pump's statistics since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PumpStats {
-    /// Rows seen with a new (generation, key).
+    /// Rows that were seen for the first time, or that a key had claimed since the last visit.
     pub rows_adopted: u64,
     /// Local counts of a key's earlier rows that were kept as a base.
     pub bases_set: u64,
@@ -113,11 +117,12 @@ struct RulePlan {
     limit: u64,
     /// How many epochs count towards the limit at one time.
     live_epochs: u64,
-    /// Whether it is a fixed window that keeps its previous period.
+    /// Whether it is a fixed window that keeps its previous period, for usage exports.
     has_periods: bool,
     priority: Priority,
-    /// The first epoch that is replicated. It is `u64::MAX` for a local rule, and the next epoch
-    /// for a strict rule whose member has just changed its incarnation. spec: pmp-15, rep-25
+    /// The first epoch that is replicated. It is `u64::MAX` for a local rule. It is the next epoch
+    /// for a `strict` rule whose member has just taken a new identity (*incarnation*), since peers
+    /// have the current epoch's hits under the old one. spec: pmp-15, rep-25
     shared_from: u64,
     /// Whether a row that is new to the pump may be a copy from the table before a reload, and so
     /// hold announced hits.
@@ -161,6 +166,7 @@ impl RulePlan {
 }
 
 /// Calls `f` with each run of keys of one rule, among the first [`limits::PREFETCH_ROWS`].
+/// Prefetching takes the keys of one rule at a time.
 fn in_runs(counters: impl Iterator<Item = (RuleIdx, Key)>, mut f: impl FnMut(RuleIdx, &[Key])) {
     let mut counters = counters.take(limits::PREFETCH_ROWS).peekable();
     while let Some((rule, key)) = counters.next() {
@@ -174,7 +180,8 @@ fn in_runs(counters: impl Iterator<Item = (RuleIdx, Key)>, mut f: impl FnMut(Rul
     }
 }
 
-/// How long one pass of the scrub takes. spec: pmp-7
+/// How long one pass of the scrub takes. Rows store only the low bits of their epoch, so the scrub
+/// must visit each row several times before those bits wrap. spec: pmp-7
 fn scrub_period_ns(rules: &[SubSpec], tunables: &Tunables) -> u64 {
     let shortest_ns = rules.iter().map(|rule| rule.plan.epoch_ns()).min();
     let wrap_ns = shortest_ns.map_or(u64::MAX, |ns| ns.saturating_mul(1 << limits::EPOCH_BITS));
@@ -194,7 +201,9 @@ pub struct Pump {
     /// Announced local hits that the table no longer holds.
     bases: Bases,
     buckets: Buckets,
+    /// Replicates bans and denied keys.
     denials: Exchange,
+    /// The pass over the table after a backward clock step, or to replay all token buckets.
     rewind: Rewind,
     /// Keys that were reset and still have their old row.
     resets: BTreeSet<(RuleIdx, Key)>,
@@ -223,6 +232,7 @@ pub struct Pump {
     /// The size of the cluster, cached for one turn.
     members: Option<u64>,
     scrub: Scrub,
+    /// Writes the membership into the table, for paced rules.
     shares: Shares,
     stats: PumpStats,
 }
@@ -277,7 +287,8 @@ impl Pump {
             self.start(m);
         }
         self.restore_bases(m);
-        // Before a renewal reads the rows: the debt of a reset key must not become a checkpoint.
+        // Peers *retire* a member that seems to have left, and it then *renews* its identity, which
+        // reads every row. Resets are queued first, or a reset key's old debt would be replicated.
         self.queue_resets(m.node, now);
         let may_rebuild = self.may_rebuild();
         if may_rebuild && m.node.is_retired() && !table.is_superseded() {
@@ -325,7 +336,8 @@ impl Pump {
             Some(soon) => self.pause_ns.min(soon.max(limits::PAUSE_BURST_NS)),
             None => self.pause_ns,
         };
-        // The driver acts on these effects, and the next turn must see a step of the clock.
+        // No long sleep while effects wait for the driver. One may step the clock, which the next
+        // turn must see.
         self.has_finished = next_turn_ns > 0 && self.forwarded.is_empty();
         Turn {
             dirty_rows,
@@ -359,8 +371,9 @@ impl Pump {
         self.startup.phase > before && (self.buckets.has_backlog(node) || !self.resets.is_empty())
     }
 
-    /// Whether rows may be freed and rebuilt from the node. That needs all counts, and a table that
-    /// copies no freed row again. spec: ord-13
+    /// Whether rows may be freed and rebuilt from the node. The node must have all counts by then,
+    /// and no reload may still be copying rows, since that could bring a freed row back.
+    /// spec: ord-13
     fn may_rebuild(&self) -> bool {
         self.startup.phase >= Phase::Warm && !self.is_copying
     }
@@ -373,8 +386,9 @@ impl Pump {
     /// 0.2 ms.
     ///
     /// Among very many keys some hit is always waiting, so no turn would ever be idle. From 65,536
-    /// cells on, a turn therefore also counts as idle unless it leaves an urgent row or meets a key
-    /// that has used half of its limit.
+    /// cells (the node's entries for one key and epoch) on, a turn therefore also counts as idle,
+    /// unless it leaves a count that peers need urgently or meets a key that has used half of its
+    /// limit.
     ///
     /// Outside nginx the driver can sleep longer still, because requests wake it: see `wake` in
     /// `gabion-pipeline`.
@@ -464,7 +478,7 @@ impl Pump {
     /// Unstable.
     #[doc(hidden)]
     pub fn longest_rest_ns(&self, node: &Node, grants: &Grants, now: Now) -> u64 {
-        // The timer of a rest is too coarse for a send round.
+        // A *rest* is a long sleep until the next request. Its timer is too coarse for sending.
         let is_sending = node.has_urgent_rows() || !node.is_drained();
         let is_settled = self.has_finished
             && matches!(self.startup.phase, Phase::Ready(_))
@@ -487,7 +501,7 @@ impl Pump {
         self.bases.len()
     }
 
-    /// Reads the number of slots to scrub, and which rules share them.
+    /// Reads the number of row positions (*slots*) to scrub, and which rules share them.
     fn measure_table<T: Counters + ?Sized>(&mut self, table: &T) {
         for (rule, plan) in (0..=RuleIdx::MAX).zip(&mut self.rules) {
             plan.priority = table.priority(rule).unwrap_or(plan.priority);
@@ -586,9 +600,11 @@ impl Pump {
         }
     }
 
-    /// Records lost counts, so that a usage report can say that it is incomplete. The table learns
-    /// of the epochs that the node has lost. For a quota with billing periods, peers learn of hits
-    /// that no member has, through a count on a reserved key (the loss mark).
+    /// Records lost counts, so that a usage report can say that it is incomplete.
+    ///
+    /// If the node has had to drop counts of an epoch, the table is told. If hits of a quota with
+    /// billing periods are lost at every member, the peers are told too, through a count on a
+    /// reserved key (the *loss mark*).
     ///
     /// Returns whether it has counted such a mark, which is a change to be saved.
     /// spec: use-4, use-6

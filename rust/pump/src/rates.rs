@@ -6,13 +6,16 @@
 //! tokens owed. So the first member to have a new rate publishes a *marker*: that rate, and the
 //! time at which it began. A rule's markers make up its [`Timeline`].
 //!
-//! A marker has no message of its own. It is stored as a checkpoint record of a reserved key, and
-//! so is replicated, saved and expired like any history. The record's slot carries the rate, and
-//! its value is the milliseconds from the change to the end of the slot. A change 200 ms into a
-//! slot of 512 ms has the value 312. Records merge by maximum, so the earliest time wins.
+//! A marker has no message of its own. It is stored under a reserved key as a *checkpoint*, the
+//! kind of history record that normally holds a debt, and so is replicated, saved and expired like
+//! any history. The record's slot carries the rate, and its value is the milliseconds from the
+//! change to the end of the slot. A change 200 ms into a slot of 512 ms has the value 312. Records
+//! merge by maximum, so the earliest time wins.
 //!
-//! A marker can arrive after rows were raised by a replay that lacked it. The timeline of that
-//! replay is then kept as *outdated*, so that a rescan can recognise those rows and lower them.
+//! Each replay gets its timeline from `Rates::timelines`, and then raises the debt in the key's row
+//! of the counter table. A marker can arrive after rows were raised by a replay that lacked it. The
+//! timeline of that replay is then kept as *outdated*, so that a *rescan*, which replays all rows,
+//! can recognise those rows and lower them.
 //!
 //! Rates are compared by their [codes](crate::replay::rate_code); a higher code is a faster rate.
 //!
@@ -29,8 +32,8 @@ use crate::limits::MS;
 use crate::replay::{Entry, date_ns};
 use crate::timeline::{Marker, Timeline};
 
-/// The first reserved key. Records of one slot merge, so a rate that returns within a slot takes
-/// the next key.
+/// The first of `KEYS` reserved keys; the number spells "began" in ASCII. Records of one key and
+/// slot merge, so a rate that returns within a slot takes the next key.
 const FIRST_KEY: u64 = 0x0062_6567_616e;
 const KEYS: u64 = 16;
 
@@ -132,8 +135,8 @@ impl Rates {
     }
 
     /// Whether an entry's rate is taken to have come before this member's. Any slower rate is. A
-    /// faster one is only if the entry is older than this member's rate, since a later entry may be
-    /// from a member that has already moved on.
+    /// faster rate is only if the entry is older than this member's rate, since a later entry may
+    /// be from a member that has already had the next reload.
     fn has_earlier_rate(&self, entry: &Entry, rule: RuleIdx, own: Slot, now: Now) -> bool {
         let (slot, _) = entry;
         slot.rate < own.rate || (slot.rate > own.rate && date_ns(entry) < self.since_ns(rule, now))
@@ -175,6 +178,7 @@ impl Rates {
             None if has_earlier => markers.push(mark(m, rule, own.at(start_ns), start_ns)),
             _ => {}
         }
+        // Several members can mark the same change. The earliest marker is kept.
         markers.dedup_by_key(|marker| marker.slot.rate);
         let timeline = Timeline { markers, start_ns };
         let cached = Cached {
@@ -191,8 +195,10 @@ impl Rates {
     }
 }
 
-/// Whether `new` has a marker from before this member's rate began, at a time for which `old` has
-/// another rate or none. One that only takes the place of an expired marker of its rate does not.
+/// Whether `new` changes the past, so that earlier replays may be wrong.
+///
+/// That is so if it has a marker from before this member's rate began, at a time for which `old`
+/// has another rate or none. A marker that only replaces an expired one of its rate does not count.
 fn changes_past(new: &Timeline, old: &Timeline) -> bool {
     let mut past = new
         .markers

@@ -13,18 +13,20 @@
 //! At one hit a second, 5 hits at 0 s and another member's 3 hits at 2 s give max(5, 2) + 3 = 8 s.
 //! At 6 s the key therefore owes 2 hits.
 //!
-//! The row's TAT is raised to the result and never added to, so nothing counts twice. No hit is
-//! replayed later than it happened, so the debt never exceeds that of one ideal bucket that was
-//! charged with the same hits, apart from what refills during the clock offset between members. The
-//! debt may exceed the burst, so tokens that two members have both spent are paid back. Hits in a
-//! future slot are deferred until that slot begins locally.
+//! This module is only the arithmetic. The gossip thread calls it when a key's history has changed,
+//! and raises the TAT in the key's row of the counter table to the result. It never adds to the
+//! row, so nothing counts twice. No hit is replayed later than it happened, so the debt never
+//! exceeds that of one ideal bucket that was charged with the same hits, apart from what refills
+//! during the clock offset between members. The debt may exceed the burst, so tokens that two
+//! members have both spent are paid back. Hits in a future slot are deferred until that slot begins
+//! locally.
 //!
 //! A change of rate or burst keeps the hits that a key owes, up to the new burst. Members with
 //! different settings still share the counter: each slot carries its writer's rate as a
 //! [code](rate_code), and times are converted to *ticks*, of which `1 << tick_shift` refill one hit
-//! at any rate.
-// defines: bkt-7
-// spec: bkt-4
+//! at any rate. Replicated *markers* record when each rate began, and a `Refill` says from those
+//! which rate applied when.
+// defines: bkt-4, bkt-7
 
 use gabion_admit::GcraPlan;
 use gabion_admit::limits::TICK_SHIFT_MAX;
@@ -43,6 +45,8 @@ pub(crate) type Entry = (Slot, Record);
 /// Code `32e + m` stands for `(32 + m) * 2^(e - 63)` hits per nanosecond. One hit a second is
 /// `34.36 * 2^-35`, so `e` is 28, `m` is 2 rounded up to 3, and the code is 899.
 pub(crate) fn rate_code(plan: &GcraPlan) -> u16 {
+    // The rate is multiplier / 2^shift ticks per nanosecond. It is converted to hits, and then to a
+    // floating-point number with five bits of mantissa, which the final + 1 rounds up.
     let (multiplier, shift) = plan.rate();
     let zeros = multiplier.leading_zeros().min(63);
     let exponent = (63 + RATE_BIAS).saturating_sub(zeros + shift + plan.tick_shift());
@@ -93,6 +97,7 @@ pub(crate) fn cancel(history: &mut [Entry], refunds: &[Entry]) {
                     left -= cancelled;
                 }
                 Record::Checkpoint(debt) => {
+                    // A checkpoint is in 1,024ths of a hit, whatever the bucket's own ticks.
                     *debt = debt.saturating_sub(u64::from(left) << TICK_SHIFT_MAX);
                 }
             }
@@ -122,7 +127,8 @@ pub(crate) struct Period {
 pub(crate) struct Refill {
     /// What this key's history and the rule's markers show.
     pub(crate) periods: Vec<Period>,
-    /// What the markers alone show. Checkpoints are stated by these, since every member has them.
+    /// What the markers alone show. Checkpoints are written and read by these periods, since every
+    /// member has the same markers, but not always the same history.
     pub(crate) marked: Vec<Period>,
     /// When this member's burst began to apply to hits that were admitted under another.
     pub(crate) capped_ns: u64,
@@ -187,7 +193,8 @@ impl Replay<'_> {
             let from_ns = from_ns.max(period.from_ns);
             let until_ns = until_ns.min(period.until_ns);
             if from_ns < until_ns {
-                // A member that has this rate must read a checkpoint as one without it wrote it.
+                // The rounded rate is used even if this member knows the exact one, so that all
+                // members get the same debt from a checkpoint.
                 sum += self.refilled_by_code(period.rate, from_ns, until_ns);
                 sum -= self.refilled(rate, from_ns, until_ns);
             }
@@ -201,8 +208,12 @@ impl Replay<'_> {
         -self.refilled_with(self.series.rate, periods, at_ns, self.now_ns)
     }
 
-    /// The time from which a checkpoint of `slot` counts. Its writer has included what refilled
-    /// within the slot at the slot's own rate, or at a faster one that was marked. spec: bkt-12
+    /// The time, in ticks from now, to which the value of a checkpoint of `slot` is added to give a
+    /// TAT.
+    ///
+    /// If the rate has never changed, that is the start of the slot. In general, the checkpoint's
+    /// writer has included what refilled within the slot at the slot's own rate, or at a faster
+    /// rate that was marked, so the same amount is taken off here. spec: bkt-12
     fn origin(&self, slot: Slot) -> i64 {
         let end_ns = self.now_ns.clamp(slot.start_ns, slot.after_ns(1));
         let faster = self.refill.marked.iter().filter(|p| p.rate > slot.rate);
@@ -229,6 +240,8 @@ impl Replay<'_> {
                     (self.origin(slot) + debt, debt >> 26, 0)
                 }
             };
+            // The bucket was full here, or a checkpoint covers its debt, so older slots do not
+            // matter.
             if floor + rounding >= tat {
                 anchor = Some(slot);
             }
@@ -247,7 +260,8 @@ impl Replay<'_> {
         Replayed { tat, anchor }
     }
 
-    /// The checkpoint that gives `tat` at the end of `slot`.
+    /// The checkpoint that gives `tat` at the end of `slot`. Its value is in 1,024ths of a hit, so
+    /// that members whose ticks differ can read it.
     pub(crate) fn checkpoint(&self, slot: Slot, tat: i64) -> Record {
         let debt = (tat - self.origin(slot)).max(0).unsigned_abs();
         Record::Checkpoint(debt.saturating_mul(1 << (TICK_SHIFT_MAX - self.plan.tick_shift())))

@@ -1,10 +1,14 @@
 //! Tracks the pass over the table that follows a backward step of cluster time.
 //!
-//! After such a step, rows hold times and epochs that lie in the future, and a token bucket would
-//! seem to owe the whole step. The pump therefore visits every row at full speed, a slice per turn,
-//! and moves it back to the new clock. [`Rewind`] detects the step, by comparing cluster time with
-//! monotonic time, and hands out the slices. The same pass, without a step, serves to replay all
-//! token buckets. spec: pmp-14
+//! *Cluster time* is the wall clock that the members agree on, and counters are dated by it. After
+//! it steps back, the rows of the counter table hold times and time buckets that lie in the future,
+//! and a token bucket would seem to owe the whole step. The *pump*, which moves counts between the
+//! table and gossip, therefore visits every row at full speed, a slice per turn, and moves it back
+//! to the new clock.
+//!
+//! [`Rewind`] detects the step, by comparing cluster time with monotonic time, and hands out the
+//! slices. The same pass, without a step, serves to recompute the debts of all token buckets from
+//! their replicated history (to *replay* them). spec: pmp-14
 
 use std::ops::Range;
 
@@ -13,6 +17,7 @@ use gabion_node::Now;
 /// Cluster time that falls behind monotonic time by more than this between two turns was stepped.
 const STEP_MIN_NS: u64 = 50_000_000;
 
+/// The progress of one pass over the table.
 #[derive(Debug, Default)]
 pub(crate) struct Rewind {
     /// The clocks at the previous turn.
@@ -58,7 +63,7 @@ impl Rewind {
         !self.unvisited.is_empty()
     }
 
-    /// The slots to visit next, and the size of the step.
+    /// The positions of the rows to visit next, and the size of the step. `None` ends the pass.
     pub(crate) fn take(&mut self, budget: usize) -> Option<(Range<usize>, u64)> {
         if self.unvisited.is_empty() {
             self.by_ns = 0;

@@ -1,11 +1,13 @@
-//! Writes into the table what decisions need to know about the cluster, since requests cannot ask
-//! the gossip node.
+//! Writes into the counter table what decisions need to know about the cluster, since requests
+//! cannot ask the gossip node.
 //!
-//! - Under `paced` and `strict`, each member spends only its share of a limit. The share depends on
-//!   the number of members, this member's ordinal and the replication lag, which together are a
+//! The gossip thread calls `Shares::turn` in each iteration of its loop. It writes three things:
+//!
+//! - Under `pace: paced`, each member spends only its share of a limit. The share depends on the
+//!   number of members, this member's rank among them and the replication lag, which together are a
 //!   [`Crowd`]. spec: pace-3
-//! - After a clock step, a `strict` rule cannot tell what it has admitted in the current window, so
-//!   it waits for a new one. spec: pace-7
+//! - Under `pace: strict`, each member has a fixed share per window. After a clock step, it cannot
+//!   tell what it has admitted in the current window, so it waits for a new one. spec: pace-7
 //! - While a peer runs release 0.1, token buckets also count their hits in that release's form.
 
 use gabion_admit::Crowd;
@@ -38,6 +40,7 @@ impl Shares {
     }
 
     pub(crate) fn turn<T: Counters + ?Sized>(&mut self, table: &T, node: &Node, now: Now) {
+        // Both clocks advance together, so their difference jumps only if cluster time was stepped.
         let offset_ns = i128::from(now.cluster_ns) - i128::from(now.mono_ns);
         let before_ns = self.offset_ns.replace(offset_ns).unwrap_or(offset_ns);
         if (offset_ns - before_ns).unsigned_abs() > u128::from(CLOCK_JUMP_NS) {
@@ -52,6 +55,7 @@ impl Shares {
         }
         self.due_ns = now.mono_ns.saturating_add(CROWD_EVERY_NS);
         let standing = node.standing();
+        // A hit can wait for the next poll, and then takes `news_ns` to reach the furthest member.
         let lag_ns = standing.news_ns.saturating_add(self.idle_pause_ns);
         table.set_crowd(Crowd::new(standing.members, standing.place, lag_ns));
     }

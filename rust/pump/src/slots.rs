@@ -1,4 +1,4 @@
-//! Tells the driver which concurrency slots to report to its peers, and when.
+//! Tells the gossip thread (the *driver*) which concurrency slots to report to its peers, and when.
 //!
 //! A *slot* is a weight that a request holds on a key while it runs. Requests take and release
 //! slots in a [`SlotTable`], and each member sends its peers the weight that it holds of each key.
@@ -11,7 +11,7 @@ use gabion_table::in_flight::SlotTable;
 
 /// The interval between rounds, which send the changes that are not urgent. spec: slt-4
 const ROUND_NS: u64 = 100_000_000;
-/// The interval between polls while slots are active. They stay so for [`ROUND_NS`] after an urgent
+/// The interval between polls while slots are active, which is for [`ROUND_NS`] after an urgent
 /// change, here or at a peer.
 const POLL_NS: u64 = 1_000_000;
 
@@ -55,8 +55,9 @@ impl InFlight {
         }
     }
 
-    /// Expires leases, and returns the ids whose weights are due to be sent.
+    /// Expires leases, and returns the ids of the keys whose weights are due to be sent.
     pub(crate) fn poll(&mut self, members: usize, mono_ns: u64) -> Vec<u64> {
+        // The more members can take slots at once, the further from the limit a change is urgent.
         self.table.set_members(members as u64);
         let mut ids = self.table.urgent_ids();
         if !ids.is_empty() {
@@ -77,7 +78,7 @@ impl InFlight {
         self.active_until_ns = mono_ns + ROUND_NS;
     }
 
-    /// When to poll next, if that is sooner than the counters are.
+    /// When to poll next while slots are active. Otherwise the driver's usual polls are enough.
     pub(crate) fn deadline_ns(&self, polled_ns: u64) -> Option<u64> {
         (polled_ns < self.active_until_ns).then_some(polled_ns + POLL_NS)
     }

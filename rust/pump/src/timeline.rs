@@ -1,5 +1,9 @@
 //! Works out at which rate a token bucket refilled at each time, for a replay of its history.
 //!
+//! Members replicate a bucket's *history*: their hits per *slot* of time, each slot with its
+//! writer's rate. A *replay* computes the debt from those hits and the refill between them, so it
+//! needs the rate at each time. `Timeline::refill` gives that for one key, as a list of periods.
+//!
 //! When a reload changes a bucket's rate, the first member to have the new rate publishes a
 //! *marker* of when it began (see [`crate::rates`]). A rate holds from its marker to the next.
 //! Members change one after the other, so a hit that was admitted under a faster rate shows that
@@ -32,7 +36,8 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// How a key with this sorted `history` has refilled, for a member that writes `series`.
+    /// How a key with this sorted `history` has refilled. `series` has the rate and the slot width
+    /// that this member writes.
     pub(crate) fn refill(&self, history: &[Entry], series: Slot, now_ns: u64) -> Refill {
         // The usual case: the rate has never changed.
         if self.markers.is_empty() && history.iter().all(|entry| is_of(series, entry)) {
@@ -52,8 +57,8 @@ impl Timeline {
                 until_ns: next.map_or(now_ns, |next| next.at_ns.min(now_ns)),
                 rate: marker.slot.rate,
             };
-            // The latest marker is not relied on for checkpoints unless this member has its rate
-            // too.
+            // `marked` has the periods by which *checkpoints* (recorded debts) are written and
+            // read. The latest marker is left out of them unless this member has its rate too.
             if next.is_some() || period.rate == own_rate {
                 marked.push(period);
             }
@@ -78,6 +83,8 @@ impl Timeline {
         Refill {
             periods,
             marked,
+            // Older debt is cut to this member's burst from when that burst first applied to the
+            // key, here or at any member with the same settings.
             capped_ns: hits.map(date_ns).fold(self.start_ns, u64::min),
         }
     }

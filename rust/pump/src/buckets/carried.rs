@@ -1,13 +1,19 @@
 //! Keeps a token bucket's debt over a change to wider slots, as after a reload to a lower rate.
 //!
-//! A bucket's history is kept in 16 *slots* of time, whose width follows the time that the bucket
-//! takes to refill. After a change to a lower rate, the narrow slots that caused a debt expire long
-//! before it is paid. A *checkpoint* (a recorded lower bound on the debt) can replace them, but
-//! later hits add to a checkpoint only once its slot has ended, and the new slot is wide.
+//! Members compute a bucket's *debt* (the tokens spent and not yet refilled) by *replaying* a
+//! history of all their hits. That history is kept in 16 *slots* of time, whose width follows the
+//! time that the bucket takes to refill. After a change to a lower rate, the narrow slots that
+//! caused a debt expire long before it is paid. A *checkpoint* (a recorded lower bound on the debt)
+//! can replace them, but later hits add to a checkpoint only once its slot has ended, and the new
+//! slot is wide.
 //!
 //! So each member remembers such a debt as a [`Carry`], and adds the hits of the current wide slot
 //! to it. A second after that slot has ended, when those hits have replicated, it writes the sum as
 //! a checkpoint. A debt that no narrow slot has caused is left to the history.
+//!
+//! For example, a key owes 100 hits, in slots that expire within seconds, and its rate drops to one
+//! hit an hour. The carry keeps the 100 after those slots have gone, and 5 further hits make 105.
+//! Each replay of a key reads its carry with `debt_ticks`, and then calls `update`.
 //!
 //! Debts are in *ticks* of the bucket's clock, and a `tat` is the number of ticks from now until
 //! the bucket is full again.
@@ -29,7 +35,8 @@ const EXPIRE_EVERY_NS: u64 = 10_000_000_000;
 struct Carry {
     /// The wide slot in which it was computed.
     slot: Slot,
-    /// The time at which the bucket would be full without that slot's hits, in the plan's ticks.
+    /// The time at which the bucket would be full without that slot's hits, on the bucket's own
+    /// clock. Unlike a `tat` it is absolute, so it stays valid as time passes.
     full_at: i64,
     /// When the first narrow slot expires. Until then the history is the better source.
     whole_until_ns: u64,
@@ -96,8 +103,9 @@ impl Carried {
         }
     }
 
-    /// Updates a key's carried debt, given the `tat` that its history and that debt give now, and
-    /// the oldest slot that the history's part depends on.
+    /// Updates a key's carried debt, and returns what the caller must add to the history. `tat` is
+    /// what the history and the carried debt give now, and `anchor` is the oldest slot that the
+    /// history's debt depends on.
     pub(super) fn update(
         &mut self,
         counter: (RuleIdx, Key),
@@ -113,12 +121,14 @@ impl Carried {
             self.all.remove(&counter);
             let tat = carry.tat(replay, history, |start_ns| start_ns == carry.slot.start_ns);
             missing.checkpoint = Some((carry.slot, tat));
-            // Members that still write narrow slots call for another.
+            // Look again at once. Members that still write narrow slots make a new carry necessary.
             missing.wake_ns = Some(replay.now_ns + 1);
             return missing;
         }
-        // A carry takes the bucket never to have been full since its slot began. Made for a debt
-        // that is paid, it would charge a peer's earlier hit as if that had only just happened.
+        // A new carry considers only the narrow slots from the anchor on, which the debt depends
+        // on. A carry assumes that the bucket has never been full since its slot began. If it were
+        // made for a debt that is paid, it would charge a peer's earlier hit as if that had just
+        // happened.
         let since_ns = match (known, anchor) {
             (None, Some(anchor)) => anchor.start_ns,
             _ => 0,
@@ -135,6 +145,7 @@ impl Carried {
         }
         let slot = known.map_or(replay.series.at(replay.now_ns), |carry| carry.slot);
         let now = replay.plan.ticks(replay.now_ns).cast_signed();
+        // The wide slot's hits are taken out here, because `Carry::tat` adds their latest sum.
         let carry = Carry {
             slot,
             full_at: now
@@ -142,7 +153,8 @@ impl Carried {
             whole_until_ns: expiry_ns.min(known.map_or(u64::MAX, |carry| carry.whole_until_ns)),
         };
         if known.is_none() {
-            // For earlier releases, for a restart, and in case the map is full.
+            // The carry is only in this member's memory. A checkpoint now also preserves the debt
+            // for members of earlier releases, over a restart, and in case the map is full.
             missing.checkpoint = Some((slot, tat));
             missing.wake_ns = Some(settled_ns(slot));
         }

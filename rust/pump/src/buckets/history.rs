@@ -1,9 +1,15 @@
 //! Replays one token bucket key's history into its row, and writes the checkpoints that the history
 //! needs.
 //!
-//! The history is all members' hits, grouped in *slots* of time, of which 16 are kept. A
-//! *checkpoint* is a further record, a lower bound on the debt after all hits up to the end of its
-//! slot. Checkpoints merge by maximum, so several members can write the same one. One is written
+//! Requests decide by the *debt* (tokens spent and not yet refilled) in a key's *row* of the
+//! counter table. To include the hits of other members, the gossip thread *replays* the key's
+//! history whenever the row or the history has changed: it recomputes the debt, and raises the row
+//! to it.
+//!
+//! The history is all members' hits, grouped in *slots* of time, of which 16 are kept. Local hits
+//! join it when they are passed (*announced*) to the gossip node. A *checkpoint* is a further
+//! record, a lower bound on the debt after all hits up to the end of its slot. Checkpoints merge by
+//! maximum, so several members can write the same one. One is written
 //!
 //! - when a row owes more than its history shows ([`Buckets::replay_key`]), which keys with refunds
 //!   work out differently ([`Buckets::add_to_refunded_debt`]),
@@ -51,6 +57,10 @@ impl Buckets {
     /// difference is over 1% of the burst and an eighth of a hit, the row's debt is published as a
     /// checkpoint of the current slot. Hits that other members admit at the same moment can then be
     /// missed, up to what refills in one slot.
+    ///
+    /// A row can also owe too much, if an earlier (*outdated*) replay lacked a change of rate. It
+    /// is then lowered. The row of a key with refunds gives no checkpoint here, since it may lack a
+    /// peer's refund. A *marker* key has no debt, and only records when the rule's rate changed.
     ///
     /// A debt that outlasts 11 slots also gets a coarse checkpoint in the bucket's long slots, if
     /// it has any, so that it survives a partition or a full restart (spec: bkt-11).
@@ -156,8 +166,8 @@ impl Buckets {
         }
     }
 
-    /// Collects a key's history in order, and subtracts its refunds. Records from a faster clock
-    /// are deferred until they are due.
+    /// Collects a key's history in order, and subtracts its refunds. A member whose clock is ahead
+    /// can send records for a future slot. Those are left out, and a timer replays the key later.
     fn gather(&mut self, node: &Node, rule: RuleIdx, key: Key, current: Slot, now_ns: u64) {
         self.history.clear();
         let mut early = false;
@@ -340,7 +350,8 @@ impl Buckets {
         }
         let slot = bucket.series.at(seeded_ns);
         let refill = self.debt(m, &bucket, rule, key).refill;
-        // The key may have had this plan earlier in the slot. The seed includes those hits.
+        // The key may have had this plan earlier in the slot. The seed includes those hits, and a
+        // replay adds them after the checkpoint, so they are subtracted here.
         let history = self.history.iter();
         let earlier = history.filter(|entry| (slot.start_ns..seeded_ns).contains(&date_ns(entry)));
         let tat = ticks.cast_signed() - (sum_hits(earlier) << bucket.plan.tick_shift());

@@ -1,8 +1,13 @@
 //! Skips the replay of a token bucket whose own latest hits explain its debt.
 //!
-//! A *replay* computes a key's debt from all members' hits, and must look the key up in every time
-//! slot of the history. Most rows belong to a client within its rate, whose only debt is from the
-//! hits that it has just made. For such a *lone* row, a replay would change nothing.
+//! A key's *debt* is the tokens that it has spent and that have not refilled, and requests keep it
+//! in the key's *row* of the counter table. After local hits, the gossip thread passes
+//! (*announces*) them to the gossip node, and normally *replays* the key: it computes the debt from
+//! all members' hits, and records a *checkpoint* if the row owes more. That is costly, since it
+//! looks the key up in every time slot of the history.
+//!
+//! Most rows belong to a client within its rate, whose only debt is from the hits that it has just
+//! made. For such a *lone* row, a replay would change nothing.
 //!
 //! Local hits therefore cause no replay if those of the latest slot explain the row's debt, within
 //! the tolerance for checkpoints, and that debt is below half the burst and four slots' refill.
@@ -46,7 +51,8 @@ impl Raised {
 }
 
 impl Buckets {
-    /// Notes that every hit from before the replays so far has been collected.
+    /// Empties the filter. Call it once all changed rows have been collected from the table, since
+    /// no earlier replay can hide a hit after that.
     pub(crate) fn forget_raised(&mut self) {
         self.raised = Raised::NONE;
     }
@@ -72,7 +78,7 @@ impl Buckets {
         let debt = m.table.merge_level(rule, key, 0, now_ns)?.debt_ticks;
         let used = debt.div_ceil(1 << plan.tick_shift());
         let is_explained = debt.abs_diff(own) <= bucket.tolerance_ticks(m.node.has_legacy_peer());
-        // So small a debt is paid long before its slot expires.
+        // So small a debt is paid long before its slot expires, and needs no checkpoint to last.
         let is_small =
             debt <= plan.ticks(bucket.series.after_ns(4)) && used < u64::from(plan.burst() / 2);
         (is_explained && is_small).then_some(used)

@@ -1,10 +1,14 @@
 //! Presents several counter tables to the pump as one.
 //!
-//! nginx has one table per zone, but one pump and one node serve all of them. [`Joined`] numbers
-//! their rules and their rows consecutively: with tables of 2 and 3 rules, rule 3 is the second
-//! table's rule 1. The scrub visits them as one sequence of slots. Each table gets an equal part of
-//! a turn's budget for dirty rows, and may use what the others leave, so a busy zone cannot starve
-//! a quiet one.
+//! The *pump* moves counts between the table's rows and the gossip node. nginx has one table per
+//! shared memory *zone*, but one pump and one node serve all of them. [`Joined`] numbers their
+//! rules and their rows consecutively: with tables of 2 and 3 rules, rule 3 is the second table's
+//! rule 1. The *scrub*, the pump's periodic scan, visits them as one sequence of row positions
+//! (*slots*).
+//!
+//! Each run of the pump reads a limited number of changed (*dirty*) rows. Each table gets an equal
+//! part of that budget, and may use what the others leave, so a busy zone cannot starve a quiet
+//! one.
 // defines: pmp-13
 
 use std::ops::Range;
@@ -68,11 +72,12 @@ impl<M: Mem> Joined<M> {
 
     /// Stops draining and scrubbing a table once `is_fenced` holds for its position.
     ///
-    /// Two pumps must not read one table. A row that only the other pump has announced would look
-    /// newly claimed, so its hits would also become its base, and count twice. An nginx leader's
-    /// pump is therefore fenced once the leader's lease has been acquired again. It is also fenced
-    /// in a zone that a reload has replaced, whose hits are relayed to the new zone (spec: slt-14).
-    /// Until its driver ends, it still reads single keys, for resets and exact grants.
+    /// Two pumps must not read one table. If only the other pump had sent a row's hits, this pump
+    /// would take them for the hits of an evicted row, add the row's count on top, and so count
+    /// them twice. In nginx one worker at a time, the *leader*, holds a lease to run gossip. Its
+    /// pump is therefore fenced once that lease has been acquired again. It is also fenced in a
+    /// zone that a reload has replaced, whose hits are relayed to the new zone (spec: slt-14).
+    /// Until its gossip thread ends, it still reads single keys, for resets and exact grants.
     // defines: pmp-17
     #[doc(hidden)]
     #[must_use]
@@ -220,8 +225,9 @@ impl<M: Mem> Counters for Joined<M> {
         }
     }
 
-    /// Tables differ if one was copied during a renewal. Returning the oldest record makes the pump
-    /// repeat the renewal.
+    /// A *renewal* gives the member a new identity, and rebuilds all rows for it. The tables differ
+    /// if a reload copied one during a renewal. Returning the oldest record makes the pump repeat
+    /// the renewal.
     fn renewal(&self) -> Option<Renewal> {
         self.parts.iter().map(|p| p.table.renewal()).min()
     }

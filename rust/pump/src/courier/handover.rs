@@ -1,9 +1,11 @@
 //! Moves the leases of a member that stops to its peers.
 //!
-//! A *lease* holds the slots and reservations of a request in flight until its caller releases it.
-//! A member that stops sets all its leases aside (*packs* them), and offers each to a peer, its
-//! *heir*. Leases that no peer takes in time are *stranded*: the adapter saves them, or charges
-//! their estimates.
+//! In gabiond, a *lease* holds the concurrency slots and reserved costs of a request in flight,
+//! until its caller sends a *release*. A member that stops sets all its leases aside (*packs*
+//! them), and offers each to a peer, its *heir*. Leases that no peer takes in time are *stranded*:
+//! the member saves them, or charges their estimated costs. The gossip thread calls
+//! `Handover::turn` until the hand-over is done. Its `Round` has the gossip node, and the member's
+//! leases (the *lessor*).
 //!
 //! A lease is offered to one heir at a time, and to the next only once the first will never hold
 //! it. Otherwise two members could each charge its cost.
@@ -44,7 +46,7 @@ pub(super) struct Handover {
     pub(super) until_ns: u64,
     /// The leases that have no heir yet; `None` while this member still takes releases.
     waiting: Option<Vec<Transfer>>,
-    /// Those under rules that the heirs lack. They are stranded together, once none is waiting.
+    /// The leases whose rules the heirs all lack. They are stranded together, once none is waiting.
     unwanted: Vec<Transfer>,
     /// By lease.
     offers: BTreeMap<u64, Offer>,
@@ -76,7 +78,8 @@ impl Handover {
         (!self.is_done()).then_some(self.retry_ns)
     }
 
-    /// `expects_peer` if one that was up a moment ago may return, and so is worth waiting for.
+    /// Packs the leases, repeats what is unanswered, and makes new offers. `expects_peer` means
+    /// that a peer which was up a moment ago may return, and so is worth waiting for.
     pub(super) fn turn(&mut self, expects_peer: bool, round: &mut Round<'_>) {
         if self.is_done() {
             return;
@@ -86,8 +89,8 @@ impl Handover {
             self.retry_ns = round.now_ns + RETRY_NS;
         }
         if !self.is_packed() {
-            // A peer of release 0.2 sends a release only to the lease's issuer, so the leases stay
-            // here for as long as there is time. spec: slt-15
+            // A peer of version 0.2 sends a release only to the member that issued the lease, so
+            // the leases stay here for as long as there is time. spec: slt-15
             let is_needed = round.has_earlier_peer() && !round.lessor.is_idle();
             if is_needed && round.now_ns + OFFERS_NS < self.until_ns {
                 return;
@@ -178,8 +181,9 @@ impl Handover {
         self.waiting.get_or_insert_default().push(offer.transfer);
     }
 
-    /// Takes back the offers to a member that has left. It stays for a while after it has accepted
-    /// one, so it has seen none of these.
+    /// Takes back the offers to a member that has left. That is safe, because a member which
+    /// accepts an offer stays for a while to repeat its answer. So this member has accepted none of
+    /// them.
     pub(super) fn give_up_on(&mut self, member: u64) {
         self.heirs.exclude(member);
         if let Some(waiting) = &mut self.waiting {
@@ -207,7 +211,7 @@ const PREFERRED_NS: u64 = 500 * MS;
 struct Heir {
     member: u64,
     lacking: BTreeSet<u64>,
-    /// How many of them it has with other settings, under which it may count nothing.
+    /// How many of the leases' rules it has with other settings, under which it may count nothing.
     differing: usize,
 }
 
@@ -266,8 +270,8 @@ impl Heirs {
         Vec::from_iter(members.filter(|member| !self.unwilling.contains(member)))
     }
 
-    /// Sends each candidate a release of lease 0. No member has that lease, and every version that
-    /// takes parcels answers.
+    /// Sends each candidate a release of lease 0, as a probe. No member has that lease, so it
+    /// changes nothing, and every version that can take leases answers it.
     fn probe(candidates: &[u64], round: &mut Round<'_>) {
         let probe = Parcel::Release(Release {
             issuer: round.node.member_id(),

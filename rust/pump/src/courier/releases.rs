@@ -1,14 +1,17 @@
 //! Delivers the releases that this member has received for leases which it does not hold.
 //!
 //! A *lease* is what a request in flight holds in gabiond, and a *release* is its caller's message
-//! that the request has ended. A release goes to the lease's *issuer*. If the issuer is gone or is
-//! handing its leases over, it goes to all peers, since any of them may have the lease now.
+//! that the request has ended. The caller can send that to any member, so it is forwarded to the
+//! lease's *issuer*, the member that gave the lease out. If the issuer is gone or is handing its
+//! leases over, the release goes to all peers, since any of them may have the lease now. In each
+//! turn of the gossip thread, the parent module takes the releases from `next_due` and calls
+//! `send`.
 //!
-//! Parcels can be lost, so a release is repeated for 60 s, at intervals of a quarter of its age. It
-//! ends when some member has ended the lease, or when the issuer says that it does not know it. If
-//! all peers say so while the issuer is gone, the release is *missed*: its caller is told that the
-//! lease is unknown, but it is still repeated, because a member that joins may bring the lease from
-//! a state file.
+//! A release travels as a single datagram (a *parcel*), which can be lost. So it is repeated for 60
+//! s, at intervals of a quarter of its age. It ends when some member has ended the lease, or when
+//! the issuer says that it does not know the lease. If all peers say so while the issuer is gone,
+//! the release is *missed*: its caller is told that the lease is unknown, but it is still repeated,
+//! because a member that joins may bring the lease from a state file.
 //!
 //! A member that stops also asks one peer after another to deliver its releases, and saves those
 //! that no peer takes. spec: slt-11
@@ -35,14 +38,15 @@ const MISSED_RETRY_NS: u64 = 1_000 * MS;
 #[derive(Debug)]
 struct Pending {
     release: Release,
-    /// The ticket of a caller that waits for the result.
+    /// The id under which a caller waits for the result, if one does.
     ticket: Option<u64>,
     /// `None` before the first attempt.
     started_ns: Option<u64>,
     due_ns: u64,
     /// Whether its issuer has said that it hands its leases over.
     has_moved: bool,
-    /// The peers that have yet to deny having the lease, once all were asked and its issuer left.
+    /// The peers that have yet to answer "unknown". It is set only if the issuer is gone or is
+    /// handing over, since only then do the peers' answers settle the matter.
     unsure: Option<BTreeSet<u64>>,
     /// Whether it has been reported as unknown. A member that joins may still have the lease.
     is_missed: bool,
@@ -63,7 +67,8 @@ pub(crate) struct Releases {
     last_ns: Option<u64>,
     /// For each caller's ticket, whether the lease was known.
     pub(crate) results: Vec<(u64, bool)>,
-    /// The releases for members of an earlier release, which take them over a channel.
+    /// The releases for issuers of version 0.2. Those members take no parcels, so the caller sends
+    /// these over the ordered channel that it has to each peer.
     pub(crate) for_channels: Vec<Release>,
     /// The leases that those members have answered for, and whether they knew them.
     from_channels: Vec<(u64, bool)>,
@@ -103,7 +108,7 @@ impl Releases {
         self.due.insert((0, lease))
     }
 
-    /// Takes an earlier release's answer. Returns whether it is for a pending release.
+    /// Takes the answer of an issuer of version 0.2. Returns whether it is for a pending release.
     pub(crate) fn on_settled(&mut self, lease: u64, was_known: bool) -> bool {
         let is_pending = self.pending.contains_key(&lease);
         if is_pending {
@@ -147,6 +152,7 @@ impl Releases {
             } else {
                 RETRY_MIN_NS
             };
+            // A member that is stopping has no time to back off.
             let most_ns = if self.last_ns.is_some() {
                 least_ns
             } else {
@@ -209,7 +215,8 @@ impl Releases {
         if is_leaving && !pending.is_missed {
             let staying = round.lessors().filter(|peer| !peer.is_leaving);
             let heirs = Vec::from_iter(staying.map(|peer| peer.member));
-            // Each repetition tries the next, since a peer may have crashed.
+            // This member is stopping, so it asks a peer to take the release over. Each repetition
+            // tries the next peer, since one may have crashed.
             if let Some(next) = pending.entrusted.checked_rem(heirs.len()) {
                 round
                     .node

@@ -1,8 +1,10 @@
 //! Gives the owner of an exact key the usage that it judges claims by.
 //!
-//! Under `pace: exact` one member, the key's *owner*, grants its quota to all others. The protocol
-//! is in the node, and reads the table through the [`Books`] trait, which [`TableBooks`]
-//! implements.
+//! Under `pace: exact` one member, the key's *owner*, grants its quota to all others. A *claim* is
+//! one request's ask for that quota. The protocol is in the gossip node, and reads the counter
+//! table through the [`Books`] trait, which [`TableBooks`] implements. Before it answers,
+//! `TableBooks` brings the key's *row* of the table up to date with all that the node knows. The
+//! trait's last methods give the protocol the concurrency slots that requests in flight hold.
 //!
 //! A member that returns a grant *reports* the hits that it has charged. Gossip brings the same
 //! hits only later, and until then the owner would grant their quota again. So the owner keeps the
@@ -54,14 +56,16 @@ pub(crate) struct Recent {
 struct Reports {
     /// The monotonic time until which the reports are kept.
     until_ns: u64,
-    /// A window's counts by epoch and origin, where they may be ahead of the node's.
+    /// A window's counts by epoch (time bucket) and origin (one run of a member), where they may be
+    /// ahead of the node's.
     counts: BTreeMap<(u64, Origin), u32>,
     /// Set while a token bucket has grants.
     debt: Option<Debt>,
 }
 
-/// A token bucket's exact history since its first open grant. The replicated history dates hits
-/// early, and so would let a burst overdraw it.
+/// A token bucket's exact history since its first open grant. The replicated history dates all hits
+/// of a time slot at the first one. It thus assumes too much refill, and would let a burst overdraw
+/// the bucket.
 #[derive(Debug)]
 struct Debt {
     /// When the bucket would be full again without `charges` (GCRA's theoretical arrival time), in
@@ -71,7 +75,8 @@ struct Debt {
     charges: VecDeque<(u64, u32)>,
     /// [`Counters::rebuilds`] at the start. A key reset raises it, and may have voided `tat`.
     rebuilds: u64,
-    /// Whether any of the charges is a peer's. The row has this member's own, less their refunds.
+    /// Whether any of the charges is a peer's. If none is, the row needs no raising: it has this
+    /// member's own charges already, less their refunds.
     has_remote: bool,
 }
 
@@ -98,7 +103,8 @@ fn tat_after(plan: &GcraPlan, tat: u64, (tick, hits): (u64, u32)) -> u64 {
 }
 
 impl Recent {
-    /// Follows a reload. A debt is in the ticks of its bucket, so it ends if that `has_changed`.
+    /// Follows a reload. A debt is in the ticks of its bucket, so it is dropped if its rule is
+    /// among the sorted `has_changed`.
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering, has_changed: &[RuleIdx]) {
         renumbering.map(&mut self.keys, |(rule, _)| rule);
         self.queue
@@ -146,7 +152,7 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
         rule.plan.as_bucket().copied()
     }
 
-    /// Announces a key's local hits. Returns whether it has a row.
+    /// Passes a key's local hits to the node. Returns whether the key has a row.
     fn absorb(&mut self, rule: RuleIdx, key: Key) -> bool {
         let (used, rows) = export(&self.m, rule, key);
         self.pump.absorb_all(&mut self.m, &rows);
@@ -178,6 +184,8 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
             lead > 0
         });
         for (epoch, lead) in ahead.into_iter().filter(|(_, lead)| *lead > 0) {
+            // A row's remote total also has this member's hits from evicted rows (the base), and
+            // leaves out the hits that a reset has forgiven.
             let base = u64::from(self.pump.bases.get(rule, epoch, key));
             let total = (node.remote_total(rule, key, epoch) + lead + base)
                 .saturating_sub(node.forgiven(rule, key, epoch));
@@ -190,7 +198,9 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
         }
     }
 
-    /// Replicates the part of a token bucket's debt that its history does not show. spec: bkt-6
+    /// Replicates the part of a token bucket's debt that its history does not show, as a
+    /// *checkpoint*. A row that awaits a reset or a clock correction is skipped, since its debt is
+    /// wrong. spec: bkt-6
     fn checkpoint(&mut self, rule: RuleIdx, key: Key) {
         let is_stale = self.pump.rewind.is_running() || self.pump.resets.contains(&(rule, key));
         if self.bucket(rule).is_none() || is_stale {
@@ -220,6 +230,8 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
             }
             self.recent.queue.pop_front();
             let reports = &self.recent.keys[&counter];
+            // A key that was touched again, or that still has grants, goes to the back of the
+            // queue.
             if !is_full && (reports.until_ns > now_ns || reports.debt.is_some()) {
                 self.recent.queue.push_back((now_ns + KEPT_NS, counter));
             } else {
@@ -256,6 +268,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
             return [0; 2];
         }
         let epoch = plan.epoch_of(at_ns);
+        // These counts are this member's report. `settle` reads them as consecutive epochs.
         [epoch, epoch + 1].map(|epoch| self.m.node.own_count(rule, key, epoch))
     }
 
@@ -303,7 +316,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
                 let ticks = tat.saturating_sub(plan.ticks(now.cluster_ns));
                 table.merge_level(rule, key, ticks, now.cluster_ns);
                 // That debt ignores refunds. A replay takes them off once gossip has brought the
-                // hits. Whole seconds give a busy key few timers.
+                // hits, in 1 to 2 s. The time is a whole second, so a busy key gets few timers.
                 if table.has_refunds(rule) {
                     let due_ns = (now.cluster_ns / GOSSIP_NS + 2) * GOSSIP_NS;
                     self.pump.buckets.wake(due_ns, rule, key);

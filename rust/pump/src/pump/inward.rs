@@ -6,6 +6,9 @@
 //! which is this member's hits from rows that were evicted, and leaves out the hits that a reset
 //! has forgiven. A token bucket has a history instead of totals, and is passed to
 //! [`crate::buckets`].
+//!
+//! The gossip thread runs this in each turn of the pump. If a key has no row, because no request
+//! here has used it, `Pump::claim` decides whether it is worth one.
 
 use gabion_node::internal::LOSS_MARK;
 use gabion_node::{Effect, Node, Slot};
@@ -52,7 +55,8 @@ impl Pump {
             return Publish::Unchanged;
         }
         let total = total.saturating_sub(m.node.forgiven(rule, key, epoch));
-        // The table dates a token bucket's new hits at their arrival, unless they may be old.
+        // This matters only for a token bucket that is replicated as totals, as in release 0.1. The
+        // table dates new hits at their arrival, unless they may be old and so have refilled.
         let answer = if m.node.take_undated(rule, key, epoch) || rise == Rise::Base {
             table.publish_undated(rule, key, epoch, total, now.cluster_ns)
         } else {
@@ -90,7 +94,11 @@ impl Pump {
         published
     }
 
-    /// Takes effects from the node. Returns (remote totals, whether the budget was used up).
+    /// Takes effects from the node. Returns the number of remote totals, and whether the budget was
+    /// used up. Other effects are kept for the driver.
+    ///
+    /// A total for the reserved key `LOSS_MARK` is no real count. It is a peer's notice that hits
+    /// of that epoch are lost, which usage reports must mention.
     pub(super) fn effects<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> (usize, bool) {
         let Member { table, now, .. } = *m;
         let mut totals = 0;
@@ -116,6 +124,7 @@ impl Pump {
                     total,
                 }) => {
                     totals += 1;
+                    // A count on this reserved key says that the rule has refunds.
                     if key == Key::REFUND_MARK {
                         self.expect_refunds(table, limiter);
                     }
@@ -169,10 +178,10 @@ impl Pump {
     ///
     /// Peers have many keys that this member may never see, and those must not push out its own. A
     /// key whose live epochs sum to at most `limit / (2 * members)` therefore only takes a free
-    /// row, in a set that is less than three quarters full. In a large table that is two thirds
-    /// full, a sample of four rows decides that. A key with more hits may evict a row: under a
-    /// limit of 1,000 and with 5 known or expected members, that takes 101 hits. A failed claim is
-    /// counted, and retried when the total next changes.
+    /// row, and only if the set of rows that it hashes to is less than three quarters full. In a
+    /// large table that is two thirds full, a sample of four rows decides that. A key with more
+    /// hits may evict a row: under a limit of 1,000 and with 5 known or expected members, that
+    /// takes 101 hits. A failed claim is counted, and retried when the total next changes.
     // defines: pmp-6
     pub(super) fn claim<T: Counters + ?Sized>(
         &mut self,
@@ -200,8 +209,8 @@ impl Pump {
         if is_needed && sum == 0 && !plan.has_periods {
             return;
         }
-        // A key without the row of its refunds would be denied too early, and one without that of
-        // its quota would be missing from an export.
+        // Two more kinds of key always need a row. Refunds have a key of their own, without which a
+        // client would be denied too early. A quota without a row would be missing from an export.
         let is_needed = is_needed || self.buckets.has_refunds(rule) || plan.priority.is_quota();
         let small = !is_needed && sum <= plan.limit / self.members(m.node).saturating_mul(2);
         let mut claimed = false;

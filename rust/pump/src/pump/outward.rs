@@ -1,16 +1,18 @@
 //! Moves local counts from the table's rows into the gossip node, which is called *announcing*
 //! them.
 //!
-//! For each epoch of a changed (*dirty*) row, the pump announces the absolute value `base + row
-//! count`. The node ignores decreases, so announcing a row twice is harmless.
+//! Requests count their hits in one *row* per key, with one count per *epoch* (time bucket of a
+//! window). The *pump* runs on the gossip thread and collects the changed (*dirty*) rows in each
+//! turn. For each epoch of such a row, it announces the absolute value `base + row count`. The node
+//! ignores decreases, so announcing a row twice is harmless.
 //!
 //! # Bases
 //!
 //! The table can evict a key's row, and the key's next row starts at zero. The *base* is the part
-//! of the key's local count that the table no longer holds. When a row is newly claimed, the count
-//! that was announced for its key becomes the base, in each live epoch. The pump recognises a new
-//! claim because the row's slot held another (generation, key) at its last visit, or was empty in
-//! the first pass over the table.
+//! of the key's local count that the table no longer holds. When a key newly *claims* a row, the
+//! count that was announced for it becomes the base, in each live epoch. Each claim raises the
+//! row's *generation*. So the pump recognises a new claim because that position of the table held
+//! another (generation, key) at its last visit, or was empty in the first pass over the table.
 //!
 //! The base is also written to the row, as part of the remote total. Decisions therefore see `row
 //! count + remote + base`, and an eviction neither loses announced hits nor counts them twice. Take
@@ -29,11 +31,12 @@
 //! (spec: adm-23). A row is visited for this as soon as a peer or a state file raises its announced
 //! count.
 //!
-//! An nginx worker that takes over gossip is in this position. It has no bases, although peers may
-//! return what earlier leaders announced. A row that it sees in its first pass may be old, so only
-//! the correction above applies. A key that had a base can be undercounted by the hits between the
-//! old leader's last visit and the new leader's first. If the clock had stepped back into an
-//! earlier epoch, all hits of the later epoch were in the base, and can be lost with it.
+//! An nginx worker that takes over gossip, as the new *leader*, is in this position. It has no
+//! bases, although peers may return what earlier leaders announced. A row that it sees in its first
+//! pass may be old, so only the correction above applies. A key that had a base can be undercounted
+//! by the hits between the old leader's last visit and the new leader's first. If the clock had
+//! stepped back into an earlier epoch, all hits of the later epoch were in the base, and can be
+//! lost with it.
 // defines: pmp-1, pmp-2, pmp-3, pmp-4, pmp-10, pmp-12
 
 use gabion_node::{Input, Node};
@@ -64,8 +67,8 @@ impl Pump {
         let budget = self.tunables.dirty_rows_per_turn;
         let marks = table.drain_dirty(budget, now.cluster_ns, &mut |row| rows.push(row));
         let count = rows.len();
-        // The short cut trusts a row's debt, which a start, a reset or a clock step can put in
-        // doubt.
+        // Skipping a token bucket's replay means trusting its row's debt. That is in doubt during a
+        // start, a reset or a clock step.
         if self.may_rebuild() && self.resets.is_empty() && !self.rewind.is_running() {
             self.absorb_lone(m, &mut rows);
         }
@@ -78,7 +81,9 @@ impl Pump {
         count
     }
 
-    /// Announces the token buckets that need no replay, and removes them from `rows`. spec: bkt-18
+    /// Announces the token buckets that need no replay, and removes them from `rows`. A *replay*
+    /// recomputes a key's debt from all members' hits, which is needless if the row's own latest
+    /// hits explain that debt. spec: bkt-18
     fn absorb_lone<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -95,7 +100,7 @@ impl Pump {
         });
         for batch in lone.chunks(limits::PREFETCH_ROWS) {
             let counters = batch.iter().map(|(row, _)| (row.rule, row.key));
-            // A row holds the hits of two slots.
+            // A token bucket's row holds the hits of two time slots, so only those are prefetched.
             in_runs(counters, |rule, keys| m.node.prefetch_newest(rule, keys, 2));
             for (row, used) in batch {
                 self.buckets.absorb_lone(m, row, *used);
@@ -145,7 +150,8 @@ impl Pump {
         let claimed = is_new && !rule.has_copies;
         if row.is_replayed() {
             let raised = self.buckets.absorb(m, row, claimed);
-            // A debt from before a clock step or a reset must not become a checkpoint.
+            // A replay can replicate the row's debt as a checkpoint, which must not happen to a
+            // debt from before a clock step or a reset.
             let stale = self.rewind.is_running() || self.resets.contains(&(row.rule, row.key));
             self.buckets.replay(m, row.rule, row.key, !stale);
             return raised;
@@ -180,6 +186,7 @@ impl Pump {
                     count: own,
                 };
                 m.node.handle(input, m.now);
+                // A late refund denies a client that is within its limit, so refunds are urgent.
                 if m.table.has_refunds(row.rule) {
                     m.node.hurry_refund(row.rule, row.key, epoch);
                 }

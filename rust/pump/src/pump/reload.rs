@@ -1,12 +1,17 @@
 //! Gives a running pump, its node and its grants the rules and the table of a reload.
 //!
-//! gabiond, the Envoy module and the library change their rules inside the running node. nginx
-//! replaces its workers instead, so there a reload restarts gossip over the same zone, and this
-//! module is not used.
+//! The *pump* moves counts between the counter table and the gossip *node*, and `Grants` has the
+//! requests that wait under exact limits. All three refer to a rule (a *limiter*, to the node) by
+//! its position, which a reload can change. The gossip thread (the *driver*) calls `Pump::reload`
+//! between two of its turns.
 //!
-//! A reload keeps the node's session, links, channels, registers and counts, and the requests in
-//! flight. Peers see no silence, and a rule that is the same afterwards gives the same verdicts
-//! throughout.
+//! gabiond, the Envoy module and the library change their rules inside the running node. nginx
+//! replaces its workers instead, so there a reload restarts gossip over the same shared memory, and
+//! this module is not used.
+//!
+//! A reload keeps the node's connections to its peers, its counts, bans and resets, and the
+//! requests in flight. Peers see no silence, and a rule that is the same afterwards gives the same
+//! verdicts throughout.
 //!
 //! - A new limiter takes over from the old one with the same counter name, whatever its position. A
 //!   [`Renumbering`] maps the old positions to the new. A limiter's totals are written to the table
@@ -80,6 +85,7 @@ impl Pump {
             tunables: reload.node_tunables,
         };
         let renumbering = node.reload(settings, now);
+        // Rules with `pace: strict` carry this member's ordinal, which the node announces to peers.
         let mut pacings = reload.rules.iter().map(|rule| rule.plan.pacing());
         node.set_place(pacings.find_map(|pacing| pacing.place()));
         self.tunables = reload.tunables;
@@ -88,6 +94,8 @@ impl Pump {
         self.marked_losses.clear();
         self.buckets.reload(buckets, &renumbering, now);
         grants.renumber(&renumbering, &changed);
+        // The node reports these rules' totals again, so that the next turns write them to the
+        // table.
         for rule in changed {
             node.report_totals(rule);
         }
@@ -100,7 +108,8 @@ impl Pump {
         self.set_priorities(node);
         self.rewind.resize(self.scrub.rows_total);
         self.shares = Shares::new(self.tunables.pause_idle_max_ns);
-        // The new table copied these from the old one when it was made, and turns have run since.
+        // The table records the last rebuild for a reset, and any change of the member's identity.
+        // The new table copied both when it was made, but turns since then may have changed them.
         let rebuilds = reload.old_table.rebuilds().max(reload.table.rebuilds());
         reload.table.set_rebuilds(rebuilds);
         if let Some(renewal) = reload.old_table.renewal().filter(|r| r.incarnation != 0) {
@@ -129,7 +138,7 @@ impl Pump {
         self.has_read && !self.scrub.has_passed()
     }
 
-    /// Drains the old table under the old rules.
+    /// Passes the old table's last hits to the node, while the old rule positions still apply.
     fn announce_last_hits<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
         if !self.seen.ready() {
             self.turn(table, node, now);
@@ -172,7 +181,9 @@ impl Pump {
     }
 }
 
-/// A token bucket's local hits are copied only into slots of the same rate and width. spec: bkt-7
+/// Whether a copied row still holds the rule's local hits, which the node has already. A token
+/// bucket keeps those per slot of time, and they are copied only into slots of the same rate and
+/// width. spec: bkt-7
 fn keeps_local_counts(old: &RulePlan, new: &RulePlan) -> bool {
     slot_settings(old) == slot_settings(new)
 }

@@ -5,13 +5,16 @@
 //! returns. It then logs a warning and *renews*: it takes a new incarnation, records that in the
 //! table, and reconnects as if it had restarted.
 //!
-//! Local counts in the table are absolute, and peers have already archived part of them, so
-//! announcing them under the new incarnation would count them twice. Every row is therefore rebuilt
-//! first, with its local counts as remote ones, and only then does the incarnation change. If the
-//! process dies in between, its successor is still retired and starts over.
+//! The *pump* reads each key's local count from its *row* in the counter table, and passes
+//! (*announces*) it to the gossip node as an absolute value. Peers have already archived part of
+//! those counts, so announcing them under the new incarnation would count them twice. Every row is
+//! therefore rebuilt first, with its local counts as remote ones, and only then does the
+//! incarnation change. If the process dies in between, its successor is still retired and starts
+//! over.
 //!
-//! Local and `strict` rules keep their rows. A strict rule is then not replicated until its next
-//! epoch.
+//! Rules that are not replicated (*local* rules) keep their rows. So do rules with `pace: strict`,
+//! under which a member checks its local count against a fixed share of the limit. A strict rule is
+//! then not replicated until its next epoch (time bucket), when that count starts from zero.
 // defines: rep-25
 
 use gabion_admit::Pacing;
@@ -52,7 +55,8 @@ impl Pump {
             at_ns: m.now.cluster_ns,
             incarnation: m.node.next_incarnation(m.now),
         });
-        // The bases are hits of the old incarnation, which now count as remote.
+        // The bases are local hits from evicted rows. They belong to the old incarnation, so they
+        // now count as remote.
         self.bases = Bases::new(self.tunables.bases_max);
         self.buckets.forget_bases(&self.tunables);
         self.resume_renewal(m);
@@ -74,7 +78,8 @@ impl Pump {
                 self.absorb(m, &row);
                 let rule = self.rules.get(usize::from(row.rule));
                 if rule.is_some_and(|rule| !rule.is_strict() && !rule.is_local()) {
-                    // The rebuild of reset keys does just what is needed here.
+                    // Rebuilding a reset key frees its row, and refills it with the node's counts
+                    // as remote ones. That is just what is needed here.
                     self.resets.insert((row.rule, row.key));
                 }
             }

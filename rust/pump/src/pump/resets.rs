@@ -1,17 +1,20 @@
 //! Applies an operator's resets of single keys to the table.
 //!
-//! Replicated counts only grow, so a reset does not lower them. It records how many hits are
-//! *forgiven*, and each member gives the key's row the node's total minus that amount.
+//! Replicated counts only grow, so a reset does not lower them. It records in the gossip node how
+//! many hits are *forgiven*, and each member gives the key's *row* in its counter table the node's
+//! total minus that amount. The *pump*, which moves counts between table and node, does this in
+//! each turn: `queue_resets` collects the keys, and `rebuild_reset_rows` corrects their rows.
 //!
-//! A row whose local counts include forgiven hits is freed and claimed again. The local hits
-//! announced until then become the key's *bases*: hits that count as announced, but that no row
-//! holds. A freed row reads as unused until it is rebuilt, so any other row is corrected in place,
-//! unless a peer runs release 0.1 or this incarnation is retired.
+//! A row's local counts cannot fall, so a row that holds forgiven hits is freed and claimed again.
+//! The local hits that were passed (*announced*) to the node until then become the key's *bases*,
+//! which later counts are added to. A freed row reads as unused until it is rebuilt, so any other
+//! row is corrected in place. That is not done while a peer runs release 0.1, or while peers have
+//! *retired* this run of the member and it must rebuild all its rows.
 //!
-//! A member that starts learns of earlier resets again. It applies them only once it is warm,
-//! because it needs all counts to rebuild a row. If a token bucket's reset is older than the
-//! table's last rebuild, an earlier pump has applied it. That row is corrected only if it owes more
-//! than all hits since the reset.
+//! A member that starts learns of earlier resets again. It applies them only once it has caught up
+//! with its peers, because it needs all counts to rebuild a row. The table can outlive a pump, as
+//! in nginx. If a token bucket's reset is older than the table's last rebuild, an earlier pump has
+//! applied it. That row is corrected only if it owes more than all hits since the reset.
 //!
 //! Each rebuild has a number, which the table records. The bases are saved under that number with
 //! the node's state, for the next pump (spec: pmp-16).
@@ -31,9 +34,11 @@ use crate::limits::MS;
 const COMPARISONS_MAX: usize = 4;
 
 impl Pump {
-    /// Queues the keys that the node has seen reset. A new node learns of earlier resets again.
-    /// Repeating one would cost a local rule all its hits, and a token bucket the debt that its
-    /// history does not show. spec: pmp-15
+    /// Queues the keys that the node has seen reset.
+    ///
+    /// A new node learns of earlier resets again, and those must not simply be repeated. A rule
+    /// that is not replicated would lose all its hits, since the node has none to rebuild it from.
+    /// A token bucket would lose the debt that its replicated history does not show. spec: pmp-15
     pub(super) fn queue_resets(&mut self, node: &mut Node, now: Now) {
         for (rule, key) in node.take_reset_keys() {
             let plan = self.rules.get(usize::from(rule));
@@ -59,8 +64,8 @@ impl Pump {
         if self.resets.is_empty() {
             return;
         }
-        // With peers of release 0.1, keys are cleared both here and below, because a request may
-        // copy debt back from a legacy row until that is gone.
+        // With peers of release 0.1, a token bucket has a second (legacy) row, from which a request
+        // may copy debt back until it is gone. So keys are cleared both here and in `rebuild_row`.
         if m.node.has_legacy_peer() {
             for &(rule, key) in &self.resets {
                 m.table.clear_key(rule, key);
@@ -119,6 +124,7 @@ impl Pump {
             bases.push((epoch, self.bases.get(rule, epoch, key)));
         }
         for (epoch, count) in bases {
+            // The node saves these with its state, for the next pump.
             m.node.keep_base(Base {
                 limiter: rule,
                 key,
@@ -130,7 +136,8 @@ impl Pump {
         if !stays {
             self.claim(m, rule, key);
         }
-        // A row that stays had no checkpoints while it waited.
+        // While a token bucket waited for this, its row's debt was not replicated as a checkpoint.
+        // If the row has stayed, that can happen now.
         let own_row = stays && !self.rewind.is_running();
         self.buckets.replay(m, rule, key, own_row);
         true
@@ -192,7 +199,9 @@ impl Pump {
         Some(totals.sum())
     }
 
-    /// Restores the bases of an earlier pump, unless the table was copied before their rebuild.
+    /// Restores the bases that an earlier pump has saved. A base whose rebuild is later than the
+    /// table's last one is ignored: the table was copied before it, so its row still has those
+    /// hits.
     pub(super) fn restore_bases<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
         for base in m.node.take_restored_bases() {
             let Base {
