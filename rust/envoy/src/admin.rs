@@ -1,7 +1,8 @@
-//! Serves the library's admin API on `admin_bind`.
+//! Serves the library's admin API on the address in a filter's `admin_bind`.
 //!
-//! A member is the library's `Limiter`, so this only adds a small HTTP/1 server, which runs on the
-//! background thread and never on Envoy's workers.
+//! The API itself comes from the `Limiter` that the module runs, so this file only adds a small
+//! HTTP/1 server. `members::keeper` starts the server as a task on the module's background thread,
+//! never on Envoy's workers, and replaces the task when the settings change.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,17 +22,21 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Connections use Envoy's file descriptors, so further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 64;
 
+/// A filter's settings for the admin API.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Admin {
     pub(crate) bind: SocketAddr,
+    /// The file with the token that authorizes writes.
     pub(crate) token_file: Option<String>,
 }
 
 impl Admin {
+    /// Accepts connections until the task is aborted, which also closes the open connections.
     pub(crate) async fn serve(self, limiter: Limiter) {
         let listener = self.listen().await;
         let mut connections = JoinSet::new();
         loop {
+            // Remove the finished connections, so that only open ones count towards the maximum.
             while connections.try_join_next().is_some() {}
             if connections.len() >= CONNECTIONS_MAX {
                 connections.join_next().await;
@@ -67,12 +72,14 @@ impl Admin {
                     service
                 }
             },
+            // Only local processes can reach a loopback address, so writes need no token there.
             None if self.bind.ip().is_loopback() => service.loopback(),
             None => service,
         }
     }
 
-    /// During a hot restart, the old process holds the address until it exits.
+    /// Binds the address, and retries until that succeeds. During a hot restart of Envoy, the old
+    /// process holds the address until it exits.
     async fn listen(&self) -> TcpListener {
         let mut is_first = true;
         loop {

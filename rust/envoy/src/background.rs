@@ -2,6 +2,10 @@
 //!
 //! Envoy's workers must not block and have no async runtime, so the module runs one tokio runtime
 //! for the life of the process.
+//!
+//! `stream` spawns a task here for each request that is delayed or needs an answer from other
+//! cluster members, and `members::keeper` spawns the admin API's server. The owner of a task holds
+//! a `Task`, so a wait is cancelled when its request goes away.
 
 use std::sync::OnceLock;
 
@@ -10,12 +14,14 @@ use tokio::task::AbortHandle;
 
 static RUNTIME: OnceLock<Handle> = OnceLock::new();
 
-/// Called on the main thread, before any [`spawn`].
+/// Starts the thread, unless it is running. Only Envoy's main thread calls this, before any
+/// [`spawn`], so the check and the initialization cannot race.
 pub(crate) fn start() -> std::io::Result<()> {
     if RUNTIME.get().is_none() {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let thread = std::thread::Builder::new().name("gabion-waits".into());
+        // A current-thread runtime runs its tasks only inside `block_on`, so that must never end.
         thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
         RUNTIME.get_or_init(|| handle);
     }

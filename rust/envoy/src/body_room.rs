@@ -1,11 +1,14 @@
-//! Lets Envoy read the body of a request that waits, within a budget for the whole process.
+//! Lets Envoy read the body of a request that the limiter holds back, within a memory budget for
+//! the whole process.
 //!
-//! An HTTP/2 body that Envoy does not read keeps part of its connection's window. Once waiters have
-//! all of it, the requests with slots cannot finish their own bodies, and so free no slot.
+//! Envoy stops reading a waiting request at its buffer limit. In HTTP/2, the unread body then
+//! occupies part of the connection's flow-control window. Once waiting requests occupy the whole
+//! window, the admitted requests on that connection cannot finish their own bodies. Those requests
+//! then never free the concurrency slots that the others are waiting for.
 //!
-//! So a waiting request gets a higher buffer limit, which lets Envoy read its whole body. A
-//! [`BodyRoom`] is that request's share of the budget. Without a share, the request waits with its
-//! body unread.
+//! So `stream` raises the buffer limit of a request that starts to wait, which lets Envoy read its
+//! whole body. A [`BodyRoom`] is that request's share of the budget. Without a share, the request
+//! waits with its body unread.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -13,7 +16,7 @@ use crate::ffi::{Headers, HostStream};
 
 /// The most that the bodies of all waiters may take.
 const TOTAL_BYTES_MAX: u64 = 64 << 20;
-/// The longest body that is read, so that one cannot take the room of all.
+/// The longest body that is read, so that one request cannot take the whole budget.
 const BODY_BYTES_MAX: u64 = 8 << 20;
 /// What is read of a body without a length, such as that of a gRPC call.
 const UNKNOWN_LENGTH_BYTES: u64 = 1 << 20;
@@ -24,6 +27,7 @@ static TAKEN_BYTES: AtomicU64 = AtomicU64::new(0);
 /// One request's part of the budget, until it is dropped.
 pub(crate) struct BodyRoom {
     bytes: u64,
+    /// The request's buffer limit before it was raised.
     limit_before: u64,
 }
 
@@ -31,6 +35,7 @@ impl BodyRoom {
     /// Raises the request's buffer limit to fit its body, if that is needed and there is room.
     #[cold]
     pub(crate) fn take(host: &HostStream<'_>) -> Option<Box<BodyRoom>> {
+        // An HTTP/1 request shares no flow-control window, so its unread body blocks nobody.
         if !host.is_multiplexed() {
             return None;
         }
@@ -49,7 +54,8 @@ impl BodyRoom {
         }))
     }
 
-    /// Ends the wait. The limit also applies to later filters and to the response.
+    /// Restores the buffer limit when the wait ends, because that limit also applies to later
+    /// filters and to the response.
     pub(crate) fn give_back(self, host: &HostStream<'_>) {
         host.set_buffer_limit(self.limit_before);
     }
@@ -61,6 +67,8 @@ impl Drop for BodyRoom {
     }
 }
 
+/// The expected length of the request's body; `None` if it probably has none, or its
+/// `content-length` is invalid.
 fn body_bytes(host: &HostStream<'_>) -> Option<u64> {
     if let Some(length) = host.header(Headers::Request, "content-length") {
         return std::str::from_utf8(length).ok()?.parse().ok();

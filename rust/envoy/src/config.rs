@@ -1,9 +1,16 @@
-//! Reads the YAML, or JSON, of a filter and of a route.
+//! Reads and checks the YAML, or JSON, that Envoy passes for a filter and for a route.
 //!
-//! A filter has a policy, the settings of its member, and the [`Route`] settings that its routes
-//! can override. Among those are the *bindings*, which say where in a request each attribute is
-//! found. Filters with one name share a member, so each [`Config`] has *fingerprints*, hashes of
-//! parts of its text, by which `members` tells what an update has changed.
+//! A filter's text has three parts:
+//!
+//! - The *policy* has the rules. Rules are grouped in *domains*, and each request uses one domain.
+//! - The settings of the cluster *member*, the limiter that runs the rules, cover such things as
+//!   gossip and storage.
+//! - The [`Route`] settings are defaults that each route can override. Among them are the
+//!   *bindings*, which say where in a request each attribute that the rules read is found.
+//!
+//! Filters with one name share a member, so each [`Config`] has *fingerprints*, hashes of parts of
+//! its text, by which `members` tells what an update has changed. A *problem* makes Envoy reject
+//! the configuration, whereas a *notice* is only logged as a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -63,36 +70,45 @@ impl Bindings {
 /// How requests are described and answered. A route's settings replace those of its filter.
 #[derive(Default)]
 pub(crate) struct Route {
-    /// `Some(None)` turns limiting off.
+    /// The domain whose rules apply. `None` means that it is not set, and `Some(None)`, which is
+    /// written `off`, turns limiting off.
     pub(crate) domain: Option<Option<String>>,
-    /// The domain was not written: it was the policy's only one, or empty without rules.
+    /// The filter names no domain, so `domain` is the only one in its policy, or is empty if the
+    /// policy has no rules.
     pub(crate) is_implied: bool,
     pub(crate) bind: Arc<Bindings>,
+    /// Where a request's cost is found, for all rules.
     pub(crate) prices: Prices,
+    /// Overrides `prices` for single rules.
     pub(crate) costs: Option<Arc<Costs>>,
     pub(crate) reject_status: Option<u16>,
+    /// Which responses get rate-limit headers, and which families of headers they get.
     pub(crate) headers: Option<(When, Families)>,
 }
 
 /// A filter's configuration.
 pub(crate) struct Config {
+    /// The member's settings, and the policy.
     pub(crate) member: proxy::Config,
     pub(crate) admin: Option<Admin>,
-    /// Whose rules these are. Envoy does not name the filter's listener.
+    /// The names under `owner`, which say whose rules these are. A filter replaces only filters of
+    /// its own owner. The operator declares that, because Envoy does not name the filter's
+    /// listener.
     pub(crate) owners: BTreeSet<String>,
     pub(crate) route: Arc<Route>,
     /// The texts of the rule files that it was parsed with.
     pub(crate) files: RuleFiles,
     /// Whether it has a `rules_file`.
     pub(crate) has_file: bool,
-    /// Equal for texts that configure the member alike.
+    /// A hash of the policy and the member's settings, that is of everything but `OWN_KEYS`.
     pub(crate) fingerprint: u64,
-    /// The same without the policy.
+    /// A hash of the member's settings alone.
     pub(crate) settings_fingerprint: u64,
     /// A hash of the *frame*: everything but the policy, and so also the bindings.
     pub(crate) frame_fingerprint: u64,
 }
 
+/// Parses `text` as a YAML map and passes it to `read`. The error has one line for each problem.
 fn parse<T>(
     name: &str,
     text: &[u8],
@@ -122,7 +138,7 @@ impl Route {
         })
     }
 
-    /// The attributes that it binds to anything but `off`.
+    /// The attributes that the proxy supplies: those that are bound to anything but `off`.
     fn supplied(&self) -> BTreeSet<String> {
         let supplied = self.bind.0.iter().filter(|(_, source)| !source.is_off());
         supplied.map(|(name, _)| name.clone()).collect()
@@ -191,6 +207,7 @@ impl Config {
         member.notices.clear();
         member.read_policy(&mut map, problems, &mut files);
         let mut route = Route::read(&mut map, problems);
+        // `domain` may be left out if there is no choice. Without rules, `concat` gives "".
         let domains = Vec::from_iter(member.domains().map(|(name, _)| name));
         if route.domain.is_none() && domains.len() <= 1 {
             route.domain = Some(Some(domains.concat()));
@@ -216,7 +233,8 @@ impl Config {
         config
     }
 
-    /// Routes are configured separately, so only the filter's own costs can be checked.
+    /// Checks the cost settings against the rules. Envoy configures routes separately, so only the
+    /// filter's own settings can be checked.
     fn check_costs(&mut self, map: &MapReader<'_, '_>) {
         let rules = self.member.rules();
         let costs = self.route.costs.as_deref();
@@ -224,9 +242,11 @@ impl Config {
             costs.check(&rules, map);
         }
         let domain = self.route.domain.as_ref().and_then(Option::as_ref);
+        // Each rule comes with whether it has `reserve: true`.
         let of_domain = rules
             .iter()
             .filter(|(rule, _)| Some(&rule.domain) == domain);
+        // A price that is needed to admit a request cannot depend on its response.
         for (rule, _) in of_domain.clone() {
             for name in self.member.priced_on_arrival(rule) {
                 let source = self.route.bind.get(&name);
@@ -251,8 +271,12 @@ impl Config {
         self.member.notices.extend(warnings);
     }
 
-    /// Checks the default domain. An attribute without a value would switch its rules off, so each
-    /// needs a binding. Those of other domains may be on routes, which Envoy configures separately.
+    /// Checks that the filter's default domain exists, and that the attributes of the rules are
+    /// bound.
+    ///
+    /// An attribute without a value would switch its rules off, so a missing binding is an error in
+    /// the default domain. In another domain it is only a warning, because the binding may be on a
+    /// route, which Envoy configures separately.
     fn check_domains(&mut self, map: &MapReader<'_, '_>) {
         let names = Vec::from_iter(self.member.domains().map(|(name, _)| name));
         match (&self.route.domain, &names[..]) {
@@ -275,6 +299,7 @@ impl Config {
         let default_domain = self.route.domain.as_ref().and_then(Option::as_deref);
         for (domain, attributes) in self.member.domains() {
             for name in attributes {
+                // A standard attribute, such as the path, needs no binding.
                 if Field::named(name).is_some() || self.route.bind.contains_key(name) {
                     continue;
                 }

@@ -3,6 +3,11 @@
 //! `hits` is charged when the request arrives. A rule with `reserve: true` instead holds
 //! `estimate`, and is charged `cost` when the request ends. Those three keys apply to all rules,
 //! and `costs` overrides them for single rules.
+//!
+//! Each key names a `Source`: a constant, or a place in the request or response, such as a header.
+//! `config` parses and checks the settings when Envoy loads them, and `stream` reads the numbers
+//! for each request. A value that is missing or not a number does not fail the request: the caller
+//! uses a default, and this module logs a throttled warning.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -19,7 +24,7 @@ use gabion_observe::masking::masked_message;
 use crate::ffi::HostStream;
 use crate::source::{Purpose, Source};
 
-/// Where a request's numbers are found.
+/// The sources in the keys `hits`, `estimate` and `cost`.
 #[derive(Default)]
 pub(crate) struct Prices {
     pub(crate) hits: Option<Source>,
@@ -39,7 +44,8 @@ impl Prices {
         }
     }
 
-    /// What a rule must have room for when a request arrives, with the name of that setting.
+    /// The key and the source of the amount that must fit in a rule's limit when a request arrives.
+    /// That is `estimate` if it is set and the rule has `reserve: true`, and otherwise `hits`.
     fn on_arrival(&self, reserves: bool) -> Option<(&'static str, &Source)> {
         match &self.estimate {
             Some(estimate) if reserves => Some(("estimate", estimate)),
@@ -60,6 +66,7 @@ fn read_source(
 
 impl Costs {
     pub(crate) fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Self> {
+        // This reports a value that is not a map. The entries are then read from the node itself.
         map.map("costs")?;
         let mut costs = BTreeMap::new();
         for entry in map.node("costs").and_then(Node::as_map)? {
@@ -113,7 +120,8 @@ impl Costs {
     }
 }
 
-/// A warning if a constant exceeds every limit of a rule. Its own `costs` come before `prices`.
+/// A warning if a request's constant cost exceeds every limit of a rule, so that it can never fit.
+/// The rule's entry in `costs` overrides the general `prices`.
 pub(crate) fn warning(
     rule: &Rule,
     reserves: bool,
@@ -127,6 +135,7 @@ pub(crate) fn warning(
     }
 }
 
+/// Parses a cost. A plain integer is tried first, and then the further forms of `cost::parse`.
 pub(crate) fn parse(text: &[u8]) -> Option<u64> {
     let plain = std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok();
     plain.or_else(|| cost::parse(text))

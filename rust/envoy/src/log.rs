@@ -1,4 +1,8 @@
 //! Sends the library's events, and panics, to Envoy's log.
+//!
+//! Gabion logs through `tracing`, but Envoy is not a Rust program and installs no subscriber. So
+//! `start` installs one when Envoy loads the module, which formats each event as a line and passes
+//! it to Envoy's logger at the same level. Lines have no time or level, because Envoy adds its own.
 
 use std::io::{self, Write};
 
@@ -7,7 +11,8 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::{self, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt as _;
 
-/// The formatter writes each event with one call.
+/// Writes to Envoy's log at one level. The formatter writes each event with one call, so nothing
+/// needs buffering.
 struct Log(Level);
 
 impl Write for Log {
@@ -33,7 +38,8 @@ impl MakeWriter<'_> for Log {
     }
 }
 
-/// Each module has its own subscriber and panic hook, so this affects no other.
+/// Installs the subscriber and the panic hook. Each Rust module in Envoy has its own copy of those
+/// globals, so this affects no other module.
 pub(crate) fn start() {
     let lines = fmt::layer().with_writer(Log(Level::INFO)).with_ansi(false);
     let lines = lines.without_time().with_level(false).with_target(false);
@@ -43,6 +49,7 @@ pub(crate) fn start() {
         tracing_subscriber::registry().with(own).with(lines),
     );
     std::panic::set_hook(Box::new(|panic| {
+        // A panic admits its request, and so could recur with every request.
         static THROTTLE: gabion::runtime::Throttle = gabion::runtime::Throttle::new();
         if THROTTLE.pass(gabion::driver::monotonic_ns()) {
             let line = format!("{panic}; please report it event=\"panic\"");

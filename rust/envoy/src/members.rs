@@ -1,5 +1,9 @@
-//! Ties cluster members to filters. Envoy makes a filter for each listener, and again at each
-//! update. All filters with one `filter_name` share a member, so counts survive updates.
+//! Starts cluster members for Envoy's filters, and keeps them running while filters come and go.
+//!
+//! A *member* is a running limiter, with its counters and its gossip. Envoy makes a filter for each
+//! listener, and makes it again at each configuration update. All filters with one `filter_name`
+//! share a member, so counts survive updates. `HOSTED` has each member with the list of its
+//! filters.
 //!
 //! Old and new filters run side by side, and Envoy does not say which replaces which. A filter
 //! therefore goes through these stages:
@@ -63,18 +67,25 @@ struct Hosted {
     last_id: u64,
     /// How many updates Envoy has accepted.
     updates: u64,
+    /// The candidate configurations that the keeper last saw, so that it can skip a pass in which
+    /// nothing has changed.
     transition: Transition,
     /// The versions that the member was last given.
     applied: Selection,
+    /// The settings of the admin API, and the task that serves it.
     admin: Option<(Admin, Task)>,
     reported: Reported,
-    /// When a filter last came or went. The keeper leaves the member alone while this is `None`.
+    /// When a filter last came or went. The keeper stops a member some time after its last filter
+    /// has gone, but not while this is `None`, which means that a filter is joining.
     changed_at: Option<Instant>,
 }
 
 impl Hosted {
-    /// The filters that a version must be checked against, newest first. An update makes all
-    /// filters of a listener again, and an unchanged one can conflict only with its changes.
+    /// The filters that a new filter must be checked against, newest first. `is_change` says that
+    /// the member does not run the new filter's version yet.
+    ///
+    /// An update makes all filters of a listener again, most of them unchanged. An unchanged filter
+    /// already fits the running ones, so it is checked only against the changes in the same update.
     fn rivals(&self, is_change: bool) -> Vec<Entry> {
         let all = self.filters.values().rev();
         if is_change {
@@ -89,6 +100,8 @@ impl Hosted {
             .insert(Arc::clone(&version.text), Arc::downgrade(version));
     }
 
+    /// What the check of a new filter needs to know. Envoy is starting if no filter is accepted
+    /// yet.
     fn arrival(&self, is_change: bool) -> Arrival {
         let oldest = self.filters.values().next();
         Arrival {
@@ -103,6 +116,7 @@ impl Hosted {
 struct Entry {
     version: Arc<Version>,
     gate: Arc<Gate>,
+    /// Makes Envoy call `Filter::on_main_thread`; `None` while Envoy only validates.
     scheduler: Option<Arc<Scheduler>>,
     /// Whether the filter outlived the update that made it.
     is_accepted: bool,
@@ -112,13 +126,16 @@ struct Entry {
     is_change: bool,
 }
 
+/// Runs `change` under the lock, on the entry for `name`, which is created if it is missing.
 fn with_hosted<T>(name: &str, change: impl FnOnce(&mut Hosted) -> T) -> T {
     change(lock(&HOSTED).entry(name.to_owned()).or_default())
 }
 
 impl Filter {
-    /// Starts the member if it is new. A running one takes the configuration only after Envoy has
-    /// finished the update, since that can still fail.
+    /// Parses a filter's text, checks it against the other filters of its name, and registers it.
+    ///
+    /// The first filter starts the member. A running member takes the new configuration only after
+    /// Envoy has finished the update, since the update can still fail.
     pub(crate) fn new(host: &HostFilter<'_>, name: &str, text: &[u8]) -> Result<Self, String> {
         let name = if name.is_empty() { "gabion" } else { name };
         let version = version_of(name, text)?;
@@ -172,7 +189,11 @@ impl Filter {
         })
     }
 
-    /// Runs after the update that made the filter, and then each second while it is the newest.
+    /// Runs when Envoy calls the filter's `scheduled` hook.
+    ///
+    /// The first call comes after the update that made the filter, and so marks that update as
+    /// accepted. After that, the keeper schedules the newest filter each second, to copy the
+    /// member's statistics.
     pub(crate) fn on_main_thread(&self, host: &HostFilter<'_>) {
         let (was_accepted, reported) = with_hosted(&self.name, |hosted| {
             let is_newest = hosted.filters.keys().next_back() == Some(&self.id);
@@ -186,6 +207,8 @@ impl Filter {
                 hosted.updates += 1;
                 hosted.known.retain(|_, version| version.strong_count() > 0);
             }
+            // The totals are taken out, because reporting calls Envoy and so must not hold the
+            // lock.
             let reported = if is_newest {
                 Some(std::mem::take(&mut hosted.reported))
             } else {
@@ -202,6 +225,7 @@ impl Filter {
         }
     }
 
+    /// Counts a panic in one of the filter's hooks as a request that failed open.
     pub(crate) fn report_panic(&self) {
         if let Some(member) = &self.member {
             member.warnings().fail_open(Cause::Internal, 1);
@@ -211,7 +235,8 @@ impl Filter {
 
 impl Drop for Filter {
     fn drop(&mut self) {
-        // Its scheduler is deleted after the lock is released.
+        // Dropping the entry can delete its scheduler, which calls Envoy. So the entry is returned,
+        // and dropped after the lock is released.
         let _entry = with_hosted(&self.name, |hosted| {
             if hosted.changed_at.is_some() {
                 hosted.changed_at = Some(Instant::now());
@@ -221,6 +246,7 @@ impl Drop for Filter {
     }
 }
 
+/// Parses a filter's text, unless a live version has the same text and the same rule files.
 fn version_of(name: &str, text: &[u8]) -> Result<Arc<Version>, String> {
     let version = match with_hosted(name, |hosted| hosted.known.get(text)?.upgrade()) {
         Some(known) => known.with_present_files()?,
@@ -230,7 +256,8 @@ fn version_of(name: &str, text: &[u8]) -> Result<Arc<Version>, String> {
     Ok(version)
 }
 
-/// For Envoy's validation, in which no member starts and logs them.
+/// Logs a configuration's warnings while Envoy only validates. A member logs them when it starts,
+/// but validation starts none.
 fn log_notices(version: &Arc<Version>) -> Result<(), String> {
     let config = Selection::of([version]).join()?;
     for notice in config.notices.iter().chain(&config.check_lookups()) {
@@ -239,6 +266,8 @@ fn log_notices(version: &Arc<Version>) -> Result<(), String> {
     Ok(())
 }
 
+/// Starts a member with one filter's configuration. In a hot restart, this blocks for up to
+/// `HAND_OVER`, until the member has the counts of the old process.
 fn start(name: &str, version: &Arc<Version>) -> Result<Member, String> {
     let selection = Selection::of([version]);
     let config = selection.join()?;

@@ -1,4 +1,8 @@
-//! What the filter says in a response: the rate-limit headers, or a whole denial.
+//! Builds what the rate limit filter sends to a client: the rate-limit headers, or a whole denial.
+//!
+//! `stream` calls this module once the limiter (the `Member`) has decided a request. `Figures` are
+//! the numbers that the headers report, and `Families` says which styles of header are configured,
+//! such as `x-ratelimit-limit`.
 //!
 //! The headers of an admitted request are added when its response passes back through the filter. A
 //! denial is built at once, as a [`Rejection`] that the hook sends last, because Envoy may destroy
@@ -37,10 +41,12 @@ impl LimitHeaders {
         Some(LimitHeaders { figures, families })
     }
 
-    /// Adds them, unless another limiter has denied the request. That denial describes its own
-    /// limit.
+    /// Adds the headers to the response, unless another limiter, such as a later filter or the
+    /// upstream, has denied the request. The headers of that denial describe its own limit, and
+    /// must stay.
     #[inline(never)]
     pub(crate) fn add(&self, member: &Member, host: &mut HostStream<'_>) {
+        // Most responses have no header about limits, so there is nothing to check or replace.
         let are_new = host.response_lacks(is_about_limits);
         if are_new || !self.is_denial(member, host) {
             member.headers_of(&self.figures, self.families, |name, value| {
@@ -68,6 +74,8 @@ fn is_about_limits(name: &[u8]) -> bool {
     rest.starts_with(b"ratelimit") || name == RATE_LIMITED.as_bytes()
 }
 
+/// Builds the response to a denied request. The denying rule may have a *denial* of its own, with
+/// further headers, a body and a content type. `families` is `None` for no rate-limit headers.
 pub(crate) fn rejection(
     host: &HostStream<'_>,
     decision: &Decision<'_>,

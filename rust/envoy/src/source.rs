@@ -1,8 +1,12 @@
-//! Where in a request an attribute or a cost is found.
+//! Says where in a request or its response a value is found, and reads it from Envoy.
 //!
-//! A [`Source`] is parsed from a value under `bind`, `hits`, `estimate` or `cost`, such as
-//! `{header: x-api-key}`, and is read for each request that needs it. `off` is the empty constant,
-//! since an empty attribute counts as absent. The standard attributes need no source.
+//! Rules count requests by *attributes*, named values such as an API key, and can charge each
+//! request a cost. A filter's configuration gives a [`Source`] for each under `bind`, `hits`,
+//! `estimate` or `cost`, such as `{header: x-api-key}`. The source is parsed once, and `stream`
+//! reads it for each request that needs it.
+//!
+//! `off` is parsed as the empty constant, since an empty attribute counts as absent. The *standard*
+//! attributes, such as the path and the client's address, need no source.
 
 use std::borrow::Cow;
 
@@ -17,16 +21,21 @@ use crate::token_usage;
 type Value<'s> = Option<Cow<'s, [u8]>>;
 
 pub(crate) enum Source {
+    /// A constant.
     Value(String),
+    /// A request header, by its name in lower case.
     Header(String),
+    /// The value under `key` in the namespace `space` of Envoy's dynamic or route metadata.
     Metadata {
         of: Metadata,
         space: String,
         key: String,
         last_type: LastType,
-        /// Whether the key is one of [`token_usage::KEYS`].
+        /// Whether the key is one of [`token_usage::KEYS`]. If plain metadata lacks such a key, it
+        /// is read from the typed message in which Envoy reports an LLM response's tokens.
         may_be_usage: bool,
     },
+    /// A value that another filter has stored for the request.
     FilterState(String),
     /// A header or, failing that, a trailer.
     ResponseHeader(String),
@@ -36,8 +45,11 @@ pub(crate) enum Source {
 /// What a source is read for, which decides the forms that it may have.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Purpose {
+    /// A value under `bind`.
     Attribute,
+    /// `hits` or `estimate`, which is read on arrival, and so cannot be a response header.
     Hits,
+    /// `cost`, which is read when the request ends.
     FinalCost,
 }
 
@@ -46,6 +58,7 @@ impl Source {
         matches!(self, Source::Value(text) if text.is_empty())
     }
 
+    /// Whether the value exists only once there is a response.
     pub(crate) fn is_of_response(&self) -> bool {
         match self {
             Source::Metadata { space, .. } => space == token_usage::NAMESPACE,
@@ -54,6 +67,8 @@ impl Source {
         }
     }
 
+    /// Parses a source, or adds to `problems` and returns `None`. `path` names the YAML key in
+    /// errors.
     pub(crate) fn parse(
         node: &Node,
         path: &str,
@@ -70,6 +85,7 @@ impl Source {
             };
         }
         let mut map = MapReader::new(node, path, problems)?;
+        // Every form that the purpose allows is tried, so that a map with two forms is an error.
         let mut found = Vec::new();
         if let Some(key) = map.text("filter_state") {
             found.push(Self::FilterState(key.into()));
@@ -161,6 +177,7 @@ impl Source {
     }
 }
 
+/// Reads a header's name from the configuration. A pseudo-header such as `:path` is allowed.
 fn header(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<String> {
     let name = map.text(key)?;
     if name
@@ -186,6 +203,8 @@ pub(crate) fn standard<'s>(field: Field, host: &'s HostStream<'_>) -> Value<'s> 
     Some(host.request_header(name)?.into())
 }
 
+/// The two standard attributes that are normalized: the host, and the client's address without its
+/// port.
 #[inline(never)]
 fn rewritten<'s>(field: Field, host: &'s HostStream<'_>) -> Value<'s> {
     match field {

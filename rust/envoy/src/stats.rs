@@ -1,7 +1,9 @@
-//! Copies a member's main counters to Envoy's statistics, so that requests pay nothing for them.
+//! Copies the limiter's main counters to Envoy's statistics, so that requests pay nothing for them.
 //!
-//! The main thread does that each second. The member keeps totals and Envoy's counters take
-//! increments, so each report adds the difference from the last.
+//! The limiter, a cluster `Member`, counts its decisions anyway. Each filter defines the metrics
+//! when Envoy creates it, and once a second the member's newest filter reports on Envoy's main
+//! thread. The member keeps totals and Envoy's counters take increments, so each report adds the
+//! difference from the previous report.
 
 use std::collections::HashMap;
 
@@ -12,9 +14,11 @@ use crate::ffi::{HostFilter, Metric};
 
 /// The most rules that get statistics of their own.
 const RULES_MAX: usize = 512;
+/// The names of each rule's counters, in the order of the totals in `Stats::report`.
 const OF_RULES: [&str; 4] = ["allowed", "denied", "dry_run_denied", "near_limit"];
 
-/// The totals that Envoy has been given, by name and labels. They outlive filters.
+/// The totals that Envoy has been given, by name and labels. They are kept with the member, because
+/// Envoy replaces filters at each update, and a new filter must not add the totals again.
 #[derive(Default)]
 pub(crate) struct Reported(HashMap<Vec<String>, u64>);
 
@@ -40,6 +44,7 @@ impl Stats {
     }
 
     pub(crate) fn report(&self, host: &HostFilter<'_>, member: &Member, reported: &mut Reported) {
+        // The map is rebuilt, which forgets the rules that are gone.
         let before = std::mem::take(&mut reported.0);
         let mut report = |metric, name: &str, labels: &[&str], total: u64| {
             let key = Vec::from_iter([name].iter().chain(labels).map(|part| part.to_string()));

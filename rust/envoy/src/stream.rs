@@ -1,12 +1,18 @@
-//! Takes one request through the filter: its decision, any wait, and its response.
+//! Takes one request, which Envoy calls a *stream*, through the filter. Envoy's hooks call these
+//! steps:
 //!
-//! `start` decides the request at its headers. Most requests pass at once, and keep at most their
-//! response headers. A request can also wait: for a new filter's gate, for other members, or for a
-//! delay. The wait runs on the background thread, and Envoy then calls `wake` on the request's
-//! worker. `respond` gives the status to the rules, and `complete` charges the cost and frees the
-//! slots.
+//! 1. `start` asks the limiter (the cluster `Member`) for a decision on the request's headers. Most
+//!    requests pass at once, and keep at most the rate-limit headers for their response.
+//! 2. `wake` continues a request that had to wait. It waits at a new filter's *gate* until the
+//!    member has that filter's rules, or is *parked* until other members answer or its turn in a
+//!    queue comes, or is delayed by a rule. The wait runs on the background thread, and `wake` on
+//!    the request's worker.
+//! 3. `respond` adds the headers, and gives the status to the rules that charge by it. For a gRPC
+//!    call the status can come later, in `on_trailers`.
+//! 4. `complete` charges the real cost, and frees the request's concurrency slots.
 //!
-//! Hooks can nest, so a [`Stream`] is only ever shared, and keeps its state in cells.
+//! A call to Envoy can run another hook before it returns. So a [`Stream`] is only ever borrowed
+//! immutably, and keeps its state in cells.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -45,12 +51,13 @@ pub(crate) enum Step {
 
 /// What follows a wait.
 enum Next {
-    /// An attempt, which is not the first for a request that waited for other members.
+    /// Ask for a decision: the first after the gate, or another for a request that was parked.
     Decide(Option<Parked>),
     /// The end of a delay.
     Pass,
 }
 
+/// The filter's state for one request.
 #[derive(Default)]
 pub(crate) struct Stream {
     /// `None` for the common request, which holds nothing.
@@ -59,22 +66,29 @@ pub(crate) struct Stream {
     waiting: Cell<Option<Waiting>>,
 }
 
+/// A wait that is running on the background thread.
 struct Waiting {
     /// Dropping it cancels the wait.
     _task: Task,
     result: oneshot::Receiver<Next>,
+    /// The request's share of the memory for buffering bodies during waits.
     room: Option<Box<BodyRoom>>,
 }
 
+/// What an admitted request needs in order to be charged when it ends.
 struct Admitted {
+    /// Holds the request's slots and reservations.
     guard: Guard,
     /// Whether a rule has yet to learn the status.
     awaits_status: bool,
     /// That status, once it is known.
     status: Option<u16>,
+    /// Where the real cost is found.
     cost: Option<Arc<Source>>,
+    /// Overrides `cost` for single rules.
     costs: Option<Arc<Costs>>,
-    /// Those of its route and its filter, if a rule has a `cost`.
+    /// Where attributes are found, by the route and then by the filter. Empty unless a rule has a
+    /// `cost` option, which reads attributes at the end.
     bindings: Vec<Arc<Bindings>>,
 }
 
@@ -91,7 +105,8 @@ impl<'s> Settings<'s> {
             .or_else(|| setting(self.filter))
     }
 
-    /// The headers of a response, if it gets any.
+    /// Which families of rate-limit headers a response gets; `None` for none. By default only
+    /// denials get them.
     #[inline(always)]
     fn families(&self, is_denied: bool) -> Option<Families> {
         let (when, families) = self
@@ -100,7 +115,7 @@ impl<'s> Settings<'s> {
         when.holds(is_denied).then_some(families)
     }
 
-    /// What the end of a request reads its attributes by.
+    /// The bindings to keep for the end of a request, if a rule reads attributes then.
     fn bindings_for(&self, admission: &Admission<'_>) -> Vec<Arc<Bindings>> {
         if !admission.has_costs() {
             return Vec::new();
@@ -109,7 +124,8 @@ impl<'s> Settings<'s> {
         all.map(|route| Arc::clone(&route.bind)).collect()
     }
 
-    /// Describes the request to its member.
+    /// Asks the member for a decision, which replaces `attempt`. The member reads attributes
+    /// through a closure, so only the attributes that it needs are fetched from Envoy.
     #[inline(always)]
     fn attempt<'m>(
         &self,
@@ -168,7 +184,7 @@ impl Stream {
         step
     }
 
-    /// Keeps the room while the request waits, and otherwise gives it back.
+    /// Keeps the raised buffer limit while the request waits, and restores the limit otherwise.
     #[inline(never)]
     fn keep_room(&self, room: Option<Box<BodyRoom>>, host: &HostStream<'_>) {
         if let Some(waiting) = self.waiting.take() {
@@ -195,6 +211,8 @@ impl Stream {
         step
     }
 
+    /// Asks for a decision, unless limiting is off or the filter's gate is closed. `parked`
+    /// continues an earlier attempt.
     fn decide(&self, filter: &Filter, host: &mut HostStream<'_>, parked: Option<Parked>) -> Step {
         let settings = Settings {
             route: host.route(),
@@ -202,6 +220,7 @@ impl Stream {
         };
         let domain =
             settings.get(|route| Some((route.domain.as_ref()?.as_deref(), route.is_implied)));
+        // There is no member while Envoy only validates, and no domain if it is `off`.
         let (Some(member), Some((Some(domain), is_implied))) = (&filter.member, domain) else {
             return Step::Pass;
         };
@@ -215,6 +234,7 @@ impl Stream {
             std::env::var("GABION_PLANT").as_deref() != Ok(domain),
             "planted by a test"
         );
+        // `UnknownDomain` is only a placeholder here, which the call overwrites.
         let mut attempt = parked.map_or(Attempt::UnknownDomain, Attempt::Parked);
         settings.attempt(member, domain, is_implied, &mut attempt, host);
         match &attempt {
@@ -222,7 +242,8 @@ impl Stream {
                 if let Some(families) = settings.families(false) {
                     self.headers.set(LimitHeaders::of(admission, families));
                 }
-                // It holds nothing, and dropping it would be a call.
+                // A plain admission holds nothing, so this leaks nothing, and saves a call of
+                // `drop`.
                 std::mem::forget(attempt);
                 Step::Pass
             }
@@ -231,7 +252,8 @@ impl Stream {
         }
     }
 
-    /// Acts on anything but a plain admission.
+    /// Acts on anything but a plain admission: waits, denies, delays, or keeps what the request
+    /// holds until it ends.
     #[cold]
     #[inline(never)]
     fn follow(
@@ -284,6 +306,7 @@ impl Stream {
         })
     }
 
+    /// Runs `wait` on the background thread. When it ends, Envoy calls `wake` on this worker.
     #[inline(never)]
     fn wait(
         &self,
@@ -306,6 +329,7 @@ impl Stream {
 
     #[inline]
     pub(crate) fn respond(&self, filter: &Filter, host: &mut HostStream<'_>) {
+        // A response during a wait means that Envoy has answered by itself, so cancel the wait.
         self.waiting.take();
         if let (Some(headers), Some(member)) = (self.headers.get(), &filter.member) {
             self.headers.set(None);
@@ -323,6 +347,7 @@ impl Stream {
                 .header(Headers::Response, ":status")
                 .and_then(parse)
                 .unwrap_or(500);
+            // This is `None` for a gRPC call whose result will come in its trailers.
             if let Some(status) = outcome(status, |name| host.header(Headers::Response, name)) {
                 admitted.respond(status);
             }
@@ -347,14 +372,19 @@ impl Stream {
         }
     }
 
+    /// Charges the request's real cost, and releases what it holds.
     #[inline(never)]
     #[allow(clippy::boxed_local)] // unboxed, it would be copied and dropped in the hook
     fn end(mut admitted: Box<Admitted>, host: &HostStream<'_>) {
+        // A request that ends without a status counts as closed by its client.
         let status = admitted.status.unwrap_or(CLIENT_CLOSED);
         if !admitted.guard.respond(status) {
             return;
         }
+        // An *unserved* request ended with a status of 300 or more before it reached an upstream,
+        // for example because a later filter refused it.
         let is_unserved = status >= UNSERVED_STATUS_MIN && !host.has_reached_upstream();
+        // Reads an attribute now that the response is known, for a rule's `cost` option.
         let late = |name: &str| {
             let source = admitted.bindings.iter().find_map(|all| all.get(name))?;
             Some(source.read(host)?.into_owned())
@@ -400,9 +430,11 @@ fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }
 
+/// Admits a request whose domain has no rules, and reports that as a failure to count it.
 #[cold]
 fn unknown_domain(member: &Member, domain: &str, is_implied: bool) -> Step {
     static THROTTLE: Throttle = Throttle::new();
+    // A filter that names no domain and has no rules yet is not misconfigured.
     if is_implied && domain.is_empty() && !member.has_rules() {
         return Step::Pass;
     }
@@ -416,8 +448,9 @@ fn unknown_domain(member: &Member, domain: &str, is_implied: bool) -> Step {
 
 /// Warns that a rule reads an attribute which the request's route and filter do not bind.
 ///
-/// A route, or a filter that runs another's rules, cannot be checked in advance. It must not use
-/// the other's binding, whose chain may overwrite a header that its own clients are free to send.
+/// This cannot be checked in advance for a route, or for a filter that runs another filter's rules.
+/// The other filter's binding is not used instead, because it may trust a header that only its own
+/// filter chain overwrites. The clients of this filter could then choose the value.
 #[cold]
 fn warn_if_unbound(member: &Member, request: Request<'_>, attribute: &str) {
     static THROTTLE: Throttle = Throttle::new();
@@ -434,7 +467,8 @@ fn warn_if_unbound(member: &Member, request: Request<'_>, attribute: &str) {
     }
 }
 
-/// Describes any verdict but a plain admission, for access logs.
+/// Writes the verdict and its rule to the request's dynamic metadata, for access logs. A plain
+/// admission gets none.
 fn annotate(host: &mut HostStream<'_>, decision: &Admission<'_>) {
     let verdict = if !decision.is_allowed() {
         "denied"

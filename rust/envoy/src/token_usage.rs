@@ -1,17 +1,20 @@
-//! Reads the usage that Envoy's `ai_protocol_manager` publishes as typed metadata.
+//! Reads the token counts of an LLM response, so that rules can charge a request by its tokens.
 //!
-//! That filter reports the tokens of an LLM response as a protobuf message. This module decodes the
-//! fields that a `cost` can name. The counts are wrapper messages, so an absent count differs from
-//! 0.
+//! Envoy's `ai_protocol_manager` filter publishes the counts as typed metadata: a protobuf message
+//! of the type `envoy.data.ai.v3.TokenUsage`. `source` calls `read` when a `cost` or a binding
+//! names one of the `KEYS`. The structs here declare only the fields that those keys need. The
+//! counts are protobuf wrapper messages, so an absent count differs from 0.
 
 use prost::Message;
 
 const TYPE_NAME: &[u8] = b"/envoy.data.ai.v3.TokenUsage";
-/// Any other extraction status can come with counts that are too low.
+/// The extraction status of a message whose counts are complete. With any other status they can be
+/// too low, so they are not used.
 const COMPLETE: i32 = 1;
 
 /// The namespace that the filter has by default.
 pub(crate) const NAMESPACE: &str = "envoy.ai.token_usage";
+/// The values that a configuration can ask for.
 pub(crate) const KEYS: [&str; 10] = [
     "model",
     "input_tokens",
@@ -60,13 +63,15 @@ struct OfOutput {
 }
 
 impl Usage {
-    /// Embeddings report only their input and a total.
+    /// The output tokens. Embeddings report only their input and a total, so the output is then the
+    /// difference.
     fn output(&self) -> Option<u64> {
         self.output
             .or_else(|| self.provider_total?.checked_sub(self.input?))
     }
 
-    /// A part that the provider does not report is 0.
+    /// The count for one of the `KEYS`. A part of the input or output that the provider does not
+    /// report is 0. The input includes the tokens that were read from or written to the cache.
     fn count(&self, key: &str) -> Option<u64> {
         let of_input = self.of_input.unwrap_or_default();
         let cached = of_input.cached.unwrap_or(0);
@@ -86,7 +91,8 @@ impl Usage {
     }
 }
 
-/// One of the [`KEYS`] of a message with this type URL, as text.
+/// The value of one of the [`KEYS`] in a message, as text. `None` if the message has another type,
+/// is malformed, or has no reliable value.
 pub(crate) fn read(type_url: &[u8], message: &[u8], key: &str) -> Option<Vec<u8>> {
     if !type_url.ends_with(TYPE_NAME) {
         return None;

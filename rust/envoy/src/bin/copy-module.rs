@@ -1,5 +1,9 @@
-//! The entry point of the module's image, which has no `cp`: copies the module that lies beside
-//! this program into a directory that Envoy's container shares.
+//! Copies Gabion's Envoy module, a shared library, into the directory that is given as the
+//! argument.
+//!
+//! This program is the entry point of the module's container image, which has no `cp`. The image
+//! runs before Envoy, for example as an init container, and copies the library that lies beside
+//! this program into a volume that Envoy's container also mounts.
 #![forbid(unsafe_code)]
 
 use std::path::Path;
@@ -8,7 +12,8 @@ use std::process::ExitCode;
 const MODULE: &str = "libgabion_envoy.so";
 
 fn copy(directory: &Path) -> std::io::Result<()> {
-    // A running Envoy keeps the file that it has mapped.
+    // Copy and then rename, because a running Envoy may have mapped the old file. Writing that file
+    // in place would change its code under Envoy.
     let part = directory.join(format!(".{MODULE}"));
     std::fs::copy(std::env::current_exe()?.with_file_name(MODULE), &part)?;
     std::fs::rename(part, directory.join(MODULE))

@@ -1,5 +1,10 @@
-//! Envoy's types and callbacks. The callbacks are looked up at run time, so that an Envoy which
-//! lacks one gets an explanation instead of the dynamic linker's error.
+//! Declares the C types of Envoy's dynamic module ABI, and the *callbacks*: the functions of Envoy
+//! that this module calls.
+//!
+//! The callbacks are looked up with `dlsym` instead of being linked. An Envoy that lacks a required
+//! callback thus gets an explanation instead of the dynamic linker's error, and one build can use
+//! optional callbacks where they exist. The module's first hook calls `resolve`, and the safe
+//! wrappers in `host` and `headers` then reach the callbacks through `envoy()`.
 
 use std::ffi::{CStr, c_void};
 use std::sync::OnceLock;
@@ -7,7 +12,8 @@ use std::sync::OnceLock;
 /// The first release that has every required callback below.
 pub(super) const ENVOY_MIN: &str = "1.39";
 
-/// The revision of the ABI that this Envoy has. The declarations hold for both.
+/// The revision of the ABI that the module reports to Envoy, which is chosen to match Envoy's own.
+/// Only the later revision has `log_v2`. The declarations here hold for both.
 pub(super) fn version() -> &'static CStr {
     match envoy().log_v2 {
         Some(_) => c"v0.2.0",
@@ -18,6 +24,7 @@ pub(super) fn version() -> &'static CStr {
 /// A pointer to one of Envoy's objects.
 pub(super) type Object = *mut c_void;
 
+/// A borrowed byte string, as the ABI passes it. The type does not track its lifetime.
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub(super) struct Buffer {
@@ -49,7 +56,8 @@ impl Buffer {
     }
 }
 
-/// Looks one callback up.
+/// Looks one callback up by its name without the common prefix. A missing symbol is a null pointer,
+/// which becomes `None`.
 macro_rules! find {
     ($name:ident($($argument:ty),*) $(-> $result:ty)?) => {{
         let name = concat!("envoy_dynamic_module_callback_", stringify!($name), "\0");
@@ -62,6 +70,8 @@ macro_rules! find {
     }};
 }
 
+/// Defines the struct `Callbacks` with a function pointer for each signature, and `resolve`, which
+/// fills it in. The pointers of the `optional` block are `Option`s.
 macro_rules! callbacks {
     (optional {$($maybe:ident($($its:ty),*) $(-> $gives:ty)?;)*}
      $($name:ident($($argument:ty),*) $(-> $result:ty)?;)*) => {
@@ -122,7 +132,8 @@ callbacks! {
 
 static CALLBACKS: OnceLock<Callbacks> = OnceLock::new();
 
-/// Envoy calls no other hook unless the first one has found these.
+/// The callbacks. This cannot panic, because Envoy calls no other hook unless the first one has
+/// found them.
 pub(super) fn envoy() -> &'static Callbacks {
     CALLBACKS.get().expect("the module is initialized")
 }

@@ -1,10 +1,12 @@
-//! Reads and writes a stream's headers.
+//! Reads and writes the HTTP headers of one request and its response, through Envoy's callbacks.
 //!
-//! Envoy copies a name for each lookup, and builds a hash table of all headers for the first name
-//! that it does not know. Searching one list of the headers costs much less.
+//! Rules usually read several request headers, and asking Envoy for each is slow. Envoy copies the
+//! name for each lookup, and builds a hash table of all headers for the first name that it does not
+//! know. Searching one list of the headers costs much less.
 //!
 //! So the first read has Envoy write pointers to all headers into a [`Room`], an uninitialized
-//! array on the hook's stack. A request with too many headers falls back to Envoy's lookups.
+//! array on the stack of the *hook*, the function that Envoy has called. A request with too many
+//! headers falls back to Envoy's lookups.
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -18,6 +20,7 @@ use super::host::{HostStream, call};
 /// Room for the headers that Envoy accepts by default, and for the headers that Envoy adds.
 const LISTED_MAX: usize = 112;
 
+/// One of a stream's header maps. The values are those of Envoy's ABI.
 #[derive(Clone, Copy)]
 pub(crate) enum Headers {
     Request = 0,
@@ -28,8 +31,8 @@ pub(crate) enum Headers {
 /// Room for the names and values of one kind of headers.
 pub(super) type Room = MaybeUninit<[[Buffer; 2]; LISTED_MAX]>;
 
-/// The headers in a room, which is filled at the first read. The listing only borrows the room,
-/// since the compiler would clear a room that is a field.
+/// The headers in a room, which is filled at the first read. The listing only borrows the room: if
+/// the array were a field, the compiler would zero it along with the other fields.
 pub(super) struct Listing<'r> {
     state: Cell<State>,
     room: *mut [Buffer; 2],
@@ -59,6 +62,9 @@ impl<'r> Listing<'r> {
         }
     }
 
+    /// Lists the headers, and asks Envoy for them only the first time. `None` if the caller must
+    /// use Envoy's lookups instead.
+    ///
     /// # Safety
     /// `stream` is that of the running hook. These headers do not change while `self` is in use.
     #[inline(always)]
@@ -141,7 +147,8 @@ impl HostStream<'_> {
         self.header(Headers::Request, name)
     }
 
-    /// Visits none if the request has more headers than Envoy accepts by default.
+    /// Calls `visit` with the name and value of each request header. It visits nothing if the
+    /// request has more than `LISTED_MAX` headers.
     pub(crate) fn each_header(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
         for [name, value] in self.listed_request().into_iter().flat_map(Listed::iter) {
             visit(name, value);
@@ -158,7 +165,8 @@ impl HostStream<'_> {
         listed.is_some_and(|listed| !listed.iter().any(|[name, _]| is_wanted(name)))
     }
 
-    /// Replaces any response header of the same name. `is_new` saves Envoy the search for one.
+    /// Sets a response header, replacing any of the same name. With `is_new`, the caller knows that
+    /// there is none, so the header is just added, which saves Envoy a search.
     #[inline(always)]
     pub(crate) fn set_response_header(&mut self, name: &str, value: &[u8], is_new: bool) {
         let write = match envoy().http_add_header {

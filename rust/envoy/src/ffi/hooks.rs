@@ -1,8 +1,17 @@
-//! The functions that Envoy calls. None lets a panic through.
+//! The *hooks*: the C functions that Envoy calls, which pass its events to the safe code.
 //!
-//! Envoy passes back the pointers that the `_new` hooks return, until their `_destroy` hooks, and
-//! keeps a filter alive for its streams. Its own objects and buffers are valid during a hook.
-//! Envoy 1.39 can destroy a stream while it answers or resumes it, so a hook does either last.
+//! Envoy calls `program_init` once, and the `config` hooks on its main thread for each filter and
+//! route. For each request, or *stream*, a worker calls `http_filter_new`, the hooks for headers
+//! and trailers, `stream_complete` and `destroy`. A `scheduled` hook runs when the module has asked
+//! for it through a `Scheduler`. No hook lets a panic through, and a request whose hook panics is
+//! admitted.
+//!
+//! The `SAFETY` comments rely on these promises. Envoy passes back the pointers that the `_new`
+//! hooks return, until their `_destroy` hooks, and keeps a filter alive for its streams. Its own
+//! objects and buffers are valid during a hook.
+//!
+//! Envoy 1.39 can destroy a stream while it answers or resumes it. A hook therefore rejects or
+//! resumes a request as its last step, when nothing borrows the stream any more.
 
 use std::ffi::c_char;
 use std::hint::cold_path;
@@ -16,17 +25,19 @@ use crate::config::Route;
 use crate::members::Filter;
 use crate::stream::{Step, Stream};
 
+// What a hook tells Envoy: pass the request to the next filter, or stop it here.
 const CONTINUE: u32 = 0;
 const STOP: u32 = 1;
 /// Also holds back the body and trailers, with flow control.
 const STOP_ALL: u32 = 4;
 
-/// The panic hook has logged the message of a panic.
+/// Runs `body`, and returns `None` if it panics. The panic hook has logged the message by then.
 fn caught<T>(body: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(body)).ok()
 }
 
-/// A null pointer makes Envoy reject the configuration.
+/// Boxes the configuration that `read` returns, for Envoy to hold. On an error it logs each line
+/// and returns a null pointer, which makes Envoy reject the configuration.
 fn configured<T>(read: impl FnOnce() -> Result<T, String>) -> *mut T {
     let config = caught(|| match read() {
         Ok(config) => Some(config),
@@ -50,13 +61,15 @@ unsafe fn destroy<T>(boxed: *mut T) {
     }
 }
 
-/// A stream and its filter. Hooks can nest, so they only ever share it.
+/// A stream and its filter, which Envoy holds as one pointer. A call to Envoy can run another hook
+/// before it returns, so hooks take only shared references to this.
 struct Bound {
     stream: Stream,
     filter: *const Filter,
 }
 
-/// `room` is for a hook that reads the request's headers.
+/// Turns a hook's pointers into references and runs `hook`; `None` if it panics. `room` is space
+/// for the list of the request's headers, for a hook that reads them.
 #[inline(always)]
 unsafe fn on_stream<T>(
     (host, bound): (Object, *const Bound),
@@ -77,6 +90,7 @@ unsafe fn on_stream<T>(
     result
 }
 
+/// Returns the ABI version, or null to make Envoy refuse the module.
 #[unsafe(no_mangle)]
 extern "C" fn envoy_dynamic_module_on_program_init() -> *const c_char {
     if let Err(missing) = abi::resolve() {
@@ -173,6 +187,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_request_headers(
     }
 }
 
+/// Runs on a waiting request's worker, once the wait has ended on the background thread.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_scheduled(
     host: Object,

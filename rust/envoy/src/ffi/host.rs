@@ -1,9 +1,13 @@
-//! Safe wrappers of Envoy's callbacks.
+//! Safe wrappers of the functions that Envoy offers to a dynamic module, its *callbacks*.
 //!
-//! The *host* is Envoy. [`HostStream`] is its view of one request and [`HostFilter`] of one
-//! filter's configuration, each valid for one hook. The numeric constants are values of enums in
-//! Envoy's ABI. A callback that only some releases of Envoy have is optional, and its wrapper has a
-//! fallback.
+//! The *host* is Envoy. It calls the module's *hooks* with a pointer to one of its objects, which
+//! is valid only until the hook returns. `hooks` wraps that pointer in a [`HostStream`] for a
+//! request, or a [`HostFilter`] for a filter's configuration, and the rest of the crate uses only
+//! those wrappers. A `Scheduler` may outlive its hook, and is how other threads get back onto
+//! Envoy's.
+//!
+//! The numeric constants are values of enums in Envoy's ABI. A callback that only some releases of
+//! Envoy have is optional, and its wrapper has a fallback.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -16,6 +20,7 @@ use super::abi::{Buffer, Object, envoy};
 use super::headers::{Listing, Room};
 use crate::response::Rejection;
 
+/// Calls a required callback by its name.
 macro_rules! call {
     ($name:ident($($argument:expr),* $(,)?)) => {{
         let callback = envoy().$name;
@@ -31,14 +36,16 @@ const ATTRIBUTE_RESPONSE_SIZE: u32 = 21;
 const ATTRIBUTE_SOURCE_ADDRESS: u32 = 24;
 const ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS: u32 = 51;
 
+/// Which metadata to read: what other filters have set on the request, or what is configured on its
+/// route.
 #[derive(Clone, Copy)]
 pub(crate) enum Metadata {
     Dynamic = 0,
     Route = 1,
 }
 
-/// The type that a metadata value last had. It is tried first, since Envoy logs an error for each
-/// read with the wrong one.
+/// The type that a metadata value last had. Envoy has one getter for each type, and logs an error
+/// for each read with the wrong one, so this type is tried first.
 #[derive(Default)]
 pub(crate) struct LastType(AtomicU8);
 
@@ -46,12 +53,12 @@ const TYPE_STRING: u8 = 0;
 const TYPE_NUMBER: u8 = 1;
 const TYPE_BOOL: u8 = 2;
 
-/// Whether Envoy only checks its configuration. For the main thread.
+/// Whether Envoy only checks its configuration, and will not serve. Call it on the main thread.
 pub(crate) fn is_validating() -> bool {
     call!(is_validation_mode())
 }
 
-/// For any thread.
+/// Writes a line to Envoy's log. Any thread may call it.
 pub(crate) fn log(level: Level, line: &[u8]) {
     let level = match level {
         Level::ERROR => 4,
@@ -68,7 +75,8 @@ pub(crate) fn log(level: Level, line: &[u8]) {
     }
 }
 
-/// Whether this Envoy tells the other end of a connection from the client's address.
+/// Whether this Envoy can give the address at the other end of the connection. That can differ from
+/// the client's address, which Envoy may take from `x-forwarded-for`.
 pub(crate) fn knows_peer() -> bool {
     envoy().http_get_downstream_direct_remote_address.is_some()
 }
@@ -95,6 +103,7 @@ impl<'h> HostStream<'h> {
         }
     }
 
+    /// Runs a callback that writes its result to a `Buffer`, and returns false if it has none.
     pub(super) fn get(&self, call: impl FnOnce(*mut Buffer) -> bool) -> Option<&[u8]> {
         let mut result = Buffer::of("");
         if !call(&mut result) {
@@ -104,7 +113,7 @@ impl<'h> HostStream<'h> {
         Some(unsafe { result.bytes() })
     }
 
-    /// A string, number or boolean, as text.
+    /// The string, number or boolean under `key` in the namespace `space`, as text.
     pub(crate) fn metadata(
         &self,
         of: Metadata,
@@ -169,7 +178,8 @@ impl<'h> HostStream<'h> {
         }
     }
 
-    /// The type URL and the bytes of a namespace's message, if this Envoy tells.
+    /// The type URL and the bytes of the protobuf message in a namespace. `None` if there is none,
+    /// or this Envoy lacks the callback.
     pub(crate) fn typed_metadata(&self, of: Metadata, space: &str) -> Option<(&[u8], &[u8])> {
         let read = envoy().http_get_typed_metadata?;
         let mut message = None;
@@ -182,14 +192,16 @@ impl<'h> HostStream<'h> {
         type_url.zip(message)
     }
 
-    /// A copy, because the next call reuses Envoy's buffer.
+    /// The value that another filter has stored for the request under `key`. It is copied, because
+    /// the next call reuses Envoy's buffer.
     pub(crate) fn filter_state(&self, key: &str) -> Option<Vec<u8>> {
         let key = Buffer::of(key);
         let found = self.get(|to| call!(http_get_filter_state_typed(self.object, key, to)));
         found.map(Vec::from)
     }
 
-    /// The address and port at the other end of the connection, if Envoy [`knows_peer`].
+    /// The address and port at the other end of the connection. Unless Envoy [`knows_peer`], it is
+    /// the client's address instead.
     pub(crate) fn peer(&self) -> Option<&[u8]> {
         match envoy().http_get_downstream_direct_remote_address {
             // SAFETY: as in `call`.
@@ -239,6 +251,7 @@ impl<'h> HostStream<'h> {
         found.then_some(bytes)
     }
 
+    /// This module's settings on the request's route, if the route has any.
     pub(crate) fn route(&self) -> Option<&'h crate::config::Route> {
         let route = call!(get_most_specific_route_config(self.object));
         // SAFETY: it is null or from the hook that reads routes, and the request keeps its route.
@@ -302,6 +315,8 @@ impl HostFilter<'_> {
         HostFilter(filter, PhantomData)
     }
 
+    /// Defines a counter with these label names. If Envoy refuses, the id stays invalid, and Envoy
+    /// ignores updates of it.
     pub(crate) fn counter<const N: usize>(&self, name: &str, labels: [&str; N]) -> Metric {
         let name = Buffer::of(name);
         let labels = labels.map(Buffer::of);
@@ -359,7 +374,8 @@ impl HostFilter<'_> {
     }
 }
 
-/// Has Envoy call the `scheduled` hook of a stream or filter on its own thread, unless it is gone.
+/// Lets any thread make Envoy call the `scheduled` hook of a stream or filter, on the thread that
+/// owns it. Nothing happens if the stream or filter is gone by then.
 pub(crate) struct Scheduler {
     object: Object,
     commit: unsafe extern "C" fn(Object, u64),

@@ -1,7 +1,11 @@
 //! Holds a new filter's requests until its member has the filter's rules and its peers' counts.
 //!
-//! The first request wakes the keeper, the thread that reloads the member, and the keeper then
-//! opens the gate. An open gate costs a request one atomic load.
+//! A *member* is the running limiter that Envoy's filters share. It does not take a new filter's
+//! rules at once, because the filter's listener may still be warming while the old listener serves.
+//! The first request shows that the new listener serves. That request marks the gate as *reached*
+//! and wakes the *keeper*, the thread that reloads the member, and the keeper then opens the gate.
+//!
+//! A gate never closes again, and an open gate costs a request one atomic load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -30,7 +34,7 @@ impl Gate {
         self.is_reached.load(Ordering::Acquire)
     }
 
-    /// Treats it as if a request had come.
+    /// Marks the gate as if a request had come, for a filter that should take effect without one.
     pub(super) fn mark_reached(&self) {
         self.is_reached.store(true, Ordering::Release);
     }
@@ -40,7 +44,8 @@ impl Gate {
         self.opened.notify_waiters();
     }
 
-    /// The gate is open when this ends.
+    /// Waits until the gate is open. After `WAIT_MAX` it opens the gate itself, so that a slow
+    /// reload cannot block requests for longer.
     pub(crate) async fn pass(&self) {
         let opened = self.opened.notified(); // before the check, so that no opening is missed
         if !self.is_reached.swap(true, Ordering::AcqRel) {

@@ -1,10 +1,16 @@
-//! The thread that reloads and stops members, opens their filters' gates, and has Envoy copy their
-//! statistics.
+//! The *keeper*: the thread that makes each running member follow the configuration of its filters.
 //!
-//! That work can block, so Envoy's threads only wake this one. On each pass it orders every
-//! member's filters by precedence, and reloads the member if they call for another configuration.
-//! It then opens the gates of the filters that have had a request, once the member has its peers'
-//! counts.
+//! A *member* is the limiter that all of Envoy's filters with one name share. Reloading or stopping
+//! it can block, so Envoy's threads only wake the keeper, which also runs once a second. On each
+//! pass, for each member, the keeper:
+//!
+//! 1. orders by precedence the *accepted* filters, whose update Envoy has finished;
+//! 2. reloads the member, and restarts its admin API, if the filters call for other settings;
+//! 3. opens the *gates* that hold the first requests of new filters, once the member has its peers'
+//!    counts;
+//! 4. once a second, has Envoy's main thread copy the member's statistics.
+//!
+//! A member that has had no filter for a minute is stopped.
 
 use std::sync::OnceLock;
 use std::thread::{self, Thread};
@@ -29,7 +35,8 @@ const LEAVE: Duration = Duration::from_secs(1);
 
 static THREAD: OnceLock<Thread> = OnceLock::new();
 
-/// Called on the main thread.
+/// Starts the keeper and the background runtime, unless they are running. Only Envoy's main thread
+/// calls this.
 pub(super) fn start() -> std::io::Result<()> {
     background::start()?;
     if THREAD.get().is_none() {
@@ -82,6 +89,7 @@ fn run() {
             } else {
                 pause = pause.min(CATCH_UP_POLL);
             }
+            // The newest filter reports the statistics, in the hook that this schedules.
             if is_tick && let Some(scheduler) = &accepted[0].scheduler {
                 scheduler.schedule();
             }
@@ -98,6 +106,7 @@ fn follow(name: &str, member: &Member, accepted: &[Entry], filters: &[Entry], re
         let earlier = std::mem::replace(&mut hosted.transition, transition.clone());
         (earlier, hosted.applied.clone())
     });
+    // The filters call for the same as in the previous pass, which is the usual case.
     if earlier.is_like(&transition) {
         return;
     }
@@ -106,6 +115,7 @@ fn follow(name: &str, member: &Member, accepted: &[Entry], filters: &[Entry], re
     if applied.is_like(&wanted) {
         return;
     }
+    // Tell the operator if a filter that has served requests loses its own rules to a newer filter.
     if filters[..reached]
         .iter()
         .any(|entry| !wanted.has_rules_of(&entry.version))
@@ -121,6 +131,8 @@ fn follow(name: &str, member: &Member, accepted: &[Entry], filters: &[Entry], re
     member.switch_to(versions::source(name, wanted, true));
 }
 
+/// Starts, replaces or stops the admin API's server to match `wanted`. Dropping the old task stops
+/// the old server.
 fn serve_admin(name: &str, member: &Member, wanted: Option<&Admin>) {
     with_hosted(name, |hosted| {
         if wanted == hosted.admin.as_ref().map(|(admin, _)| admin) {
@@ -136,6 +148,8 @@ fn serve_admin(name: &str, member: &Member, wanted: Option<&Admin>) {
     });
 }
 
+/// Stops a member that has had no filter for `LINGER`. The shutdown blocks, so it runs outside the
+/// lock.
 fn stop_if_unused(name: &str) {
     let member = with_hosted(name, |hosted| {
         let is_unused = hosted
@@ -152,7 +166,8 @@ fn stop_if_unused(name: &str) {
     }
 }
 
-/// Hands the counts over when Envoy exits. The main thread's local storage is gone by then.
+/// Hands each member's counts to its peers when Envoy exits. This is an `atexit` handler, and the
+/// main thread's thread-local storage is gone by then, so the work runs on a new thread.
 extern "C" fn leave() {
     let thread = thread::Builder::new().spawn(|| {
         let all = lock(&HOSTED);

@@ -1,9 +1,18 @@
 //! Combines the configurations of a member's filters into the one that the member runs.
 //!
+//! A *member* is the limiter that all of Envoy's filters with one name share. Each filter brings
+//! rules for some *domains* (named groups of rules), and during an update the old and the new
+//! filters exist together. The keeper thread uses this module to decide whose rules apply.
+//!
 //! A [`Version`] is one filter's parsed configuration. Filters are ordered by precedence: those
-//! that have had a request come first, and otherwise the newest. Each domain has the rules of the
-//! first filter that defines it, and the first of all gives the member's settings. A [`Selection`]
-//! lists the versions that thus contribute.
+//! that have had a request come first, and within each group the newest comes first. Each domain
+//! has the rules of the first filter that defines it, and the first filter of all gives the
+//! member's settings. A [`Selection`] lists the versions that thus contribute. For example, if the
+//! first filter defines `api`, and the second `api` and `login`, the member takes only `login` from
+//! the second.
+//!
+//! Versions are compared by *fingerprints*, hashes of parts of their text. `fingerprint` covers the
+//! rules and the member's settings, and `frame_fingerprint` covers everything but the policy.
 
 mod conflicts;
 mod edits;
@@ -28,6 +37,7 @@ pub(super) use transition::Transition;
 /// The parsed configuration of a filter, which never changes. Filters with the same text share a
 /// version, and an edit of a `rules_file` makes a new one.
 pub(super) struct Version {
+    /// The `filter_name`, which is also the member's name.
     name: String,
     pub(super) text: Arc<[u8]>,
     pub(super) config: Config,
@@ -66,11 +76,13 @@ impl Version {
         Ok(Version::new(&self.name, Arc::clone(&self.text), config))
     }
 
+    /// What it uses of the things that a member's domains share: table space, flags and attributes.
     fn footprint(&self) -> &Footprint {
         self.config.member.footprint()
     }
 
-    /// Equal for texts that differ only in their layout.
+    /// Identifies the whole text, which the two fingerprints cover between them. It is equal for
+    /// texts that differ only in their layout.
     fn text_id(&self) -> (u64, u64) {
         (self.config.fingerprint, self.config.frame_fingerprint)
     }
@@ -87,7 +99,8 @@ impl Version {
         }
     }
 
-    /// What keeps the two from being in one configuration.
+    /// Names what keeps the two versions from running together, for an error message; `None` if
+    /// nothing does.
     fn difference(&self, other: &Version) -> Option<String> {
         if !self.has_settings_of(other) {
             return Some("member settings".to_owned());
@@ -97,7 +110,8 @@ impl Version {
         }
         let mut shared = Vec::from_iter(self.domains.intersection(&other.domains));
         if self.config.has_file && other.config.has_file {
-            // They may have one file, and limits of their own beside it.
+            // Different texts may still take a domain's rules from the same file, and differ only
+            // in their other rules. Such a domain is no conflict.
             let policy = &self.config.member;
             shared.retain(|domain| !policy.has_rules_like(&other.config.member, domain));
         }
@@ -139,20 +153,22 @@ pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
 pub(super) struct Selection {
     /// In order of precedence.
     versions: Vec<Arc<Version>>,
-    /// How many domains each gives its rules, by fingerprint.
+    /// The number of domains that take their rules from each version, by its fingerprint.
     shares: BTreeMap<u64, usize>,
-    /// The other versions with a `rules_file`, which contribute no rules now. They share that file
-    /// with a selected version, or an edit may yet give them a domain.
+    /// The *standbys*: versions with a `rules_file` that contribute no rules now. They are kept
+    /// because they share that file with a selected version, or an edit may yet give them a domain.
     standbys: Vec<Arc<Version>>,
-    /// The attributes that only outgoing versions derive, by the fingerprint of each newest version
-    /// that reads them. That version no longer takes those attributes from other policies.
+    /// The derived attributes that are on their way out, because only outgoing versions derive
+    /// them. They are listed by the fingerprint of each newest version that reads them. That
+    /// version no longer takes those attributes from other policies.
     retired: BTreeMap<u64, BTreeSet<String>>,
     /// A warning that the newest filters have different member settings or declarations.
     disagreement: Option<String>,
 }
 
 impl Selection {
-    /// The first of these versions, and the later ones that define another domain, or may yet.
+    /// Selects from versions in order of precedence. It takes the first, each later one that adds a
+    /// domain, and each one whose `rules_file` has no rules yet.
     pub(super) fn of<'v>(all: impl IntoIterator<Item = &'v Arc<Version>>) -> Self {
         let mut domains = BTreeSet::new();
         let mut selection = Selection::default();
@@ -193,7 +209,9 @@ impl Selection {
             && self.disagreement == other.disagreement
     }
 
-    /// The texts that can refuse a change of a `rules_file`, and those that warn of one.
+    /// The text ids of the selected versions that have a `rules_file`, and those of the standbys.
+    /// They matter because a selected version can refuse an edit of its file, and a standby can
+    /// warn of one.
     fn frames_of_files(&self) -> [BTreeSet<(u64, u64)>; 2] {
         [&self.versions, &self.standbys].map(|all| {
             let watching = all.iter().filter(|version| version.config.has_file);
@@ -201,6 +219,7 @@ impl Selection {
         })
     }
 
+    /// The attributes that each version binds from the request, by its fingerprint.
     fn supplied(&self) -> BTreeMap<u64, &BTreeSet<String>> {
         self.versions
             .iter()
@@ -212,11 +231,13 @@ impl Selection {
         Some(self.versions.first()?.config.settings_fingerprint)
     }
 
+    /// Whether a selected version has the same rules and member settings as `version`.
     pub(super) fn has_rules_of(&self, version: &Version) -> bool {
         self.shares.contains_key(&version.config.fingerprint)
     }
 
-    /// Whether a version would change nothing.
+    /// Whether a version with the same rules, settings, owners and rule files is selected, so that
+    /// `version` would change nothing.
     pub(super) fn has(&self, version: &Version) -> bool {
         self.versions.iter().any(|selected| {
             selected.config.fingerprint == version.config.fingerprint
@@ -225,13 +246,13 @@ impl Selection {
         })
     }
 
-    /// Whether its versions could not be in one configuration, for their member settings.
+    /// Whether its versions disagree on the member's settings.
     fn has_different_settings(&self) -> bool {
         let mut pairs = self.versions.windows(2);
         pairs.any(|pair| !pair[0].has_settings_of(&pair[1]))
     }
 
-    /// Whether the member has room for all of it.
+    /// Whether the member has room for the counters and the attributes of all its versions.
     fn fits(&self) -> bool {
         let mut all = self.footprints().into_iter();
         all.next().is_none_or(|first| first.fits_with(all))
@@ -262,15 +283,18 @@ impl Selection {
         let first = self.versions.first().ok_or("the member has no filter")?;
         let mut policies = Vec::new();
         for version in &self.versions {
+            // No other policy derives an attribute for a version that has it in `supplied`.
             let mut supplied = version.footprint().supplied.clone();
             if let Some(retired) = self.retired.get(&version.config.fingerprint) {
                 supplied.extend(retired.iter().cloned());
             }
             policies.push((&version.config.member, supplied));
         }
+        // The settings are parsed again, so that changed key files apply.
         let settings = Config::settings(&first.name, &first.text)?;
         let mut config = settings.with_policies(&policies)?;
         config.notices.extend(self.disagreement.clone());
+        // An edit may give a standby a domain, so its files must cause a reload too.
         for version in &self.standbys {
             config.watched.extend(version.config.files.keys().cloned());
         }

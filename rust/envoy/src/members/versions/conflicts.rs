@@ -1,11 +1,15 @@
 //! Decides whether a new filter, or an edit of a rules file, can share a member with the others.
 //!
-//! Envoy makes the filters of an update one by one, and does not say which it replaces. So a
-//! difference is a conflict only between filters that are certain to run together.
+//! A *member* is the limiter that all of Envoy's filters with one name share, and a *version* is
+//! one filter's parsed configuration. A member has one set of settings, and one set of rules for
+//! each *domain*. `Filter::new` calls `check`, and an error makes Envoy reject the filter's
+//! configuration.
 //!
-//! They are certain to at Envoy's start, and if they name different *owners*, since a filter
-//! replaces only those of its own owner. In any other case a difference gets a warning, and the
-//! later filter applies.
+//! Envoy makes the filters of an update one by one, and does not say which filter each replaces. So
+//! a difference is a conflict only between filters that are certain to run together. That is
+//! certain at Envoy's start, and for filters that declare different *owners*, since a filter
+//! replaces only filters of its own owner. In any other case the later filter applies, with a
+//! warning if both came together.
 
 use std::iter::once;
 use std::sync::Arc;
@@ -13,7 +17,7 @@ use std::sync::Arc;
 use super::{Selection, Version};
 use crate::members::Entry;
 
-/// What a new filter finds.
+/// The state of the member when a new filter arrives.
 pub(in crate::members) struct Arrival {
     /// The filters to check it against, newest first.
     pub(in crate::members) others: Vec<Entry>,
@@ -33,6 +37,8 @@ pub(in crate::members) fn check(new: &Arc<Version>, arrival: &Arrival) -> Result
     }
     let name = &new.name;
     check_owner(new, others, is_starting)?;
+    // An accepted filter is from an earlier update, so the new filter may be its replacement. Only
+    // the filters of the current update are compared.
     let mut recent = others.iter().filter(|other| !other.is_accepted);
     if let Some(what) = recent.find_map(|other| new.difference(&other.version)) {
         if is_starting {
@@ -51,11 +57,13 @@ pub(in crate::members) fn check(new: &Arc<Version>, arrival: &Arrival) -> Result
         .map_err(|why| format!("the filters named {name} cannot share a member: {why}"))
 }
 
+/// The selection that the member would run, with `new` taking precedence over `others`.
 fn together<'v>(new: &'v Arc<Version>, others: impl Iterator<Item = &'v Entry>) -> Selection {
     Selection::of(once(new).chain(others.map(|other| &other.version)))
 }
 
-/// Flags and derived attributes must agree at a start. In an update, the others may yet follow.
+/// Checks that the filters declare their flags and derived attributes alike. That is required only
+/// at a start, because in an update the other filters may be about to change too.
 fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), String> {
     if !arrival.is_starting {
         return Ok(());
@@ -68,7 +76,8 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
     }
 }
 
-/// Filters with other member settings use no capacity, since the update must replace them too.
+/// Checks that the member has room for the new version beside the others. Filters with other member
+/// settings are left out, since the update must replace them too.
 fn check_capacity(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> {
     let staying = others
         .iter()
@@ -101,11 +110,13 @@ fn is_foreign(other: &Version, new: &Version, is_starting: bool) -> bool {
     }
 }
 
-/// Filters of different owners never replace each other, so they conflict whenever they come.
+/// Checks a version against the filters of other owners. Such filters never replace each other, so
+/// a difference is a conflict even in an update.
 fn check_owner(new: &Version, others: &[Entry], is_starting: bool) -> Result<(), String> {
     for other in others {
         check_domains(new, &other.version, is_starting)?;
     }
+    // An owner that has no filter yet replaces none, so it cannot change the member's settings.
     let is_newcomer = !new.config.owners.is_empty()
         && others
             .iter()

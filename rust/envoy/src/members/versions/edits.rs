@@ -1,13 +1,17 @@
-//! Turns the edits of rule files into new versions at each reload.
+//! Builds a member's configuration at each reload, taking in the edits of its filters' rule files.
 //!
-//! A *version* is a filter's parsed configuration. A filter's policy is parsed once, and again only
-//! if one of its rule files has another text. The member's settings are read at each reload, so
-//! that rotated gossip keys apply.
+//! A *member* is the limiter that Envoy's filters of one name share, and a *version* is one
+//! filter's parsed configuration. The member calls the closure from `source` whenever it reloads.
+//! That closure holds a `Selection`: the versions whose rules apply, and the *standbys*, which have
+//! a rule file but contribute no rules now. A filter's policy is parsed once, and again only if one
+//! of its rule files has another text. The member's settings are read at each reload, so that
+//! rotated gossip keys apply.
 //!
-//! Like a new filter, an edit must leave other owners their domains, and must fit in the member.
-//! The edits that a reload finds are checked together, since two may be valid only together, and if
-//! that fails, file by file. A filter whose edit is refused keeps its last good rules, so a bad
-//! file holds back no other. That filter still gets the valid edits of files that it shares.
+//! Like a new filter, an edit must not take a domain (a named group of rules) from a filter of
+//! another `owner`, and must fit in the member. The edits that a reload finds are checked together,
+//! since two may be valid only together, and if that fails, file by file. A filter whose edit is
+//! refused keeps its last good rules, so a bad file holds back no other. That filter still gets the
+//! valid edits of files that it shares.
 // defines: rel-6
 
 use std::collections::BTreeMap;
@@ -20,7 +24,8 @@ use gabion_support::sync::lock;
 use super::{Selection, conflicts};
 use crate::members::{keeper, with_hosted};
 
-/// Makes a member's configuration at each reload. `is_new` means that it runs another selection.
+/// Returns the closure that makes a member's configuration at each reload. `is_new` means that the
+/// member runs another selection so far, so the first reload must apply even if an edit is refused.
 pub(in crate::members) fn source(name: &str, selection: Selection, is_new: bool) -> Source {
     let name = name.to_owned();
     let reloader = Mutex::new(Reloader { selection, is_new });
@@ -34,7 +39,9 @@ struct Reloader {
 }
 
 impl Reloader {
-    /// An error refuses the reload, unless something else has changed too.
+    /// Reads the rule files again, and returns the configuration with every valid edit. A refused
+    /// edit fails the reload only if there is nothing else to apply. Otherwise it is reported with
+    /// the configuration.
     fn reload(&mut self, name: &str) -> Result<Config, String> {
         let old = &self.selection;
         let mut new = old.clone();
@@ -46,6 +53,7 @@ impl Reloader {
                 Err(why) => errors.push(why),
             }
         }
+        // No rules of a standby are in effect, so its errors refuse nothing.
         for version in &mut new.standbys {
             match version.with_present_files() {
                 Ok(edited) => *version = edited,
@@ -129,8 +137,8 @@ fn with_each_valid_edit(old: &Selection, edits: RuleFiles) -> Selection {
     new
 }
 
-/// Joins the versions of `new`. Like a new filter, an edit must leave other owners their domains,
-/// and must fit in the member.
+/// Checks the edited versions in `new` against the others, and joins them into one configuration.
+/// `old` has the same versions, in the same order, before the edits.
 fn check(old: &Selection, new: &Selection) -> Result<Config, String> {
     for (before, edited) in old.all().zip(new.all()) {
         if Arc::ptr_eq(before, edited) {

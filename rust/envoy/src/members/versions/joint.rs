@@ -1,8 +1,14 @@
 //! Applies an update that changes a derived attribute in several filters to all of them at once.
 //!
-//! A new filter normally takes effect at its own first request, since its listener may be warming.
-//! But filters can read what others derive. Once one filter of such a *joint change* has had a
-//! request, the idle ones must follow, or it would read their old attributes.
+//! Envoy's filters of one name share a limiter, and each brings the rules of some domains. After an
+//! update, a new filter normally takes effect at its own first request, since its listener may be
+//! warming. Until then the filter is *idle*, and afterwards it is *reached*.
+//!
+//! But a filter's rules can read an attribute that another filter's policy *derives*, such as a
+//! plan that is looked up from an API key. Suppose that one update changes that lookup in filter A,
+//! and the rules that read the plan in filter B. If only B has had a request, B's new rules would
+//! read A's old lookup. So `by_precedence` also treats A as reached, as a *follower* in this *joint
+//! change*.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +16,8 @@ use gabion::proxy::Footprint;
 
 use crate::members::Entry;
 
-/// The positions of the idle filters that share a change with one that has had a request.
-/// `accepted` has the newest filter first.
+/// The positions of the idle filters that share a change with a reached filter. `accepted` has the
+/// newest filter first, and `are_reached` has an entry for each filter.
 pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> {
     // For each set of domains: its newest filter, and the newest that has had a request.
     let mut newest = BTreeMap::new();
@@ -30,7 +36,8 @@ pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> 
         let new = newest[domains];
         let before = accepted[old].version.footprint();
         let after = accepted[new].version.footprint();
-        // The old filter may go on serving, so it must have the bindings for the new rules.
+        // The old filter may go on serving, and would then run the new rules. So the two filters
+        // must be equal apart from their policy, and the new rules must need no further binding.
         if new == old
             || accepted[new].version.config.frame_fingerprint
                 != accepted[old].version.config.frame_fingerprint
@@ -53,7 +60,8 @@ pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> 
     followers
 }
 
-/// Whether a policy takes an attribute from others, or derives it otherwise than `before`.
+/// Whether `policy` is part of a change of the attribute `name`: it reads the attribute from other
+/// policies, or derives it differently from the old policy `before`.
 fn shares_change(policy: &Footprint, name: &String, before: &Footprint) -> bool {
     policy.takes_from_others(name)
         || (policy.derives(name) && policy.attributes_unlike(before).contains(name))

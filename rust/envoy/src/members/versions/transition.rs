@@ -1,8 +1,14 @@
-//! Chooses a member's versions while old and new filters run side by side.
+//! Chooses which filters' configurations a member runs while old and new filters exist side by
+//! side.
 //!
-//! There are two candidates. The selection by precedence prefers filters that have had a request,
-//! and normally runs. The selection of the newest filters is what Envoy would have after a restart.
-//! It runs if the other does not fit the member, and conflicts within it are reported early.
+//! A *member* is the limiter that Envoy's filters of one name share. A *version* is one filter's
+//! parsed configuration, and a `Selection` is the list of versions whose rules apply. On each pass,
+//! the keeper thread builds a `Transition` with two candidate selections:
+//!
+//! - `by_precedence` prefers the filters that have had a request, because a newer filter's listener
+//!   may still be warming. It is the one that normally runs.
+//! - `newest` is what Envoy would have after a restart. It runs if the member has no room for the
+//!   other. Conflicts within it are reported now, so that they do not first appear at the restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +24,7 @@ const SETTINGS_DIFFER: &str = "filters of this name have different member settin
     one's apply. Unless the other only drains, make them the same, or Envoy will reject a listener \
     at its next start";
 
-/// What a member's filters call for. The two are alike once every new filter has had a request.
+/// The two candidates. They are alike once every new filter has had a request.
 #[derive(Clone, Default)]
 pub(in crate::members) struct Transition {
     by_precedence: Selection,
@@ -34,12 +40,15 @@ impl Transition {
         }
     }
 
+    /// Whether both have the same candidates, parsed from the same texts, so that the keeper has
+    /// nothing to do.
     pub(in crate::members) fn is_like(&self, other: &Transition) -> bool {
         let is_same = |a: &Selection, b: &Selection| a.is_like(b) && texts(a) == texts(b);
         is_same(&self.by_precedence, &other.by_precedence) && is_same(&self.newest, &other.newest)
     }
 
-    /// See [`Selection::retired`].
+    /// The attributes that an outgoing filter still derives and no newest filter does, by the
+    /// fingerprint of each newest version that reads them. See [`Selection::retired`].
     fn retired(&self) -> BTreeMap<u64, BTreeSet<String>> {
         let names = &derived_by(&self.by_precedence) - &derived_by(&self.newest);
         let mut retired = BTreeMap::<_, BTreeSet<_>>::new();
@@ -87,6 +96,7 @@ fn texts(selection: &Selection) -> BTreeSet<((u64, u64), &RuleFiles)> {
         .collect()
 }
 
+/// The names of the attributes that the selection's policies compute, for example by a lookup.
 fn derived_by(selection: &Selection) -> BTreeSet<String> {
     let all = selection.footprints();
     all.iter()

@@ -1,10 +1,13 @@
 //! Lets the filters that an update leaves as they were serve at once.
 //!
-//! An update makes all filters of a listener again. If each waited for the keeper at its first
-//! request, the cost of an update would grow with the square of their number.
+//! Envoy's filters of one name share a limiter, and each brings the rules of some domains. A new
+//! filter is *idle* until its first request, and *reached* afterwards. That request normally waits
+//! for the *keeper*, the thread that looks through all filters and reloads the limiter.
 //!
-//! Such a filter is therefore treated as *reached*, which means that it has had a request. Where a
-//! request could change the member's configuration, the filter waits as usual.
+//! An update makes all filters of a listener again, even the unchanged ones. If each of them woke
+//! the keeper, the cost of an update would grow with the square of their number. So `by_precedence`
+//! treats an unchanged filter as reached from the start. Where its first request could change the
+//! limiter's configuration, the filter waits as usual.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +27,8 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
     let mut served = BTreeSet::new();
     let mut pending = BTreeSet::new();
     for (index, entry) in accepted.iter().enumerate() {
-        // Any filter's request can decide between member settings.
+        // If the member settings differ, any filter's first request can change which settings
+        // apply. Every filter must then wait.
         if !entry.version.has_settings_of(&accepted[0].version) {
             return Vec::new();
         }
@@ -39,6 +43,7 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
             if are_reached[index] {
                 served.insert(domain);
             }
+            // A domain is not pending as long as its filters have the same text as its newest.
             let first = *newest.entry(domain).or_insert(index);
             if accepted[first].version.text_id() == entry.version.text_id() {
                 continue;
