@@ -1,4 +1,12 @@
 //! Frame authentication: parses key files, and signs and verifies frames with HMAC-SHA256.
+//!
+//! Cluster members gossip in *frames*, one for each UDP datagram. If they share a key file, a
+//! signature keeps anyone else from forging counts. Frames are signed, not encrypted.
+//! `FrameWriter::finish` appends a *trailer* with the id of the key (1 byte) and the first 16 bytes
+//! of the HMAC, and the receiver calls `KeyRing::verify` before it parses any section.
+//!
+//! The HMAC also covers the intended `Receiver`. A first handshake frame, or *introduction*, cannot
+//! know its receiver yet, and is signed for `Receiver::UNKNOWN`.
 
 use std::fmt;
 
@@ -18,7 +26,7 @@ type HmacSha256 = Hmac<Sha256>;
 pub struct Receiver {
     /// Node id.
     pub node: u64,
-    /// Session.
+    /// The receiver's session, a number that rises whenever its gossip restarts.
     pub session: u32,
 }
 
@@ -202,6 +210,7 @@ impl KeyRing {
             .len()
             .checked_sub(TRAILER_BYTES)
             .ok_or(WireError::TooShort)?;
+        // The key id is the first byte of the trailer, and is signed too.
         let (signed, mac) = bytes.split_at(trailer + 1);
         let id = signed[trailer];
         let key = self

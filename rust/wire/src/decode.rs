@@ -1,5 +1,8 @@
-//! Decodes a frame in place. The whole frame is validated before any of it is returned, so
-//! iterating over its sections cannot fail.
+//! Decodes a received gossip frame (one UDP datagram) in place, after its signature was verified.
+//!
+//! A frame is a header, a list of *sections*, and a trailer if it is signed. A section is a kind
+//! byte, a varint length and a body. `decode` validates the whole frame before it returns any of
+//! it, so a malformed frame is never half applied, and iterating over its sections cannot fail.
 //!
 //! [`Section`] is a released enum and cannot gain variants. Sections of later kinds therefore
 //! appear in it as unknown, and are read through accessors such as [`Frame::status`]. Their bodies
@@ -39,12 +42,14 @@ impl<'a> Frame<'a> {
         Status::read(self.extension(STATUS_KIND)?).ok()
     }
 
-    /// The frame's tombstones, if it holds a readable section of them. spec: wire-91
+    /// The frame's tombstones, which record key resets and retired origins, if it holds a readable
+    /// section of them. spec: wire-91
     pub fn tombstones(&self) -> Option<Vec<Tombstone>> {
         Tombstone::decode_all(self.extension(TOMBSTONES_KIND)?).ok()
     }
 
-    /// The frame's grants section, if it holds a readable one. spec: wire-93
+    /// The frame's grants section, with the messages of exact and concurrency limits, if it holds a
+    /// readable one. spec: wire-93
     #[doc(hidden)]
     pub fn grants(&self) -> Option<Segment> {
         Segment::decode(self.extension(GRANTS_KIND)?).ok()
@@ -132,8 +137,8 @@ pub fn decode(bytes: &[u8]) -> Result<Frame<'_>, WireError> {
         match next_section(&mut c)? {
             Section::Unknown { .. } => unknown += 1,
             Section::Hello(_) => {}
-            // An introduction is not bound to a receiver and could be replayed, so it may hold only
-            // a hello. spec: wire-53
+            // An introduction is a first handshake frame. Its signature is not bound to a receiver,
+            // so it could be replayed, and may hold only a hello. spec: wire-53
             _ if header.is_introduction() => {
                 return Err(WireError::NotIntroduced);
             }

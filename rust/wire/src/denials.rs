@@ -15,10 +15,13 @@ use crate::varint::{Cursor, varint_len};
 use crate::writer::FrameWriter;
 
 pub(crate) const DENIALS_KIND: u8 = 19;
-/// The times that fit a [`Dated`] are below this.
+/// A [`Dated`] packs a time in milliseconds into 42 bits, above a 22-bit number. A later time would
+/// not fit, and is rejected.
 const TIME_END_MS: u64 = 1 << 42;
 const BAD: WireError = WireError::BadSection;
 
+/// The numbers of an entry, in wire order. `strikes` packs the time of the first strike with their
+/// number. The text has at most 127 bytes, so its length is a varint of one byte.
 fn varints(of: &Denials) -> [u64; 6] {
     [
         of.last_ms,
@@ -30,7 +33,7 @@ fn varints(of: &Denials) -> [u64; 6] {
     ]
 }
 
-/// The length of one key's entry.
+/// The length of one key's entry, by which a sender tells how many entries fit in a frame.
 pub fn denials_bytes(of: &Denials) -> usize {
     8 + KEY_BYTES + varints(of).map(varint_len).iter().sum::<usize>() + of.sealed.len()
 }

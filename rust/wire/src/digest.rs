@@ -1,5 +1,10 @@
-//! The hash functions behind digests, which members compare to find differing counts. They are part
-//! of the wire format and must be the same in every release.
+//! The hash functions behind *digests*, which members compare to find counts that gossip has lost.
+//!
+//! A *row* is a key with its count, and an *origin* is the run of a member that counted it. A
+//! digest is one hash over an origin's rows for one rule and time bucket. If two members' digests
+//! differ, they split the keys into *partitions*, compare a hash for each, and send only the rows
+//! of the partitions that differ. These functions are part of the wire format, and must be the same
+//! in every release.
 
 use std::hash::Hasher;
 
@@ -30,6 +35,9 @@ pub fn row_digest(key: Key, count: u32) -> u64 {
 
 /// The factor by which an origin's digest is multiplied in a whole digest, which covers all
 /// origins. spec: wire-82, wire-83
+///
+/// A whole digest is the sum of those products. Without the weights, the sum would stay the same if
+/// two origins exchanged their counts.
 pub fn origin_weight(origin: Origin) -> u64 {
     let mut h = SipHasher13::new_with_keys(0x6761_6269_6f6e_2e6f, 0x7269_6769_6e2e_7631);
     h.write(&origin.node.to_le_bytes());

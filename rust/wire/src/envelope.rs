@@ -15,7 +15,8 @@ const IS_FORWARDED: u8 = 1;
 const FIRST_HALF: u8 = 1 << 1;
 const SECOND_HALF: u8 = 1 << 2;
 
-/// How much of a frame an envelope holds. A full frame does not fit into another.
+/// How much of a frame an envelope holds. A full frame does not fit into another, so it is sent in
+/// two halves, which the receiver matches by the frame's sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece {
     /// All of it.
@@ -44,7 +45,7 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// The most that one holds.
+    /// The most bytes of a frame that one envelope holds.
     pub const MAX_BYTES: usize = 1_024;
 
     pub(crate) fn write(&self, out: &mut Sink<'_>) {

@@ -52,7 +52,8 @@ mod tag {
 pub struct Segment {
     /// Rises each time that the sender starts the stream again.
     pub generation: u64,
-    /// The receiver's generation as the sender knows it; 0 if it does not.
+    /// The generation of the receiver's own stream, to which `received` refers; 0 if the sender
+    /// does not know it.
     pub echo: u64,
     /// How many of the receiver's messages have arrived without a gap.
     pub received: u64,
@@ -62,7 +63,10 @@ pub struct Segment {
     pub messages: Vec<Message>,
 }
 
-/// A message about ownership or a grant. Ask ids are chosen by the asking member.
+/// A message about ownership, a grant, a gauge or a lease.
+///
+/// A *limiter* is a rule's set of counters, and a `counter` is a limiter's name with a key. The
+/// `id` of an ask is chosen by the asking member, and later messages about that ask repeat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(missing_docs)] // the fields are specified in wire-94
 pub enum Message {
@@ -70,7 +74,8 @@ pub enum Message {
     Ping,
     /// The sender treats this limiter as exact.
     Rule(u64),
-    /// The sender has named its limiters, and itself if it is an owner.
+    /// Ends the sender's greeting: it has sent a `Rule` for each exact limiter, and an `Added` for
+    /// itself if it is an owner.
     Greeted,
     /// The sender now counts this member among the owners.
     Added(u64),
@@ -96,7 +101,8 @@ pub enum Message {
         reset_ns: u64,
         wait_ns: u64,
     },
-    /// Grants to others exhaust the limit, so the ask waits.
+    /// The ask with this id must wait, because grants to other requests take up the rest of the
+    /// limit.
     Full(u64),
     /// Ends an ask, or with id 0 the oldest shared grant. `counts` are the sender's in the epoch of
     /// `at_ns` and the next. `cost` replaces the granted hits, unless it is 0.
@@ -108,7 +114,8 @@ pub enum Message {
         counts: [u32; 2],
         cost: u32,
     },
-    /// Another member has ended this shared grant.
+    /// Another member has ended this *shared* grant. In gabiond, any member may learn of a
+    /// request's response, and so end its grant.
     Ended(u64),
     /// The weight of the sender's slots for a key.
     Gauge { id: u64, weight: u32 },

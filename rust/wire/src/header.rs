@@ -1,4 +1,15 @@
-//! The frame header: protocol version, flags, cluster, sender, sequence number and send time.
+//! The header of a *frame*, the UDP datagram in which cluster members gossip.
+//!
+//! The header says who sent the frame and when. A receiver reads it first, with `peek_header`, so
+//! that it can drop noise and other clusters' frames before it checks the signature. The layout is
+//! as follows, where a number is a size in bytes and `v` is a varint:
+//!
+//! ```text
+//! version 1, flags 1, cluster 4, node 8, incarnation 8, session v, seq v, sent_at_us v
+//! ```
+//!
+//! The version and the flags each have two halves, so that releases can be mixed. An unknown value
+//! in the high nibble makes a reader drop the frame, and one in the low nibble is accepted.
 
 use crate::error::{WireError, WriteError};
 use crate::limits::{
@@ -22,8 +33,8 @@ pub const FLAG_INTRODUCTION: u8 = 0x02;
 /// Flag: the sender requests an ack. May be ignored. spec: wire-33
 pub const FLAG_WANT_ACK: u8 = 0x04;
 
-/// Flag: the sender uses forwarding, and so sends keepalives less often. May be ignored.
-/// spec: dis-9
+/// Flag: the sender relies on members forwarding each other's counts, and so sends keepalives to
+/// each peer less often. May be ignored. spec: dis-9
 pub const FLAG_SPARSE: u8 = 0x08;
 
 /// The flags that a caller may set in [`Header::flags`]; the writer controls the rest.

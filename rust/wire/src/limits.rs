@@ -1,4 +1,9 @@
 //! The size and range limits of the wire format.
+//!
+//! Members gossip in *frames*: UDP datagrams with a header, *sections* and, if signed, a *trailer*.
+//! Writers and readers check the same constants, so a frame that one member writes is never out of
+//! range for another. A cluster may mix releases, so raising a limit on the contents of a frame
+//! would make older members drop frames.
 
 /// Largest frame, trailer included. Fits the IPv6 minimum MTU of 1,280 bytes with 40 bytes of IPv6
 /// and 8 bytes of UDP header. spec: wire-1
@@ -19,7 +24,8 @@ pub const MAC_BYTES: usize = 16;
 /// Most sections in one frame, which bounds the work per frame. spec: wire-13
 pub const MAX_SECTIONS_PER_FRAME: usize = 128;
 
-/// Largest epoch number: 48 bits hold 8,900 years of 1 ms buckets. spec: wire-22
+/// Largest epoch, the number of a time bucket: 48 bits hold 8,900 years of 1 ms buckets.
+/// spec: wire-22
 pub const MAX_EPOCH: u64 = (1 << 48) - 1;
 
 /// Largest frame sequence number: 48 bits last 89 years at 100,000 frames per second.
@@ -28,10 +34,11 @@ pub const MAX_SEQ: u64 = (1 << 48) - 1;
 /// Largest send time in microseconds: year 2255 as Unix time, so that nanoseconds fit an `i64`.
 pub const MAX_SENT_AT_US: u64 = (1 << 53) - 1;
 
-/// Bytes of a row's key.
+/// Bytes of a counter's key, which is a hash.
 pub const KEY_BYTES: usize = 12;
 
-/// Largest split of a digest: 2^20 partitions, ten rows each at ten million. spec: wire-42
+/// Repair compares a hash for each partition of the keys, with at most 2^20 partitions. With ten
+/// million keys, that is about ten keys in each. spec: wire-42
 pub const MAX_PARTITIONS_LOG2: u8 = 20;
 
 /// How many sequence numbers before the largest an ack reports. spec: wire-31
@@ -40,7 +47,7 @@ pub const ACK_BITS: u32 = 64;
 /// Width of the replay window in frames, the newest included. spec: wire-70
 pub const REPLAY_WINDOW_FRAMES: u32 = 128;
 
-/// Most keys in one key ring.
+/// Most signing keys in one key ring.
 pub const MAX_KEYS: usize = 8;
 
 /// Shortest key: 128 bits.
@@ -49,10 +56,12 @@ pub const MIN_KEY_BYTES: usize = 16;
 /// Longest key. HMAC hashes longer keys first, so they would be no stronger.
 pub const MAX_KEY_BYTES: usize = 64;
 
-/// Largest version of a flag: 48 bits of milliseconds last 8,900 years. spec: wire-47
+/// Largest version of a flag, an operator's switch for rules: 48 bits of milliseconds last 8,900
+/// years. spec: wire-47
 pub const MAX_FLAG_VERSION: u64 = (1 << 48) - 1;
 
-/// Largest ordinal of a member under strict pacing.
+/// Largest ordinal of a member, the index that gives it a fixed share of a limit under
+/// `pace: strict`.
 pub const MAX_PLACE: u32 = 65_534;
 
 /// Largest percentage that a flag can be set to.

@@ -22,7 +22,8 @@ pub struct LookupDigest {
 }
 
 impl LookupDigest {
-    /// The length of a section of `count` digests, at most.
+    /// The most bytes that a section of `count` digests takes: 3 for its kind and length, and 12
+    /// for each digest. Without digests, no section is sent.
     pub fn section_bytes(count: usize) -> usize {
         if count == 0 {
             return 0;

@@ -70,7 +70,8 @@ impl ManualBytes {
 pub struct ManualEntry {
     /// The latest ban, exemption or reason that was given.
     pub manual: Manual,
-    /// Until when it is kept, which is at least as long as those that it has replaced.
+    /// Until when members keep the entry. That is at least as long as any entry that it has
+    /// replaced, so that a peer's copy of the older entry cannot come back into force.
     pub until_ms: u64,
 }
 
@@ -82,6 +83,7 @@ impl ManualEntry {
     fn encode(&self, bytes: &mut Vec<u8>) {
         let manual = &self.manual;
         let mut buf = [0; Self::MAX_BYTES];
+        // The text is cut to the most that a reader accepts.
         let sealed = manual.sealed.get(..SEALED_BYTES_MAX);
         let sealed = sealed.unwrap_or(&manual.sealed);
         let mut out = Sink::new(&mut buf);

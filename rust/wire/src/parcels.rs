@@ -47,7 +47,8 @@ pub struct Release {
     pub issuer: u64,
     /// The lease.
     pub lease: u64,
-    /// Tells a repeated parcel from a second release of the same lease.
+    /// Is the same in each repetition of a parcel, which tells a repetition from a second release
+    /// of the same lease.
     pub token: u64,
     /// How the request ended.
     pub report: Report,
@@ -257,7 +258,8 @@ impl Parcel {
         buffer[..length].to_vec()
     }
 
-    /// The form for a member of this release, if that differs. Release 0.3 knows one cost.
+    /// The form of this parcel for a member of an older software release; `None` if it can be sent
+    /// as it is. Release 0.3 cannot read the costs of single rules, so they are left out.
     pub fn for_release(&self, release: u8) -> Option<Parcel> {
         if release >= RELEASE_WITH_COSTS {
             return None;

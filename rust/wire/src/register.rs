@@ -1,8 +1,11 @@
-//! The encoding of registers, the cluster-wide values that operators change: a limiter's reset
-//! generation (era), which each reset raises, and the setting of a flag that switches rules.
+//! The encoding of *registers*, the cluster-wide values that operators change and members gossip.
 //!
-//! A register carries an absolute value, so its frame may be lost, duplicated or delayed without
-//! harm. `gabion-node` merges them.
+//! There are two kinds. A *limiter* is a rule's set of counters, and its reset generation (*era*)
+//! rises each time that an operator resets it. A *flag* switches rules on for a percentage of keys.
+//!
+//! An entry carries an absolute value, and `gabion-node` keeps the highest, so a frame may be lost,
+//! duplicated or delayed without harm. Entries have a fixed size. `check` and `read` apply the same
+//! bounds, so that a member never sends what its peers would reject.
 
 use crate::error::{WireError, WriteError};
 use crate::limits::{MAX_FLAG_PERCENT, MAX_FLAG_VERSION};

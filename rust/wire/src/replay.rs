@@ -1,5 +1,10 @@
-//! Replay protection: a sliding window over the sequence numbers received from a peer's session.
-//! The same window supplies the content of acks.
+//! Replay protection: a sliding window over the sequence numbers received from a peer.
+//!
+//! A signature shows who wrote a gossip frame, but not that it is new. Each sender therefore
+//! numbers its frames, from 1 in each *session* (one run of its gossip), and the receiver accepts
+//! each number once. UDP can reorder frames, so the receiver keeps a bitmap of the latest 128
+//! numbers instead of only the highest. The same bitmap tells the sender, in an `Ack`, which frames
+//! have arrived.
 
 use crate::body::Ack;
 use crate::error::WireError;
@@ -22,6 +27,7 @@ impl<const WIDTH: u32> Default for SeqWindow<WIDTH> {
 }
 
 impl<const WIDTH: u32> SeqWindow<WIDTH> {
+    /// The low `WIDTH` bits.
     const MASK: u128 = {
         assert!(WIDTH >= 1 && WIDTH <= 128);
         u128::MAX >> (128 - WIDTH)
@@ -97,10 +103,11 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
     }
 }
 
-/// The replay window for one incarnation and session of a peer. spec: wire-71
+/// The replay window for one session of a peer. spec: wire-71
 ///
+/// A session is identified by the peer's incarnation (one life of its counters) and a number.
 /// Frames of any other session are rejected. The caller replaces the window once a new session has
-/// echoed its nonce.
+/// echoed the caller's handshake nonce, which a recorded frame cannot do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplayWindow {
     incarnation: u64,

@@ -3,6 +3,10 @@
 //! A section is a kind byte, a length and a body. A reader skips the kinds that it does not know,
 //! which lets later releases add sections. The kinds here must parse exactly, or the frame is
 //! dropped. Later kinds have modules of their own, and appear here as [`Section::Unknown`].
+//!
+//! `decode` calls `read_section` for each section of a received gossip frame. Most sections
+//! replicate counts. A count belongs to a *limiter* (a rule's set of counters), an *epoch* (a time
+//! bucket) and an *origin* (the run of a member that counted it), which together are its *scope*.
 
 use crate::body::{
     Ack, Digest, DigestRequest, EraIter, FlagIter, Heard, Hello, LimitsIter, NotKept, Rows,
@@ -119,6 +123,7 @@ pub enum Section<'a> {
 /// Parses one section body, rejecting trailing bytes. spec: wire-15
 pub(crate) fn read_section(kind: u8, body: &[u8]) -> Result<Section<'_>, WireError> {
     let Some(known) = SectionKind::from_u8(kind) else {
+        // Kind 0 is invalid in every release, so it is an error rather than a later kind.
         if kind == 0 {
             return Err(WireError::BadSection);
         }
@@ -151,6 +156,7 @@ pub(crate) fn read_section(kind: u8, body: &[u8]) -> Result<Section<'_>, WireErr
         SectionKind::WholeDigest => Section::WholeDigest(WholeDigest::read(&mut c)?),
         SectionKind::WholeRequest => {
             let request = read_request(&mut c)?;
+            // A whole request covers all origins, so it cannot name one.
             if request.scope.origin.is_some() {
                 return Err(WireError::BadSection);
             }

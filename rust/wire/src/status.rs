@@ -51,11 +51,12 @@ pub struct Status {
 pub const RELEASE: u8 = 3;
 /// The first release that names its customers when it counts them.
 pub const RELEASE_WITH_NAMES: u8 = 3;
-/// The first release that takes envelopes. spec: wire-100
+/// The first release that takes envelopes, which carry frames through a third member when a link
+/// has failed. spec: wire-100
 pub const RELEASE_WITH_DETOURS: u8 = 2;
-/// The first release whose owners serve tenants in turn. spec: que-13
+/// The first release in which the owner of a queue serves its tenants in turn. spec: que-13
 pub const RELEASE_WITH_TENANTS: u8 = 2;
-/// The first release that replicates a period after its end.
+/// The first release that replicates the counts of a fixed window after its end, for usage exports.
 pub const RELEASE_WITH_PERIODS: u8 = 2;
 /// The first release that enforces bans and exemptions of clients.
 pub const RELEASE_WITH_CLIENTS: u8 = 2;
@@ -64,7 +65,8 @@ pub const RELEASE_WITH_CLIENTS: u8 = 2;
 /// flight. spec: slt-9
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LeaseRole {
-    /// It is of a release without the parcels section, and may have leases.
+    /// It is of a release without the parcels section, which carries the messages about leases. It
+    /// may have leases.
     #[default]
     Earlier = 0,
     /// It has no leases.
@@ -74,10 +76,12 @@ pub enum LeaseRole {
 }
 
 impl Status {
-    /// The longest encoding, section header included.
+    /// The longest encoding: the section header, the fingerprint, three 64-bit and three 32-bit
+    /// varints, and the six optional bytes.
     pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 6;
 
-    /// The sender's release: 0 for 0.2, and 1 for 0.3. spec: rule-37
+    /// The sender's software release: 0 for 0.2, 1 for 0.3, 2 for 0.4, and 3 for later ones.
+    /// spec: rule-37
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -3,6 +3,10 @@
 //!
 //! A varint has seven bits in each byte, the lowest first, and the top bit of a byte says that
 //! another follows. So 300, which is `0b10_0101100`, is `0xac 0x02`.
+//!
+//! Every part of a gossip frame is read with a `Cursor` and written with a `Sink`. Frames come from
+//! the network, so no read panics. Most readers take the error to return for input that ends too
+//! early, because its name depends on the part of the frame.
 
 use gabion_rule::Key;
 use gabion_rule::denied::SEALED_BYTES_MAX;
@@ -100,6 +104,8 @@ impl<'a> Cursor<'a> {
             }
             value |= low << (7 * i);
             if byte & 0x80 == 0 {
+                // A last byte of 0 adds nothing, as in `0x81 0x00` for 1. It is rejected, so that
+                // each number has only one encoding.
                 if byte == 0 && i > 0 {
                     return Err(WireError::BadVarint);
                 }

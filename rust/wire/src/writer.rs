@@ -1,5 +1,9 @@
-//! Encodes a frame into a caller's buffer, section by section, and signs it. A write that fails
-//! leaves the frame unchanged.
+//! Encodes a gossip frame (one UDP datagram) into a caller's buffer, section by section, and signs
+//! it.
+//!
+//! A sender adds sections until one does not fit, then calls `finish` and starts the next frame. A
+//! write that fails leaves the frame unchanged. Out-of-range values, which a reader would reject,
+//! are refused here.
 //!
 //! A section is a kind, a length and a body, and the length is a varint that is known only once the
 //! body is written. The writer therefore leaves two bytes, writes the body, and moves it up by one
@@ -266,6 +270,7 @@ impl<'b> FrameWriter<'b> {
             body_bytes: len,
             rows: 0,
         };
+        // The shortest row is a key and a count of one byte.
         if rows.remaining() < crate::limits::KEY_BYTES + 1 {
             return Err(WriteError::Full);
         }
@@ -346,6 +351,8 @@ impl<'b> FrameWriter<'b> {
     pub fn finish(self) -> usize {
         let FrameWriter { buf, at, auth, .. } = self;
         let Some(auth) = auth else { return at };
+        // The trailer is the key id and then the MAC, which covers that id too. `new` has left room
+        // for both.
         let (signed, trailer) = buf.split_at_mut(at + 1);
         signed[at] = auth.ring.signing_id();
         let mac = auth.ring.mac(&auth.receiver, signed);
@@ -378,6 +385,7 @@ impl<'b> FrameWriter<'b> {
         self.close(kind, len)
     }
 
+    /// Appends `n` whole sections that are already encoded, with their kinds and lengths.
     pub(crate) fn copy_sections(&mut self, n: usize, bytes: &[u8]) -> Result<(), WriteError> {
         if self.sections + n > MAX_SECTIONS_PER_FRAME {
             return Err(WriteError::TooManySections);
