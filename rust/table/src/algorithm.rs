@@ -75,6 +75,9 @@ pub(crate) fn rows_per_key(plan: &Plan) -> u64 {
 
 /// How far ahead of now a head still counts, in epochs for a window and in ticks for a token
 /// bucket. A head further ahead was written before the clock stepped back. spec: adm-23
+///
+/// A *tick* is the unit of a token bucket's clock. The TAT has 46 bits, and the allowance is capped
+/// at 2^44 ticks, a quarter of that range.
 fn ahead_max(plan: &Plan) -> i64 {
     let max = match plan {
         Plan::Window(w) => HEAD_AHEAD_NS
@@ -132,6 +135,7 @@ impl Sub {
         }
     }
 
+    /// The plan, if the rule is a token bucket. GCRA is the algorithm behind those.
     #[inline(always)]
     pub(crate) fn gcra(&self) -> Option<&GcraPlan> {
         self.plan.as_bucket()
@@ -181,7 +185,8 @@ impl Sub {
         }
     }
 
-    /// The offset and value of a word that a new row needs besides those it inherits.
+    /// The offset and value of a word that a new row needs besides those it inherits. `ancestor` is
+    /// the key's row in the table that this one replaces, if it has one.
     pub(crate) fn first_word<M: Mem>(
         &self,
         ancestor: Option<&OldRow<M>>,
@@ -225,7 +230,8 @@ impl Sub {
 }
 
 impl RowOp {
-    /// The limit that applies to it.
+    /// The limit that applies to this operation: its own override, or else the rule's. A replayed
+    /// token bucket lets an override only lower its burst, and other token buckets ignore it.
     #[inline(always)]
     pub(crate) fn limit_in(self, sub: &Sub) -> u32 {
         match (&sub.plan, self.limit) {
@@ -268,7 +274,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Appraises a live row. Local and remote hits count alike.
+    /// Reads what a live row holds, to rank it for eviction. Local and remote hits count alike.
     pub(crate) fn worth(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, now_ns: u64) -> Worth {
         match &sub.plan {
             Plan::Window(plan) => self.window_worth(sub, plan, fmt, spot, now_ns),

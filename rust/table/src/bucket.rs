@@ -12,6 +12,11 @@
 //! A worker only adds to the TAT and to its local hits. The driver only raises the TAT to the
 //! replayed debt, and never adds to it, so no hit counts twice. The words after the head carry the
 //! row's generation and their slot, and a slot uses the word of its parity.
+//!
+//! The *driver* is the gossip thread, and a *worker* decides requests. The TAT is the time at which
+//! the bucket is full again, in the plan's *ticks*, so the debt is the TAT minus now. One hit is
+//! `1 << tick_shift` ticks. A `Sub` describes a rule's rows, and a `Spot` is a row with its head as
+//! last read. Beware that `Spot::slot` is the row's position in the table, not an interval of time.
 
 mod plans;
 
@@ -57,7 +62,9 @@ impl<M: Mem> Table<M> {
         self.merge_net_level(rule, key, debt_ticks, &|_, _| u32::MAX, now_ns)
     }
 
-    /// As [`Table::merge_level`], less the local refunds that are not `announced`. spec: bud-7
+    /// As [`Table::merge_level`], less the local refunds that are not `announced`, which means that
+    /// the driver has not collected them yet. Raising the debt would otherwise undo them.
+    /// spec: bud-7
     #[doc(hidden)]
     pub fn merge_net_level(
         &self,
@@ -135,6 +142,7 @@ impl<M: Mem> Table<M> {
         let (slot, _) = plan.split(now_ns);
         let past = slot.saturating_sub(2);
         for i in RING..CEILING {
+            // `ahead` is measured from `past`, so this clears the slots from `slot + 2` on.
             self.write_word(sub, spot, i, past, |ahead| (ahead? > 3).then_some(0));
         }
         let now = plan.ticks(now_ns);
@@ -151,8 +159,11 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// The debt of a row whose TAT is `ahead` ticks after now. Anything above the plan's maximum
-    /// and the driver's ceiling comes from a backward clock step, and is ignored. spec: adm-13
+    /// The debt of a row whose TAT is `ahead` ticks after now.
+    ///
+    /// Replay can put the debt above the plan's maximum, and the driver then records that in the
+    /// ceiling word. Anything above both comes from a backward clock step, and is ignored.
+    /// spec: adm-13
     #[inline(always)]
     pub(crate) fn debt(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, ahead: i64) -> u64 {
         let debt = plan.debt(ahead);

@@ -1,5 +1,9 @@
 //! Migrates counters to a new table, whose rules, order or size may differ, as after a reload.
 //!
+//! Each key has a *row* of atomic words. Its *head* word has the current count, and a *generation*
+//! that rises with each reuse. To *claim* a row is to take one for a key; the row is *pending*
+//! meanwhile.
+//!
 //! The new table inherits from a *predecessor* the rules that have the same counter identity. A
 //! claim in the new table then looks the key up in the old one, and so does a lookup that misses.
 //! The old row's words, including the head's own bucket, are copied under the new generation while
@@ -216,7 +220,8 @@ impl<M: Mem> Table<M> {
         if worth.is_spent() {
             return None;
         }
-        // An expired row holds only its previous period, which may evict others only for a quota.
+        // An expired row holds only the count of its previous period. That may evict another row
+        // only if the rule is a quota, whose usage exports need it.
         let who = if worth.dead && !sub.priority.is_quota() {
             Claimant::Spare
         } else {

@@ -43,6 +43,7 @@ pub(crate) struct RowOp {
     /// Overrides the rule's limit.
     pub(crate) limit: Option<u32>,
     pub(crate) act: Act,
+    /// Skips the check of this member's *share*, the part of the limit that it may admit by itself.
     pub(crate) ignores_shares: bool,
 }
 
@@ -353,8 +354,9 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Lets a bucket drain from now after the clock stepped back. A lead too small to be void only
-    /// means that this worker stalled. spec: adm-13
+    /// Replaces a TAT that was written before the clock stepped back, so that the bucket drains
+    /// from now. A TAT that is only slightly ahead is not void: it means that this worker stalled.
+    /// spec: adm-13
     #[inline(always)]
     fn replace_void_tat(&self, at: usize, head: u64, tat: u64) {
         self.note(Stat::VoidEpochs, 1);
@@ -394,6 +396,8 @@ impl<M: Mem> Table<M> {
                 return;
             }
             if self.mem.cas(at, old, new).is_ok() {
+                // The word has moved to a new epoch, and no longer shows how old the row is. A
+                // bucket that replicates totals needs to know that (see `legacy`).
                 if (!ours || ahead != 0) && plan.lineage().is_none() {
                     self.keep_creation_epoch(sub, fmt, spot, epoch);
                 }
@@ -402,7 +406,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Marks a row dirty after a charge.
+    /// Marks a row dirty after a charge, so that the gossip thread replicates its new count.
     #[inline(always)]
     pub(crate) fn mark_reserved(&self, sub: &Sub, slot: usize) {
         let skip =

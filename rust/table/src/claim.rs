@@ -1,5 +1,9 @@
 //! The lock-free protocol by which a key claims a row, such that a key never has two live rows.
 //!
+//! The table is a set-associative cache that threads or processes share. A key may use the *slots*
+//! of two or three *sets*, and its *row* of counts takes one or more 64-byte lines there. A claim
+//! runs when a lookup misses, and several workers may then claim for the same key at once.
+//!
 //! A row's *head* word holds its state and its *generation*, which rises with each reuse. Its *tag*
 //! is a fingerprint of its key, which lookups search first. A claim has four steps:
 //!
@@ -71,6 +75,7 @@ impl<M: Mem> Table<M> {
         who: Claimant,
     ) -> Result<Spot, FailOpen> {
         let who = self.inherited_claimant(sub, key, now_ns).unwrap_or(who);
+        // Even a successful claim goes round again, so that the lookup returns whichever row won.
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             let choice = match self.find(sub, fmt, lookup, key) {
                 Some(spot) => Choice::Ours(spot),

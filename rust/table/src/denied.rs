@@ -60,7 +60,8 @@ const AT_DROPPED: usize = 2;
 const AT_MANUAL: usize = 3;
 /// Not 0 once the cache of limits has an entry.
 const AT_ANY_LIMIT: usize = 4;
-/// Not 0 while a member runs that hashes an override's limit into its key.
+/// Not 0 while the cluster has a member of release 0.2 or earlier, which hashes an override's limit
+/// into its key.
 const AT_EARLIER_PEER: usize = 5;
 /// Rises with each change of a manual ban or exemption.
 const AT_MANUAL_CHANGES: usize = 6;
@@ -172,6 +173,7 @@ impl DeniedKeys {
         self.find_tag(subject, tag_of(subject))
     }
 
+    /// Whether the row still belongs to the key that it was found for.
     fn holds(&self, row: Row) -> bool {
         self.0.load_seq(AT_TAGS + row.number) == row.tag
     }
@@ -183,7 +185,8 @@ impl DeniedKeys {
         self.holds(row).then_some(Dated(value))
     }
 
-    /// Replaces such a word, unless `change` gives `None`. Returns the new value.
+    /// Replaces a word that is stored XOR the tag, unless `change` gives `None`. Returns the new
+    /// value.
     fn update(
         &self,
         row: Row,
@@ -200,7 +203,8 @@ impl DeniedKeys {
         }
     }
 
-    /// The row of a key. A new one replaces the least recently denied key that is not banned.
+    /// Finds or claims the row of a key. A new row replaces the least recently denied key that is
+    /// not banned. `may_ban` selects the ways of rules with `ban`.
     fn claim(&self, subject: Subject, may_ban: bool, now_ms: u64) -> Option<Row> {
         let tag = tag_of(subject);
         let ways = if may_ban {
@@ -283,8 +287,8 @@ impl DeniedKeys {
         row
     }
 
-    /// Sets a bit for the driver, which clears it before it reads what it stands for. Both sides
-    /// use SeqCst, so one of them sees the other's write.
+    /// Sets a bit for the driver (the gossip thread), which clears the bit before it reads the
+    /// rows. Both sides use SeqCst, so one of them sees the other's write.
     fn raise(&self, at: usize, bit: u64) {
         if self.0.load_seq(at) & bit == 0 {
             self.0.fetch_or(at, bit);
@@ -342,8 +346,8 @@ impl DeniedKeys {
         }
     }
 
-    /// Counts a denial under (limit, seconds of the rule's ban). `sealed` is called only while the
-    /// key has no text.
+    /// Counts a denial. `settings` has the limit, and the length of the rule's ban in seconds, or
+    /// 0. `sealed` is called only while the key has no text.
     // spec: ban-7
     pub fn record<T: AsRef<[u8]>>(
         &self,

@@ -23,7 +23,8 @@ use crate::limits::{HOARDING_PERCENT, STARVED_RATIO};
 use crate::mem::Mem;
 use crate::worth::Worth;
 
-/// A rule with at most this part of the pool loses no row to a larger one.
+/// A rule with at most an eighth of the pool is spared when a rule of higher priority takes hardly
+/// used rows.
 const SPARED_DIVISOR: u64 = 8;
 /// No pool has this many lines, so the bits from here on can order the weights by priority.
 const PRIORITY_SHIFT: u32 = 48;
@@ -47,7 +48,10 @@ fn yields(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> bool {
     }
 }
 
-/// The weight of a row whose rule holds `owned` lines, for a rule that would hold `wanted`.
+/// The weight of a row by the sizes of the two rules alone; `None` if it may not be evicted.
+///
+/// A rule of 1,000 lines loses an ordinary row to a rule that would hold up to 888 lines. Unless it
+/// has over 82% of the pool, it loses an exhausted row only to a rule that would hold up to 62.
 fn weight_by_size(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> Option<u64> {
     if worth.exhausted && !is_hoard(owned, owner) {
         // The reduced weight makes other rules' rows that are not exhausted go first.
@@ -63,6 +67,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// How strongly `taker` should prefer to evict a row of `owner`; `None` when it may not.
+    /// `evict` calls this for each row of another rule in the new key's sets, and prefers the
+    /// greatest weight.
     pub(crate) fn weight(&self, taker: &Sub, owner: &Sub, worth: &Worth) -> Option<u64> {
         let wanted = self.lines_of(taker) + taker.lines as u64;
         let owned = self.lines_of(owner);

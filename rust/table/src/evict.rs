@@ -1,5 +1,10 @@
 //! Chooses the slot for a new key, evicting another row if need be.
 //!
+//! The table is a set-associative cache that all rules share, and `claim` calls `choose` when a
+//! lookup misses. Each key has a *row* of one or more slots, whose *tag* is a fingerprint of the
+//! key. A `Sub` describes the rows of one rule. An *exhausted* row has no quota left. The *front*
+//! is a small group of sets that keys fill first, so that few keys touch few pages.
+//!
 //! A key may use two *sets* of 16 slots, and in a private table a third in the front. Each slot
 //! gets a [`Cost`], and the key takes the first that is available of:
 //!
@@ -184,6 +189,7 @@ impl<M: Mem> Table<M> {
     /// mostly full, this saves reading all their rows for a total that does not need one.
     fn looks_crowded(&self, sub: &Sub, lookup: &Lookup, now_ns: u64) -> bool {
         let pool = &sub.pool;
+        // "Mostly full" means that over two thirds of the slots have a row.
         let is_full = sub.large
             && !pool.mixed
             && pool.ways == WAYS
@@ -191,7 +197,8 @@ impl<M: Mem> Table<M> {
         if !is_full {
             return false;
         }
-        // A set fills in the order of its ways.
+        // A set fills in the order of its ways, so it probably has 12 rows if its 12th way is
+        // taken. One earlier way, chosen by the fingerprint, is checked too, since rows expire.
         let last_way = FIRST_SET_FILL_WAYS - 1;
         for way in [last_way, index(lookup.fp() >> 1) % last_way] {
             for set in lookup.sets {

@@ -3,6 +3,10 @@
 //! `charge`, without the rare cases. Anything else falls back to the general path, with nothing
 //! charged.
 //!
+//! `decide` tries these paths first. A window's *epoch* is its current time bucket. A *replayed*
+//! bucket is replicated by the times of its hits. *Layout 2* is the table format since release 0.2,
+//! in which all rules share the rows.
+//!
 //! A [`Sub`] describes the rows of one rule. A [`Spot`] is a row with its *head* as last read: the
 //! word that holds the row's generation, and a window's epoch and local count or a token bucket's
 //! theoretical arrival time (TAT). Each path finds the row (`probe_live`), computes the new head
@@ -50,13 +54,15 @@ struct Fit<'t> {
     head: u64,
 }
 
-/// Whether adding `hits` to the head would overflow the low part of its count.
+/// Whether adding `hits` to the head would overflow the low 24 bits of its count. The carry would
+/// go into the epoch instead of the count's high byte, so the general path must do it.
 #[inline(always)]
 fn carries(fmt: HeadFormat, head: u64, hits: u64) -> bool {
     fmt == WIDE && NARROW.count(head) + hits > NARROW.count_max()
 }
 
-/// Adds `rank` to the sorted ranks that take all but the last place, which holds `u64::MAX`.
+/// One step of an insertion sort: adds `rank` to `ranks`, which is sorted and ends with an unused
+/// `u64::MAX`. Adding 3 to `[2, 5, MAX]` gives `[2, 3, 5]`.
 #[inline(always)]
 fn insert_sorted(ranks: &mut [u64], mut rank: u64) {
     for place in ranks {
@@ -275,8 +281,10 @@ impl<M: Mem> Table<M> {
     }
 
     /// Admits one hit on a replayed token bucket that has a row, under a burst of at most `limit`.
-    /// Otherwise, or if the rule has refunds or legacy keys, or the key a ban or an exemption by
-    /// hand, it charges nothing.
+    ///
+    /// It charges nothing and returns `None` if the hit does not fit, or if the decision needs more
+    /// than this row: the rule has refunds or keys of release 0.1, or the key has a manual ban or
+    /// exemption.
     #[doc(hidden)]
     pub fn admit_hit(
         &self,

@@ -1,9 +1,13 @@
-//! Exports and removes one key's counts.
+//! Exports and removes one key's counts, for the *driver*, the thread that replicates counts.
 //!
 //! Replicated counts only grow, so an operator's reset of a key cannot be applied by subtraction in
 //! the table. The driver instead exports the key's local counts, frees its row, and rebuilds the
 //! row from the replicated counts that remain. It does the same when the member takes a new
 //! incarnation (the identity under which it replicates).
+//!
+//! A key's *row* has a *head* word with its state and a *generation*, which rises with each reuse.
+//! The row's other words count only under that generation, so one write to the head frees the whole
+//! row.
 
 use gabion_rule::{Key, RuleIdx};
 

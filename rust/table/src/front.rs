@@ -1,5 +1,10 @@
 //! The *front* of a private table: a sixteenth of its sets, which keys fill first.
 //!
+//! The counter table is a set-associative cache: a key hashes to two *sets* of 16 slots, and each
+//! set has a line of *tags* (fingerprints). A *private* table belongs to one process, and a
+//! *shared* one is in memory that several processes map. A `Sub` describes one rule's rows, and a
+//! rule is *capped* if it declares a `cardinality`.
+//!
 //! Keys that are hashed over a whole table each make two pages resident, one of tags and one of
 //! rows, so a few thousand keys would take several megabytes. A private table therefore gives each
 //! key a third candidate set, in the front. Lookups and claims search all three sets, so the claim
@@ -32,7 +37,8 @@ pub(crate) struct Front {
 }
 
 impl Front {
-    /// With this range, a key's front set is its first set.
+    /// The range of a rule without a front. It covers all the rule's sets, so that a key's front
+    /// set is simply its first set.
     pub(crate) fn all_of(sub: &Sub) -> Front {
         Front {
             first_set: sub.first_set,
@@ -80,6 +86,7 @@ impl Lookup {
     /// The front set, for the keys that may take it once the table is fuller. One key in four is
     /// enough to fill the front, and a flood would otherwise read half as many rows again.
     pub(crate) fn front_as_last_choice(&self, sub: &Sub) -> Option<usize> {
+        // The lowest bit of a fingerprint is always 1, so the next two bits pick one key in four.
         let is_drawn = (self.fp() >> 1) % 4 == 0;
         (sub.has_front() && is_drawn).then_some(self.front)
     }

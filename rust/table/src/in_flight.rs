@@ -57,7 +57,8 @@ const PRIVATE: u64 = 1 << 61;
 const PUBLISHED: u64 = 1 << 60;
 /// Its weight changed after it was last sent.
 const CHANGED: u64 = 1 << 59;
-/// It has had weight since the previous round.
+/// It has had weight without a break since the driver's previous *round*, its periodic scan for
+/// weights to send.
 const SEEN: u64 = 1 << 58;
 /// The latest request found it near the limit, so that changes are urgent.
 const NEAR: u64 = 1 << 57;
@@ -105,7 +106,8 @@ pub struct Slot {
     pub id: u64,
     /// Its weight.
     pub weight: u32,
-    /// For whoever keeps records of the slots.
+    /// The table sets this to 0. A wrapper that keeps a record of each slot can store the record's
+    /// number here.
     pub record: u32,
 }
 
@@ -370,7 +372,9 @@ impl<M: Mem> SlotTable<M> {
             if own > WEIGHT {
                 continue;
             }
-            // Near the limit, peers need every change at once. spec: slt-4
+            // Near the limit, peers need every change at once. That is when all members at this
+            // weight would take over half of what the peers leave: with 3 members and 60 left, from
+            // a weight of 11. spec: slt-4
             let is_near = own * 2 * members > want.room.saturating_sub(before.remote);
             let near = flag_if(is_near && members > 1 && want.is_shared, NEAR);
             if !part.change(row, ((head & !NEAR) + u64::from(weight)) | near) {
@@ -382,6 +386,7 @@ impl<M: Mem> SlotTable<M> {
                 weight,
                 record: 0,
             };
+            // Read all rows again, and give the slot back if they exceed the limit together.
             if !want.is_over(self.read(id).own) {
                 return Ok((slot, before));
             }
@@ -416,7 +421,7 @@ impl<M: Mem> Slots for SlotTable<M> {
                 } else {
                     0
                 };
-                // A row that falls to 0 has not been in use since the previous round.
+                // A row that falls to 0 loses `SEEN`, since it has not been in use without a break.
                 let kept = if head & WEIGHT == taken { !SEEN } else { !0 };
                 if taken == 0 || self.change(row, (head - taken) & kept) {
                     left -= taken;

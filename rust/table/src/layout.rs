@@ -177,7 +177,7 @@ pub(crate) struct Sub {
     /// The plan, if `fast.rs` can decide it as a fixed window: not with shares, calendar months or
     /// layout 1.
     pub(crate) fast: Option<WindowPlan>,
-    /// Whether decisions check this member's share.
+    /// Whether decisions check this member's share of the limit, as under `paced` and `strict`.
     pub(crate) shares: bool,
     /// For a `paced` rule, the word that holds the row's count at the start of the time slice.
     pub(crate) slice_at: Option<usize>,
@@ -210,8 +210,9 @@ pub(crate) struct Sub {
     pub(crate) remote: usize,
     /// The rule of the predecessor table whose counters this one inherits.
     pub(crate) inherits_from: Option<RuleIdx>,
-    /// Whether its rows keep the previous period.
+    /// Whether its rows keep the count of the previous window, for usage exports.
     pub(crate) has_periods: bool,
+    /// How well its rows are protected from eviction by other rules.
     pub(crate) priority: Priority,
 }
 
@@ -459,18 +460,21 @@ pub(crate) fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
     Ok(subs)
 }
 
-/// Takes `words` words at `end`, and moves `end` to the next line after them.
+/// Allocates `words` words at `end` and returns their start. `end` moves to the next cache line
+/// after them.
 fn take(end: &mut usize, words: usize) -> usize {
     std::mem::replace(end, end.saturating_add(words).next_multiple_of(LINE))
 }
 
-/// Rows for a declared cardinality.
+/// The rows for a rule that declares a `cardinality` of this many keys: 125% of them, rounded up to
+/// a whole set. 100 keys get 128 rows.
 pub(crate) fn rows_for(keys: u32) -> u64 {
     let rows = (u64::from(keys) * SLOTS_PERCENT).div_ceil(100);
     rows.max(1).next_multiple_of(WAYS as u64)
 }
 
-/// 64ths of a word that a set of slots costs, with its tags and dirty bits.
+/// The memory that one set costs, with its tags and dirty bits. The unit is a 64th of a word, that
+/// is one bit.
 pub(crate) fn set_cost_64ths(slot_words: usize) -> u64 {
     // The slots, a line of tags, a word each of `refs` and `recent`, and the dirty bits: 16 of
     // level 0 and, rounded up, one of level 1.

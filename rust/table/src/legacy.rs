@@ -1,5 +1,8 @@
 //! Compatibility with release 0.1: its table layout, and its way of counting token buckets.
 //!
+//! Today a token bucket is *replayed*: members replicate the times of their hits, and compute from
+//! them the bucket's *debt*, the tokens that are spent and not yet refilled.
+//!
 //! Members of that release hash a bucket's keys differently and replicate totals per epoch. To
 //! share a bucket with them during a rolling upgrade, each replayed bucket has a hidden *twin* rule
 //! that counts their way, under their keys. spec: bkt-9
@@ -55,8 +58,9 @@ impl<M: Mem> Table<M> {
         at.is_some_and(|at| self.mem.load(at).cast_signed() > 0)
     }
 
-    /// Whether any rule has refunds, or members of release 0.1 are in the cluster. If not, no check
-    /// needs [`Table::has_refunds`], and [`Table::has_legacy_rows`] tells the rest.
+    /// Whether any rule has refunds, or members of release 0.1 are in the cluster. If neither is
+    /// so, a decision can skip [`Table::has_refunds`], and needs a legacy key only if
+    /// [`Table::has_legacy_rows`].
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -40,17 +40,20 @@ pub(crate) const CAPPED_ROWS_PER_SET: u64 = 3;
 /// Rows that a rule at its cap samples for one to give up.
 pub(crate) const CAPPED_SAMPLE_ROWS: u64 = 96;
 
-/// A rule may evict another's exhausted rows while it holds this many times less memory ...
+/// A rule may evict another rule's exhausted rows, which have no quota left, if that rule holds
+/// over this many times as much memory.
 pub(crate) const STARVED_RATIO: u64 = 16;
 
-/// ... or while the other holds more of the pool than this, which is past its rated load of 80 %.
+/// A rule's exhausted rows may also be evicted if it holds more of the pool than this, which is
+/// past the pool's rated load of 80 %.
 pub(crate) const HOARDING_PERCENT: u64 = 82;
 
 /// A window with this limit is *open*: each charge carries its own limit, and rows are ranked
 /// without one. spec: adm-30
 pub const OPEN_LIMIT: u32 = u32::MAX;
 
-/// A claim older than this was abandoned by a killed or stopped worker.
+/// A claim, the taking of a row for a new key, that is older than this was abandoned by a killed or
+/// stopped worker.
 pub const CLAIM_STALE_NS: u64 = 2_000_000_000;
 
 /// Nanoseconds per unit of a claim's stamp, as a shift (about a millisecond).
@@ -60,11 +63,12 @@ pub const STAMP_SHIFT: u32 = 20;
 /// worker makes progress.
 pub const CLAIM_ATTEMPTS_MAX: usize = 64;
 
-/// A head that is ahead of now by at most this many epochs ...
+/// A head that is ahead of now by at most this many epochs still counts, even if that is longer
+/// than `HEAD_AHEAD_NS`.
 pub const HEAD_AHEAD_EPOCHS_MIN: u64 = 2;
 
-/// ... or by at most this time still counts: it was written while this caller was stalled, or by a
-/// faster clock. A head further ahead is *void*, and reads as empty.
+/// A head that is ahead of now by at most this time still counts: it was written while this caller
+/// was stalled, or by a faster clock. A head beyond both bounds is *void*, and reads as empty.
 pub const HEAD_AHEAD_NS: u64 = 2_000_000_000;
 
 /// A window accepts remote totals up to this many epochs ahead of now.

@@ -1,6 +1,9 @@
 //! Remembers in which epochs a rule has lost counts, through eviction, a full table or a reset, so
 //! that a usage export can say that it is incomplete. spec: use-6
 //!
+//! An *epoch* is one time bucket of a window. Workers record a loss when it happens, without a
+//! lock, and the export calls `losses_at` for the period that it reports.
+//!
 //! The records are in the header, one word for each rule and kind of loss, in the order in which
 //! they were first needed:
 //!
@@ -39,7 +42,8 @@ impl Loss {
     const ALL: [Loss; 3] = [Loss::Here, Loss::Everywhere, Loss::Reset];
 }
 
-/// The bits of a word above [`NAME_SHIFT`]. They are never 0.
+/// Identifies a record by its rule and kind, as in the bits from [`NAME_SHIFT`] up. Kinds start at
+/// 1, so a word of 0 is always a free record.
 fn name_of(rule: RuleIdx, loss: Loss) -> u64 {
     u64::from(rule) << 2 | loss as u64
 }

@@ -1,4 +1,14 @@
 //! The table's memory as a trait, so that model checkers can run the production code.
+//!
+//! The counter table is lock-free, and keeps all its state in an array of 64-bit atomic words. It
+//! reaches them only through `Mem`. In production that is `RawMem`, whose methods are single atomic
+//! operations. A model checker supplies its own implementation, which sees each access and so can
+//! try the interleavings of several workers. To show that the checker finds bugs, tests *plant* a
+//! `Fault`.
+//!
+//! Each key has a *row* of words, whose *head* word holds a count and a *generation* that rises
+//! with each reuse. To *claim* a row is to take it for a key. A *tag* is a 32-bit fingerprint of a
+//! row's key.
 
 use crate::word::tag_hits;
 
@@ -61,8 +71,9 @@ pub trait Mem: Sync {
         })
     }
 
-    /// The first way with a fingerprint, in the line of tags at `i`. Only its first `words` words
-    /// are in use, and the others are 0.
+    /// The position of the first of the 16 tags at word `i` that has a fingerprint, which
+    /// `fp_twice` holds in both halves. Only the first `words` words are in use, and the others are
+    /// 0.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -91,6 +102,7 @@ pub(crate) fn first_tag_by_word<M: Mem + ?Sized>(
     for i in 0..words {
         let hits = tag_hits(mem.load(line + i), fp_twice);
         if hits != 0 {
+            // A word has two tags. Bits 31 and 63 flag a match in each; `>> 5` makes them 0 and 1.
             return Some(i * 2 + (hits.trailing_zeros() >> 5) as usize);
         }
     }

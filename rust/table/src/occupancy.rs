@@ -35,6 +35,7 @@ impl<M: Mem> Table<M> {
         if found.looked_at == sub.capacity() || sub.held_at().is_none() {
             return found.estimate(sub.capacity());
         }
+        // With 1,000 rows, of which the sample saw 50 and found 40 unexpired, this is 800.
         let held = self.held(sub);
         (held * found.live).checked_div(rows).unwrap_or(held)
     }

@@ -27,6 +27,7 @@ pub(crate) struct Row<'t> {
 /// What a slot belongs to. For a tail line, the spot is that of the row's first line.
 pub(crate) enum Occupant<'t> {
     Nobody,
+    /// A worker is taking the row for a key, and has not finished.
     Claim(Spot),
     Live(Row<'t>),
     /// The row was reused while it was read.
@@ -72,7 +73,9 @@ impl<M: Mem> Table<M> {
             .filter_map(move |way| self.live_row(pool, pool.slot(set, way)))
     }
 
-    /// Whether a claim has ever set the slot's tag.
+    /// Whether a key has ever claimed the slot. That shows in its *tag*, the key's fingerprint,
+    /// which is stored apart from the lines. Skipping unused slots keeps their pages from becoming
+    /// resident.
     pub(crate) fn was_used(&self, pool: &Pool, set: usize, way: usize) -> bool {
         tag_half(self.mem.load(pool.tags + set * TAG_LINE + way / 2), way) != 0
     }
@@ -125,6 +128,7 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     pub(crate) fn held(&self, sub: &Sub) -> u64 {
         let count = sub.held_at().map_or(0, |at| self.mem.load(at));
+        // The count can wrap below 0 if a row is freed before its claim was counted.
         u64::try_from(count as i64).unwrap_or(0)
     }
 }

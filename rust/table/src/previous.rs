@@ -61,7 +61,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// As [`Table::forget`], but the key keeps its previous period. For a member without a driver.
+    /// As [`Table::forget`], but the key keeps its previous period. This is for a member that has
+    /// no driver (gossip thread) to rebuild the row from replicated counts.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -27,8 +27,8 @@ pub(crate) struct Lookup {
     pub(crate) fp_twice: u64,
 }
 
-/// A key's hash. Keys are normally outputs of a PRF already; the mixing is for callers, mostly
-/// tests, whose keys are not.
+/// A key's hash, from which its sets and its fingerprint are derived. Keys are normally outputs of
+/// a keyed hash already; the mixing is for callers, mostly tests, whose keys are not.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mix {
     once: u64,
@@ -54,7 +54,8 @@ impl Mix {
         sub.front.first_set + index(scale(self.once, sub.front.sets)) * sub.lines
     }
 
-    /// The set that most likely has the key. Of many rows, the front holds only a small part.
+    /// The set that most likely has the key. That is the front, which keys fill first, unless the
+    /// table has so many rows that the front holds only a small part of them.
     #[inline(always)]
     pub(crate) fn likeliest(self, sub: &Sub, has_many_rows: bool) -> usize {
         if has_many_rows {
@@ -172,8 +173,9 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// The live row of `key`, for the driver. It completes a copy from the predecessor that another
-    /// thread has begun, since the driver would take a key without a row for an evicted one.
+    /// The live row of `key`, for the driver (the gossip thread). If another thread has begun to
+    /// copy the row from the predecessor, this completes the copy. The driver would otherwise find
+    /// no row, and conclude that the key was evicted.
     #[inline(always)]
     pub(crate) fn find_live(
         &self,

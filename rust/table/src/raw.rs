@@ -1,6 +1,10 @@
 //! Implements [`Mem`], the table's view of memory as atomic words, over a private allocation or a
 //! shared zone.
 //!
+//! A *zone* is memory that several processes map, as nginx's workers do. The table is lock-free, so
+//! each method of `Mem` is a few atomic operations at most. Their comments name the ordering and
+//! its partner.
+//!
 //! This module and its children hold all of the crate's unsafe code. Only the nginx and Envoy
 //! modules may have any other, so the few unsafe calls that other crates need (`heap`, `mapped`)
 //! are here too.
@@ -90,7 +94,9 @@ impl Mem for RawMem {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     #[inline(always)]
     fn first_tag(&self, i: usize, words: usize, fp_twice: u64) -> Option<usize> {
-        // A shared table has no front, so most of its keys are in the first word of their set.
+        // A private table packs its first keys into a few *front* sets, where comparing all 16 tags
+        // (fingerprints) at once pays. A shared table has no front, so most of its keys are in the
+        // first word of their set.
         if self.owned.is_none() {
             return crate::mem::first_tag_by_word(self, i, words, fp_twice);
         }

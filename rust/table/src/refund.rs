@@ -9,6 +9,10 @@
 //! Reading a second key costs time, so it is done only for rules that have had a refund. A bit in
 //! the header says so locally. Each refund also counts the fixed key `Key::REFUND_MARK`, whose
 //! replication tells the other members. spec: bud-6
+//!
+//! The *driver* is the gossip thread. A token bucket's *debt* is the tokens that are spent and not
+//! yet refilled, in *ticks*, of which one hit has `1 << tick_shift`. An *epoch* is one time bucket
+//! of a window.
 
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{GcraPlan, Outcome, Verdict, WindowPlan};
@@ -25,7 +29,8 @@ use crate::{Charge, Table};
 /// How many hits of a key's row, in the slot of the given time, the driver's history includes.
 pub type Announced<'a> = &'a dyn Fn(Key, u64) -> u32;
 
-/// A rule's bit in [`AT_REFUNDS`]. Rules that share one only take the slower path together.
+/// A rule's bit in [`AT_REFUNDS`], chosen by a hash that identifies its counters across reloads. If
+/// two rules share a bit, the only effect is that both take the slower path.
 fn bit(sub: &Sub) -> u64 {
     1 << (sub.plan.lineage().unwrap_or(sub.identity.short()) % 64)
 }
@@ -49,8 +54,9 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// How much of what [`Table::read`] shows for a window has been refunded. It also empties the
-    /// row's head if that is about to saturate, since refunds let the count pass the limit.
+    /// How many of the hits that [`Table::read`] shows for a window have been refunded. It also
+    /// empties the row's head (the word with its local count) if that is about to saturate, since
+    /// refunds let the count pass the limit.
     pub fn refunded(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u64 {
         let Some((sub, plan)) = self.window(rule) else {
             return 0;
@@ -211,7 +217,8 @@ impl<M: Mem> Table<M> {
             let before = plan.sum(&self.history(sub, plan, key.refunds(), now_ns), into_ns);
             let (_, net) = self.net_history(sub, plan, key, now_ns);
             let used = plan.sum(&net, into_ns);
-            // The limit must stay within reach of a count that includes all refunded hits.
+            // Refunds may rise to `most` in all: with 3 refunded and 5 still used, to 8. They are
+            // also capped so that the limit, raised by all refunds, still fits in 32 bits.
             let most = (before + used).min((u32::MAX - limit).into());
             let hits = u32::try_from(most.saturating_sub(before))
                 .map_or(hits, |refundable| refundable.min(hits));

@@ -1,6 +1,10 @@
 //! Stores the totals that other members counted in a key's row. A window's decisions add them to
 //! the local count, and a token bucket adds each increase to its debt.
 //!
+//! The *driver* (the gossip thread) calls this as counts arrive, while workers charge the same
+//! rows. An *epoch* is one time bucket. A row's *generation* rises each time that it is reused for
+//! another key.
+//!
 //! A replayed token bucket gets its debt from [`Table::merge_level`] instead. Totals for it come
 //! from members of release 0.1, and go to its twin (see `legacy`).
 //!

@@ -1,5 +1,8 @@
 //! Scans of the whole table: the periodic scrub, and the rewind after a clock step.
 //!
+//! The *driver* (the gossip thread) normally runs both, in small steps. Each key has a *row* of
+//! words, which starts in one *slot* of the table, and an *epoch* is the number of a time bucket.
+//!
 //! A row stores only the low 22 bits of an epoch number, and 46 bits of a token bucket's time. They
 //! are compared by serial number arithmetic, which is correct within half a wrap period, so a word
 //! that stayed untouched for longer would look current again. The *scrub* prevents that. It frees
@@ -25,8 +28,8 @@ use std::ops::Range;
 
 impl<M: Mem> Table<M> {
     /// Visits `rows` slots from `cursor`, which may start anywhere and wraps. Calls `f` with the
-    /// local counts of live rows, like [`Table::drain_dirty`], so that the pump can find
-    /// unannounced hits.
+    /// local counts of live rows, like [`Table::drain_dirty`], so that the caller can find hits
+    /// that it has not replicated yet.
     pub fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
         let total = self.layout.slots;
         if self.is_unused() {
@@ -103,6 +106,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// Frees a slot's abandoned claim or expired row. A row that is still in use has its old words
+    /// cleared, and its counts passed to `f`.
     fn scrub_row(&self, pool: &Pool, slot: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
         let fmt = self.layout.format_in(pool);
         let at = pool.row(slot) + HEAD;

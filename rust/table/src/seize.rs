@@ -1,4 +1,6 @@
-//! The first step of a claim: takes a row's lines from their previous owners.
+//! The first step of a *claim*, which gives a new key a row in the lock-free counter table: takes
+//! the row's lines from their previous owners. `evict` has chosen the `Victim`, and `claim` then
+//! writes the key.
 //!
 //! The first line becomes pending, and then each further line becomes its tail. Before another
 //! row's tail line is taken, that row is ended, so no line ever serves two rows. spec: adm-34
@@ -49,7 +51,9 @@ impl<M: Mem> Table<M> {
         }
         for (distance, &line) in (1..).zip(&lines[1..]) {
             let tail = self.appraise(sub, line, now_ns);
-            // Evictions change the rules' weights, so only the kind of cost can be compared.
+            // A tail may take an unused or expired line. It may evict a live row only if the chosen
+            // victim needed an eviction too. Evictions change the rules' weights, so only the kind
+            // of cost can be compared.
             let affordable = tail.cost <= Cost::Expired
                 || victim.cost > Cost::Expired && tail.cost != Cost::Forbidden;
             let marked = fmt.make(generation, State::Tail, distance);
@@ -99,6 +103,7 @@ impl<M: Mem> Table<M> {
         ended
     }
 
+    /// Updates the row counts and the statistics after an eviction.
     fn count_loss(&self, evictee: Evictee<'_>, now_ns: u64) {
         match evictee {
             Evictee::Nobody => {}

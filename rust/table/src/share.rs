@@ -1,6 +1,9 @@
 //! Enforces a member's share of a window's limit, for `pace=paced` and `pace=strict`. The
 //! arithmetic is in `gabion_admit`.
 //!
+//! Members decide locally and learn of each other's hits late, so together they can exceed a limit.
+//! Shares bound that excess, by letting each member admit only its part.
+//!
 //! A share is a further check, or [`Gate`], on hits that fit the limit. Under `strict`, a member's
 //! local hits in the window must stay within a fixed part of the limit. Under `paced`, its hits in
 //! each short time *slice* must stay within a part of the remaining quota, so a paced row also
@@ -64,6 +67,7 @@ impl<M: Mem> Shares<'_, M> {
         if own.saturating_add(u64::from(hits)) <= u64::from(part) {
             return None;
         }
+        // The share is used up: wait until the current bucket ends, and at least 1 ns.
         Some(self.plan.bucket_ns - view.into_ns.min(self.plan.bucket_ns - 1))
     }
 
@@ -71,6 +75,7 @@ impl<M: Mem> Shares<'_, M> {
     /// spec: pace-2, pace-3, pace-4
     fn paced_wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
         let crowd = Crowd::from_word(self.table.mem.load(AT_MEMBERSHIP));
+        // A `Crowd` is the membership. A member that is alone may use the whole limit.
         if crowd.members <= 1 {
             return None;
         }

@@ -1,12 +1,17 @@
-//! The table's statistics, kept in header words that all processes share. An ordinary charge to an
-//! existing row updates none of them.
+//! The counter table's statistics, kept in words of its header so that all processes share them.
+//!
+//! Other modules call `note` for rare events, such as an eviction or a request that found no row.
+//! An ordinary charge to an existing row updates none of them, so workers do not contend for these
+//! words. `Table::stats` reads them for metrics and status, and `TableStats` documents what each
+//! one counts.
 
 use crate::Table;
 use crate::layout::AT_STATS;
 use crate::mem::Mem;
 use crate::types::TableStats;
 
-/// A statistic. Its value is its offset among the header's statistics.
+/// A statistic. Its value is its offset among the header's statistics, so the order is part of the
+/// stored layout. `Live`, the number of rows that hold a key, is the only one that can fall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stat {
     Live,

@@ -3,6 +3,11 @@
 //! A [`SubSpec`] per rule creates a table. A request is a list of [`Charge`]s, and gets a
 //! [`Decision`]. The driver, which replicates counts, receives a [`DirtyRow`] for each row that
 //! changed, and a [`Publish`] for each remote total that it stores.
+//!
+//! Each key of a rule has a *row* of counts, which a worker *claims* on the key's first hit. A
+//! *hit* is a unit of cost, and an *epoch* is one time bucket of a window. A local count is
+//! *announced* once the driver has collected it for the other members, whose sum is the *remote
+//! total*.
 
 use crate::limits::OPEN_LIMIT;
 use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};
@@ -21,8 +26,8 @@ pub struct SubSpec {
 }
 
 impl SubSpec {
-    /// The specification for the table. A rule with tiers gets an open limit, because each charge
-    /// carries its own.
+    /// The specification for the table. A window with tiers (a limit that depends on the key) gets
+    /// `OPEN_LIMIT`, because each charge carries its own limit.
     pub fn of(rule: &Rule) -> SubSpec {
         let mut spec = SubSpec::least(rule);
         if rule.tiers.is_some() {
@@ -54,8 +59,9 @@ impl SubSpec {
         self
     }
 
-    /// The same counters, replicated by replay if they are a token bucket. `lineage` is that of
-    /// [`gabion_rule::RuleTable::lineage`]. spec: bkt-1
+    /// The same counters, but a token bucket is *replayed*: members replicate the times of their
+    /// hits instead of totals. `lineage` is that of [`gabion_rule::RuleTable::lineage`], and
+    /// identifies the bucket whatever its rate and burst. spec: bkt-1
     pub fn replayed(mut self, lineage: Option<u64>) -> SubSpec {
         self.plan = self.plan.map_bucket(|bucket| bucket.with_lineage(lineage));
         self
@@ -148,7 +154,8 @@ impl Charge {
         Charge { limit, ..self }
     }
 
-    /// The same charge, decided as `fast` if its rule is `paced`. spec: exa-1
+    /// The same charge, without the check of this member's share that a `paced` rule makes. It is
+    /// for a request whose quota the key's owner grants instead. spec: exa-1
     #[doc(hidden)]
     #[inline(always)]
     pub fn ignoring_shares(self, ignores_shares: bool) -> Charge {

@@ -137,6 +137,7 @@ impl HeadFormat {
     pub(crate) fn epoch(self, head: u64) -> u64 {
         head >> self.count_bits & EPOCH_MASK
     }
+    /// The local count. In a wide head, bits 56 to 63 move down by 32 to become bits 24 to 31.
     #[inline(always)]
     pub(crate) fn count(self, head: u64) -> u64 {
         head & ((1 << self.count_bits) - 1) | (head & self.count_high) >> 32
@@ -151,7 +152,7 @@ impl HeadFormat {
     pub(crate) fn make(self, generation: u64, state: State, payload: u64) -> u64 {
         (generation << 2 | state as u64) << (self.count_bits + EPOCH_BITS) | payload
     }
-    /// A live head of the same generation.
+    /// `head` with another epoch and count. Its generation and state stay.
     #[inline(always)]
     pub(crate) fn with(self, head: u64, epoch: u64, count: u64) -> u64 {
         let keep = !((1 << (self.count_bits + EPOCH_BITS)) - 1) & !self.count_high;
@@ -198,6 +199,7 @@ pub(crate) fn epoch_ahead<M: Mem>(mem: &M, a: u64, b: u64) -> i64 {
 pub(crate) fn tagged(generation: u64, epoch: u64, count: u32) -> u64 {
     (generation & TAG_GEN_MASK) << 54 | (epoch & EPOCH_MASK) << 32 | u64::from(count)
 }
+/// Whether a tagged word belongs to this generation, of which it stores the low 10 bits.
 #[inline(always)]
 pub(crate) fn tagged_is_of(word: u64, generation: u64) -> bool {
     word >> 54 == generation & TAG_GEN_MASK

@@ -1,5 +1,10 @@
 //! Ranks the rows of a rule for eviction. The lowest rank is evicted first.
 //!
+//! When the table has no free slot for a new key, `evict` reads the `Worth` of each row that the
+//! key could replace. A row's *head* word has its local count for the latest *epoch* (time bucket),
+//! and its *ring* has the earlier ones. A token bucket's head has the time at which the bucket is
+//! full again.
+//!
 //! Expired rows are worth nothing. Others rank by the fraction of the limit that they have used,
 //! plus 1/32 if they have hits that peers lack, and then by the epochs that they will still count.
 //! *Exhausted* rows, which have no quota left, rank above those, because evicting one would unblock
@@ -48,11 +53,13 @@ impl Worth {
 
 /// An eighth of the limit.
 const SLIGHT_SHARE: u64 = 128;
+/// A row with at most this many local hits is hardly used, whatever its limit.
 const SLIGHT_HITS: u64 = 2;
 /// Ranks from here on are of exhausted rows.
 pub(crate) const RANK_EXHAUSTED: u64 = 1 << 32;
 const RANK_DENIED: u64 = 1 << 33;
-/// What an unannounced count adds to the share: a few percent.
+/// What a count that peers lack adds to the share, in 1024ths. Evicting such a row would lose those
+/// hits for the whole cluster.
 const DIRTY_SHARE: u64 = 32;
 
 impl<M: Mem> Table<M> {

@@ -12,6 +12,9 @@
 //!
 //! Both are ordinary rows of the bucket, so they drain, migrate, replicate and are saved in step
 //! with the debt that they describe. spec: bkt-15 to bkt-17
+//!
+//! A row *owes* its debt, the tokens that are spent and not yet refilled. The *driver* is the
+//! gossip thread, which replicates only the hits that a row has recorded, not its debt.
 
 use gabion_rule::own_limits::buckets::{KeyPlan, SEED_HITS, family, seed_of};
 use gabion_rule::{Key, RuleIdx};
@@ -88,9 +91,11 @@ impl<M: Mem> Table<M> {
         self.raise_and_record(rule, row, parts, 0, now_ns);
     }
 
-    /// Makes a marker that owes `marked` parts outlast a debt of `owed` parts. It is raised by half
-    /// as much again and a 32nd of the burst, so that few requests do this. Returns the parts that
-    /// it then owes.
+    /// Makes a marker that owes `marked` parts outlast a debt of `owed` parts. Returns the parts
+    /// that the marker then owes.
+    ///
+    /// The marker is raised well past the debt, so that few requests have to write it. With a burst
+    /// of 3,200 and 1,000 owed, a marker of up to 1,025 is raised to 1,000 + 500 + 100 = 1,600.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -122,8 +127,9 @@ impl<M: Mem> Table<M> {
         self.raise_and_record(rule, marker, parts, added, now_ns);
     }
 
-    /// Charges the row of a plan for hits under another, until its bucket is empty. Returns the
-    /// parts that it then owes.
+    /// Charges the row of one plan for hits that were admitted under another, but no further than
+    /// to an empty bucket. A key that alternates between plans thus gains nothing. Returns the
+    /// parts that the row then owes.
     ///
     /// Unstable.
     #[doc(hidden)]

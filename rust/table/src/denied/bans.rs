@@ -8,6 +8,10 @@
 //! the same form, with the time of the first and their number. Bans merge by maximum, so the later
 //! one wins, and a lifting is a later ban of length 0. `credible` ignores a word that starts over a
 //! minute in the future. spec: ban-2 to ban-5
+//!
+//! A `Subject` is a key with the hash of its rule. Each has a *row* in the lock-free table of the
+//! parent module. Workers call `ban` and `strike` for requests, the admin API calls `lift`, and the
+//! *driver* (the gossip thread) calls `merge_ban`.
 
 use gabion_rule::denied::Dated;
 
@@ -88,8 +92,8 @@ impl DeniedKeys {
         stored.is_some()
     }
 
-    /// Ends a key's ban, and forgets its denials and strikes. A key without a row is reset at
-    /// peers only if `may_be_banned`.
+    /// Ends a key's ban, and forgets its denials and strikes. If the key has no row,
+    /// `may_be_banned` claims one, so that the lifting still reaches a peer that has a ban for it.
     pub fn lift(&self, subject: Subject, may_be_banned: bool, now_ms: u64) {
         let mut row = self.find(subject);
         if row.is_none() && may_be_banned {
@@ -121,6 +125,7 @@ impl DeniedKeys {
             }
             return;
         };
+        // A ban of length 0 is a lifting, which also forgets the denials, as `lift` does.
         let is_stored = self.store_if_later(row, ban, now_ms);
         if is_stored && ban.value() == 0 {
             self.forget_denials(row);

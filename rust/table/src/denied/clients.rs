@@ -157,7 +157,8 @@ impl DeniedKeys {
         self.0.len() >= END
     }
 
-    /// What holds for an address: that of the most specific network, and the later of two equal.
+    /// The ban or exemption that applies to an address. The most specific network decides, and of
+    /// two entries for one network, the later.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -229,6 +230,7 @@ impl DeniedKeys {
         let mut number = before + begun;
         while number > before {
             let [network_high, network_low, detail] = self.0.load3(entry_at(buffer, number));
+            // The address is in the network if they share at least `length` leading bits.
             let shared_bits = match network_high ^ high {
                 0 => 64 + (network_low ^ low).leading_zeros(),
                 different => different.leading_zeros(),
@@ -249,7 +251,8 @@ impl DeniedKeys {
     pub(super) fn note_client_change(&self) {
         if self.has_room_for_clients() {
             self.0.fetch_add(AT_CHANGES, 1);
-            // Between the row and the lock, so that either its holder or this caller rebuilds.
+            // The fence is between the write of the row and the read of the lock. So either the
+            // lock's holder sees this change, or this caller gets the lock and rebuilds.
             self.0.fence();
         }
     }

@@ -1,13 +1,14 @@
 //! A cache of the limits under which keys were last charged, for keys that have a limit of their
 //! own.
 //!
-//! The driver replicates a count sooner the nearer it is to its limit, but a counter's row stores
-//! no limit. Workers therefore leave it here. The cache is direct-mapped: a word holds 32 bits of
-//! the key and the limit, and a key that is displaced gets its rule's smallest limit. spec: rep-26
+//! The *driver* (the gossip thread) replicates a count sooner the nearer it is to its limit, but a
+//! counter's row stores no limit. The workers that decide requests therefore leave the limit here.
+//! The cache is direct-mapped: a word holds 32 bits of the key above the 32 bits of the limit. For
+//! a key that another has displaced, the driver assumes its rule's smallest limit. spec: rep-26
 //!
-//! It follows the rows of the table of denied keys, where the nginx zones of release 0.2 already
-//! have space for it. In smaller memory it stays empty. This module also has one more flag that the
-//! driver and the workers share, about peers of release 0.2.
+//! The cache is stored after the rows of the table of denied keys, where the nginx zones of release
+//! 0.2 already have space for it. In smaller memory it stays empty. This module also has one more
+//! flag that the driver and the workers share, about peers of release 0.2.
 
 use gabion_rule::Key;
 
@@ -55,7 +56,9 @@ impl DeniedKeys {
         u32::try_from(limit).ok().filter(|limit| *limit > 0)
     }
 
-    /// Records whether a member runs that hashes an override's limit into its key. spec: rule-37
+    /// Records whether the cluster has a member of release 0.2 or earlier. Such a member hashes an
+    /// override's limit into the counter's key, so workers must use that key to share its counts.
+    /// spec: rule-37
     ///
     /// Unstable.
     #[doc(hidden)]

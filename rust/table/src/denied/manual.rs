@@ -36,7 +36,8 @@ fn subject_of((topic, kind, key): Name) -> Subject {
     (scope_of(topic, kind), key)
 }
 
-/// The key's bit in the filter, which spares most keys the search. Bits are never cleared.
+/// The key's bit in `AT_MANUAL`, a one-word Bloom filter of the keys that have had a manual entry.
+/// A clear bit spares a request the search. Bits are never cleared.
 #[inline(always)]
 fn bit_of(key: Key) -> u64 {
     1 << (key.a % 64)
@@ -240,7 +241,8 @@ impl DeniedKeys {
         }
     }
 
-    /// What holds for a key, and until when. Of a ban and an exemption, that is the later one.
+    /// Whether a key is banned or exempt, and until when. If it is both, the one that began later
+    /// applies.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -20,6 +20,8 @@ impl DeniedKeys {
     fn claim_total(&self, name: u64) -> Option<usize> {
         for at in positions(name) {
             match self.0.cas(at, 0, name) {
+                // Another total has this entry. In any other case it is ours, already or from now
+                // on.
                 Err(other) if other != name => {}
                 _ => return Some(at + 1),
             }

@@ -1,4 +1,8 @@
-//! The driver's side of the slot table: finds the weights that peers need, and stores theirs.
+//! The side of the slot table that the *driver* (the gossip thread) uses: it finds the weights that
+//! peers need, and stores theirs.
+//!
+//! A request in flight holds a *weight* on a key, such as 1 under a concurrency limit. The table
+//! has *rows* of weights by the key's *id*, and can consist of several *parts* (see `overflow`).
 //!
 //! A member sends each peer its weight of a key, the *gauge*. Near the limit it does so at every
 //! change ([`SlotTable::urgent_ids`]). A key is near when this member's weight, times twice the
@@ -9,7 +13,10 @@
 //!
 //! The driver can also *watch* a key for which requests wait, and sleep until its slots change.
 //!
-//! The flags of a row's head, which record all this, are described in the parent module.
+//! Flags in a row's *head* word record all this. `CHANGED` means that the weight changed after it
+//! was last sent, `PUBLISHED` that peers have a weight for it, and `SEEN` that it has had weight
+//! since the previous round. A `REMOTE` row has the peers' weight, and a `PRIVATE` row is never
+//! sent.
 // defines: slt-4
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,8 +82,9 @@ impl<M: Mem> SlotTable<M> {
         ids
     }
 
-    /// The ids that changed, except those that were unused at some time since the previous round
-    /// and that peers know nothing of.
+    /// The ids whose weight should be sent in this round: those that have changed, and that either
+    /// peers know or have been in use since the previous round. It also tidies the bitmap of
+    /// occupied sets.
     pub fn round(&self) -> Vec<u64> {
         let mut ids = Vec::new();
         self.each_marked(self.occupied(), false, &mut |Row { at, head }| {
@@ -134,7 +142,8 @@ impl<M: Mem> SlotTable<M> {
         empty
     }
 
-    /// This member's weight of an id, if peers have another. They must then be sent it.
+    /// This member's weight of an id, if peers need a new value. The rows are marked as sent, so
+    /// the caller must send the result to the peers.
     pub fn publish(&self, id: u64) -> Option<u32> {
         let mut total = 0;
         let mut is_update = false;
@@ -146,7 +155,7 @@ impl<M: Mem> SlotTable<M> {
         is_update.then(|| u32::try_from(total).unwrap_or(u32::MAX))
     }
 
-    /// Returns the weight of an id in this part, and whether peers have another.
+    /// Marks an id's rows in this part as sent. Returns their weight, and whether it had changed.
     fn mark_published(&self, id: u64) -> (u64, bool) {
         let mut total = 0;
         let mut has_changed = false;
@@ -261,8 +270,8 @@ impl<M: Mem> SlotTable<M> {
         ids
     }
 
-    /// Makes changes of this member's slots for an id urgent. [`SlotTable::urgent_ids`] has the id
-    /// after the next one, even if peers are not sent it. spec: que-6
+    /// Makes the next change of this member's slots for an id urgent. [`SlotTable::urgent_ids`]
+    /// then returns the id, even if its weight is never sent to peers. spec: que-6
     ///
     /// Unstable.
     #[doc(hidden)]

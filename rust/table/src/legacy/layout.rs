@@ -4,6 +4,11 @@
 //! Tables are no longer formatted this way. An existing one is used in place with all its counts,
 //! and can be migrated from. Its header stores only a digest, so this arithmetic must give exactly
 //! the layout that release 0.1 computed. spec: adm-37
+//!
+//! `Layout::of` calls `plan_v1` when it finds version 1 in the header of existing memory. A *pool*
+//! is divided into *sets* of 16 slots, and a `Sub` describes one rule's rows. A rule's `cap` is the
+//! number of rows for its declared `cardinality`, and `first_bit` is its pool's start in the dirty
+//! bitmap.
 
 use crate::layout::{HEADER_WORDS, LINE, Layout, Pool, Sub, VERSION_1, set_cost_64ths, subs_of};
 use crate::limits::{SETS_MAX, WAYS};
@@ -46,7 +51,9 @@ impl Layout {
     }
 }
 
-/// Gives declared cardinalities their sets, and the other rules equal bytes, longest rows first.
+/// Divides the memory between the rules, by setting the number of sets of each. Rules with a
+/// declared cardinality get what they need first. The others share the rest in equal bytes, and
+/// those with the longest rows come first, so that the shorter rows can use what rounding leaves.
 fn divide(words: usize, subs: &mut [Sub]) {
     // In 64ths of a word, after the header and an allowance for rounding areas up to lines.
     let mut left = words.saturating_sub(HEADER_WORDS + 24 * subs.len() + 32) as u64 * 64;

@@ -1,6 +1,11 @@
 //! Token buckets that replicate totals per epoch, as release 0.1 does. This applies to buckets that
 //! are not replayed, and to the hidden twins through which replayed ones meet that release.
 //!
+//! A bucket's *debt* is the tokens that are spent and not yet refilled, and an *epoch* is a fixed
+//! interval of time. Each member sends its total of hits in each epoch, and a *remote total* is the
+//! sum over the other members. A *replayed* bucket sends the times of its hits instead (see
+//! `bucket`).
+//!
 //! A row keeps its local count for the last two epochs, one word for each parity. An increase of a
 //! remote total is *folded* into the row's debt. Normally the increase is the difference from the
 //! epoch's previous total. For the first total of an epoch there are two cases:

@@ -1,7 +1,9 @@
-//! Zeroed private memory that becomes resident only as it is used.
+//! Allocates the memory of a private counter table: zeroed, and resident only as it is used.
 //!
-//! On Linux it comes from the kernel, since an allocator may clear what it returns. Envoy's does,
-//! which would make a whole table resident.
+//! A table is sized for its worst case, and most of it is usually never touched. On Linux the
+//! memory therefore comes straight from the kernel, since an allocator may clear what it returns.
+//! Envoy's does, which would make a whole table resident. Other systems and Miri use the global
+//! allocator.
 
 use std::ptr::NonNull;
 use std::sync::atomic::AtomicU64;
@@ -26,6 +28,8 @@ unsafe impl Send for Allocation {}
 unsafe impl Sync for Allocation {}
 
 impl Allocation {
+    /// Allocates `bytes`, aligned to a cache line, or to a huge page if there are very many. `None`
+    /// if `bytes` is 0 or the system refuses.
     pub(super) fn zeroed(bytes: usize) -> Option<Allocation> {
         let is_huge = bytes >= HUGE_FROM_BYTES;
         let align = if is_huge { HUGE_PAGE_BYTES } else { LINE_BYTES };
@@ -38,6 +42,8 @@ impl Allocation {
     }
 
     pub(super) fn words(&self) -> NonNull<AtomicU64> {
+        // The distance to the next multiple of `align`: 48 for an address of 16 and an `align` of
+        // 64.
         let shift = self.start.as_ptr().addr().wrapping_neg() % self.align;
         // SAFETY: `shift` is below the `align` that was added to the size.
         unsafe { self.start.add(shift) }.cast()

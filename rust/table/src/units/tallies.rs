@@ -1,17 +1,20 @@
 //! Reads and charges the extra rows of a key whose own limit does not suit its window's unit.
 //!
-//! A window with a large limit counts in units of many hits. A key can have a far smaller or larger
-//! limit than its rule, so its usage is the sum of up to three rows, each under a derived key. A
-//! [`Tally`] names one of them:
+//! Counts have 32 bits, so a window with a large limit counts in *units* of many hits. A key can
+//! have a far smaller or larger limit than its rule, so its usage is the sum of up to three rows,
+//! each under a derived key. A [`Tally`] names one of them:
 //!
 //! - The *ordinary* row counts in the rule's unit.
 //! - The *fine* row counts single hits, for a limit of less than 100 units.
 //! - The *coarse* row counts in much larger units, once the ordinary row nears the end of its 32
 //!   bits.
 //!
-//! What makes no whole coarse unit goes to the ordinary row, and once that is full, to a *loose*
-//! row that is not replicated. Members read the extra rows only under rules that have the mark of
-//! refunds, so other rules pay nothing for them. spec: bud-3, bud-4
+//! Hits that make no whole coarse unit go to the ordinary row, and once that is full, to a *loose*
+//! row that is not replicated.
+//!
+//! Reading further rows costs time, so members do it only for rules that have the *mark of
+//! refunds*: a header bit, and a fixed key whose replication tells the other members. Refunds need
+//! further rows too, and the extra rows here set the same mark. spec: bud-3, bud-4
 
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_rule::own_limits::rows::{REMAINDERS_MAX, Rows, Tally, WHOLE_MAX, loose_key};
@@ -105,8 +108,9 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Prepares a further row for a charge under `limit`, which is in its units. The mark of
-    /// refunds makes every member read such rows. spec: bud-6
+    /// Prepares a fine or coarse row for a charge under `limit`, which is in that row's units. It
+    /// sets the mark of refunds, so that every member reads such rows, and records the limit for
+    /// the gossip thread. spec: bud-6
     ///
     /// Unstable.
     #[doc(hidden)]
