@@ -135,7 +135,8 @@ pub(crate) fn warning(
     }
 }
 
-/// Parses a cost. A plain integer is tried first, and then the further forms of `cost::parse`.
+/// Parses a cost. A plain integer is tried first. `cost::parse` also rounds up a fraction, and sums
+/// a list.
 pub(crate) fn parse(text: &[u8]) -> Option<u64> {
     let plain = std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok();
     plain.or_else(|| cost::parse(text))
