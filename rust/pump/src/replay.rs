@@ -26,7 +26,8 @@
 //! [code](rate_code), and times are converted to *ticks*, of which `1 << tick_shift` refill one hit
 //! at any rate. Replicated *markers* record when each rate began, and a `Refill` says from those
 //! which rate applied when.
-// defines: bkt-4, bkt-7
+// defines: bkt-7
+// spec: bkt-4
 
 use gabion_admit::GcraPlan;
 use gabion_admit::limits::TICK_SHIFT_MAX;

@@ -11,7 +11,7 @@
 //!
 //! A *limit digest* is a hash of one limiter's settings. Comparing these shows which limiters a
 //! peer enforces, and whether their settings differ. Each member still enforces its own limits.
-// defines: link-17
+// spec: link-17
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

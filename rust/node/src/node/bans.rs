@@ -59,7 +59,7 @@ impl Node {
     /// with the member's own count. The log keeps the last 8,192 keys. Each link sends the log as
     /// it sends the registers, but after all other content, and nobody forwards it. The receiving
     /// pump adds up the latest count of each peer, for up to 32,768 pairs of key and peer.
-    // defines: ban-8
+    // spec: ban-8
     pub fn publish_denials(&mut self, denials: Denials, ban: Dated) {
         self.denials.push(denials, ban.until_ms());
         self.cx.due.invalidate();

@@ -17,7 +17,7 @@
 //! `Retirement` record, and a ban uses the record of a key reset. A *register* is a value that
 //! members pass on to each other through a log, and this module keeps each tombstone's position in
 //! that log.
-// defines: ord-15
+// spec: ord-15
 
 use std::collections::BTreeMap;
 

@@ -18,7 +18,7 @@
 //! A *reservation*, whose real cost is known only after the response, counts its estimate. If it is
 //! charged another cost, its tenant's next turns move by the difference. The owner remembers that
 //! for up to 1,024 tenants without asks.
-// defines: que-12
+// spec: que-12
 
 use std::collections::{BTreeMap, VecDeque};
 
