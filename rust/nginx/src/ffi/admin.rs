@@ -2,6 +2,10 @@
 //!
 //! The handler runs before the content phase, so that it can wait on a timer for another worker,
 //! and so that it also covers the location's `limit_except` and `if` blocks.
+//!
+//! The library implements the API. This file translates the nginx request, checks the token and the
+//! host, and sends the library's response. The worker must never block, so a write or a slow page
+//! suspends the request, and the handler polls for the result every 10 ms.
 
 use std::task::Poll;
 
@@ -30,7 +34,8 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Call it when configurations are merged. The names are complete then, and freed afterwards.
+    /// Copies the server's names. Call it when configurations are merged, since nginx's list is
+    /// complete then, and is freed afterwards.
     pub(super) fn learn_server_names(&mut self, cf: &Conf<'_>) {
         let Some(server) = NgxHttpCoreModule::server_conf(cf.raw()) else {
             return;
@@ -43,8 +48,10 @@ impl Endpoint {
         self.server_names = names.map(|name| name.to_ascii_lowercase()).collect();
     }
 
-    /// Whether a request's host is a name that no foreign web page can have. The host must be
-    /// checked here because nginx gives requests for unknown names to the default server.
+    /// Whether a request's host is a name that no foreign web page can have. Such a page could
+    /// otherwise point its own name at this server and read the API through the operator's browser
+    /// (DNS rebinding). The host must be checked here because nginx gives requests for unknown
+    /// names to the default server.
     fn is_own_host(&self, r: Request<'_>) -> bool {
         // nginx has put it in lower case, and removed the port.
         let host = String::from_utf8_lossy(r.get().headers_in.server.as_bytes());
@@ -54,8 +61,8 @@ impl Endpoint {
     }
 }
 
-/// Whether a server name is this host, or a wildcard over its domain. Anyone can register a name
-/// that matches `www.*`.
+/// Whether a server name is this host, or a wildcard over its domain. A wildcard at the end does
+/// not count, since anyone can register a name that matches `www.*`.
 fn covers(server_name: &str, host: &str) -> bool {
     if let Some(domain) = server_name.strip_prefix('*') {
         host.ends_with(domain)

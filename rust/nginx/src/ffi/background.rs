@@ -1,4 +1,9 @@
 //! Prepares slow admin pages on short-lived threads, so that the worker goes on serving.
+//!
+//! A page that asks the peers blocks until they answer, and nginx's worker has only one thread for
+//! all its requests. So `ffi::admin` calls `poll` from a timer until the page is ready. The jobs
+//! are kept here rather than in the request, because a client can leave while its thread still
+//! runs.
 
 use std::cell::{Cell, RefCell};
 use std::task::Poll;
@@ -49,6 +54,7 @@ pub(super) fn poll(
         let Ok(thread) = without_signals(|| builder.spawn(read)) else {
             return Poll::Ready(failed());
         };
+        // Numbers wrap to 1, since 0 means that the request has no job.
         number.set(LAST_NUMBER.get().checked_add(1).unwrap_or(1));
         LAST_NUMBER.set(number.get());
         jobs.push(Job {

@@ -1,4 +1,9 @@
 //! Bodies of rejections: compiled with the configuration, rendered in the request's pool.
+//!
+//! `gabion_reject_body` is a template whose variables can hold a client's text. `crate::body`
+//! splits it into literals and single variables, and chooses an escaping for each from the content
+//! type. Each part is compiled separately, so that `render` can escape the variables and leave the
+//! literals alone. `ffi::respond` calls `render` when it rejects a request.
 
 use super::log;
 use super::parser::Conf;
@@ -47,6 +52,7 @@ impl Body {
         };
         let format = format.ok_or_else(|| bad("write escape=json, html, xml or none"))?;
         let parts = parts(template, format);
+        // A body that is one variable probably holds a whole document, which escaping would spoil.
         if escape.is_none() && matches!(parts[..], [(_, Escape::JsonValue | Escape::Markup)]) {
             let warning =
                 bad("the variable is escaped; add escape=none if it holds the whole document");
@@ -67,6 +73,7 @@ impl Body {
 
     /// The body for a request; `None` when nginx is out of memory.
     pub(super) fn render<'r>(&'r self, r: Request<'r>) -> Option<&'r [u8]> {
+        // One part without escaping needs no copy.
         if let [(text, Escape::None)] = &self.parts[..] {
             return r.evaluate(text);
         }

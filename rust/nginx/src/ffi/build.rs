@@ -5,6 +5,11 @@
 //! possible inside the block that defines those variables. [`finish`] runs once nginx has read all
 //! blocks, since `http` and `stream` share one catalog. It checks the settings as a whole, gives
 //! each server and location its final rules, and declares the shared memory.
+//!
+//! The *catalog* holds all rules and assigns them to *zones* of shared memory. A *level* is a
+//! server or a location. The *outline* is the configuration's text parsed a second time, which the
+//! lints read. *Stock* zones are those of `gabion_limit_req` and `gabion_limit_conn`. On a reload,
+//! `previous` is the running configuration, from which some state passes to the new one.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +79,7 @@ impl<'b> Templates<'b> {
 
 /// Builds the rules so far, and compiles the templates of the block that ends.
 pub(super) fn end_block(cf: &mut Conf<'_>) -> Result<(), ConfError> {
+    // The draft is reached through `cf`, so it is moved out while both are in use.
     let mut draft = std::mem::take(cf.draft());
     let result = draft.end_block(cf);
     draft.end = Some(cf.place());
@@ -89,7 +95,8 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
     };
     let previous = Cycle::active().and_then(Cycle::ready);
     let retention = draft.finish_catalog(cf, &mut plan.catalog, previous);
-    // nginx has closed the files, so it no longer adds a place.
+    // nginx has closed the files, so it no longer adds a file and line to an error. The end of the
+    // last block stands in.
     let retention = retention.map_err(|mut error| {
         error
             .why
@@ -213,7 +220,7 @@ impl Draft {
             only_if: bound.only_if.as_ref(),
             cost: named.and_then(|costs| costs.cost.as_ref()),
             estimate: costs.and_then(|costs| costs.estimate.as_ref()),
-            // A rule from a file names an attribute instead.
+            // In a rule from a file, `queue_fair_by` names an attribute, and so is no template.
             tenant: fair_by.filter(|by| by.contains('$')),
         }
     }
@@ -304,7 +311,8 @@ impl Draft {
         Ok(retention)
     }
 
-    /// Assembles the configuration. Its cells for shared memory stay empty until nginx maps that.
+    /// Assembles the configuration. Its fields for shared memory stay empty until nginx has mapped
+    /// the zones.
     fn into_ready(
         self,
         plan: Plan,
@@ -355,7 +363,8 @@ impl Draft {
         }
     }
 
-    /// The size of each part of the memory for slots.
+    /// The size of each part of the memory for slots, which requests hold under concurrency limits
+    /// and reservations. A reload keeps the parts `before`, and may add one.
     fn slot_bytes(&self, catalog: &Catalog, before: &[u64]) -> Vec<u64> {
         if !catalog.table.any_holds() && !self.settings.exact.holds_grants {
             // Old workers may still hold slots of a rule that a later reload restores.
@@ -420,7 +429,8 @@ fn is_native_holder(catalog: &Catalog, at: usize) -> bool {
     is_native && u16::try_from(at).is_ok_and(|at| catalog.table.holds(at))
 }
 
-/// Opens the socket through which workers reach the owners, if any rule asks them.
+/// Opens the socket through which workers reach the gossip worker, if any rule has a queue, shares
+/// slots, or asks other members for exact quota.
 fn prepare_exact(settings: &mut Settings, catalog: &Catalog) -> Result<(), ConfError> {
     settings.find_exact(&catalog.table);
     if !settings.exact.is_asking() {

@@ -90,13 +90,15 @@ pub(super) struct Compiled {
 pub(super) struct Ready {
     pub(super) settings: Arc<Settings>,
     pub(super) catalog: Arc<Catalog>,
-    /// Set when nginx has mapped it, if a location serves metrics.
+    /// The shared memory for metrics and the admin API. Set when nginx has mapped it, if a location
+    /// serves either.
     pub(super) shared: OnceLock<Arc<Shared>>,
     /// The zones of `gabion_limit_req` and of `gabion_limit_conn`, indexed by [`Family`].
     pub(super) stock: [stock::Zones; 2],
-    /// The size of each part of the memory for slots. There is none until a rule needs it.
+    /// The size of each part of the memory for slots, which requests hold under concurrency limits
+    /// and reservations. There are no parts until a rule needs them.
     pub(super) slot_bytes: Vec<u64>,
-    /// The parts that nginx has mapped, until it has mapped all.
+    /// Collects the parts as nginx maps them. They move to `slots` with the last one.
     pub(super) slot_parts: RefCell<Vec<slots::Part>>,
     /// All parts joined. Set once nginx has mapped the last.
     pub(super) slots: OnceLock<SlotZone>,
@@ -111,11 +113,14 @@ pub(super) struct Ready {
     /// What its levels enforce, for the queued requests of older workers. Empty unless this
     /// configuration or the previous one has a queue.
     pub(super) enforced: Enforced,
-    /// Its [`Zone::generation`], once it is active.
+    /// Its [`Zone::generation`], once it is active. If the shared value is higher, a reload has
+    /// replaced this configuration.
     pub(super) generation: Cell<u64>,
-    /// A second handle of each new zone's table, with the zone's index, until it has been filled.
+    /// A second handle of each new zone's table, with the zone's index. `migration` takes these to
+    /// copy the previous configuration's counts into them.
     pub(super) empty_tables: RefCell<Vec<(usize, Table<RawMem>)>>,
-    /// Set with the first zone's memory when nobody else shares it.
+    /// Hashes keys under the counter secret. If no secret is shared with other members, this is set
+    /// from the first zone's random secret, once nginx has mapped that zone.
     pub(super) hasher: OnceLock<KeyHasher>,
     /// The compiled templates, by rule.
     pub(super) compiled: Vec<Compiled>,
@@ -127,7 +132,8 @@ pub(super) struct Ready {
     /// Whether `gabion_bind` takes the status from another variable than `$status`. That variable
     /// is read only when the request ends.
     pub(super) rebinds_status: bool,
-    /// Whether its own workers or older ones may relay hits.
+    /// Whether workers need the timer that collects relayed hits, which workers pass on after a
+    /// reload has replaced their zones.
     pub(super) collects_charges: bool,
     /// `$upstream_bytes_sent` in `http` and in `stream`, if any rule reserves.
     pub(super) sent_upstream: PerBlock<Option<Text>>,
@@ -173,6 +179,7 @@ pub(super) struct MainConf {
     pub(super) draft: Box<Draft>,
     /// Set once nginx has read all blocks.
     pub(super) ready: Option<Box<Ready>>,
+    /// Records a refused reload if nginx drops this configuration without activating it.
     _reload: super::reloads::Attempt,
 }
 
@@ -190,7 +197,7 @@ pub(super) struct Draft {
     pub(super) stream_rules: BTreeSet<String>,
     /// The templates that `http` and `stream` have compiled. Each has its own variables.
     pub(super) texts: PerBlock<BTreeMap<String, Text>>,
-    /// The `queue_fair_by=` of each `gabion_limit_conn`, likewise.
+    /// The compiled `queue_fair_by=` of each `gabion_limit_conn`, also by block.
     pub(super) tenants: PerBlock<BTreeMap<String, Text>>,
     /// What the directives of nginx's own modules do.
     pub(super) neighbours: Neighbours,
@@ -295,15 +302,19 @@ pub(super) struct Limits {
     pub(super) has_queued_caps: bool,
     /// The `queue_fair_by=` of the caps, by the rule of their zone.
     pub(super) tenants: Vec<(u16, Text)>,
-    /// Whether the rules take their turn after the delays. See [`super::order`].
+    /// Whether most rules are decided only after `limit_req` has delayed the request. See
+    /// [`super::order`].
     pub(super) postpones_rules: bool,
-    /// Whether the rules have a queue, which a request that the caps reject must not join.
+    /// Whether the caps are tested before the rules, so that a request which the caps will reject
+    /// does not first wait in a rule's queue.
     pub(super) previews_caps: bool,
-    /// Whether a rule can delay a request, which it must not if the buckets reject that.
+    /// Whether the buckets are tested before the rules, so that a rule does not delay a request
+    /// which the buckets will reject.
     pub(super) previews_buckets: bool,
     /// Whether the target of a redirect may evaluate the same buckets after access checks.
     pub(super) buckets_may_recur: bool,
-    /// Set if there is one rule, and it only counts. It comes with the outcome of an admission.
+    /// Set if there is one rule, and it only counts. The array is the list of outcomes for an
+    /// admitted request, prepared so that no request need allocate it.
     pub(super) sole_rule: Option<(Sole, [(u16, Counter); 1])>,
     /// Set if there is one bucket, and it only counts.
     pub(super) sole_bucket: Option<Sole>,

@@ -3,6 +3,10 @@
 //! The evaluator knows nothing of nginx's API. [`Context`] implements its [`RequestContext`] by
 //! reading variables, clocks and addresses from an HTTP request or a stream session. The files that
 //! decide, suspend and answer a request add their methods to the same type.
+//!
+//! A context lasts for one call of a handler. A *flight* is the record of a request that waits,
+//! holds a slot or is charged after its response; the methods for it are in `flight`. A *stage* is
+//! a group of limits that is decided together.
 
 use std::cell::Cell;
 use std::net::IpAddr;

@@ -1,5 +1,10 @@
 //! Safe access to nginx's globals: the active *cycle*, which is nginx's name for one loaded
 //! configuration, and the flags that describe this process.
+//!
+//! These globals are C statics, which Rust can read only in `unsafe` code, so the reads are
+//! collected here. Timers and hooks, which have no request, use `Cycle::active` to find the
+//! module's configuration (`Ready`). During a reload the active cycle is still the old one, which
+//! is how the new configuration finds its predecessor.
 
 use std::ffi::{CStr, c_void};
 use std::ptr;
@@ -17,7 +22,8 @@ use super::tables::{Root, ngx_http_gabion_module};
 pub(super) type Cycle<'c> = Handle<'c, ngx_cycle_t>;
 
 impl<'c> Cycle<'c> {
-    /// The active cycle. It stays until the current callback returns, also while one is built.
+    /// The active cycle. It is valid until the current callback returns, even while nginx builds
+    /// the next cycle.
     pub(super) fn active() -> Option<Self> {
         // SAFETY: nginx frees the active cycle only between callbacks.
         unsafe { Handle::new(ngx_cycle) }
@@ -55,7 +61,7 @@ pub(super) struct Process {
     pub(super) is_upgrade: bool,
     /// Whether it takes no new requests.
     pub(super) is_leaving: bool,
-    /// Whether it does not finish the open ones either.
+    /// Whether it stops at once, without finishing its open requests.
     pub(super) is_terminating: bool,
     /// Whether it only tests the configuration.
     pub(super) is_testing: bool,

@@ -2,6 +2,11 @@
 //!
 //! A request is *delayed* for a known time by a token bucket. It is *parked* while it waits for a
 //! key's owner or in a queue (see `flight`). Both kinds have their write handler here.
+//!
+//! A phase handler suspends a request by returning `NGX_AGAIN`. nginx then calls the request's
+//! write handler on each write event of the connection, and by default that handler would run the
+//! phases again. The handler here keeps the request waiting instead, until its timer has fired or
+//! its client has left.
 
 use ngx::ffi::{
     ngx_http_block_reading, ngx_http_core_run_phases, ngx_http_finalize_request,
@@ -33,7 +38,8 @@ impl Request<'_> {
     /// Has nginx end the request if its client leaves. `None` on failure.
     pub(super) fn watch_client(self) -> Option<()> {
         let read = self.connection().read();
-        // A client that has already left will not trigger another edge.
+        // Events are edge-triggered, so a client that has already left causes no new one. An event
+        // that is ready is therefore posted, which makes nginx test the connection.
         if read.get().ready() == 0 {
             read.watch(Direction::Read)?;
         } else {

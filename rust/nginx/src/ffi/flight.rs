@@ -1,8 +1,9 @@
 //! Suspends requests that must wait, and keeps what admitted requests hold. spec: exa-7, slt-6
 //!
-//! The pipeline's [`Lifecycle`] tracks a request from its decision to its end: its slots, its
-//! grants from keys' owners, and the charges that await the response. A request has one life cycle
-//! for each stage and location that decides it. An admitted one is called a [`Flight`] here.
+//! The pipeline's [`Lifecycle`] tracks a request from its decision to its end: its slots under
+//! concurrency limits, its *grants* (quota from the member that owns an exact key), and the charges
+//! that await the response. A request has one life cycle for each stage and location that decides
+//! it. An admitted one is called a [`Flight`] here.
 //!
 //! 1. [`Context::begin_flight`] finds that the request needs an owner's grant or must queue. It
 //!    *parks* the request: it sends the claims to the leader (the worker that runs gossip) under a
@@ -46,7 +47,8 @@ struct TicketedLifecycle {
 }
 
 impl TicketedLifecycle {
-    /// Passes the endings to the leader.
+    /// Tells the leader which of the request's claims have ended, and whether their grants were
+    /// used.
     fn send_endings(&mut self) {
         let Some(ticket) = self.ticket else {
             return;
@@ -56,8 +58,8 @@ impl TicketedLifecycle {
             return;
         }
         with_leader(|leader| {
-            // The leader must count relayed hits before their grants end, or the quota would seem
-            // unused.
+            // After a reload, this worker may have relayed its hits to the new zones. The leader
+            // must count them before their grants end, or the quota would seem unused.
             if relay::take_has_sent() {
                 leader.tickets.collect(ticket);
             }
@@ -82,7 +84,8 @@ pub(super) struct Flight<'r> {
     slots: Option<&'r SlotZone>,
     /// Whether a rule that counts the status has a `cost=`, which may need the whole response.
     pub(super) has_late_cost: bool,
-    /// Whether it began in an error page, whose upstream is then the one that its rules limit.
+    /// Whether the life cycle began in an error page's location. Its rules then limit that page's
+    /// own upstream, so they charge for the page.
     pub(super) is_of_error_page: bool,
     /// What its costs need from before internal redirects.
     pub(super) reported: RefCell<Reported>,
@@ -124,7 +127,8 @@ struct Wait<'r, R: Subject<'r>> {
     suspended: R::Suspended,
     stage: Stage,
     timeout_ns: u64,
-    /// In a queue, the rest of the timer. The client is watched from when the first part ends.
+    /// A queued request's timer runs in two parts, and this is the length of the second. The client
+    /// is watched only during that part, since most waits end sooner. It is 0 outside a queue.
     watched_ms: Cell<u64>,
     ticketed: Cell<TicketedLifecycle>,
 }
@@ -220,7 +224,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         now_ns: u64,
     ) -> bool {
         let terms = Terms {
-            // The handler repeats an earlier stage on its way to the one that resumes.
+            // A request that resumes runs its earlier stages again first. Those must not park it.
             can_ask: self.ready.settings.exact.is_asking() && self.resumed().is_none(),
             estimate: Estimate::Each,
             ..Terms::default()
@@ -238,6 +242,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
         let claims = ticketed.life.begin(batch, host, terms, now_ns);
         let mut previous = None;
+        // The life cycle has started over, so the grants of its earlier ticket must be returned.
         if !ticketed.life.is_ruled() {
             previous = ticketed.ticket.take();
         }
@@ -246,7 +251,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             Some(claims) => self.park(stage, &mut ticketed, claims).is_some(),
             None => false,
         };
-        // Until this, the leader keeps the place of a request that it has recalled. spec: que-8
+        // The old ticket ends only now that the new one is sent, because until then the leader
+        // keeps the queue position of a request that it has recalled. spec: que-8
         if let Some(ticket) = previous {
             with_leader(|leader| leader.tickets.end(ticket, &|_, _| Some(Ending::Unused)));
         }
@@ -286,10 +292,13 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let mono_ns = monotonic_ns();
         let queueing = ticketed.life.queueing(mono_ns);
         if queueing.is_some() {
-            // It may have a limit that the waiters lack, and must not overtake them. spec: que-8
+            // This request may have a newer limit than those that already wait, and must not
+            // overtake them. So they first select their rules again if anything has changed.
+            // spec: que-8
             super::upkeep::recall_waiters(self.ready);
         }
-        // The driver keeps the deadline. spec: exa-9
+        // The leader's gossip thread enforces the real deadline. This longer timer only covers a
+        // leader that has stalled. spec: exa-9
         let backstop_ns = timeout.backstop_ns(&claims, u64::MAX);
         let (first_ns, watched_ns) = match &queueing {
             Some(queueing) => (timeout.min_ns, queueing.time_left_ns(mono_ns) + backstop_ns),

@@ -2,6 +2,11 @@
 //!
 //! nginx checks only a module's version and signature, which patched builds share with upstream.
 //! This file finds out which build is running, and [`crate::flavour`] compares the two.
+//!
+//! `tables::begin_block` calls `other_layout` at the start of `http` and `stream`, and refuses the
+//! configuration on a mismatch. Otherwise the module would read nginx's fields at the wrong
+//! offsets. The build script records the name and the configure arguments of the nginx whose
+//! headers it used.
 
 use std::fs;
 

@@ -1,5 +1,9 @@
 //! Pointers to nginx's structures that are known to be valid, for HTTP and stream alike.
 //!
+//! nginx passes raw pointers, and keeps changing what they point to, so they cannot become lasting
+//! Rust references. A `Handle` is a copyable pointer with a lifetime. Its validity is promised
+//! once, where it is made, which lets handlers and directives be safe code.
+//!
 //! A handle comes from nginx as the argument of a callback, from a field of another handle, or from
 //! memory that this module owns. Handles stay on nginx's thread, except that of a log.
 //!
@@ -48,14 +52,15 @@ impl<'h, T> Handle<'h, T> {
         self.0
     }
 
-    /// Callers read a field, and drop the reference before nginx runs again.
+    /// Borrows the structure. Callers read a field, and drop the reference before nginx runs again.
     #[inline(always)]
     pub(super) fn get(self) -> &'h T {
         // SAFETY: the type's invariant.
         unsafe { &*self.0 }
     }
 
-    /// `change` sets fields, and calls neither nginx nor another handle.
+    /// Changes the structure. `change` only sets fields, and calls neither nginx nor another
+    /// handle.
     #[inline(always)]
     pub(super) fn edit<R>(self, change: impl FnOnce(&mut T) -> R) -> R {
         // SAFETY: the type's invariant. No other reference is in use meanwhile.
@@ -131,7 +136,8 @@ unsafe impl Zeroed for ngx_http_complex_value_t {}
 // SAFETY: as above.
 unsafe impl Zeroed for ngx_variable_value_t {}
 
-/// A structure that this module makes for nginx. Its owner sets the links that it follows.
+/// A structure that this module makes for nginx. It starts as zeros, so its owner must set any
+/// pointer field before following it through a handle.
 pub(super) struct Owned<T>(UnsafeCell<T>);
 
 impl<T: Zeroed> Owned<T> {
@@ -143,7 +149,7 @@ impl<T: Zeroed> Owned<T> {
         Handle(self.0.get(), PhantomData)
     }
 
-    /// One that lasts as long as the process.
+    /// Makes a zeroed structure that lasts as long as the process.
     pub(super) fn leak() -> Handle<'static, T>
     where
         T: 'static,
@@ -163,9 +169,9 @@ pub(super) unsafe trait Callback {
 
 /// A callback with one argument.
 pub(super) type Hook<T, R> = extern "C" fn(Handle<'_, T>) -> R;
-/// One whose second argument is the module's part of a configuration.
+/// A callback whose second argument is the module's part of a configuration.
 pub(super) type ConfHook<T, R> = extern "C" fn(Handle<'_, T>, *mut c_void) -> R;
-/// One with two further arguments.
+/// A callback with two further arguments.
 pub(super) type Hook3<T, A, B, R> = extern "C" fn(Handle<'_, T>, A, B) -> R;
 
 // SAFETY: nginx passes each callback a valid structure of the type that it declares.

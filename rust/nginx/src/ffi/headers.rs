@@ -23,7 +23,8 @@ use super::subject::Subject as _;
 use super::{code, outcome};
 use crate::evaluate::{Sent, Stage};
 
-/// The `hash` that marks this module's headers. nginx sends every header whose hash is not 0.
+/// The `hash` that marks this module's headers, which is "gabi" in ASCII. nginx sends every header
+/// whose hash is not 0.
 const OURS: ngx_uint_t = 0x6761_6269;
 
 /// Enough for the values of all rate-limit headers, unless the rule has a long name.
@@ -85,7 +86,7 @@ impl<'r> Request<'r> {
 
     #[inline(always)]
     fn push_header(self, name: &'r str, value: &'r [u8]) -> Result<(), ()> {
-        // Newer versions of nginx have an extra field.
+        // Newer versions of nginx have an extra field, which the zeroed base covers.
         let header = ngx_table_elt_t {
             key: ngx_str(name.as_bytes()),
             value: ngx_str(value),
@@ -104,7 +105,8 @@ impl<'r> Request<'r> {
         entries(&self.get().headers_out.headers)
     }
 
-    /// Empties the request's `Authorization`, so that no later check learns whether it is valid.
+    /// Empties the request's `Authorization`, so that a rejected request's error page cannot reveal
+    /// whether its password was right.
     pub(super) fn discard_credentials(self) {
         for header in entries(&self.get().headers_in.headers) {
             let name = header.get().key;
@@ -137,7 +139,9 @@ impl<'r> Request<'r> {
     }
 
     /// Whether a filter may have replaced the response: by a 412, or by an error of the image or
-    /// XSLT filter. nginx has a bit for this, but the bindings misplace it in newer versions.
+    /// XSLT filter. nginx has a bit for this, but the bindings misplace it in newer versions. So
+    /// this tests for the request headers that can cause a 412, and for the statuses of those
+    /// errors.
     #[inline(always)]
     fn may_be_replaced(self) -> bool {
         let r = self.get();

@@ -3,9 +3,11 @@
 //! It is not one of nginx's `worker_connections`, so clients cannot crowd it out, and it neither
 //! keeps a worker from exiting nor is closed while the worker drains.
 //!
-//! The *leader* is the worker that runs gossip, and so the only one that can reach keys' owners.
-//! This file does the socket's I/O, and [`Tickets`] holds the protocol's state. The socket is
-//! opened when there is first something to send.
+//! The *leader* is the worker that runs gossip, and so the only one that can reach the members that
+//! own exact keys. A request that needs an owner's answer, or waits in a queue, is *parked* under a
+//! number called a *ticket*, and is woken when the leader answers. This file does the socket's I/O,
+//! and [`Tickets`] holds the protocol's state. The socket is opened when there is first something
+//! to send.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -46,6 +48,7 @@ pub(super) struct Leader {
 pub(super) fn with_leader<T>(body: impl FnOnce(&mut Leader) -> T) -> T {
     LEADER.with_borrow_mut(|leader| {
         let result = body(leader);
+        // An armed timer is the pause before reconnecting, which must not be cut short.
         if !leader.tickets.output.is_empty() && !connection().write().is_armed() {
             connection().write().post();
         }
@@ -59,6 +62,7 @@ fn new_connection() -> Connection {
     let write = Owned::<ngx_event_t>::leak();
     write.edit(|event| {
         event.set_write(1);
+        // A cancelable timer does not keep an exiting worker alive.
         event.set_cancelable(1);
     });
     let connection = Owned::<ngx_connection_t>::leak();
@@ -100,6 +104,7 @@ fn connect() -> io::Result<UnixStream> {
     socket.connect(&listener.local_addr()?)?;
     let fd = socket.as_raw_fd();
     connection().edit(|raw| raw.fd = fd);
+    // With `use poll`, nginx finds a descriptor's connection in `files`, so it is entered there.
     let at = fd.unsigned_abs() as usize;
     if let Some(cycle) = Cycle::active().filter(|cycle| at < cycle.get().files_n) {
         // SAFETY: with `use poll`, `files` has `files_n` entries, one for each descriptor.

@@ -2,6 +2,10 @@
 //!
 //! The evaluator decides. This file keeps the slots until the request ends, sets
 //! `$gabion_limit_conn_status`, and logs a rejection. It serves both `http` and `stream`.
+//!
+//! A *slot* is what one request in flight holds, and a *cap* is one directive. The handlers in
+//! `phase` and `stream` call this once for each request. A request that waits in a queue is
+//! *parked*: the handler returns `NGX_AGAIN`, and is called again after the wait.
 
 use ngx::ffi::ngx_int_t;
 
@@ -13,7 +17,9 @@ use crate::answer::{Answer, Status};
 use crate::evaluate::{Evaluation, Stage};
 
 impl<'r, R: Subject<'r>> Context<'r, R> {
-    /// Takes the slots, or returns the rejection. The error is the handler's result.
+    /// Takes the slots. Returns `Ok(None)` if the request may go on, and `Ok(Some(_))` if the
+    /// caller must reject it. An error is the code that the handler must return at once, as for a
+    /// parked request.
     #[inline(never)]
     pub(super) fn limit_conn(&self, limits: &Limits) -> Result<Option<Answer>, ngx_int_t> {
         let level = &self.loc.limit_conn;
@@ -36,7 +42,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let Some(answer) = answer else {
             return Ok(None);
         };
-        // Only a zone that is full has figures to show.
+        // `shown` is set only if a zone is full. Otherwise there is nothing to store or log.
         let Some((rule, _)) = answer.shown else {
             return Ok(None);
         };

@@ -4,6 +4,11 @@
 //! the request at once, and takes a short path without rule selection. Everything else goes through
 //! [`Context::select_buckets`]. Both paths end by storing the result, adding headers, and delaying
 //! or rejecting the request.
+//!
+//! `phase` calls `Context::limit_req` in a *stage*, which is either before or after the access
+//! checks. The `Evaluator` does the arithmetic. A *sole* bucket is a location's only one, a *trial*
+//! is the stored charge of a dry run, and the *excess* is nginx's measure of the requests ahead of
+//! this one, in thousandths.
 
 use std::hint::cold_path;
 use std::slice;
@@ -132,7 +137,8 @@ impl<'r> Context<'r> {
         } else {
             None
         };
-        // Sending a response calls back into the module.
+        // Sending a response calls back into the module, which may borrow the scratch buffers
+        // again.
         drop(scratch);
         let counted = counted.unwrap_or_default();
         self.act_on(stage, buckets, counted, limited, Some(state))
@@ -213,7 +219,8 @@ impl<'r> Context<'r> {
         }
     }
 
-    /// Zones have headers only under an explicit `gabion_headers`.
+    /// Adds the rate-limit headers of a zone. nginx's `limit_req` sends none, so a zone has them
+    /// only under an explicit `gabion_headers`.
     #[inline(never)]
     fn add_bucket_headers(&self, stage: Stage, buckets: &'r [Bucket], answer: &Answer) {
         let (Some(families), Some((rule, mut shown))) = (self.loc.level.headers, answer.shown)
@@ -221,7 +228,8 @@ impl<'r> Context<'r> {
             return;
         };
         if answer.status == Status::Rejected {
-            // A retry must pass the rules too.
+            // A retry must pass the location's rules too, so `Retry-After` is the longer of the two
+            // waits.
             shown.denied_for_ns = shown.denied_for_ns.max(self.rules_wait_ns(stage));
         }
         if let Some(bucket) = buckets.iter().find(|bucket| bucket.rule == rule) {

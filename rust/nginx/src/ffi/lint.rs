@@ -4,8 +4,9 @@
 //! as written. The module loads those too, and logs a warning with the file and line. A warning
 //! never changes a decision.
 //!
-//! The lints themselves are pure. This file gives them what needs the system: the files that
-//! `include` names, and regular expressions for locations.
+//! The lints themselves are pure, and read an *outline*: the configuration's text parsed a second
+//! time, since nginx shows a module only its own directives. This file gives them what needs the
+//! system: the files that `include` names, and regular expressions for locations.
 // defines: pol-25
 
 use std::ffi::{CStr, CString};
@@ -43,7 +44,8 @@ fn expand(pattern: String) -> Vec<String> {
     }
 }
 
-/// A regular expression that `regcomp` has compiled. POSIX does not promise that it can move.
+/// A regular expression that `regcomp` has compiled. It is boxed, since POSIX does not promise that
+/// it can move.
 struct Regex(Box<libc::regex_t>);
 
 impl Regex {
@@ -63,8 +65,9 @@ impl Drop for Regex {
     }
 }
 
-/// Compiles the pattern of a location. Not every nginx has PCRE, and libc reads the usual patterns
-/// alike. It refuses the others, such as a lookahead.
+/// Compiles the pattern of a location. This uses libc, since not every nginx has PCRE. libc reads
+/// the usual patterns alike once `(?:` and `\d` are rewritten. It refuses the others, such as a
+/// lookahead, which gives `None`.
 pub(super) fn compile(pattern: &str, ignores_case: bool) -> Option<Pattern> {
     let pattern = CString::new(pattern.replace("(?:", "(").replace("\\d", "[0-9]")).ok()?;
     let case = if ignores_case { libc::REG_ICASE } else { 0 };

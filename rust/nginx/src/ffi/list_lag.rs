@@ -1,5 +1,9 @@
 //! Makes all workers switch to a lookup's new list at about the same time. spec: que-8
 //!
+//! A *lookup* reads a value for each request, such as a customer's plan, from a list in a file or
+//! at a URL. `upkeep` calls `catch_up` from a worker's timer, and before a queued request selects
+//! its rules again.
+//!
 //! Each worker loads its own copy of a list, and a list can change the limits of queued requests.
 //! If one worker applied a change before the others, its requests would overtake theirs.
 //!
@@ -18,7 +22,8 @@ use gabion::table::denied::DeniedKeys;
 use super::lookups;
 use super::request::monotonic_ns;
 
-/// A worker may never get the announced revision, as when its policy refuses that list.
+/// The longest wait for a list. A worker may never get the announced revision, as when its policy
+/// refuses that list.
 const PATIENCE_MAX_NS: u64 = 1_000_000_000;
 
 /// The revisions as of this worker's last check.
@@ -44,7 +49,7 @@ fn total_name(attributes: &Attributes) -> Option<u64> {
 }
 
 /// Announces this worker's revision if it is new, or else starts to load that of another worker.
-/// Returns whether the caller should still wait for that.
+/// Returns whether the caller should still wait for the other worker's revision.
 pub(super) fn catch_up(attributes: &Attributes, totals: &DeniedKeys, patience_ns: u64) -> bool {
     let Some(name) = total_name(attributes) else {
         return false;
@@ -55,6 +60,7 @@ pub(super) fn catch_up(attributes: &Attributes, totals: &DeniedKeys, patience_ns
         totals.set_total(name, own);
     }
     let announced = totals.total(name);
+    // Each newly announced revision starts a new wait, and the same one never extends it.
     let until_ns = match before {
         Some(seen) if seen.announced == announced => seen.until_ns,
         _ => monotonic_ns() + patience_ns.min(PATIENCE_MAX_NS),

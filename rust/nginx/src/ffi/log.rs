@@ -1,4 +1,5 @@
-//! nginx's error log, for this module and for the driver's thread.
+//! nginx's error log, for this module and for the library's threads, such as the one that runs
+//! gossip.
 //!
 //! nginx's thread logs directly. Other threads go through [`say_from_thread`], which avoids the
 //! parts of nginx's logging that only its own thread may use. The library's `tracing` events take
@@ -140,7 +141,8 @@ fn say_if_enabled(shown_as: ngx_uint_t, level: ngx_uint_t, text: &str, event: &s
             first: target.as_ptr(),
             shown_as,
         };
-        // A log with a writer needs no file.
+        // nginx formats the line for this temporary log, and hands it to `write_redated`. A log
+        // with a writer needs no file.
         let redating = Owned::<ngx_log_t>::new();
         redating.handle().edit(|log| {
             log.log_level = level;
@@ -151,7 +153,8 @@ fn say_if_enabled(shown_as: ngx_uint_t, level: ngx_uint_t, text: &str, event: &s
     }
 }
 
-/// The logs that take a line: those of a chain that show a level.
+/// Where a line goes. nginx links its error logs into a chain, and the line goes to each log from
+/// `first` on whose level includes `shown_as`.
 struct Destination {
     first: *mut ngx_log_t,
     shown_as: ngx_uint_t,
@@ -220,7 +223,7 @@ impl LogSubscriber {
 pub(super) fn listen_to_library() {
     // SAFETY: nginx's thread starts the others, and the shared log is that of its cycle.
     unsafe { syslog::keep_sockets(Log::shared().as_ptr()) };
-    // Set already after a reload in a single process, which is as good.
+    // This fails after a reload in a single process, where the earlier subscriber still serves.
     let _ = tracing::subscriber::set_global_default(LogSubscriber::new());
 }
 
@@ -275,7 +278,8 @@ impl tracing::Subscriber for LogSubscriber {
             tracing::Level::WARN | tracing::Level::ERROR => ERROR,
             _ => NOTICE,
         };
-        // nginx shows only errors by default, and a reload must be seen without looking like one.
+        // nginx shows only errors by default. An event, such as a reload, must be seen without
+        // looking like an error, so it keeps its level but goes to every log that shows errors.
         let is_event = event.metadata().target() == events::TARGET;
         let shown_as = if is_event { ERROR } else { level };
         say_if_enabled(shown_as, level, &(parts.message + &parts.fields), name);

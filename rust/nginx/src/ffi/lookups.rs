@@ -29,8 +29,8 @@ struct Prepared {
 static PREPARED: Mutex<Option<Prepared>> = Mutex::new(None);
 static FOLLOWERS: Mutex<Option<Followers>> = Mutex::new(None);
 
-/// Gives a configuration that becomes active the entries that no copy on disk has. Its workers
-/// inherit them. spec: lkp-8
+/// Runs in the master when a configuration becomes active. It gives the new rules the old entries
+/// that no copy on disk has, and the new workers inherit them. spec: lkp-8
 pub(super) fn prepare(old: Option<&Ready>, new: Option<&Ready>) {
     let before = lock(&PREPARED).take();
     let Some(rules) = new.map(|new| &*new.catalog.table) else {
@@ -63,14 +63,16 @@ pub(super) fn prepare(old: Option<&Ready>, new: Option<&Ready>) {
 
 /// Starts the threads, and ends those of an earlier configuration. Call it with signals blocked.
 ///
-/// Connections wait in the listen queue meanwhile. So only a start waits for long. After a reload,
-/// the old workers accept them for as long as a new one waits.
+/// This blocks while the lists load, and new connections wait in the listen queue meanwhile. So it
+/// waits up to 2 s only when nginx starts. After a reload it waits up to 100 ms, during which the
+/// old workers still accept connections.
 pub(super) fn follow(ready: &Ready) {
     let rules = &ready.catalog.table;
     let prepared = lock(&PREPARED);
     let handoff = prepared.as_ref().map(|prepared| &prepared.handoff);
     if let Some(handoff) = handoff {
-        // This worker may replace one that has crashed.
+        // This worker may replace one that has crashed, so the handoff can have newer entries than
+        // it has inherited.
         handoff.restore(rules);
     }
     let events = crate::events::EVENTS.get();
@@ -96,7 +98,7 @@ pub(super) fn hand_back(rules: &RuleTable, is_replaced: bool) {
     }
 }
 
-/// See [`Handback::revision`].
+/// Changes when this worker has taken entries from newer workers. See [`Handback::revision`].
 pub(super) fn handed_back() -> u64 {
     let prepared = lock(&PREPARED);
     prepared
@@ -104,14 +106,15 @@ pub(super) fn handed_back() -> u64 {
         .map_or(0, |prepared| prepared.handback.revision())
 }
 
-/// See [`Followers::take_copies`].
+/// Loads at once the lists that another worker has saved. See [`Followers::take_copies`].
 pub(super) fn take_copies() {
     if let Some(followers) = &*lock(&FOLLOWERS) {
         followers.take_copies();
     }
 }
 
-/// See [`Followers::hand_over`].
+/// Saves the keys that requests have sought in stale lists, for the next workers. See
+/// [`Followers::hand_over`].
 pub(super) fn hand_over() {
     if let Some(followers) = &*lock(&FOLLOWERS) {
         followers.hand_over();

@@ -1,14 +1,18 @@
 //! Copies the counts of the zones that a reload replaces. spec: slt-14
 //!
+//! A *zone* is shared memory with a table of counters. The master calls `migrate` when a
+//! configuration becomes active, before it forks the new workers. Besides the counts, a new zone
+//! gets its rules' reset generations, flag settings and times of the last match.
+//!
 //! A zone gets new memory if its size or the layout of its rules changes. The master copies the
 //! counts only once nginx can no longer refuse the configuration. An earlier copy would lack the
 //! hits that come while nginx retries a busy port, and would have to be undone if the reload
 //! failed.
 //!
 //! Old workers keep serving meanwhile, so an old zone passes through two states. It is *outdated*
-//! from before the copy, and workers then [relay](crate::relay) its late charges instead of
-//! counting them there. It is *retired* after the copy, and workers then also relay every hit that
-//! they count.
+//! from before the copy, and workers then [relay](crate::relay) its late charges (those made after
+//! a response) to the new workers instead of counting them there. It is *retired* after the copy,
+//! and workers then also relay every hit that they count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,20 +31,22 @@ use crate::zone::Zone;
 /// Fills the new zones of the configuration that becomes active, and retires those that it drops.
 pub(super) fn migrate(old: Option<&Ready>, new: Option<&Ready>) {
     let replaced = old.map_or_else(Vec::new, |old| replaced_zones(old, new));
-    // A late charge goes to the relay in place of the zone, so the copy cannot have it too.
+    // This comes before the copy. A late charge then goes to the relay in place of the zone, so it
+    // is neither lost nor copied as well.
     for zone in &replaced {
         zone.set_outdated();
     }
     if let Some(new) = new {
         fill_zones(old.filter(|old| same_keys(old, new)), new);
     }
-    // Other hits go to both, so relaying them any sooner could count them twice.
+    // This comes after the copy. Other hits go to both the old zone and the relay, so relaying them
+    // any sooner could count them twice.
     for zone in &replaced {
         zone.retire();
     }
 }
 
-/// The zones of `old` that `new` does not go on with.
+/// The zones of `old` whose memory `new` does not reuse.
 fn replaced_zones<'c>(old: &'c Ready, new: Option<&Ready>) -> Vec<&'c SharedZone> {
     let mut replaced = Vec::new();
     for (plan, zone) in old.planned_zones() {
@@ -178,7 +184,8 @@ impl Inherited {
     }
 }
 
-/// A rule's identity and, for a token bucket, the name that survives a new rate or burst.
+/// The names under which a rule's counters are looked for: for a token bucket first its *lineage*,
+/// which survives a new rate or burst, and then the rule's identity.
 fn counter_names(sub: &SubSpec) -> impl Iterator<Item = u64> + use<> {
     sub.plan.lineage().into_iter().chain([sub.identity.short()])
 }

@@ -25,6 +25,11 @@
 //! Two cases still make a request wait with a slot, and `resolve` warns about both. If a cap and a
 //! rule both have a queue, the request waits for the cap first and keeps its slot. And a request
 //! keeps a slot from before the access checks while it waits after them.
+//!
+//! `arrange` decides for each location, when the configuration loads, whether its rules are
+//! postponed. The handlers in `phase` and `stream` then call `queue_and_take` for such a location.
+//! A *slot* is what a request holds under a concurrency limit, a *bucket* is one
+//! `gabion_limit_req`, and a *level* is a server or a location.
 // defines: que-14
 
 use std::collections::BTreeMap;
@@ -97,6 +102,9 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
         has_other_limits |= draft.neighbours.has_limit_req;
     }
     let has_rules = !limits.rules.is_empty() || limits.domain.is_some();
+    // In order, the cases are: rules would charge before a cap's queue; a request would queue
+    // before another limit delays or rejects it; it would be delayed with a slot; or a rule would
+    // delay it before a bucket rejects it.
     limits.postpones_rules = (has_rules && limits.has_queued_caps)
         || (has_queue && (has_delay || has_other_limits))
         || (has_slot && has_delay)
@@ -174,7 +182,8 @@ pub(super) fn buckets_refuse<'r, R: Subject<'r>>(r: R, limits: &'r Limits) -> bo
         })
 }
 
-/// Whether a `gabion_limit_conn` will reject the request, whatever it waits for.
+/// Whether a `gabion_limit_conn` will reject the request anyway, so that it need not join a rule's
+/// queue first.
 fn caps_refuse<'r, R: Subject<'r>>(r: R, limits: &'r Limits) -> bool {
     let state = r.pool().state();
     let has_caps_decided = state.is_some_and(|state| state.connection.get().is_some());

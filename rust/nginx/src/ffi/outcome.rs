@@ -2,8 +2,9 @@
 //! spec: pol-16, pol-22, slt-8, slt-13
 //!
 //! Rules with `charge` count only certain statuses, and rules with `reserve` replace an estimate
-//! with the real cost. Each such request has life cycles (`Flight`s) in its pool. The `on_`
-//! functions here are called from nginx's phases and filters, and advance those life cycles:
+//! with the real cost. Each such request has *life cycles* (`Flight`s) in its pool, one for each
+//! location and stage that has admitted it, which remember what it still owes. The `on_` functions
+//! here are called from nginx's phases and filters, and advance those life cycles:
 //!
 //! - [`on_content`], [`on_leaving_upstream`] and [`on_error_page`] save what an internal redirect
 //!   would lose.
@@ -28,14 +29,14 @@ use super::subject::Subject;
 use crate::evaluate::{RequestContext as _, State, Variable};
 use crate::reported::{Answer, Reception, Upstream};
 
-/// A status as rules match it.
+/// A status as the three digits that rules match.
 fn text(status: u16) -> ArrayString<5> {
     let mut text = ArrayString::new();
     let _ = write!(text, "{status:03}");
     text
 }
 
-/// Whether a list of byte counts has more than zeros.
+/// Whether `$upstream_bytes_sent`, which has a number for each attempt, shows any byte sent.
 fn is_any(bytes: &[u8]) -> bool {
     !bytes.is_empty() && cost::parse(bytes) != Some(0)
 }
@@ -108,12 +109,14 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
 }
 
 impl Context<'_> {
-    /// The status that the response's head shows. `None` if its trailers will.
+    /// The status that the response's head shows. `None` for a gRPC response whose status comes in
+    /// the trailers.
     fn status_in_head(&self) -> Option<u16> {
         outcome(self.r.status(), |name| self.r.response_header(name))
     }
 
-    /// A gRPC response without its trailers was cut short.
+    /// The status of a gRPC response. Without its trailers it was cut short, and counts as closed
+    /// by the client.
     fn status_in_trailers(&self) -> u16 {
         match self.r.response_trailer("grpc-status") {
             Some(code) => outcome_in_trailers(Some(code)),
@@ -208,6 +211,7 @@ pub(super) fn on_error_page(r: Request<'_>, state: &State<'_>) {
 /// The head of the response has passed every filter.
 pub(super) fn on_head(r: Request<'_>) {
     if_admitted(r, |context| {
+        // A status from `gabion_bind` is read only when the request ends.
         if context.ready.rebinds_status {
             return;
         }

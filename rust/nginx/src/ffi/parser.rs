@@ -3,6 +3,10 @@
 //! Every callback of the configuration runs through [`Conf::run`], which turns errors and panics
 //! into nginx's results. The methods of [`Conf`] read the current directive, find this module's and
 //! the core module's structures for the current block, and register handlers.
+//!
+//! The module's part of the configuration is a `Draft` while nginx reads it, and `Ready` once it is
+//! complete. A *level* is a server, a location or an `if`, and nginx *merges* each with its parent
+//! at the end of the block.
 
 use std::ffi::CStr;
 
@@ -96,6 +100,8 @@ impl<'c> Conf<'c> {
 
     /// Whether it is inside `stream`, past its preconfiguration.
     pub(super) fn is_stream(&self) -> bool {
+        // This is the value of `NGX_STREAM_MODULE`, which an nginx without `stream` does not
+        // declare.
         self.raw().module_type == u32::from_le_bytes(*b"STRM") as ngx_uint_t
     }
 
@@ -200,6 +206,7 @@ impl<'c> Conf<'c> {
             return Block::Location;
         }
         match NgxHttpCoreModule::location_conf(self.raw()) {
+            // nginx makes a location without a name for each `if` and `limit_except`.
             Some(core) if core.noname() != 0 => Block::Branch,
             Some(core) if !core.name.is_empty() => Block::Location,
             _ => Block::Server,

@@ -1,12 +1,18 @@
 //! The handlers of a request: before and after access checks, and when its response is known.
 //!
 //! Each location that a request is redirected to evaluates the rules that it has not met yet. As
-//! with `limit_req`, the prefixed directives count it only once. Any failure admits the request.
+//! with `limit_req`, `gabion_limit_req` (a *bucket*) and `gabion_limit_conn` (a *cap*) count a
+//! request only once. Any failure admits the request.
 //!
 //! In the preaccess phase, the first handler applies the rules and `gabion_limit_req`, and the
 //! second `gabion_limit_conn`. nginx's own `limit_req` runs between them; [`order`] explains why.
 //! The same pair runs in the precontent phase for the limits that `gabion_after_access` defers.
 //! [`install`] registers only the handlers that the configuration needs.
+//!
+//! A handler returns `NGX_DECLINED` to let the request go on, `NGX_AGAIN` while it waits, or a
+//! status to reject it. The request's state records each *stage* (a group of limits) that is done.
+//! Rules are *postponed* to the second handler where they would otherwise queue a request, or give
+//! it a concurrency slot, before `limit_req` delays it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -26,7 +32,8 @@ use super::{code, order, outcome};
 use crate::evaluate::{Pass, Stage};
 use crate::gossip;
 
-/// Runs `body`. A panic is reported, and the request goes on.
+/// Runs `body` with the request's context. A panic is reported, and the request goes on. `is_first`
+/// is set if the module has not seen the request before.
 #[inline(always)]
 pub(super) fn guarded<'r, R: Subject<'r>>(
     r: R,
@@ -43,6 +50,7 @@ pub(super) fn guarded<'r, R: Subject<'r>>(
         is_first,
     };
     let result = catch_unwind(AssertUnwindSafe(|| body(&context)));
+    // The body may have changed a counter, so a sleeping gossip thread must wake.
     gossip::note_request();
     result.unwrap_or_else(|_| {
         context.report_internal_error();
@@ -58,7 +66,8 @@ extern "C" fn log_handler(r: Request<'_>) -> ngx_int_t {
     }
 }
 
-/// Notes that nothing has refused the request, or else how far it came before its error page.
+/// Runs just before the content. It notes that nothing has refused the request, or else how far the
+/// request came before its error page. Reservations are later settled by that.
 extern "C" fn content_marker(r: Request<'_>) -> ngx_int_t {
     if !r.is_main() {
         return code::DECLINED;
@@ -94,9 +103,11 @@ extern "C" fn second_preaccess_handler(r: Request<'_>) -> ngx_int_t {
 }
 
 /// Whether the request may not have passed its access checks, although it is past that phase.
-/// Subrequests skip it, and an error page has only passed its own.
+/// Subrequests skip the phase. An error page has passed only its own location's checks, so it
+/// applies deferred limits only if that location names them. Otherwise a failed login could use up
+/// the quota of the user whom it names.
 fn may_be_refused(r: Request<'_>, loc: &LocConf) -> bool {
-    // As after `error_page 401 =200`.
+    // After `error_page 401 =200`, only the challenge shows that the login failed.
     let is_challenged = r.get().err_status != 0 && !r.get().headers_out.www_authenticate.is_null();
     !r.is_main() || ((r.is_error_page() || is_challenged) && !loc.names_limits)
 }
@@ -239,6 +250,7 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
         .iter()
         .position(|handler| post_read.contains(&address(handler)));
     if let Some(realip) = realip {
+        // Handlers run from last to first, so this moves the new, last one to just below realip's.
         preaccess[realip..].rotate_right(1);
     }
     if has_second {

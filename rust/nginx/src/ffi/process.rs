@@ -3,6 +3,10 @@
 //! nginx calls [`init_module`] in the master for each configuration that becomes active, and
 //! [`init_process`] and [`exit_process`] in each worker. With `master_process off`, one process has
 //! both roles and outlives a reload, so `init_module` also restarts its threads.
+//!
+//! Every worker has a gossip thread, but only the *leader*, which holds a lease in shared memory,
+//! replicates the counters. A worker *drains* when it finishes its open requests and takes no new
+//! ones. `Ready` is the module's part of a loaded configuration.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::ptr;
@@ -25,7 +29,7 @@ use crate::presence::{self, Role};
 use crate::settings::Settings;
 use crate::{lock, relay};
 
-/// How often a leader that has finished its requests looks whether the other workers have.
+/// How often a leader that has finished its requests checks whether the other workers have exited.
 const LINGER: Duration = Duration::from_millis(10);
 
 /// The gossip thread of this process.
@@ -98,13 +102,15 @@ fn open_channels(ready: Option<&Ready>) {
 pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
     caught(code::OK, || {
         log::use_log(cycle);
-        // Not in the cache's helpers, which have number 0 as well.
+        // nginx also calls this in the cache manager and loader. They serve no requests, and their
+        // worker number of 0 would clash with the first worker's.
         if Process::now().is_worker {
             gabion_support::heap::allow_trimming();
             Role::Running.take();
             Role::Serving.take();
             if let Some(ready) = cycle.ready() {
-                // A worker that crashed may have had the same process id.
+                // A worker that crashed may have had the same process id. Its concurrency slots
+                // would then never be released, since their owner seems alive.
                 upkeep::release_own(ready);
                 upkeep::start(cycle, ready);
                 events::start(ready);
@@ -185,6 +191,7 @@ fn start(ready: &Ready) {
     let leader = Leader {
         parts,
         pid: std::process::id(),
+        // The lease id must not be 0, which means that the lease is free.
         me: u32::try_from(random & u64::from(u32::MAX))
             .unwrap_or(1)
             .max(1),
@@ -228,7 +235,7 @@ fn start(ready: &Ready) {
     }
 }
 
-/// Called by the gossip thread.
+/// Logs a message of the gossip thread, which must not use nginx's logging directly.
 fn log_event(what: &Say<'_>, event: &str) {
     match what {
         Say::Notice(text) => log::say_from_thread(log::NOTICE, text, event),

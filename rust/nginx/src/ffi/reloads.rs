@@ -1,5 +1,10 @@
 //! Follows the master's reloads. nginx does not report a failed one to modules, but it drops the
 //! new configuration without having activated it.
+//!
+//! So each configuration that nginx creates owns an `Attempt`, which sets `LOADING`. `activated`
+//! clears the flag. If an attempt is dropped while the flag is still set, the reload was refused.
+//! Both results are counted in the shared memory of the metrics (`Shared`), and a refusal also
+//! raises an event.
 
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Weak};
@@ -7,6 +12,7 @@ use std::sync::{Arc, Weak};
 use crate::shared::Shared;
 
 thread_local! {
+    /// The shared memory of the active configuration, in which a refused reload is counted.
     static ACTIVE: RefCell<Weak<Shared>> = const { RefCell::new(Weak::new()) };
     /// Whether a configuration has been created, but not activated yet.
     static LOADING: Cell<bool> = const { Cell::new(false) };
@@ -38,6 +44,8 @@ impl Drop for Attempt {
 pub(super) fn activated(shared: Option<&Arc<Shared>>) {
     LOADING.set(false);
     let previous = ACTIVE.replace(shared.map(Arc::downgrade).unwrap_or_default());
+    // Without an earlier configuration's memory, this is the start, or the first configuration with
+    // metrics, so there is no reload to count.
     if previous.upgrade().is_some()
         && let Some(shared) = shared
     {

@@ -2,6 +2,11 @@
 //!
 //! The first half implements [`Subject`], which is what decisions need of requests and stream
 //! sessions alike. The second half reads the parts that only HTTP has, and sends responses.
+//!
+//! A `Request` is a pointer that is valid during one callback from nginx. A *parked* request is
+//! suspended while it waits in a queue or for another member. Several methods tell whether a
+//! request ever reached an upstream, which decides whether it pays the cost that was reserved for
+//! it.
 
 use std::hint::cold_path;
 use std::{mem, ptr};
@@ -86,8 +91,9 @@ impl<'r> Subject<'r> for Request<'r> {
         text.in_request(self)
     }
 
-    /// The connection is not watched yet. Most waits are short, and nginx serves some requests
-    /// whose client has closed its side.
+    /// Parks the request by replacing its write handler. The connection is not watched for a client
+    /// that leaves until `watch` is called, because most waits are short, and nginx serves some
+    /// requests whose client has closed its side.
     fn suspend(self) -> Option<Self::Suspended> {
         let posted = self.pool().store(Owned::new())?;
         self.edit(|r| r.write_event_handler = STAY_PARKED);
@@ -173,7 +179,9 @@ impl<'r> Subject<'r> for Request<'r> {
         handlers.is_some_and(|(handler, parked)| ptr::fn_addr_eq(handler, parked))
     }
 
-    /// Content without an upstream, such as Lua's, may have used what the estimate stands for.
+    /// Whether the request failed, and only an upstream can have served it. Content without an
+    /// upstream, such as Lua's, may have done the reserved work before it failed, so it does not
+    /// count.
     fn has_failed_early(self) -> bool {
         let has_content = self
             .state()
@@ -198,7 +206,8 @@ impl<'r> Subject<'r> for Request<'r> {
         self.get().err_status >= 400
     }
 
-    /// The page may be the application's, whose cost a client would avoid by hanging up.
+    /// The response must be complete. The error page may come from the application, and a client
+    /// could otherwise avoid its cost by hanging up.
     fn has_got_only_error_page(self) -> bool {
         self.is_error_page()
             && self
@@ -217,7 +226,8 @@ impl<'r> Request<'r> {
         }
     }
 
-    /// `$request_completion`. nginx has a bit for it, which the bindings may misplace.
+    /// Whether the whole response was sent, by `$request_completion`. nginx has a bit for this, but
+    /// the bindings may misplace it.
     #[cold]
     fn is_complete(self) -> bool {
         let mut name = ngx_str(b"request_completion");
@@ -279,6 +289,9 @@ impl<'r> Request<'r> {
 
     /// The client's method, if `error_page` or `X-Accel-Redirect` has changed it to GET. nginx
     /// builds a request line for HTTP/2 and HTTP/3 too.
+    ///
+    /// nginx gives such a request one static string as its method, so comparing the pointer detects
+    /// the change. The original method is the first word of the request line.
     #[inline]
     fn replaced_method(self) -> Option<&'r [u8]> {
         let r = self.get();

@@ -40,7 +40,8 @@ pub(super) fn merge(
     };
     loc.level.inherit(&above.level);
     loc.origins.inherit(&above.origins, cf.block());
-    // For `if` blocks. Nested locations do not inherit the handler that reads it.
+    // An `if` block needs its location's form of `gabion_status`. Nested locations get it too, but
+    // do not inherit the handler that reads it.
     loc.report = loc.report.or(above.report);
     loc.admin = loc.admin.take().or_else(|| above.admin.clone());
     if let Some(endpoint) = &mut loc.admin {
@@ -51,6 +52,7 @@ pub(super) fn merge(
     loc.after_access.inherit(&above.after_access);
     loc.limit_conn.inherit(&above.limit_conn);
     loc.is_stream = cf.is_stream();
+    // The variables of `auth_request_set` have no value until the access checks have run.
     let unset = if loc.is_stream {
         None
     } else {
@@ -63,7 +65,7 @@ pub(super) fn merge(
     };
     let name = cf.level_name().to_vec();
     let draft = cf.draft();
-    // OpenResty merges levels of its own in each worker.
+    // OpenResty merges levels of its own in each worker, when the draft no longer has a plan.
     let Some(plan) = &draft.plan else {
         return Ok(());
     };
@@ -156,13 +158,15 @@ fn is_exact(catalog: &Catalog, rule: u16) -> bool {
     catalog.table.exact_name(rule).is_some()
 }
 
-/// Sets the flags that say what the native rules need.
+/// Sets the flags that say what the rules of `gabion_limit` and `gabion_domain` need. A *flight*
+/// tracks a request that may wait, holds a slot, or is charged after its response.
 fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
     let catalog = &plan.catalog;
     let table = &catalog.table;
     let costs = &draft.settings.costs;
     let has_flights = table.may_park() || plan.charges_status;
-    // This keeps a reload fast where many locations share a large domain.
+    // The loop is skipped if no rule at all can set a flag. That keeps a reload fast where many
+    // locations share a large domain.
     if has_flights || !costs.is_empty() {
         let domain = limits.domain.iter();
         let of_domain = domain.flat_map(|name| table.request_rules(name.as_bytes()));
@@ -194,7 +198,7 @@ fn describe_zones(limits: &mut Limits, loc: &LocConf, draft: &Draft, catalog: &C
     limits.has_queued_caps = has_queue && !loc.limit_conn.is_dry_run();
 }
 
-/// Notes the stages that need no selection, because they have one rule.
+/// Enables the fast path for a level with a single rule, or a single bucket, that only counts.
 fn find_sole_rules(limits: &mut Limits, loc: &LocConf, catalog: &Catalog) {
     let sole = |rule, limit| Sole::of(&catalog.table, rule, catalog.locate(rule), limit);
     if let [rule] = *limits.rules
@@ -296,7 +300,7 @@ fn select(loc: &LocConf, draft: &Draft, plan: &Plan) -> Result<Phases, ConfError
         let phase = phases.get_mut(after_access.defers(&limit.zone));
         phase.buckets.extend(bucket);
     }
-    // They are decided together, so one that waits for access checks makes all wait.
+    // A level's caps are decided together, so deferring one of them defers all.
     let caps = &loc.limit_conn.limits;
     let phase = phases.get_mut(caps.iter().any(|limit| after_access.defers(&limit.zone)));
     for limit in caps {

@@ -1,4 +1,12 @@
 //! Acts on a decision: adds headers, logs it, and delays or rejects the request.
+//!
+//! `rules`, `limit_req` and `phase` call these methods once the evaluator has an `Answer`. Those
+//! that return a code give the phase handler's result: `NGX_DECLINED` lets the request go on,
+//! `NGX_AGAIN` suspends it, and a status ends it. The methods that log serve stream sessions too,
+//! and mask any credential that nginx would append to the line.
+//!
+//! A request can be evaluated several times, in different stages and after redirects. Its headers
+//! describe the limit that denies it, or else the limit with the least quota left.
 
 use gabion::admit::headers::{Families, RuleText, Shown};
 use ngx::ffi::{ngx_int_t, ngx_uint_t};
@@ -12,7 +20,8 @@ use crate::catalog::Bound;
 use crate::evaluate::{Delay, Sent};
 use crate::lines::shown_fields;
 
-/// Added to the log line of a rejection if the limit had room, but this member had used its share.
+/// Added to the log line of a rejection if the cluster's limit had room, but this member had used
+/// the share of it that pacing allows.
 const ON_SHARE: &str = ", on this member's share";
 
 impl<'r> Context<'r> {
@@ -133,7 +142,8 @@ impl<'r> Context<'r> {
     pub(super) fn reject(&self, answer: &Answer, status: u16) -> ngx_int_t {
         self.charge_before_redirect();
         let rule = answer.shown.map(|(rule, _)| rule);
-        // An error page inherits `auth_basic`, and would tell a right guess from a wrong one.
+        // A rule with `charge` may limit failed logins. Its error page inherits `auth_basic`, and
+        // would otherwise still tell a right guess from a wrong one.
         if rule.is_some_and(|rule| self.bound(rule).rule.charge.is_some()) {
             self.r.discard_credentials();
         }
@@ -192,7 +202,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
-    /// What the rule's own line says of the request.
+    /// The start of a rejection's log line: the message and the attributes in the rule's `log`, or
+    /// else nginx's usual words.
     // spec: pol-21
     fn describe_request(&self, answer: &Answer, bound: &Bound) -> String {
         let (Some(line), Some((rule, _))) = (&bound.rule.log, answer.shown) else {

@@ -1,5 +1,11 @@
 //! Applies a stage's `gabion_limit` and `gabion_domain` to a request or a session.
 //!
+//! The handlers in `phase` and `stream` call this file, and return its result to nginx. A *stage*
+//! is a group of limits that runs before or after the access checks. A *pass* says whether to
+//! decide all rules or only some, such as those that delay. *Selection* finds the rules that apply
+//! and their keys. The worker's one set of *scratch* buffers holds them, so that a decision
+//! allocates nothing on the heap.
+//!
 //! There are three paths, from fastest to most general. A location's only rule needs no selection
 //! ([`Context::apply_sole_rule`]). Several rules that only count are selected and charged in one
 //! pass ([`Context::decide`]). A request that is denied, delayed, queued or redirected leaves
@@ -85,7 +91,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             }
         };
         let kept = self.remember_all(stage, (answer, None), None, &[], &mut scratch);
-        // Sending a response calls back into the module.
+        // Sending a response calls back into the module, which may borrow the buffers again.
         drop(scratch);
         kept.map_or(code::DECLINED, |kept| act(self, kept, &kept.shown, None))
     }
@@ -121,7 +127,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         if decided.answer.status == Status::Rejected
             && let Some((_, shown)) = &mut decided.in_headers
         {
-            // A retry must pass `gabion_limit_req` too.
+            // A retry must pass `gabion_limit_req` too, so `Retry-After` is the longer of the two
+            // waits.
             let buckets = &self.loc.limits_of(stage).buckets;
             if !buckets.is_empty() && !self.loc.limit_req.is_dry_run() {
                 let wait_ns = evaluator.buckets_wait_ns(buckets, &mut scratch);
@@ -129,7 +136,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             }
         }
         drop(scratch);
-        // Without its evaluation, a request would be counted again after a delay.
+        // If there was no memory to keep the evaluation, the delay is skipped. The request would
+        // otherwise be counted again when the handler runs after the delay.
         act(self, &decided.answer, &decided.in_headers, kept.and(delay))
     }
 

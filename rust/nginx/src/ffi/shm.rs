@@ -4,6 +4,10 @@
 //! [`add_zones`] runs at the end of the configuration, and nginx then calls [`init`] for each zone
 //! in the same order. On a reload, nginx reuses the memory of a zone with the same name and size.
 //! Besides the zones of counters, the module has a few internal ones, which [`Content`] lists.
+//!
+//! A zone of counters also stores the member's *identity* (`Kept`): its node id, its clock offset,
+//! and the *counter secret* under which keys are hashed. New zones take these from the previous
+//! configuration, so that peers see the same member after a reload.
 
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};
@@ -58,7 +62,8 @@ enum Content {
 const ANNEX_ZONE: &str = "gabion-annex-1";
 const INSTANCE_ZONE: &str = "gabion-lease-1";
 const DENIED_ZONE: &str = "gabion-denied-1";
-/// For the slab pool's own pages, which can have 64 KiB each.
+/// Added to an internal zone for the bookkeeping of nginx's slab allocator, which starts every
+/// zone. It takes whole pages, and a page can have 64 KiB.
 const SLAB_BYTES: u64 = 512 << 10;
 
 /// A zone that a configuration needs.
@@ -122,7 +127,8 @@ fn declarations(ready: &Ready) -> Vec<Declaration> {
 }
 
 /// The size that leaves a zone as much room as it has with pages of 4 KiB. The slab pool's header
-/// takes a page, its last page stays free, and up to one is lost to rounding.
+/// takes a page, its last page stays free, and up to one is lost to rounding. With pages of 64 KiB,
+/// this adds 3 * 60 KiB.
 fn mapped_bytes(declared: u64) -> Option<usize> {
     let extra = 3 * Process::now().page_bytes.saturating_sub(4 << 10);
     usize::try_from(declared).ok()?.checked_add(extra)
@@ -250,6 +256,7 @@ fn open_counters(
     ready
         .hasher
         .get_or_init(|| KeyHasher::new(zone.kept().secret));
+    // At a start the table is empty, so workers must wait until the state file is loaded.
     if is_first && previous.is_none() && ready.settings.state_file().is_some() {
         crate::state::status(&zone).expect_load(Process::now().is_upgrade);
     }
@@ -280,7 +287,8 @@ fn open_instance(region: &Region, ready: &Ready) -> Result<(), String> {
 }
 
 fn open_denied_keys(region: &Region, ready: &Ready) -> Result<(), String> {
-    // The cache of limits and the banned networks are in what the slab pool leaves of `SLAB_BYTES`.
+    // The zone is declared with `DeniedKeys::BYTES`. The cache of limits and the banned networks
+    // follow those bytes, in the part of `SLAB_BYTES` that the slab pool does not use.
     let words = (BYTES_WITH_CLIENTS / 8).min(region.words.max(DeniedKeys::BYTES / 8));
     let keys = Arc::new(DeniedKeys::open(region.slice(0, words)?));
     for zone in ready.mapped_zones() {
@@ -351,8 +359,9 @@ fn create(
     Ok(Zone::format_with(head, table, layout, &kept))
 }
 
-/// Whether keys name the same counters in both: keys of another secret name other ones, whose
-/// counts cannot be carried.
+/// Whether both configurations hash keys under the same secret. Counts cannot be copied otherwise,
+/// since a request's key would name another counter. A generated secret always passes from one
+/// configuration to the next.
 pub(super) fn same_keys(old: &Ready, ready: &Ready) -> bool {
     (!has_shared_secret(old) && !has_shared_secret(ready)) || sample_key(old) == sample_key(ready)
 }
@@ -361,7 +370,7 @@ fn has_shared_secret(ready: &Ready) -> bool {
     ready.settings.bind.is_some() || ready.settings.key_secret.is_some()
 }
 
-/// A key that tells one secret from another.
+/// The hash of a fixed input, by which two secrets can be compared.
 fn sample_key(ready: &Ready) -> Option<Key> {
     Some(ready.hasher.get()?.key(&CounterIdentity([0; 16]), &[], 0))
 }

@@ -1,4 +1,9 @@
 //! `gabion_status`: a location that answers with the module's state.
+//!
+//! The directive makes this file the location's content handler. It serves the status as JSON, the
+//! metrics for Prometheus, or a readiness check. Any worker can answer, since all three are read
+//! from shared memory. The last two are pages of the admin API, so the handler asks the library for
+//! those.
 
 use gabion_admin::adapter::Route;
 use ngx::ffi::ngx_int_t;
@@ -30,6 +35,7 @@ pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfErro
             return Err(ConfError::new("gabion_status", args.join(" "), why));
         }
     });
+    // Metrics need a further zone of shared memory, which is declared only if this is set.
     cf.draft().settings.serves_metrics |= args == ["prometheus"];
     cf.set_content_handler(handler);
     Ok(())

@@ -6,6 +6,9 @@
 //! The file has three parts: the module's tables, the functions that are looked up, and the
 //! handlers. A session implements [`Subject`], so it shares the code that decides HTTP requests. A
 //! rejected session is closed with status 503.
+//!
+//! A session that waits in a queue, or for another member, is *parked*: its read handler is
+//! replaced until the wait ends. A *cap* is one `gabion_limit_conn`.
 
 use std::ffi::{CStr, c_void};
 use std::marker::PhantomData;
@@ -55,7 +58,7 @@ const GROUPS: Groups = &[
         &[Family::Conn.zone_directive()],
         NGX_STREAM_MAIN_CONF | NGX_CONF_ANY,
     ),
-    // All but the status.
+    // All but `gabion_limit_conn_status`, since a session has no status to send.
     (
         Family::Conn.directives().split_at(3).0,
         ANY_LEVEL | NGX_CONF_ANY,
@@ -199,8 +202,9 @@ fn install(cf: &mut Conf<'_>) -> Option<()> {
     cf.add_stream_handler(PREACCESS, preaccess_handler)
 }
 
-/// The stream core has no table of variables before its own preconfiguration, which may follow this
-/// module's. It resolves names after all postconfigurations.
+/// Defines the variables, later than in `http`. The stream core has no table of variables before
+/// its own preconfiguration, which may follow this module's. Postconfiguration is still early
+/// enough, since the core resolves names only after that.
 fn add_variables(cf: &mut Conf<'_>) -> Option<()> {
     for name in vars::SHARED_NAMES {
         let add = ADD_VARIABLE.find()?;
@@ -302,7 +306,8 @@ impl<'s> Subject<'s> for Session<'s> {
     }
 }
 
-/// nginx calls it again when a parked session resumes. The target of `pass` shares the state.
+/// Applies the rules, and then the caps. nginx calls this again when a parked session resumes. A
+/// session that nginx's `pass` directive hands to another server keeps its state there.
 extern "C" fn preaccess_handler(s: Session<'_>) -> ngx_int_t {
     let Some(limits) = s.loc().map(|loc| &loc.early) else {
         return code::DECLINED;

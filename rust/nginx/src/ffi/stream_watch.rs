@@ -1,7 +1,12 @@
 //! Notices when the client of a stream session leaves while the session waits in a queue.
 //!
-//! A client that closes looks like one that has only finished sending. So it has left only if it
-//! has sent nothing, and could get no answer either.
+//! nginx does not read from a session before its limits have admitted it, so a client that left
+//! would keep its place in the queue. `stream` calls `watch` once a wait has become long, and the
+//! read handler here then peeks at the socket on each event.
+//!
+//! In TCP, a client that has closed looks like a client that has only finished sending. So the
+//! client counts as gone only after a socket error, or if it closed without sending anything and
+//! `proxy_half_close` is off, so that it could get no answer either.
 
 use std::io::ErrorKind;
 use std::mem::MaybeUninit;
@@ -28,7 +33,7 @@ pub(super) fn watch(connection: Handle<'_, ngx_connection_t>, has_half_close: bo
         on_read::<false>
     };
     let was_ready = read.get().ready();
-    // nginx does not start to watch an event that is ready.
+    // nginx does not start to watch an event that is ready, so that flag is cleared for the call.
     read.edit(|event| {
         event.handler = raw::<Hook<ngx_event_t, ()>>(on_read);
         event.set_ready(0);

@@ -1,6 +1,11 @@
 //! The [`Subject`] trait, which lets one implementation decide both HTTP requests and stream
 //! sessions. The defaults of its methods are those of a session, which has no redirects, headers or
 //! error pages.
+//!
+//! `request` implements the trait for HTTP, and `stream` for TCP and UDP. Its methods do three
+//! jobs. They read the configuration and the variables. They suspend (*park*) and wake a subject
+//! that waits in a queue or for another member. And they tell how far the subject came before it
+//! failed, which decides whether it pays a reserved cost.
 
 use std::net::IpAddr;
 
@@ -32,9 +37,10 @@ pub(super) trait Subject<'r>: Copy + 'r {
     fn loc(self) -> Option<&'r LocConf>;
     /// The value of a template: empty when a variable is not set, `None` when one fails.
     fn evaluate(self, text: &'r Text) -> Option<&'r [u8]>;
-    /// Keeps events from running its phases. `None` if it cannot wait.
+    /// Parks the subject, so that events on its connection do not run its phases. `None` if it
+    /// cannot wait.
     fn suspend(self) -> Option<Self::Suspended>;
-    /// Has nginx end it, while it is suspended, if its client leaves.
+    /// Has nginx end the parked subject if its client leaves.
     fn watch(self);
     /// Runs its phases again, unless nginx is ending it. That may free it.
     fn wake(self, suspended: Self::Suspended);
@@ -43,8 +49,9 @@ pub(super) trait Subject<'r>: Copy + 'r {
     /// Whether it has ended with an error or a redirect that nginx made before it had content.
     fn has_failed_early(self) -> bool;
 
-    /// Whether `error_page` has redirected it, and fixed an error as its status. With `=` the
-    /// target chooses the status, and so is a fall-back.
+    /// Whether `error_page` has redirected it, and fixed an error as its status. With
+    /// `error_page ... =`, the target chooses the status, so it counts as a fallback and not as an
+    /// error page.
     fn is_error_page(self) -> bool {
         false
     }
@@ -91,7 +98,7 @@ pub(super) trait Subject<'r>: Copy + 'r {
         self.client().get().addr_text.as_bytes()
     }
 
-    /// The same as a number; `None` on a Unix socket.
+    /// The client's address as a number; `None` on a Unix socket.
     #[inline(always)]
     fn peer_address(self) -> Option<IpAddr> {
         let address = self.client().get().sockaddr.cast::<libc::sockaddr>();

@@ -1,7 +1,10 @@
 //! Sends a thread's lines to an `error_log syslog:`.
 //!
-//! nginx's own writer keeps its state in the peer without a lock, and drops any line that comes
-//! while it sends another.
+//! The gossip thread and the library's other threads log through `ffi::log`, which calls `send` for
+//! each error log that goes to syslog.
+//!
+//! Those threads cannot use nginx's own writer, which keeps its state in the peer without a lock,
+//! and drops any line that comes while it sends another.
 //!
 //! So other threads format and send their lines here. They use a copy of the socket that the master
 //! opened, or else a new socket for each line. A *peer* is nginx's structure for one syslog server.
@@ -68,7 +71,8 @@ pub(super) unsafe fn send(
         message.extend([(*peer).tag.as_bytes(), b": ", line.trim_ascii_end()].concat());
         let mut inherited = INHERITED.get().into_iter().flatten();
         if let Some((_, socket)) = inherited.find(|(address, _)| *address == peer.addr()) {
-            // This fails once the server has restarted.
+            // This fails once the syslog server has restarted, and a new socket is then tried
+            // below.
             if SockRef::from(socket).send(&message).is_ok() {
                 return;
             }

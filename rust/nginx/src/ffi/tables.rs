@@ -6,6 +6,10 @@
 //!
 //! nginx needs the directives as a static array of C structures, so `const` functions build that
 //! from the lists of names.
+//!
+//! nginx reads `ngx_modules` when `load_module` opens the library. For each configuration it then
+//! calls `create_root`, and for `http`: `preconfiguration`, `directive` for each directive,
+//! `end_block`, the merge of each location, and `postconfiguration`. `finish_root` comes last.
 #![allow(non_upper_case_globals)] // names that nginx looks up
 #![allow(missing_docs)]
 
@@ -80,7 +84,7 @@ pub(super) const fn count(groups: Groups) -> usize {
     n + 1
 }
 
-/// The names with the terminating zero that nginx compares.
+/// Copies each name into an array of 48 zeros, since nginx compares names as C strings.
 pub(super) const fn names<const N: usize>(groups: Groups) -> [[u8; 48]; N] {
     let mut all = [[0; 48]; N];
     let mut n = 0;
@@ -298,7 +302,8 @@ static MODULE_NAMES: List<c_char, 4> = List([
     ptr::null(),
 ]);
 
-/// The HTTP module, as release 0.1 listed it. nginx reads a longer list under this name.
+/// The HTTP module, as release 0.1 listed it. It stays for Rust callers. The symbol of this name
+/// that nginx reads is the longer list `MODULES`.
 pub static ngx_modules: List<ngx_module_t, 2> =
     List([ptr::addr_of!(ngx_http_gabion_module), ptr::null()]);
 

@@ -2,6 +2,10 @@
 //!
 //! nginx calls such a template a *complex value*. Most keys are a single variable, which is read by
 //! its index without nginx's script engine.
+//!
+//! Keys, conditions, costs and the bodies of rejections are all templates. `Conf::compile` runs
+//! inside the `http` or `stream` block that defines their variables, and `Text::in_request` runs
+//! for each request.
 
 use std::ptr;
 
@@ -89,7 +93,8 @@ impl Text {
                 Form::Literal(bytes) => Some(bytes),
                 Form::Variable(index) => {
                     let value = ngx_http_get_flushed_variable(r.as_ptr(), *index).as_ref()?;
-                    // The length is the first 28 bits. bindgen's getter reads them one by one.
+                    // The length is a bit field of 28 bits at the start of the structure. bindgen's
+                    // getter reads it bit by bit, which is slow on this path.
                     let bits = ptr::from_ref(value).cast::<u32>().read();
                     let len = if cfg!(target_endian = "little") {
                         bits & 0x0FFF_FFFF

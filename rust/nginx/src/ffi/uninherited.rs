@@ -1,5 +1,11 @@
 //! Keeps the locations of `gabion_admin` and `gabion_status` free of inherited limits, so that they
 //! answer during a flood.
+//!
+//! A limit on a server would otherwise lock out the operator and the metrics scraper just when they
+//! are needed. Such a location still applies the limits that it names itself. `resolve` calls
+//! `Uninherited::of` when nginx merges a *level* (a server, a location or an `if`), and removes
+//! those directives from the level's limits only. The inherited directives stay, so nested
+//! locations still get them.
 
 use super::conf::{Limits, LocConf};
 use super::parser::Conf;
@@ -26,12 +32,15 @@ impl Uninherited {
     /// Finds the directives that `loc` only inherits and must not apply. Call it before merging,
     /// while the level's own directives can still be told from inherited ones.
     pub(super) fn of(cf: &Conf<'_>, loc: &LocConf, above: &LocConf) -> Self {
-        // `gabion_admin` answers before any such handler, but `gabion_status` gives way to it.
+        // A content handler, such as `proxy_pass`, overrides `gabion_status`. The level then serves
+        // ordinary traffic, and keeps its limits. `gabion_admin` answers before any content
+        // handler.
         let is_admin = loc.admin.is_some() || above.admin.is_some() && loc.report.is_none();
         if !is_admin && !cf.is_stream() && status::has_other_handler(cf) {
             return Self::default();
         }
         let outer = match cf.block() {
+            // An `if` or `limit_except` is a part of its location.
             Block::Branch => above.uninherited,
             Block::Location if loc.admin.is_some() || loc.report.is_some() => Self::ALL,
             Block::Location | Block::Server => Self::default(),

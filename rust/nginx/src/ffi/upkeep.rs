@@ -9,6 +9,10 @@
 //!
 //! A *generation* numbers the configurations that the master has published to older workers. A
 //! worker whose generation is not the latest has been replaced by a reload.
+//!
+//! A *slot* is what a request holds under a concurrency limit or a reservation. A *lookup* is a
+//! list, such as customers' plans, of which each worker loads its own copy. The *leader* is the
+//! worker that runs gossip and orders the queues.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -100,7 +104,7 @@ pub(super) fn sink(ready: &Ready) -> Option<Sink> {
     })
 }
 
-/// Lets both threads of this worker [`collect`].
+/// Stores the callback behind [`collect`] in the settings, where the gossip thread finds it too.
 pub(super) fn prepare_collection(ready: &Ready) {
     let Some(sink) = sink(ready) else {
         return;
@@ -165,7 +169,8 @@ pub(super) fn recall_waiters(ready: &Ready) {
     }
 }
 
-/// Exchanges lists with the other workers. Returns as [`list_lag::catch_up`].
+/// Exchanges lists with the other workers. Returns whether this worker still waits for another
+/// worker's newer list; see [`list_lag::catch_up`].
 pub(super) fn catch_up_lists(ready: &Ready) -> bool {
     let (Some(zone), Some(totals)) = (ready.first_zone(), totals(ready)) else {
         return false;
@@ -179,8 +184,9 @@ pub(super) fn catch_up_lists(ready: &Ready) -> bool {
     list_lag::catch_up(attributes, totals, patience_ns)
 }
 
-/// See [`crate::evaluate::RequestContext::present`]. The next configuration's limits apply only
-/// once its workers have offered the entries that belong with them.
+/// What a newer configuration says about a waiter's rule; see
+/// [`crate::evaluate::RequestContext::present`]. The next configuration's limits apply only once
+/// its workers have offered the entries that belong with them.
 pub(super) fn present(ready: &Ready, counter_name: u64, source: &Source<'_>) -> Option<Present> {
     let zone = ready.first_zone()?;
     let generation = zone.generation();
@@ -211,8 +217,8 @@ pub(super) fn awaits_lists() -> bool {
 }
 
 /// Takes the lists that were handed back, and brings resets and flags into this worker's zones that
-/// a reload has replaced. Call it before a waiter is selected again. With the timer, those of newer
-/// workers would overtake it.
+/// a reload has replaced. Call it before a waiter is selected again. If this were left to the
+/// timer, the waiters of newer workers would see the change first, and overtake that waiter.
 pub(super) fn follow_changes() {
     let Some(ready) = Cycle::active().and_then(Cycle::ready) else {
         return;
@@ -245,6 +251,7 @@ extern "C" fn on_timer(_: Event<'_>) {
     let Some(ready) = cycle.ready() else {
         return;
     };
+    // The timer is armed again first, so that it goes on after an early return or a panic.
     start(cycle, ready);
     caught((), || {
         collect(ready);

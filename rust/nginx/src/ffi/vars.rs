@@ -3,6 +3,10 @@
 //! `$gabion_status` and its relatives show the decisions that are stored in the request, and are
 //! not cached, since a redirect can add a decision. `$gabion_attr_NAME` evaluates an attribute of
 //! the policy.
+//!
+//! All variables have one getter, `get`, which nginx calls whenever a log format or a directive
+//! reads one of them. The getter dispatches on the variable's name, to which the variable's `data`
+//! points. `stream` registers the same names with a getter of its own, and shares `shared_value`.
 
 use arrayvec::ArrayString;
 use ngx::ffi::{
@@ -40,7 +44,7 @@ pub(super) const SHARED_NAMES: &[&str] = &[
     "gabion_queue_time",
 ];
 
-/// What follows is the name of an attribute.
+/// The prefix of the variables that show an attribute, as in `$gabion_attr_plan`.
 const ATTRIBUTE: &str = "gabion_attr_";
 
 /// Defines the module's variables.
@@ -199,6 +203,7 @@ pub(super) fn shared_value<'r>(r: impl Subject<'r>, name: &[u8]) -> Option<&'r [
         b"gabion_limit" => write!(number, "{limit}"),
         b"gabion_remaining" => write!(number, "{}", shown.remaining_of(limit)),
         b"gabion_reset" => write!(number, "{}", shown.reset_s()),
+        // Only `$gabion_rule` is left.
         _ => return Some(bound.rule.name.as_bytes()),
     };
     written.ok()?;

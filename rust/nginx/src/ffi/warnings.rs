@@ -3,6 +3,10 @@
 //! The module fails open: it admits a request that it cannot count. Each such cause gets a line
 //! that names the rule and a remedy. Every cause has its own throttle, so a frequent one does not
 //! hide a rare one.
+//!
+//! The evaluator reports a `Warning`, and `context` calls the matching method here. The causes can
+//! recur on every request, so a throttle lets a line through only now and then, with the number of
+//! lines that it has suppressed.
 
 use std::fmt::Arguments;
 
@@ -54,7 +58,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
 
     #[cold]
     pub(super) fn report_evictions(&self, bound: &Bound, zone: &SharedZone) {
-        // A location that discards errors must not use up the zone's report.
+        // All workers share one report for each zone, and taking it resets its counts. So a
+        // location whose log discards errors must not take it.
         if !self.logs(log::ERROR) {
             return;
         }
@@ -117,7 +122,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         );
     }
 
-    /// A panic, or no memory in the request's pool.
+    /// Reports a panic, or a lack of memory in the request's pool.
     #[cold]
     pub(super) fn report_internal_error(&self) {
         self.count_event(Cause::Internal);
