@@ -6,6 +6,10 @@
 //! Most lints have a submodule. This file has their shared helpers, and the small lints: a
 //! forgotten `gabion_` prefix, keys that cannot be shared, bans of shared counters, and an unused
 //! rules file.
+//!
+//! `ffi::lint` and `ffi::build` run the lints while the configuration loads, and log the warnings.
+//! A *family* is `limit_req` or `limit_conn`, each of which this module mirrors under the prefix
+//! `gabion_`. In the names below, *ours* is the prefixed directive and *theirs* is nginx's own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -132,8 +136,9 @@ fn unprefixed(directive: &str) -> &str {
     directive.trim_start_matches("gabion_")
 }
 
-/// Finds nginx's settings that apply where only the prefixed limit is used, and that differ from
-/// their prefixed counterparts.
+/// Finds nginx's settings that have no effect, because only the prefixed limit applies there. An
+/// example is `limit_req_status 429` beside a `gabion_limit_req`. A setting is not reported if its
+/// prefixed counterpart has the same value.
 fn unused_settings<'d>(
     block: &'d [Directive],
     family: Family,
@@ -172,7 +177,8 @@ impl Definitions {
         })
     }
 
-    /// The variables that nginx reads to compute each value. `auth_request_set` has its own time.
+    /// The variables that nginx reads to compute each value. `auth_request_set` reads none at that
+    /// moment, since it runs during the access checks.
     fn at_evaluation(outline: &[Directive]) -> Self {
         Self::new(outline, |directive| match &directive.words[..] {
             [name, ..] if name == "auth_request_set" => Vec::new(),
@@ -239,6 +245,7 @@ fn map_inputs(source: &str, entries: &[Directive]) -> Vec<String> {
             continue;
         };
         let named = variables(value);
+        // `variables` leaves out captures such as `$1`, so a surplus `$` shows one.
         captures |= named.len() < value.matches('$').count();
         captures |= named
             .iter()
@@ -261,6 +268,7 @@ pub(crate) fn unshareable_keys(
     let mut warnings = Vec::new();
     for (bound, index) in catalog.rules.iter().zip(0..) {
         let inputs = definitions.inputs(key_variables(catalog, index));
+        // A key that includes `$hostname` differs between instances anyway.
         if settings.is_local(&bound.rule.name, bound.zone) || inputs.contains("hostname") {
             continue;
         }

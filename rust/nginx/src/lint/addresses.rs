@@ -10,6 +10,10 @@
 //!
 //! This file follows such chains of `map` and `set` back to a header in which proxies name their
 //! client.
+//!
+//! `ffi::build` runs it while the configuration loads, although it logs no warning. The evaluator
+//! uses the result to test a request's forwarded address against the banned networks. The *outline*
+//! is the configuration's text as a tree of directives.
 
 use gabion::pipeline::clients;
 use gabion::rule::network::Network;

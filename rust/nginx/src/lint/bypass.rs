@@ -3,6 +3,9 @@
 //! `return` and `rewrite` run in the rewrite phase, and limits in the later preaccess phase. So the
 //! limit in `location / { gabion_limit api; return 200; }` never runs. The lint warns only if every
 //! request leaves the block that way.
+//!
+//! `ffi::build` calls `never_reached` with the *outline*, which is the configuration's text as a
+//! tree of directives. `redirects` uses `exit` to follow a request through rewrites.
 
 use super::flatten;
 use super::outline::Directive;
@@ -14,10 +17,14 @@ pub(super) const LIMITS: [&str; 4] = [
     "gabion_limit_conn",
     "gabion_limit_req",
 ];
-/// What follows a fixed start in a pattern that matches every path with that start.
+/// Endings of a pattern that match the rest of any path. `^/old(.*)$` is the fixed start `/old`
+/// with one of these endings.
 const ANY_REST: [&str; 7] = ["", ".*", ".*$", "(.*)", "(.*)$", "(.+)$", "/?$"];
 
 /// Whether a `rewrite` with this pattern takes every request of a block.
+///
+/// That is so if the block's path begins with the pattern's fixed start. A server, or a location
+/// with a regular expression, is treated as `/`.
 fn covers(pattern: &str, block: &Directive) -> bool {
     let (path, is_exact) = match &block.words[1..] {
         [modifier, path] if modifier == "=" || modifier == "^~" => (&**path, modifier == "="),
@@ -42,6 +49,7 @@ fn tests_for_missing_file(directive: &Directive) -> bool {
 fn rewrites_all(directive: &Directive, block: &Directive) -> bool {
     match &directive.words[..] {
         [name, pattern, rest @ ..] if name == "rewrite" => {
+            // After an internal rewrite, a request is still under its server's limits.
             let stays = block.is("server") && !is_redirect(rest);
             covers(pattern, block) && !stays
         }
@@ -62,7 +70,8 @@ pub(super) fn exit(block: &Directive) -> Option<&Directive> {
         .find(|inner| rewrites_all(inner, block))
 }
 
-/// Whether a directive inside `block` may keep some requests under its limits.
+/// Whether a directive inside `block` may keep some requests under its limits: a nested location,
+/// or a `break`, which ends the rewriting.
 fn may_stay(directive: &Directive, block: &Directive) -> bool {
     (directive.is("location") && block.is("location"))
         || directive.words.iter().any(|word| word == "break")

@@ -4,6 +4,10 @@
 //! which then rejects requests that its author meant only to log. The lint walks the blocks with
 //! the directives that each inherits. It warns if no block under a dry-run directive has a limit of
 //! its kind, but one has a limit of another.
+//!
+//! `ffi::lint` calls `misplaced_dry_runs` while the configuration loads. The *outline* is the
+//! configuration's text as a tree of directives, and a `switch` is a directive such as
+//! `limit_req_dry_run`, whose `kind` is `limit_req`.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +27,11 @@ const LIMITS: [(&str, &str); 6] = [
 /// The directives that are in force in a block, by name.
 type Level<'d> = BTreeMap<&'d str, &'d Directive>;
 
-/// What the levels that one dry-run directive covers apply.
+/// What was found in the blocks in which one dry-run directive is in force.
 #[derive(Default)]
 struct Reach {
+    /// Whether any of them has a limit of the directive's kind, so that the directive has an
+    /// effect.
     has_own_limit: bool,
     /// The warning about the first limit of another kind.
     warning: Option<String>,
@@ -56,6 +62,8 @@ fn other_limit(level: &Level<'_>, kind: &str, switch: &Directive) -> Option<Stri
             continue;
         };
         let is_dry_run = active(level, &format!("{name}_dry_run")).is_some();
+        // A mix-up between nginx's own two modules does not involve this module, and is not
+        // reported.
         let is_relevant = if is_ours(name) {
             !is_module_off
         } else {
@@ -80,7 +88,7 @@ fn visit<'d>(
 ) {
     let mut level = above.clone();
     if endpoint(block).is_some() {
-        // It inherits none of the module's limits.
+        // A `gabion_admin` or `gabion_status` location inherits none of the module's limits.
         level.retain(|name, _| !(is_ours(name) && is_limit(name)));
     }
     for directive in block {

@@ -1,4 +1,12 @@
 //! Warnings about keys that limit nobody over HTTP/3.
+//!
+//! Two variables that work as keys over HTTP/1.1 fail over HTTP/3. `$connection` is new for each
+//! request, so every request gets a fresh counter. `$http_host` is empty, and an empty key skips
+//! the rule. A client could thus avoid the limit by choosing its protocol.
+//!
+//! `ffi::build` calls `unfit_keys` while the configuration loads. The lint follows each key's
+//! variables through the `map` and `set` directives of the *outline*, which is the configuration's
+//! text as a tree.
 
 use super::outline::Directive;
 use super::{Definitions, flatten, key_variables};

@@ -3,6 +3,9 @@
 //!
 //! Those two *endpoints* must answer during a flood, so they apply only limits that their own
 //! location names. A limit on a server that serves nothing else therefore limits nobody.
+//!
+//! `ffi::lint` calls `limits_around_endpoints` with the *outline*, the configuration's text as a
+//! tree of directives. The lint stays silent if the block may serve anything else.
 
 use super::bypass::LIMITS;
 use super::flatten;
@@ -16,6 +19,7 @@ fn is_only_endpoint(location: &Directive) -> bool {
         && location.children("location").all(is_only_endpoint)
 }
 
+/// Whether a location is `/`, which takes every request that no other location does.
 pub(super) fn is_catch_all(location: &Directive) -> bool {
     location.words[1..] == ["/"] || location.words[1..] == ["^~", "/"]
 }
@@ -23,6 +27,7 @@ pub(super) fn is_catch_all(location: &Directive) -> bool {
 /// Whether a server or location has no content besides that of the endpoints inside it.
 fn has_only_endpoints(block: &Directive, http: &Directive) -> bool {
     let has_root = block.serves.files || block.is("server") && http.serves.files;
+    // With a `location /`, no request is left for the block's own `root`.
     let serves_files = has_root && !block.children("location").any(is_catch_all);
     !serves_files
         && !block.serves.other

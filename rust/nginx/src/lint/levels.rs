@@ -1,5 +1,10 @@
 //! The servers and locations of an outline, each with the directives that it inherits.
 //!
+//! The *outline* is the configuration's text as a tree of directives, and each block in which
+//! limits can apply is a *level*. `lint::misplaced_limits` builds the levels once, for the lints in
+//! `unapplied`, `redirects` and `quotas`. Those must know where a directive was written and what it
+//! overrides.
+//!
 //! This repeats nginx's inheritance for the lints: a block that has any directive of a name
 //! replaces all that it would inherit of that name. [`Rules`] then resolves a level's directives to
 //! the rules of the catalog.
@@ -15,7 +20,7 @@ use super::passwords::endpoint;
 use crate::catalog::Catalog;
 use crate::settings::Settings;
 
-/// The directives that select native rules.
+/// The directives that select rules, as opposed to the zones of `limit_req` and `limit_conn`.
 pub(super) const SELECTORS: [&str; 2] = ["gabion_limit", "gabion_domain"];
 
 /// The directives of one name in one block, which replace those of the blocks around it.
@@ -39,6 +44,7 @@ pub(super) struct Level<'d> {
     settings: BTreeMap<&'d str, Rc<Setting<'d>>>,
 }
 
+/// Whether the lints track this directive from a block to the blocks inside it.
 fn is_inherited(name: &str) -> bool {
     [
         "gabion",
@@ -124,7 +130,7 @@ impl<'d> Level<'d> {
             .map_or(&[], |setting| &setting.directives)
     }
 
-    /// Their arguments.
+    /// The arguments of all directives of this name that are in force.
     pub(super) fn arguments(&self, name: &str) -> impl Iterator<Item = &'d str> + '_ + use<'d, '_> {
         let words = self
             .directives(name)
@@ -182,7 +188,8 @@ impl<'c> Rules<'c> {
         }
     }
 
-    /// The rules that can deny, of one of the [`SELECTORS`].
+    /// The rules that a level applies through one of the [`SELECTORS`], less those that cannot
+    /// deny, such as dry runs.
     pub(super) fn enforced(&self, level: &Level<'_>, selector: &str) -> Vec<Applied<'c>> {
         let is_domain = selector == "gabion_domain";
         let mut all = Vec::new();

@@ -1,4 +1,9 @@
 //! Finds the location that nginx chooses for a path.
+//!
+//! The lints in `redirects` and `quotas` follow an internal redirect, such as that of `try_files`,
+//! to see which limits its target has. There is no request yet when they run, so this file repeats
+//! nginx's search on the configuration's text. A `Level` is a block with the directives that it
+//! inherits. A regular expression that cannot be compiled is left out, so it never matches.
 
 use std::collections::BTreeMap;
 
@@ -68,6 +73,7 @@ impl<'l, 'd> Locations<'l, 'd> {
             return location;
         }
         let mut found = self.level;
+        // Tries each start of the path, longest first: `/a/b`, `/a/`, `/a`, `/`.
         let mut starts = (1..=path.len()).rev().filter_map(|len| path.get(..len));
         if let Some(longest) = starts.find_map(|start| self.prefixes.get(start)) {
             found = longest.find(path);

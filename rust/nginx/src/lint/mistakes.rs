@@ -9,6 +9,9 @@
 //!
 //! [`misread_templates`] checks each template that a limit uses, and then the `map` and `set`
 //! directives behind its variables.
+//!
+//! `ffi::lint` runs it while the configuration loads. A *template* is a text with variables, and
+//! the *outline* is the configuration's text as a tree of directives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +59,7 @@ const USUAL_KEYS: [&str; 13] = [
     "ssl_",
     "upstream_",
 ];
-/// These name a header, with `_` for `-`.
+/// The prefixes of variables that name a header, with `_` for `-`.
 const HEADERS: [&str; 5] = [
     "http_",
     "sent_http_",
@@ -64,7 +67,8 @@ const HEADERS: [&str; 5] = [
     "upstream_http_",
     "upstream_trailer_",
 ];
-/// These name a cookie or an argument exactly, so some names cannot be written.
+/// The prefixes of variables that name a cookie or an argument exactly. nginx does not map `_` to
+/// `-` there, so a name such as `api-key` cannot be written.
 const EXACT_NAMES: [&str; 3] = ["arg_", "cookie_", "upstream_cookie_"];
 
 /// What a directive does with a template.
@@ -217,7 +221,8 @@ impl<'d> Defined<'d> {
         directives.copied().collect()
     }
 
-    /// Says so if a constant is the name of a variable or of a header.
+    /// The problem if a constant key is the name of a variable or of a header, and so probably
+    /// lacks `$`.
     fn forgotten_dollar(&self, text: &str) -> Option<String> {
         let name = text.trim_matches(['{', '}', '%']).to_ascii_lowercase();
         let underscored = name.replace('-', "_");
@@ -242,6 +247,7 @@ impl<'d> Defined<'d> {
                  combine in a map, and name its variable"
             ));
         }
+        // In `$a$b`, two maps with the false default `0` give `00`, which is true.
         let defaults = template.variables.iter().filter_map(|variable| {
             let directive = self.only(&variable.name.to_ascii_lowercase())?;
             default_of(directive).filter(|value| !is_true(value.as_bytes()))
@@ -324,7 +330,8 @@ fn in_definition(directive: &Directive) -> Vec<String> {
     warnings
 }
 
-/// The `set` directives that run before any upstream has answered.
+/// The `set` directives that run before any upstream has answered. Named and internal locations are
+/// left out, since an upstream's redirect can lead there.
 fn early_sets(block: &[Directive]) -> Vec<&Directive> {
     let mut sets = Vec::new();
     for directive in block {

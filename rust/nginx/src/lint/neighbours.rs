@@ -3,6 +3,10 @@
 //! The module orders its handlers around `limit_req` and `limit_conn`, and must know whether a
 //! stream client that closes its side has left. nginx does not show a module the settings of
 //! others, so they are read from the configuration's text.
+//!
+//! This file logs no warning. `ffi::build` runs it on the *outline*, the configuration's text as a
+//! tree of directives, and `ffi::order`, `ffi::phase` and `ffi::stream` use the result. The result
+//! covers the whole configuration, and does not say which location has a directive.
 
 use super::outline::Directive;
 use super::{flatten, named};
@@ -37,6 +41,7 @@ impl Neighbours {
     }
 }
 
+/// A `limit_req` delays only the requests within its burst, and none with `nodelay`.
 fn delays(limit: &Directive) -> bool {
     let has_burst = limit.words.iter().any(|word| word.starts_with("burst="));
     has_burst && !has_word(limit, "nodelay")

@@ -4,6 +4,9 @@
 //!
 //! The result, the *outline*, is a tree of [`Directive`]s with all `include`s expanded. It keeps
 //! only what a lint may need, since lists of addresses and maps can be huge.
+//!
+//! `ffi::lint` calls `read` once for each configuration, and supplies the files. The lints then
+//! search the outline for mistakes, such as a limit that a `return` skips.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -30,7 +33,8 @@ const MARKS: [&str; 10] = [
     "satisfy",
 ];
 
-/// So are the directives with these names. With the handlers, they say where a request goes.
+/// Directives with these names are kept too. Together with content handlers such as `proxy_pass`,
+/// they say where a request goes.
 const NAMES: [&str; 7] = [
     "error_page",
     "index",
@@ -78,7 +82,7 @@ enum Content {
 
 /// A directive, with its block if it has one.
 pub(crate) struct Directive {
-    /// At least the name.
+    /// The directive's name, and then its arguments. It is never empty.
     pub(crate) words: Vec<String>,
     pub(crate) place: Place,
     pub(crate) block: Vec<Directive>,
@@ -168,7 +172,8 @@ fn is_kept(directive: &Directive, content: Content, constants: &mut BTreeSet<Str
         }
         (Content::Entries, _) => *words == ["volatile"],
         (Content::Directives, _) => {
-            // A list of denied addresses can be huge.
+            // Of the `deny` directives only `deny all` is kept, since a list of addresses can be
+            // huge.
             !directive.block.is_empty()
                 || *words == ["deny", "all"]
                 || NAMES.contains(&&*words[0])
@@ -215,7 +220,8 @@ impl Scanner {
             let line = self.line;
             let mut inner = Block::default();
             match (&words[..], end) {
-                // Its files can be huge, and hold only constants.
+                // The files that a `geo` includes are not read. They can be huge, and hold only
+                // constants.
                 ([name, ..], b'{') if name == "geo" => {
                     self.read_block(file, Content::Entries, &|_| vec![], depth + 1, &mut inner);
                 }

@@ -4,6 +4,10 @@
 //! A site may protect `auth_basic` with a limit on failed logins. An attacker could then try the
 //! same passwords at the admin location instead. The lint warns unless that location names a limit
 //! itself, or admits only some addresses.
+//!
+//! `ffi::lint` calls `unlimited_guesses` once the rules are built. The lint walks the *outline*,
+//! the configuration's text as a tree of directives, and tracks in a `Level` what each block
+//! inherits.
 
 use gabion::rule::Rule;
 
@@ -74,6 +78,7 @@ impl<'d> Level<'d> {
     }
 }
 
+/// Whether a rule charges responses with 401 or 403, but not successful ones.
 fn counts_failed_logins(rule: &Rule) -> bool {
     rule.charge
         .as_ref()

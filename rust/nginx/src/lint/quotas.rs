@@ -4,6 +4,11 @@
 //! A *quota* here is a rule with a period of an hour or more, and a *limiter* is one of those two
 //! directives, with or without the prefix. Rules usually run before limiters, so a client's burst
 //! would use up its quota on requests that are never served.
+//!
+//! `lint::misplaced_limits` calls `charged_rejections` for each server while the configuration
+//! loads. For each *level* (the server or one of its locations), the lint looks for a limiter that
+//! runs after a quota, in that level or in the target of a redirect. A limit is *deferred* if
+//! `gabion_after_access` moves it behind the access checks, which is the usual remedy.
 
 use gabion::rule::Mode;
 use gabion::rule::{price, queue::Queue};
@@ -16,7 +21,8 @@ use super::zone_of;
 use crate::cost::is_among;
 use crate::words::variables;
 
-/// A shorter limit recovers soon, and is not sold.
+/// The shortest period of a quota. A shorter limit recovers soon, and is not something that
+/// customers pay for.
 const QUOTA_PERIOD_MIN_NS: u64 = 3_600 * 1_000_000_000;
 const LIMITERS: [&str; 4] = [
     "gabion_limit_req",
@@ -25,7 +31,8 @@ const LIMITERS: [&str; 4] = [
     "limit_conn",
 ];
 
-/// The variables of a cost that a rejected request has too.
+/// The variables that come from the request, so that a cost which reads them has a value even if
+/// the request is rejected.
 const OF_REQUEST: [&str; 4] = ["arg_", "content_length", "http_", "request_length"];
 
 /// Whether a rule is charged for a request that this limiter rejects after it.
@@ -33,7 +40,8 @@ fn pays(applied: Applied<'_>, limiter: &str, rules: &Rules<'_>) -> bool {
     if rules.charges_on_admission(applied) {
         return true;
     }
-    // The others pay after the response, unless the module itself has rejected the request.
+    // Other rules charge after the response, unless this module itself has rejected the request.
+    // nginx's own limiters reject with 503 by default.
     let rule = applied.rule;
     let extensions = rules.catalog.table.extensions(applied.at);
     let costs = rules.settings.costs.get(&rule.name);
@@ -85,7 +93,7 @@ fn later_limiter<'d>(
         for &limiter in rejecting(level, name) {
             let is_deferred = name.starts_with("gabion_")
                 && zone_of(limiter).is_some_and(|zone| level.defers(zone));
-            // Rules that can wait ask those limiters first.
+            // If the rules can delay or queue a request, some limiters are tested before them.
             let is_asked_first = match name {
                 "gabion_limit_req" => has_queue || has_delay,
                 "limit_conn" => false,
@@ -151,7 +159,8 @@ pub(super) fn charged_rejections(
             let can_pay = quota.rule.mode == Mode::Enforce && pays(*quota, "limit_req", rules);
             period_ns >= QUOTA_PERIOD_MIN_NS && can_pay
         });
-        // The rules of a domain move together, so the first that pays most often stands for them.
+        // `gabion_after_access` moves a domain's rules together, so one warning serves them all. It
+        // names a rule that charges on admission, if there is one.
         quotas.sort_by_key(|quota| (quota.name, !rules.charges_on_admission(*quota)));
         quotas.dedup_by_key(|quota| quota.name);
         for quota in quotas {

@@ -5,6 +5,10 @@
 //! `index` or `error_page` has sent the request to another location. So a request can reach an
 //! application without meeting the limit that the application's location inherits. The lint follows
 //! each redirect that the text shows, and reports the rules that are lost.
+//!
+//! `lint::misplaced_limits` calls `dropped_limits` for each server while the configuration loads. A
+//! *level* is a server or location with the directives that it inherits. The `source` is the
+//! location that redirects, and the `target` is where the request arrives.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +20,9 @@ use super::outline::{Directive, is_handler};
 /// nginx's own bound on the redirects of a request.
 const HOPS_MAX: usize = 10;
 
-/// Whether an `error_page` can lead a request that was admitted to more than a static page, which
-/// most servers have for all of their locations.
+/// Whether an `error_page` can lead an admitted request to real content. An inherited static page
+/// is ignored, since most servers have one for all of their locations. So is a page for 429 alone,
+/// which is for rejected requests.
 fn leads_to_content(page: &Directive, level: &Level<'_>) -> bool {
     let [_, codes @ .., uri] = &page.words[..] else {
         return false;
@@ -51,6 +56,7 @@ fn redirects<'d>(level: &Level<'d>) -> Vec<(&'d Directive, String)> {
     }
     let written = &level.block.block;
     let has_handler = written.iter().any(|inner| is_handler(&inner.words[0]));
+    // `index` redirects only a request for a directory, in a location that serves files.
     let takes_directories = (modifier != "=" || path.ends_with('/'))
         && !modifier.starts_with('~')
         && try_files.is_none_or(|directive| directive.words.iter().any(|word| word.ends_with('/')));
@@ -124,7 +130,9 @@ pub(super) fn is_limited(location: &Level<'_>) -> bool {
     location.has_limits() && stays
 }
 
-/// The names that `target` inherits through `selector`, and skips for a request from `source`.
+/// The rules or domains that `target` inherits through the directive `selector`, but skips for a
+/// request from `source`. That happens only if `source` overrides the directive, and charges the
+/// request under a rule of its own.
 fn dropped<'c, 'd>(
     source: &Level<'d>,
     target: &Level<'d>,

@@ -4,6 +4,10 @@
 //! response. [`Inputs`] follows a template through `map` and `set` to nginx's own variables, and
 //! checks those against the [`Moment`] of the limit. It also tells [`crate::reported`] which costs
 //! depend on a URI that a redirect can replace.
+//!
+//! `ffi::build` makes the `Inputs` from the *outline*, the configuration's text as a tree of
+//! directives. `ffi::resolve` then calls `Inputs::problem` for each template (a text with
+//! variables) that a location's limits read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,21 +21,24 @@ use crate::words::variables;
 const OF_RESPONSE: [&str; 3] = ["gzip_ratio", "request_completion", "status"];
 const OF_UPSTREAM: [&str; 3] = ["proxy_host", "proxy_port", UPSTREAM];
 const OF_BODY: [&str; 2] = ["request_body", "request_body_file"];
-/// It grows as the body arrives.
+/// The variables that grow as the body arrives.
 const WITH_BODY: [&str; 1] = ["request_length"];
 /// In `stream`, the TLS handshake and the preread phase come after the limits.
 const OF_HANDSHAKE: [&str; 1] = ["ssl_"];
 /// The variables that a redirect replaces.
 const OF_URI: [&str; 5] = ["arg_", "args", "document_uri", "query_string", "uri"];
 
-/// How a value that is read after the response can have the URI of the request's admission.
+/// How a cost depends on the URI. A cost is read after the response, but should see the URI that
+/// the request had when it was admitted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UriUse {
-    /// It has no use for it, or needs what is known only later.
+    /// The template does not read the URI, or also needs a value that is known only later.
     None,
-    /// nginx keeps the first result of its maps, unless a script replaces that.
+    /// The template reads the URI through maps. nginx caches a map's first result, so evaluating
+    /// the template at admission is enough, unless a script replaces that result.
     Cached,
-    /// It must be copied.
+    /// The template reads the URI directly or through a `volatile` map, so its value must be copied
+    /// at admission.
     Direct,
 }
 
@@ -50,7 +57,7 @@ pub(crate) struct Inputs {
     definitions: Definitions,
     /// The variables of `map` and `geo`.
     mapped: BTreeSet<String>,
-    /// Those of them that nginx evaluates at each use.
+    /// The mapped variables that nginx evaluates at each use, rather than once.
     volatile: BTreeSet<String>,
     known: BTreeMap<String, BTreeSet<String>>,
 }

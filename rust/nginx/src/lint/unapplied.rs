@@ -2,6 +2,11 @@
 //!
 //! A rule limits nobody if no directive names it, or if every location overrides the directive that
 //! does.
+//!
+//! `lint::misplaced_limits` calls `unapplied_rules` while the configuration loads. The lint first
+//! collects which names each *level* (a server or location) applies, with inheritance. It then
+//! warns about each enabled rule that is not among them. A zone of `gabion_limit_req` or
+//! `gabion_limit_conn` is a rule of the catalog too.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +39,9 @@ impl<'d> Uses<'d> {
             };
             let uses = names.into_iter().map(|name| (limit, name));
             self.written.extend(uses.clone());
-            // Whoever writes `off` knows that a location replaces its server's limits.
+            // A server with a `location /` serves no request itself. Its directive still counts if
+            // a location has `off`: the author then knows that locations override it, and means it
+            // as a default.
             let is_default = level
                 .locations()
                 .any(|location| location.arguments(limit).eq(["off"]));
