@@ -10,8 +10,14 @@
 //! - `late` charges after the response, and `sample` records keys for the admin API.
 //! - `state`, `redirect` and `origin` keep a request from being counted twice across redirects.
 //!
-//! A *check* is one rule applied to one key, and a *finding* is a check with its result. A *cap* is
-//! one `gabion_limit_conn`.
+//! A *check* is one rule applied to one key, a *batch* is the checks of one decision, and a
+//! *finding* is a check with its result. A *cap* is one `gabion_limit_conn`, and a *slot* is what a
+//! request holds under a concurrency limit. A *zone* is shared memory with counters. A reload that
+//! replaces a zone *retires* it, and old workers then *relay* their hits to the new zone.
+//!
+//! A request that must wait in a queue, or for the member that owns an exact key, is *parked*:
+//! nginx suspends it, and evaluates it again afterwards. The pipeline's *life cycle* tracks such a
+//! request, and any request that holds a slot or is charged after its response.
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -98,22 +104,23 @@ pub(crate) trait RequestContext {
     fn unix_s(&self) -> u64;
     /// The text of `$remote_addr`.
     fn peer(&self) -> &[u8];
-    /// The same as a number.
+    /// The client's address as a number; `None` on a Unix socket.
     fn address(&self) -> Option<IpAddr>;
     /// Visits the names and values of the headers in which proxies name their client.
     fn each_forwarded_header(&self, visit: &mut dyn FnMut(&[u8], &[u8]));
     /// The request target as the client sent it, whatever it has been rewritten to.
     fn target(&self) -> &[u8];
     fn slots(&self) -> Option<&dyn Slots>;
-    /// Whether peers learn of a rule's slots.
+    /// Whether the rule is replicated to other members, rather than `local`.
     fn is_shared(&self, rule: RuleIdx) -> bool;
-    /// What a newer configuration says about a queued request's rule, or `None` if that stands.
-    /// `source` says where the request has its limit from. See [`lifecycle::Host::present`].
+    /// What a newer configuration says about a queued request's rule, or `None` if the request
+    /// keeps its rule and limit. `source` says where its limit comes from. See
+    /// [`lifecycle::Host::present`].
     fn present(&self, counter_name: u64, source: &Source<'_>) -> Option<lifecycle::Present>;
     /// Whether no location or stage has seen the request yet.
     fn is_first_evaluation(&self) -> bool;
     /// Begins a life cycle, and returns whether the batch can be decided. Otherwise the request is
-    /// parked, and the stage is evaluated again once the owners have ruled.
+    /// parked, and the stage is evaluated again once the keys' owners have answered.
     fn begin(
         &self,
         stage: Stage,
@@ -141,11 +148,12 @@ pub(crate) struct Scope<'a> {
     pub(crate) rules: &'a [RuleIdx],
     /// The compiled rules of its `gabion_domain`.
     pub(crate) program: Option<&'a Program>,
-    /// Whether no rule needs attributes.
+    /// Whether every rule takes its key from its own variables, so that no attribute is read.
     pub(crate) is_plain: bool,
     /// Whether any rule has `cost=` or `reserve=`.
     pub(crate) has_costs: bool,
-    /// The stage, if any rule may wait for other members or outlasts the decision.
+    /// The stage, if the request needs a life cycle: some rule may make it wait, holds a slot or a
+    /// reservation, or is charged after the response.
     pub(crate) flight: Option<Stage>,
     pub(crate) pass: Pass,
 }
@@ -153,15 +161,16 @@ pub(crate) struct Scope<'a> {
 /// Which of a location's rules an evaluation decides. spec: que-14
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pass {
-    /// All that have not decided the request yet.
+    /// All rules that have not decided the request yet.
     Whole,
-    /// Only a refusal, or the rules with `delay`. A whole pass follows after `limit_req`.
+    /// Rejects a request that would be denied anyway, and otherwise decides only the rules with
+    /// `delay`. A whole pass follows after `limit_req`, so that a delayed request holds no slot.
     BeforeDelays {
         /// Whether a `gabion_limit_conn` has a queue.
         has_queued_caps: bool,
     },
-    /// Only those with `overdraft`, which count a request that a zone is about to refuse.
-    /// spec: adm-38
+    /// Only the rules with `overdraft`, which count denied requests too. This pass runs when a
+    /// `gabion_limit_req` or `gabion_limit_conn` is about to reject the request. spec: adm-38
     Overdrafts,
 }
 
@@ -171,16 +180,17 @@ pub(crate) enum Undecided {
     Parked,
     /// The request's values exceed `gabion_storage_max_descriptor_bytes`.
     TooLarge,
-    /// All is left to the whole pass.
+    /// This partial pass has nothing to decide.
     Postponed,
 }
 
 /// A worker's buffers for one decision. They have capacity for every rule, so they never grow.
 pub(crate) struct Scratch {
     pub(crate) batch: Batch,
-    /// The rules that were skipped, and after the decision also the others.
+    /// What happened to each rule: at first only the skipped rules, and after the decision all.
     outcomes: Vec<(RuleIdx, Counter)>,
-    /// The checks whose limit exceeds 32 bits.
+    /// The checks whose limit may exceed the 32 bits of a reading. Headers and variables take the
+    /// full limit from here.
     wide: Vec<Check>,
 }
 
@@ -210,12 +220,14 @@ pub(crate) struct Evaluator<'a, R> {
     pub(crate) settings: &'a Settings,
     pub(crate) hasher: &'a KeyHasher,
     pub(crate) zones: &'a [OnceLock<Arc<Zone<RawMem>>>],
+    /// This worker's number, which selects its copy of the statistics.
     pub(crate) worker: usize,
     pub(crate) samples: Option<&'a gabion::sampling::Samples>,
     /// The length of all values read so far.
     pub(crate) bytes: Cell<u64>,
     /// Whether a value exceeded `gabion_storage_max_key_bytes`.
     pub(crate) too_long: Cell<bool>,
+    /// Whether `Warning::RetiredZone` was given, so that one evaluation gives it only once.
     pub(crate) counted_in_retired_zone: Cell<bool>,
     /// The client of a sampled request, if its rules have derived that.
     pub(crate) client: Cell<Option<IpAddr>>,
@@ -236,6 +248,8 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
         Some(&self.bound(rule).bindings.get(position)?.template)
     }
 
+    /// The rule's reset generation, which zones call its era. It is hashed into every key, so
+    /// raising it starts all of the rule's counters anew.
     #[inline(always)]
     fn generation(&self, rule: RuleIdx) -> u32 {
         let (zone, index) = self.locate(rule);
@@ -468,6 +482,7 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
         }
     }
 
+    /// The request's value of `queue_fair_by`. A queue shares its places fairly among these values.
     fn tenant(&self, check: &Check) -> Tenant {
         let rule = check.rule;
         let Some(by) = queue::fair_by(self.catalog.table.extensions(rule)) else {
@@ -494,6 +509,8 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
         self.zone(check.zone).is_some_and(|zone| zone.is_retired())
     }
 
+    /// Relays a charge that is made after the response, once a reload has begun to copy its zone.
+    /// Returns false if the charge must be counted in this worker's zone.
     fn diverts(&self, check: &Check, part: &Part) -> bool {
         let is_outdated = self.zone(check.zone).is_some_and(|zone| zone.is_outdated());
         is_outdated && relay::send(part)

@@ -1,5 +1,10 @@
 //! Token buckets that delay requests: `gabion_limit_req` zones, and rules with `delay`.
 //!
+//! The phase handler in `ffi::limit_req` calls `Evaluator::limit_req` with the location's
+//! directives, each of which is a `Bucket`. Every zone is one rule of the catalog. The methods here
+//! add a *check* (a rule with the request's key) for each bucket, have the pipeline charge the
+//! checks, and turn the results (*findings*) into a rejection or a delay.
+//!
 //! A zone is decided as nginx's `limit_req` would: a request beyond the burst is rejected, and one
 //! within it may be delayed. The *excess* is nginx's measure of the requests ahead of this one.
 //!
@@ -23,6 +28,8 @@ use crate::answer::{Answer, Status};
 use crate::limit_req::Bucket;
 
 /// How long an admitted request waits. An enforced delay is greater than any dry run's.
+///
+/// The derived order compares the fields from the first to the last, so their order matters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Delay {
     pub(crate) is_enforced: bool,
@@ -31,7 +38,7 @@ pub(crate) struct Delay {
 }
 
 impl Delay {
-    /// `None` for no time at all.
+    /// An enforced delay, or `None` if `ms` is 0.
     #[inline(always)]
     pub(super) fn enforced(ms: u64, rule: RuleIdx) -> Option<Delay> {
         if ms == 0 {
@@ -76,6 +83,7 @@ impl<'b> Limited<'b> {
         // nginx logs the first zone that rejects, or else the last one with the longest delay.
         let mut delay: Option<Delay> = None;
         let mut cause = None;
+        // The findings are in the order of the buckets, less those that were skipped.
         let mut rest = buckets.iter();
         for finding in summary.findings() {
             let bucket = rest.find(|bucket| bucket.rule == finding.check.rule)?;
@@ -104,8 +112,11 @@ impl<'b> Limited<'b> {
 
 impl<R: RequestContext> Evaluator<'_, R> {
     /// Decides as `limit_req` does; `None` if every key is empty or the request is parked. A
-    /// `dry_run` is charged like an enforced request. Zones that `trial` has charged are left out,
-    /// as are those of the `counted` rules. `exact` is the stage, if any zone asks owners.
+    /// `dry_run` is charged like an enforced request. Zones that `trial` has charged are left out.
+    /// So are the zones of the `counted` rules, which counted the request before the access checks.
+    ///
+    /// `exact` is the current stage if any zone is `exact`. The request is then *parked*
+    /// (suspended) until the member that owns its key has answered.
     #[inline(always)]
     pub(crate) fn limit_req<'b>(
         &self,
@@ -124,8 +135,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
             |_, _, _| {},
             #[inline(always)]
             |selector| {
-                // This makes the pipeline stop after the selection, so that `finish_buckets`
-                // charges.
+                // These need more than a plain charge. The mark stops the pipeline after the
+                // selection, so that `finish_buckets` charges.
                 if dry_run || exact.is_some() {
                     selector.mark_rare();
                 }
@@ -208,7 +219,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Limited::new(buckets, dry_run, summary)
     }
 
-    /// For how long [`Evaluator::limit_req`] would reject the request, if at all.
+    /// For how long [`Evaluator::limit_req`] would reject the request, if at all. Charges nothing.
     #[cold]
     pub(crate) fn buckets_wait_ns(&self, buckets: &[Bucket], scratch: &mut Scratch) -> Option<u64> {
         let batch = &mut scratch.batch;
@@ -301,6 +312,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             return Some(rejected);
         }
         let fresh = self.limit_req(buckets, false, exact, Some(trial), counted, scratch);
+        // A rejection wins over any delay, and otherwise the longest delay wins.
         let all = judged.chain(fresh);
         all.max_by_key(|limited| (is_rejected(limited), limited.delay.map(|delay| delay.ms)))
     }

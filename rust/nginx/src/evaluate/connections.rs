@@ -4,6 +4,10 @@
 //! a *slot*. If every cap has room and none can make the request wait, the slots are taken at once.
 //! Otherwise the request goes through the pipeline's life cycle, which handles queues, exact zones,
 //! bans and rejections.
+//!
+//! `ffi::limit_conn` calls `Evaluator::limit_conn`, and keeps the slots until the request ends.
+//! Each zone is one concurrency rule of the catalog, and a *check* is that rule with the request's
+//! key. A request that must wait is *parked*: nginx suspends it, and calls the handler again later.
 
 use gabion::pipeline::clients::Client;
 use gabion::pipeline::lifecycle::{self, Decided, First, Present};
@@ -26,9 +30,11 @@ pub(crate) struct Cap {
     pub(crate) zone: String,
     /// The index of its rule in the catalog.
     pub(crate) rule: RuleIdx,
+    /// The most requests in flight that this directive allows for one key.
     pub(crate) number: u16,
     /// The queue of this directive. The zone's rule has the largest of any level.
     pub(crate) queue: Option<Queue>,
+    /// Identifies the server or location, so that a queued request can find its cap after a reload.
     level_id: LevelId,
     /// The check, prepared except for its key.
     check: Check,
@@ -75,7 +81,8 @@ impl Cap {
     }
 }
 
-/// An evaluator whose queues are those of a level's caps.
+/// Wraps an evaluator so that the pipeline sees each directive's own queue. The plain evaluator
+/// would give the queue of the zone's rule, which is the largest of all locations.
 struct Capped<'c, 'e, R> {
     evaluator: &'c Evaluator<'e, R>,
     caps: &'c [Cap],
@@ -139,6 +146,7 @@ impl<R: RequestContext> lifecycle::Host for Capped<'_, '_, R> {
     }
 }
 
+/// Marks every check as that of a dry run, or removes the mark.
 fn set_trial(batch: &mut Batch, is_trial: bool) {
     for check in &mut batch.checks {
         check.is_trial = is_trial;
@@ -159,7 +167,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     ) -> Option<Answer> {
         let batch = &mut scratch.batch;
         let is_first = self.request.is_first_evaluation();
-        // A slot is no charge of a counter, so `Batch::run` would end after this first step.
+        // This only selects. `Batch::run` would do no more, since taking a slot charges no counter.
         batch.select(
             self,
             |_, _, _| {},
@@ -192,13 +200,14 @@ impl<R: RequestContext> Evaluator<'_, R> {
             self.limit_conn_slowly(caps, dry_run, scratch)?
         };
         let rejected = answer.status == Status::Rejected;
+        // A request counts once in the totals, unless a later location rejects it.
         if is_first || rejected {
             self.note_request(rejected, true);
         }
         Some(answer)
     }
 
-    /// Whether the caps would reject the request whatever it waits for.
+    /// Whether the caps would reject the request at once, with no queue to wait in. Takes no slot.
     #[cold]
     pub(crate) fn caps_refuse(&self, caps: &[Cap], scratch: &mut Scratch) -> bool {
         let batch = &mut scratch.batch;
@@ -299,7 +308,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
     }
 
-    /// Lets the connections of a dry run pass that would have waited in a queue.
+    /// In a dry run, lets a request pass that would have waited in a queue, and notes that it would
+    /// have.
     fn rehearse(&self, batch: &mut Batch, capped: &Capped<'_, '_, R>, now_ns: u64) {
         set_trial(batch, true);
         if let Some(queued) = lifecycle::rehearse(batch, capped, now_ns) {

@@ -1,8 +1,13 @@
 //! Charges a request once its status and its cost are known.
 //!
-//! The pipeline's life cycle does the charging, and asks this file for each rule's cost. That is
-//! usually one variable. If internal redirects have led the request through several upstreams,
-//! their costs are added up, as [`crate::reported`] describes.
+//! `ffi::outcome` calls `respond` when the status is known, and `finish` when the request ends. The
+//! pipeline's *life cycle*, which tracks an admitted request, does the charging and asks this file
+//! for each rule's cost.
+//!
+//! A cost is usually the one variable of `cost=`. Otherwise it is the rule's *price* from the rules
+//! file: a sum of attributes (*amounts*), each multiplied by a *weight*. If internal redirects have
+//! led the request through several upstreams, their costs are added up, as [`crate::reported`]
+//! describes.
 
 use gabion::pipeline::lifecycle::{Charging, Lifecycle};
 use gabion::pipeline::{Check, Finding, Rules as _};
@@ -14,7 +19,8 @@ use gabion_observe::cost;
 use super::{Evaluator, RequestContext, Variable};
 use crate::reported::{Reported, Upstream};
 
-/// What a life cycle has kept, and the request's present upstream.
+/// What the life cycle has saved from before internal redirects, and the request's current
+/// upstream.
 type Earlier<'e> = (&'e Reported, Option<Upstream>);
 
 impl<R: RequestContext> Evaluator<'_, R> {
@@ -28,7 +34,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
     }
 
-    /// Settles the reservations, and frees the slots.
+    /// Replaces each reserved estimate with the real cost, and frees the request's concurrency
+    /// slots. `is_unserved` is set if the request failed before any upstream or other content
+    /// received it.
     pub(crate) fn finish(&self, life: &mut Lifecycle, is_unserved: bool, earlier: Earlier<'_>) {
         self.charging(|charging| {
             life.finish(
@@ -44,10 +52,12 @@ impl<R: RequestContext> Evaluator<'_, R> {
     fn late_cost(&self, check: &Check, is_unserved: bool, earlier: Earlier<'_>) -> Option<u64> {
         let variable = Variable::Cost(check.rule);
         if let Some(sum) = self.sum_of_costs(check.rule, earlier) {
+            // A sum that is a mere lower bound is charged only if it exceeds the estimate, `hits`.
             return sum.over(check.hits);
         }
         if is_unserved {
-            // Nobody has sent the cost of such a request, which is no fault of the configuration.
+            // No upstream has reported a cost, which is no fault of the configuration. So this
+            // parses the value directly, without the warning that `self.cost` would log.
             return cost::parse(self.request.value(variable)?);
         }
         let is_priced = price::is_set(self.catalog.table.extensions(check.rule));
@@ -126,7 +136,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
             record: &mut |finding: Finding<'_>| {
                 self.record(finding, false, Counter::Denied);
                 if finding.check.notifies {
-                    // The variables of its key may have changed since.
+                    // The event has no text of the key, whose variables may have changed since the
+                    // admission.
                     self.notify(finding, now_ns, None);
                 }
             },

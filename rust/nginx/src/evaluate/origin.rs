@@ -1,8 +1,13 @@
-//! Which level a location's rules come from, and which levels' rules they replace.
+//! Records where a location's rule directives were written, and which inherited ones they override.
 //!
 //! A location's `gabion_limit` replaces that of its server. If the location then redirects a
-//! request to one that merely inherits the server's rules, those must not come back. So each level
-//! records where its directives were written, and `redirect` compares the two locations.
+//! request to a location that merely inherits the server's rules, those rules must not come back.
+//! So each *level* (a server, a location or an `if`) has `Origins`, which are filled in while nginx
+//! merges the configuration. At request time, `redirect` compares the origins of the two locations.
+//!
+//! For example, a server has `gabion_limit site`, and its `location /api` has `gabion_limit api`.
+//! When `/api` redirects to a location without a `gabion_limit`, `replaces` is true, and `site` is
+//! skipped.
 
 use gabion::rule::RuleIdx;
 
@@ -29,15 +34,15 @@ pub(crate) enum Block {
 /// Where one directive of a level was written.
 #[derive(Default)]
 struct Origin {
-    /// The id of that level.
+    /// The id of the level in which the directive was written; `None` if no level has it.
     level: Option<usize>,
-    /// Whether that is the location itself.
+    /// Whether the location has the directive itself, rather than by inheritance.
     is_own: bool,
     /// The ids of the enclosing levels whose directive it replaces.
     replaced: Vec<usize>,
 }
 
-/// The origins of a level's directives, and what those select before and after access checks.
+/// The origins of a level's two directives, and the rules and the domain that they select.
 #[derive(Default)]
 pub(crate) struct Origins {
     directives: [Origin; 2],
@@ -80,7 +85,7 @@ impl Origins {
             .any(|origin| !origin.replaced.is_empty())
     }
 
-    /// The directive through which it has a rule.
+    /// The directive through which this level applies a rule.
     pub(super) fn directive_of(&self, rule: RuleIdx) -> Directive {
         if self.rules.contains(&rule) {
             Directive::Limit
@@ -96,7 +101,7 @@ impl Origins {
         !theirs.is_own && theirs.level.is_some_and(|level| replaced.contains(&level))
     }
 
-    /// Whether both have the directive from the same level.
+    /// Whether this level and `other` both have the directive from the same level.
     pub(super) fn shares(&self, other: &Origins, directive: Directive) -> bool {
         let level = self.of(directive).level;
         level.is_some() && level == other.of(directive).level

@@ -21,7 +21,8 @@ use super::{Delay, Directive, Origins, Scratch, Stage, State};
 use crate::answer::{Answer, Status};
 use crate::limits::RULES_PER_REQUEST_MAX;
 
-/// Only a redirect reads a request's outcomes, so a few are not worth sorting.
+/// The most outcomes that are searched linearly. Only a redirect reads a request's outcomes, so
+/// sorting a short list on every request would not pay.
 const UNSORTED_MAX: usize = 16;
 
 /// The directives under whose rules a decision has charged a request. A slot, a reservation, a
@@ -36,7 +37,9 @@ pub(crate) struct ChargedBy {
 pub(crate) struct Evaluation<'r> {
     pub(crate) answer: Answer,
     pub(crate) delay: Option<Delay>,
-    /// Whether it ends its stage. Rules go on in the target of a redirect, unless they reject.
+    /// Whether its stage (a group of limits) is done for the whole request. That is never so for
+    /// `gabion_limit` and `gabion_domain`, since the target of a redirect may have further rules. A
+    /// rejection ends the stage whatever this says.
     pub(crate) is_final: bool,
     /// The checks whose limit exceeds 32 bits.
     pub(crate) wide: &'r [Check],
@@ -44,16 +47,18 @@ pub(crate) struct Evaluation<'r> {
     pub(crate) outcomes: &'r [(RuleIdx, Counter)],
     /// The rules of the zones that `gabion_limit_req` has counted. Those keep no outcomes.
     pub(crate) counted: &'r [RuleIdx],
-    /// Where the location has its rules from. `None` for the prefixed directives.
+    /// Where the location's rule directives were written. `None` for `gabion_limit_req` and
+    /// `gabion_limit_conn`.
     pub(crate) origins: Option<&'r Origins>,
-    /// It matters only if the location replaces inherited rules.
+    /// Which directives have charged the request. This matters only if the location replaces
+    /// inherited rules.
     pub(crate) charged_by: ChargedBy,
     /// The evaluation in the location that redirected here.
     pub(crate) previous: Option<&'r Evaluation<'r>>,
 }
 
 impl ChargedBy {
-    /// That of a location's only rule.
+    /// The value for a location whose only rule comes from `gabion_limit`.
     pub(crate) const LIMIT: ChargedBy = ChargedBy {
         limit: true,
         domain: false,
@@ -61,7 +66,8 @@ impl ChargedBy {
 }
 
 impl Scratch {
-    /// Reads the latest decision, of a location with these origins.
+    /// Finds the directives whose rules charged the request in the latest decision. `origins` are
+    /// those of the location that made it.
     #[cold]
     pub(crate) fn charged_by(&self, origins: &Origins, rules: &RuleTable) -> ChargedBy {
         let mut charged_by = ChargedBy::default();
@@ -70,7 +76,8 @@ impl Scratch {
             let charges_on_admission = rules.rule(check.rule).is_some_and(|rule| {
                 rule.mode == Mode::Enforce && rule.charge.is_none() && !rules.holds(check.rule)
             });
-            // An unlimited plan or an exemption must not put a client under the replaced limit.
+            // A check with a standing is not decided by its counter, as under an unlimited plan or
+            // an exemption. It counts here, or such a client would come under the replaced limit.
             let is_enforced = check.mode == Mode::Enforce || standing_of(check).is_some();
             let has_passed = check.hits > 0 && finding.counter() == Counter::Allowed;
             if charges_on_admission && is_enforced && has_passed {
@@ -93,7 +100,8 @@ impl Scratch {
         &self.outcomes
     }
 
-    /// Its `wide`, after a decision that was not a plain admission.
+    /// The `wide` of an `Evaluation`. It is valid only after a decision that was not a plain
+    /// admission.
     pub(crate) fn wide(&self) -> &[Check] {
         &self.wide
     }
@@ -121,7 +129,8 @@ impl Evaluation<'_> {
         iter::successors(Some(self), |evaluation| evaluation.previous)
     }
 
-    /// This evaluation, and the earlier ones in which a rule applied.
+    /// The evaluations that variables may show: this one, and the earlier ones in which a rule
+    /// applied.
     pub(super) fn reported(&self) -> impl Iterator<Item = &Self> {
         let earlier = self.history().skip(1);
         iter::once(self)
@@ -172,6 +181,8 @@ impl Evaluation<'_> {
     }
 }
 
+/// Whether a rule with this outcome has judged the request and let it go on, rather than skipped
+/// it.
 fn has_decided(outcome: Counter) -> bool {
     matches!(
         outcome,
@@ -194,8 +205,10 @@ impl<'r> State<'r> {
     }
 
     /// The earlier locations that have charged the request under their own rules, in place of those
-    /// that `target` inherits for a stage. One that has charged nothing leaves that to the target,
-    /// and a charge before access checks replaces no rule that waits for them.
+    /// that `target` inherits for a stage.
+    ///
+    /// A location that has charged nothing replaces nothing, so the target's rules apply. A charge
+    /// before the access checks replaces no rule that runs after them.
     fn replacing<'s>(
         &'s self,
         stage: Stage,
@@ -218,7 +231,7 @@ impl<'r> State<'r> {
         })
     }
 
-    /// Those of the rules that `target` names which no earlier location has replaced.
+    /// The `named` rules of `target`, less those that an earlier location has replaced.
     #[cold]
     pub(crate) fn unreplaced_rules(
         &self,

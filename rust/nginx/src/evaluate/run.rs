@@ -1,5 +1,11 @@
 //! Decides a location's rules with [`Batch::run`], and continues with a request that needs more.
 //!
+//! The handlers in `ffi::rules` and `ffi::limit_req` call this file. A decision has three steps.
+//! *Selection* finds the rules that apply, and makes a *check* of each rule and its key. The
+//! *charge* tests and adds to the counters in shared memory (the *zones*). The *report* counts each
+//! result (*finding*) in the statistics. A *sole* rule is a location's only rule, which needs no
+//! selection.
+//!
 //! The `run_` methods are the request path, and are inlined into their callers. They admit a
 //! request whose rules only count. Any other request comes back as [`Unfinished`], either before or
 //! after its charge. [`Evaluator::finish_rules`] then handles redirects, costs, waits and denials
@@ -32,7 +38,7 @@ pub(crate) struct Unfinished {
 }
 
 impl Unfinished {
-    /// The result of an admission, or else how far the decision has come.
+    /// `Ok` if the request was admitted, or else an error that says how far the decision has come.
     #[inline(always)]
     pub(super) fn unless<T>(progress: Progress<T>, start: Option<Instant>) -> Result<T, Self> {
         let charged = match progress {
@@ -53,7 +59,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         skipped: F,
         select: impl FnOnce(&mut Selector<'_, Self, F>),
     ) -> Progress<Summary<'b>> {
-        // All checks of a plain admission are in the zone whose time is asked for.
+        // The pipeline admits a request at once only if all its checks are in one zone, and it asks
+        // for that zone's time. The zone is kept here for counting the findings.
         let of_checks = Cell::new(None);
         let progress = batch.run(
             self,
@@ -85,7 +92,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         zone.count_admitted(self.worker, finding, self.request.unix_s());
     }
 
-    /// Follows an admission in a zone that has evicted keys, or that a reload has replaced.
+    /// After an admission, warns if the zone has evicted live keys, and passes the hits on to the
+    /// new zone if a reload has replaced this one.
     #[cold]
     fn report_losses<'f>(&self, zone: &Zone<RawMem>, findings: impl Iterator<Item = Finding<'f>>) {
         for finding in findings {
@@ -133,7 +141,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Some(Unfinished::unless(progress, start))
     }
 
-    /// [`Evaluator::run_sole`] for a native rule, which also has conditions and bounds on sizes.
+    /// [`Evaluator::run_sole`] for a rule of `gabion_limit`, which unlike a zone of
+    /// `gabion_limit_req` also has conditions and bounds on sizes.
     #[inline(always)]
     pub(crate) fn run_sole_rule(
         &self,
@@ -144,14 +153,15 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let settings = self.settings;
         let bytes_max = settings.descriptor_bytes_max.min(settings.key_bytes_max);
         let result = self.run_sole(sole, bytes_max, &mut scratch.batch)?;
+        // `finish_rules` reads the outcomes, which would still be those of an earlier request.
         if result.is_err() {
             scratch.outcomes.clear();
         }
         Some(result)
     }
 
-    /// Selects a location's rules, and admits the request if they only count. `is_continued` after
-    /// a redirect or a delay.
+    /// Selects a location's rules, and admits the request if they only count. `is_continued` is set
+    /// after a redirect or a delay, when some rules may have counted the request already.
     #[inline(always)]
     pub(crate) fn run_rules(
         &self,
@@ -275,7 +285,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         batch.preview(self, now_ns).enforced?.shown().denied_for_ns
     }
 
-    /// Out of line, so that all directives share one copy.
+    /// Charges the batch. It is out of line, so that all directives share one copy of the code.
     #[inline(never)]
     pub(super) fn charge(&self, batch: &mut Batch, now_ns: u64) -> Charged {
         batch.charge(self, now_ns)
@@ -304,6 +314,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
                 scratch.wide.push(*finding.check);
             }
         });
+        // A request counts once in the totals, unless a later location denies it.
         if self.request.is_first_evaluation() || summary.denied {
             self.note_request(summary.denied, status != Status::Exempted);
         }
@@ -313,7 +324,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         (decided, lifecycle::Decided::of(&summary, now_ns))
     }
 
-    /// Keeps the part of a selection that a pass decides.
+    /// Removes the checks that this pass does not decide. The error means that none is left for it.
     #[inline(always)]
     fn narrow_to(
         &self,

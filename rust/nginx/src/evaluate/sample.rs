@@ -4,6 +4,10 @@
 //! One decision in many is sampled, and stands for all of them. A key that is over its limit is
 //! recorded every time. Counters hold only hashes, so a key's text is rebuilt from the request's
 //! variables when something needs it.
+//!
+//! The evaluator calls `start_sample` before each decision and `finish_sample` after it. Everything
+//! else here is off the request's fast path. A *finding* is the result of one rule for one key, and
+//! the *history* is the record of recent activity that the admin API shows.
 
 use std::hint::cold_path;
 use std::time::Instant;
@@ -71,7 +75,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     /// Records a key for the list of the busiest. A key that is `over` its limit is recorded each
-    /// time, so it has a weight of 1.
+    /// time, so it has a weight of 1. Any other key is recorded only when it is sampled, and so
+    /// stands for `every` requests.
     fn sample_key(&self, finding: Finding<'_>, over: bool) {
         let Some(samples) = self.samples else {
             return;
@@ -94,7 +99,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         });
     }
 
-    /// A key's text is kept only if something shows it, or a secret protects it on the wire.
+    /// Whether a key's text may be kept: only if `gabion_admin` shows it here, or a counter secret
+    /// protects it on its way to other members.
     fn keeps_texts(&self) -> bool {
         self.settings.serves_admin || self.settings.key_secret.is_some()
     }
@@ -135,6 +141,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         if count == UNMATCHED_MIN && zone.last_match_s(index).is_none() {
             self.request.warn(Warning::NeverMatched(rule));
         }
+        // The history takes one sample in `ABSENT_STEP`, so most such requests do not touch it.
         if count.is_multiple_of(History::ABSENT_STEP)
             && let Some(events) = crate::events::get()
         {
@@ -169,7 +176,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         });
     }
 
-    /// Reports the thresholds that a finding of a rule with `notify` shows. See [`Decided`].
+    /// Raises an event if the key has reached one of the thresholds in its rule's `notify`. See
+    /// [`Decided`].
     #[cold]
     pub(super) fn notify(
         &self,

@@ -1,5 +1,10 @@
 //! Reads the values that rules need from nginx's variables, and only when a rule needs them.
 //!
+//! This is the first step of a decision. `Evaluator::select` offers the location's rules to the
+//! pipeline's `Selector`, which hashes each key and adds a *check* (a rule with its key) for every
+//! rule that applies. A key is a list of *entries*, each a name and a value. A rule that does not
+//! apply is skipped with a reason, for the statistics.
+//!
 //! A rule gets its key in one of two ways. A `gabion_limit_rule` has *bindings*, each a template of
 //! its own. A rule with `match: request` reads *attributes*, which all rules of a policy share, and
 //! which are numbered by *slot*.
@@ -36,7 +41,8 @@ pub(super) struct Attributes<'a, R> {
 }
 
 impl<'a, R: RequestContext> Attributes<'a, R> {
-    /// Out of line, so that a value which is known costs no saved registers.
+    /// Evaluates an attribute and caches it. This is out of line, so that reading a cached value
+    /// need not save any registers.
     #[inline(never)]
     fn read_first(&self, slot: u16, known: &Cell<Option<Found<'a>>>) -> Found<'a> {
         let value = self.evaluator.read(Variable::Attribute(slot.into()));
@@ -59,7 +65,8 @@ impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
         }
     }
 
-    /// `$remote_addr` points to the text that nginx has made of the connection's address.
+    /// Avoids parsing an address. `$remote_addr` points to the text that nginx has made of the
+    /// connection's address, so a value at the same pointer is that address.
     #[inline(always)]
     fn ipv4_of(&self, value: &[u8]) -> Option<Ipv4Addr> {
         let request = self.evaluator.request;
@@ -69,6 +76,8 @@ impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
         }
     }
 
+    /// The path as the client sent it, if the attribute is `$uri`, which nginx decodes and may
+    /// rewrite.
     #[inline(always)]
     fn as_sent(&self, slot: u16) -> Option<&'x [u8]> {
         let source = self.evaluator.catalog.sources.get(usize::from(slot))?;
@@ -80,7 +89,8 @@ impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
     }
 }
 
-/// The values of variables, of which none is a path with a query.
+/// Wraps a key's entries for the selector. They are values of variables, so none is treated as a
+/// path with a query.
 #[inline(always)]
 fn as_entries<'e>(entries: &'e [Entry<'e>]) -> Entries<'e> {
     Entries {
@@ -150,7 +160,8 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         }
     }
 
-    /// A request that resumes was noted before it was parked.
+    /// Counts and logs forwarded headers from a proxy that is not trusted. A request that resumes
+    /// after a wait is left out, since it was counted before the wait.
     #[cold]
     fn note_untrusted_peer(&self, peer: IpAddr) {
         if self.request.is_resumed() {
@@ -176,7 +187,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         let [only] = &*bound.descriptors else {
             return self.select_by_several(rule, selector);
         };
-        // With a length that is known here, the entry stays in registers.
+        // Most keys have one entry. In an array of constant length, that entry stays in registers.
         match self
             .check_conditions(rule)
             .and_then(|()| self.read_entry(rule, 0, only))
@@ -213,7 +224,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     #[inline(always)]
     pub(super) fn check_conditions(&self, rule: RuleIdx) -> Result<(), Dropped> {
         let bound = self.bound(rule);
-        // Both conditions of a directive count as `exempted`.
+        // The statistics count both conditions as `exempted`, so both give `Dropped::ExceptIf`.
         if bound.except_if.is_some() && self.holds(Variable::ExceptIf(rule))? {
             return Err(Dropped::ExceptIf);
         }
@@ -271,7 +282,8 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         self.with_attributes_given(&[], f)
     }
 
-    /// The same, with these values in place of some slots' present ones.
+    /// As `with_attributes`, but the `given` values override those of their slots. Costs use this
+    /// for values from before a redirect.
     #[inline(always)]
     pub(super) fn with_attributes_given<'s, T>(
         &'s self,
@@ -351,7 +363,9 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         Client::at(self.request.address()?, keys, now_ms)
     }
 
-    /// Out of line, so that nginx's own address goes straight into the search of its family.
+    /// Looks up the client by the policy's `client_address`, or else by nginx's address. This is
+    /// out of line, so that in `held_client` nginx's address goes straight into the search for IPv4
+    /// or IPv6.
     #[inline(never)]
     fn held_client_of_policy(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         let address = self.derived_address().or_else(|| self.request.address())?;
@@ -389,7 +403,9 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         })?
     }
 
-    /// What a sampled request says about its client. spec: ban-21
+    /// Tells `caller` a sampled request's client address: from a forwarded list in a rule's key, or
+    /// else from the policy or the connection. The forwarded headers are then compared with it.
+    /// spec: ban-21
     pub(super) fn describe(&self, summary: Summary<'_>, caller: &mut Caller) {
         for finding in summary.findings() {
             if caller.is_unknown() {

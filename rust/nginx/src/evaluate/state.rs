@@ -14,13 +14,18 @@ use super::{Evaluation, Trial};
 use crate::answer::Status;
 
 /// A group of limits that is decided together. Each limit counts a request at most once.
+///
+/// `Rules` is `gabion_limit` and `gabion_domain`, and `LimitReq` is `gabion_limit_req`. Each has a
+/// second, *deferred* stage for the limits that `gabion_after_access` moves behind the access
+/// checks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     Rules,
     LimitReq,
     RulesAfterAccess,
     LimitReqAfterAccess,
-    /// Runs once, before or after access. Only its rejections are kept as evaluations.
+    /// `gabion_limit_conn`. It runs once, before or after the access checks. Only its rejections
+    /// are kept as evaluations.
     LimitConn,
 }
 
@@ -101,7 +106,7 @@ impl Report {
 #[derive(Clone, Copy)]
 struct QueueTime {
     ms: u32,
-    /// Whether each of them was that of a dry run.
+    /// Whether every one of those queues was only a dry run.
     is_dry_run: bool,
 }
 
@@ -117,10 +122,11 @@ pub(crate) struct Sent<'r> {
 /// The module's per-request state. It lives in the request's pool.
 #[derive(Default)]
 pub(crate) struct State<'r> {
-    /// The admin command for whose answer it waits.
+    /// The admin command whose answer this request waits for.
     pub(crate) admin_write: Cell<Option<crate::mailbox::Ticket>>,
     /// The number of its admin page that a thread is preparing, or 0.
     pub(crate) admin_read: Cell<u32>,
+    /// The latest evaluation of each stage. It links to the evaluations in earlier locations.
     latest: [Cell<Option<&'r Evaluation<'r>>>; Stage::ALL.len()],
     /// A bit for each stage that is not evaluated again.
     done: Cell<u8>,
@@ -128,7 +134,7 @@ pub(crate) struct State<'r> {
     pub(crate) connection: Cell<Option<Status>>,
     /// `$gabion_queue_time`.
     queued: Cell<Option<QueueTime>>,
-    /// The response headers so far.
+    /// The limit that the response's rate-limit headers describe so far.
     pub(crate) in_headers: Cell<Option<Sent<'r>>>,
     /// Whether it has passed all checks, and was about to get the content of its location.
     pub(crate) has_reached_content: Cell<bool>,
@@ -202,7 +208,8 @@ impl<'r> State<'r> {
             .max_by_key(|word| severity(word))
     }
 
-    /// The most severe status among `stages`, and of those the one with the least quota left.
+    /// The evaluation of `stages` with the most severe status. Among equals, it is the one with the
+    /// least quota left.
     pub(crate) fn report(&self, stages: &[Stage]) -> Option<Report> {
         stages
             .iter()
