@@ -21,9 +21,11 @@ pub(crate) struct Addresses {
     /// For each variable of a `map` whose value may be a capture, the variables that it matches.
     #[cfg(feature = "ngx-module")]
     pub(crate) captures: BTreeMap<String, BTreeSet<String>>,
-    /// By rule, the entries of its key that may hold an address that a proxy has forwarded.
+    /// For each rule, by index, the names of its key's entries that may hold a forwarded address.
     pub(crate) forwarded: Vec<Vec<Vec<u8>>>,
-    /// A rule that takes a proxy for its client, in a configuration that reads forwarded addresses.
+    /// The name of a rule that sees only the proxy's address, although the configuration reads
+    /// forwarded addresses elsewhere. The admin API names it when it explains why clients are
+    /// missed.
     pub(crate) blind_rule: Option<String>,
 }
 
@@ -50,7 +52,7 @@ impl Addresses {
         self.forwarded.get(rule).map_or(&[], Vec::as_slice)
     }
 
-    /// The variable `name`, and all whose value it can pass on.
+    /// The variable `name`, and every variable whose value can reach it through `map` and `set`.
     pub(crate) fn sources_of<'a>(&'a self, name: &'a str) -> BTreeSet<&'a str> {
         let mut all = BTreeSet::new();
         let mut open = vec![name];

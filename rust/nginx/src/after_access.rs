@@ -2,6 +2,12 @@
 //!
 //! Limits usually run before nginx's access checks. One whose key comes from `auth_request_set`
 //! must run after them. The directive takes `on`, `off`, or the names of rules, domains and zones.
+//!
+//! Each *level* of the configuration (`http`, a server or a location) has an `AfterAccess`. When
+//! nginx merges the levels, `ffi::resolve` asks it about each limit, and so sorts the limits into
+//! those of the preaccess phase and those of the precontent phase. A *domain* is a named group of
+//! rules from the rules file, and a *zone* here is that of a `gabion_limit_req` or
+//! `gabion_limit_conn`.
 
 use gabion::rule::Place;
 use gabion::rule::policy::yaml::nearest;
@@ -16,6 +22,8 @@ pub(crate) const DIRECTIVE: &str = "gabion_after_access";
 pub(crate) struct AfterAccess(Vec<(String, Place)>);
 
 impl AfterAccess {
+    /// Adds the arguments of one directive. Lists of names accumulate, but `on` and `off` must
+    /// stand alone.
     pub(crate) fn apply(&mut self, args: &[&str], place: &Place) -> Result<(), ConfError> {
         for &word in args {
             self.0.push((word.to_owned(), place.clone()));
@@ -27,6 +35,7 @@ impl AfterAccess {
         Ok(())
     }
 
+    /// Takes the enclosing level's words, unless this level has its own.
     pub(crate) fn inherit(&mut self, above: &AfterAccess) {
         if self.0.is_empty() {
             self.clone_from(above);

@@ -1,6 +1,13 @@
-//! The pipeline's result in the terms of nginx's variables.
+//! Turns the decision on a request into the `Answer` that nginx's variables and headers show.
 //!
-//! [`decide`] and [`charge_late`] are the API of release 0.1, on top of [`gabion::pipeline`].
+//! The library's pipeline decides each rule separately, and returns a summary of the results
+//! (*findings*). The evaluator calls `Answer::new` to reduce that summary to one `Status` and one
+//! rule whose figures are shown. A dry-run rule can appear in the `$gabion_*` variables, but never
+//! in response headers, which describe only limits that are enforced.
+//!
+//! [`decide`] and [`charge_late`] are the API of release 0.1, on top of [`gabion::pipeline`]. The
+//! module itself no longer calls them. They take a list of charges whose keys the caller has
+//! already computed.
 
 use arrayvec::ArrayVec;
 use gabion::admit::headers::Shown;
@@ -161,6 +168,7 @@ fn show(finding: Finding<'_>) -> (u16, Shown) {
     (finding.check.rule, finding.shown())
 }
 
+/// Gives the pipeline the tables that a caller of `decide` looks up by zone index.
 struct Tables<'z, 't, M: Mem>(&'z dyn Fn(u16) -> Option<&'t Table<M>>);
 
 impl<M: Mem> Store for Tables<'_, '_, M> {
@@ -192,6 +200,7 @@ pub fn decide<'t, M: Mem + 't>(
     let (answer, enforced) = Answer::new(status, &summary);
     for (ask, finding) in asks.iter().zip(batch.findings()) {
         if answer.status != Status::Rejected || enforced.is_some_and(|(rule, _)| rule == ask.rule) {
+            // `STATS` is in the order of the pipeline's counters, so one indexes the other.
             let (stat, _) = STATS[finding.counter() as usize];
             note(ask, stat);
         }

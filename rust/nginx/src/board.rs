@@ -1,7 +1,9 @@
 //! A double-buffered string in shared memory, with one writer and any number of readers.
 //!
-//! The gossip worker publishes its status this way. Neither side blocks. A checksum detects text
-//! that was overwritten during a read or left half-written by a killed worker.
+//! The worker that runs gossip publishes its status this way, and the admin mailbox passes its
+//! messages this way. The memory is an array of atomic 64-bit words. Neither side blocks. A
+//! checksum detects text that was overwritten during a read or left half-written by a killed
+//! worker.
 //!
 //! ```text
 //! pointer      version (high 32 bits), length in bytes (low 32 bits); 0 before the first text
@@ -54,6 +56,8 @@ impl Board {
     }
 
     /// The longest text that fits, in bytes.
+    ///
+    /// One word of each half holds the checksum, and each other word holds 8 bytes.
     pub fn room_bytes(&self) -> usize {
         self.half_words().saturating_sub(1) * 8
     }
@@ -91,6 +95,7 @@ impl Board {
             }
             let start = self.half_start(pointer >> 32);
             let length = usize::try_from(pointer & u64::from(u32::MAX)).unwrap_or(usize::MAX);
+            // No writer posts such a length, and trusting it would read past the half.
             if length > self.room_bytes() {
                 continue;
             }
@@ -98,6 +103,7 @@ impl Board {
                 .flat_map(|at| mem.load(start + 1 + at).to_le_bytes())
                 .collect();
             bytes.truncate(length);
+            // The writer has gone on to reuse this half, or died while filling it.
             if mem.load(start) != checksum(&bytes) {
                 continue;
             }

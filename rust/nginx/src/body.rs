@@ -1,4 +1,12 @@
 //! Templates of `gabion_reject_body`: parsing, and escaping variables for the content type.
+//!
+//! The body of a rejection can include request values, which a client controls. Each variable is
+//! therefore escaped, so that its value cannot break out of a JSON string or add markup.
+//! `ffi::body` calls `parts` once when the configuration loads, and `Escape::write` for each part
+//! of each response.
+//!
+//! In JSON the escaping depends on the position. In `{"rule": "$a", "left": $b}`, `$a` is escaped
+//! as a part of a string. `$b` becomes a whole value: `5` stays a number, and `x` becomes `"x"`.
 
 use crate::words::template::is_in_name;
 
@@ -62,6 +70,7 @@ pub fn parts(mut template: &str, format: Format) -> Vec<(&str, Escape)> {
             (Some(next), _) => (next, Escape::None),
         };
         let (part, rest) = template.split_at(length);
+        // Tracks the template's own quotes, to know whether the next variable is in a JSON string.
         let mut escaped = false;
         for byte in part.bytes() {
             if byte == b'"' && !escaped {
@@ -102,6 +111,7 @@ impl Escape {
     }
 }
 
+/// Decodes UTF-8, with one U+FFFD for each invalid sequence.
 fn chars(value: &[u8]) -> impl Iterator<Item = char> + '_ {
     value.utf8_chunks().flat_map(|chunk| {
         let invalid = chunk.invalid().first().map(|_| char::REPLACEMENT_CHARACTER);
@@ -140,6 +150,8 @@ fn markup_char(c: char, out: &mut dyn FnMut(&[u8])) {
     out(text.as_bytes());
 }
 
+/// Whether the value is valid JSON as it stands: a decimal number, `true`, `false` or `null`. JSON
+/// forbids leading zeros, so `007` is not.
 fn is_json_scalar(value: &[u8]) -> bool {
     let unsigned = value.strip_prefix(b"-").unwrap_or(value);
     let mut parts = unsigned.splitn(2, |b| *b == b'.');

@@ -1,5 +1,11 @@
 //! The rules of one configuration: bound to nginx variables, validated and assigned to zones.
 //!
+//! `Catalog::build` runs in nginx's master while a configuration loads. It joins the rules of
+//! `gabion_limit_rule` directives with those of `gabion_rules_file`, and finds the nginx template
+//! (a text with variables) for each part of their keys. It then compiles the rules for matching,
+//! and plans each *zone*, which is a piece of shared memory with one table of counters. Workers
+//! only read the result.
+//!
 //! A zone's layout does not depend on the order of its rules, and two rules never share counters by
 //! accident. The name of a zone's shared memory changes whenever its layout does, so nginx reuses
 //! only compatible memory on a reload. This module plans zones but does not access them.
@@ -49,7 +55,8 @@ pub struct Bound {
     pub except_if: Option<String>,
     /// Template of the condition that a request must meet.
     pub only_if: Option<String>,
-    /// Replaces an empty value. Without it, the rule skips such a request.
+    /// The constant that replaces an empty value of a key. Without it, the rule skips such a
+    /// request.
     pub fallback: Option<String>,
     /// Index of its zone.
     pub zone: usize,
@@ -57,7 +64,7 @@ pub struct Bound {
     pub index: u16,
     /// The identifiers by which resets and flag changes address it.
     pub order_names: Names,
-    /// Its header texts.
+    /// The parts of its rate-limit headers that are the same in every response.
     pub text: RuleText,
     /// The base limit of a rule with tiers, whose every charge passes an explicit limit.
     pub tiered_limit: Option<u32>,
@@ -74,9 +81,10 @@ pub struct ZonePlan {
     pub rules: Vec<usize>,
     /// The rules' specifications for the counter table.
     pub subs: Vec<SubSpec>,
-    /// The same for the pump, each with the smallest limit that a key can have.
+    /// The specifications for the pump, which moves counts between the table and gossip, each with
+    /// the smallest limit that a key can have.
     pub pump: Vec<SubSpec>,
-    /// The same for the gossip node.
+    /// The specifications for the gossip node, which exchanges counts with other members.
     pub limiters: Vec<LimiterSpec>,
     /// The identifiers by which resets and flag changes address each rule.
     pub order_names: Vec<Names>,
@@ -85,7 +93,9 @@ pub struct ZonePlan {
 }
 
 impl ZonePlan {
-    /// Whether it holds the rules that reloads have removed from the zone of its name.
+    /// Whether this is a hidden zone, which keeps the counts of rules that reloads have removed
+    /// from the configured zone of the same name. A hidden zone has specifications, but no rules of
+    /// the catalog.
     pub(crate) fn is_hidden(&self) -> bool {
         self.rules.len() < self.subs.len()
     }
@@ -99,7 +109,8 @@ impl ZonePlan {
     }
 }
 
-/// Where a flag's state is read: the slot of the first rule that uses the flag.
+/// Where the setting of a flag (a runtime switch for rules) is read. A zone stores a copy for each
+/// rule that uses the flag, and this is the copy of the first such rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlagPlace {
     /// Index of the zone.
@@ -117,9 +128,10 @@ pub struct FlagPlace {
 pub struct Catalog {
     /// The same rules, compiled for matching requests.
     pub table: Arc<RuleTable>,
-    /// By index of the table's flags.
+    /// Where each flag's setting is stored, in the order of the table's flags.
     pub flags: Vec<FlagPlace>,
-    /// By slot of the table's sources; empty when no level uses attributes.
+    /// The template of each request attribute, such as `path`, by the attribute's number (its
+    /// *slot*). Empty when no server or location uses attributes.
     pub sources: Vec<SourceText>,
     /// In the order of the configuration.
     pub rules: Vec<Bound>,
@@ -304,7 +316,8 @@ impl Catalog {
 }
 
 impl Settings {
-    /// Derives the cell budget from the sizes of the zones, unless it is set explicitly.
+    /// Derives the number of cells (replicated counts of one key and time bucket) that gossip may
+    /// keep from the sizes of the zones, unless it is set explicitly.
     pub fn size_tunables(&mut self, catalog: &Catalog) {
         let (zone_bytes, rules) = catalog.capacity_specs();
         let cells = self.explicit_max_cells();
@@ -337,7 +350,8 @@ fn apply_instance_settings(bound: &mut Bound, settings: &Settings) -> Result<(),
     Ok(())
 }
 
-/// Refuses the costs that a rule cannot use, and notes the reservations that lack any.
+/// Refuses the cost options that a rule cannot use, and adds a notice for each rule that reserves
+/// but names no cost.
 fn check_costs(
     rules: &[Bound],
     table: &RuleTable,
@@ -484,6 +498,8 @@ fn file_bindings(rule: &Rule, words: Option<&RuleWords>) -> Result<Vec<Binding>,
             bindings.push(given.remove(at).clone());
             continue;
         }
+        // Envoy's `generic_key` is a constant, so its template is that text, without any `$` that
+        // nginx would read as a variable.
         let template = match &pattern.value {
             ValuePattern::Exact(value) if key == "generic_key" => {
                 String::from_utf8_lossy(value).replace('$', "")

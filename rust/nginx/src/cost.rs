@@ -26,7 +26,7 @@ pub(crate) const MEASURES: [&str; 7] = [
 ];
 pub(crate) const UPSTREAM: &str = "upstream_";
 
-/// Whether a variable has one of these names, or prefixes.
+/// Whether a variable has one of these names. A name that ends in `_` matches as a prefix.
 pub(crate) fn is_among(variable: &str, names: &[&str]) -> bool {
     names
         .iter()
@@ -50,9 +50,10 @@ pub(crate) fn is_upstream_header(template: &str) -> bool {
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Costs {
     pub(crate) cost: Option<String>,
-    /// What is reserved. The cost is then read after the response.
+    /// The template of `reserve=`. If it is set, `cost` is read after the response.
     pub(crate) estimate: Option<String>,
-    /// Whether the directive names no cost, so that a price of the rule's file comes first.
+    /// Whether the directive names no cost, so that `cost` is only the default of 1. A cost that
+    /// the rules file gives the rule (its *price*) then takes precedence.
     pub(crate) is_cost_implied: bool,
 }
 
@@ -97,6 +98,10 @@ impl Costs {
     }
 
     /// Refuses options that the rule cannot use.
+    ///
+    /// `meter` says what a request holds under the rule while it runs: a slot of a concurrency
+    /// limit, a reservation, or nothing. A rule with `charge` counts by the response's status, so
+    /// it may read its cost late.
     pub(crate) fn check(&self, rule: &Rule, meter: Option<&Meter>) -> Result<(), ConfError> {
         let holds = meter.map(|meter| meter.holds);
         let why = if holds == Some(Holds::Slot) {

@@ -25,7 +25,8 @@ use crate::limits::LEASE_LOOK_MS;
 use crate::presence::Role;
 use crate::zone::Zone;
 
-/// Workers that are told to stop together have all noticed that within this time.
+/// How long the workers of a stopping nginx take to notice the stop: one and a half times the
+/// interval at which their gossip threads poll, or 150 ms.
 const NOTICE_NS: u64 = LEASE_LOOK_MS * 3 / 2 * 1_000_000;
 
 /// Tracks one worker's graceful exit.
@@ -49,7 +50,10 @@ impl Drain {
         leader.is_some_and(|(pid, _)| pid == u64::from(std::process::id()))
     }
 
-    /// Whether another worker is there to run gossip. Call it once this one takes no new requests.
+    /// Whether another worker is there to run gossip. Call it only after this worker has stopped
+    /// taking requests, since the first call tells the other workers so.
+    ///
+    /// If the other workers cannot be seen, the answer is yes, so that this worker does not wait.
     pub(crate) fn has_successor(&self) -> bool {
         let since_ns = self.since_ns.get_or_init(|| {
             Role::Serving.give_up();

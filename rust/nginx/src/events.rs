@@ -1,5 +1,9 @@
 //! Holds this instance's events: notifications about bans, thresholds and reloads, and their
 //! history. The master opens them once (see `ffi::events`), and every worker inherits them.
+//!
+//! The library's `Events` keeps its data in shared memory, so all workers add to one history. Code
+//! that decides requests or serves the admin API calls `get`, and does nothing if there are no
+//! events. The *driver* is the library's gossip thread, which runs in one worker at a time.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,7 +17,7 @@ pub(crate) fn get() -> Option<&'static Events> {
     Some(EVENTS.get()?)
 }
 
-/// Has every worker learn of the key resets that this driver knows.
+/// Has the driver record each reset of a key in the shared events, where every worker sees it.
 pub(crate) fn follow_resets(driver: &DriverHandle) {
     if let Some(events) = get() {
         driver.set_reset_listener(events.reset_listener());

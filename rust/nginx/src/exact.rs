@@ -1,9 +1,11 @@
 //! Lets every worker use exact limits and queues, although only one runs the gossip driver.
 //!
-//! Under `pace: exact`, a request needs a *grant* from the member that owns its key. A worker sends
-//! the request's *claims* over a Unix socket to the *leader*, the worker with the driver, and gets
-//! the owners' *rulings* back. [`tickets`] is the worker's side, [`server`] the leader's, and
-//! `record` the format.
+//! Under `pace: exact`, one member of the cluster owns each key, and a request needs a *grant* of
+//! quota from that owner. A worker sends the request's *claims* (one for each counter that it
+//! needs) over a Unix socket to the *leader*, the worker that holds the gossip lease and runs the
+//! driver. It gets back a *ruling* for each claim, which is a grant, a denial, or word that the
+//! owner did not answer. [`tickets`] is the worker's side, [`server`] the leader's, and `record`
+//! the format.
 //!
 //! The master opens the listening socket and all workers inherit it, so connections wait in its
 //! queue while the lease changes hands. A closed connection returns the worker's grants.
@@ -13,14 +15,15 @@
 //! A *waiter* is a request in a queue, and a *line* is the queue of one key. A waiter's limit can
 //! change while it waits. So every member *recalls* its waiters after a reload, a flag change, a
 //! reset, a manual ban or exemption, and a change of a lookup. They are selected again, and rejoin
-//! with their first arrival time. To keep their order, no line asks for a grant until all are back,
-//! for at most the exact timeout's maximum, and each line's *mark*, which tells peers that the
-//! member has waiters for the key, stays meanwhile. A change in that time causes another recall.
+//! with their first arrival time. To keep their order, no line asks for a grant until all waiters
+//! are back, or the exact timeout's maximum has passed. Meanwhile each line keeps its *mark*, which
+//! tells peers that the member has waiters for the key. A change in that time causes another
+//! recall.
 //!
 //! In nginx, waiters stay with their worker, which sends them to each new leader. A new leader asks
-//! for none during its first 200 ms, and then recalls them. The last leader's marks stay for 500
-//! ms. The leader also recalls the waiters of all workers when one worker connects, or reports a
-//! change (`ffi::upkeep`, `ffi::list_lag`).
+//! for no waiter's grant during its first 200 ms, and then recalls the waiters. The last leader's
+//! marks stay for 500 ms. The leader also recalls the waiters of all workers when one worker
+//! connects, or reports a change (`ffi::upkeep`, `ffi::list_lag`).
 //!
 //! After a reload, old workers learn the new limits through `newer_limits`. Rules that the reload
 //! has added do not apply to their waiters, but later resets of a limiter and flag changes do
@@ -45,8 +48,9 @@ use gabion::driver::random_node_id;
 
 static LISTENER: OnceLock<UnixListener> = OnceLock::new();
 
-/// Counts the charges that older workers have relayed. Returns false if it must leave them, since a
-/// reload copies or has replaced its zones.
+/// A callback that counts the charges which workers from before a reload have relayed. It returns
+/// false if it must leave the charges to newer workers, because another reload is copying or has
+/// replaced its own zones.
 #[derive(Clone)]
 pub(crate) struct Collect(pub(crate) Arc<dyn Fn() -> bool + Send + Sync>);
 

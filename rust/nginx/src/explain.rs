@@ -3,6 +3,10 @@
 //! There is no nginx request and no location here, only the descriptors that the operator has
 //! given. They are matched against every rule of their domain, and previewed against the live
 //! counters. The library renders the result.
+//!
+//! A *descriptor* is a list of `key=value` entries. `explain` builds a `Request`, and the library
+//! calls back into it to select the rules, preview them and list the headers. `Preview` stands in
+//! for the evaluator of real requests, and reads the same zones of shared memory.
 
 use std::convert::Infallible;
 
@@ -30,7 +34,8 @@ struct Preview<'a, M: Mem> {
 }
 
 impl<M: Mem> Preview<'_, M> {
-    /// A descriptor with its values as a rule counts them.
+    /// A descriptor with its values as a rule counts them. For example, the operator types an IP
+    /// address where the rule counts the 4 bytes of `$binary_remote_addr`.
     fn decoded(&self, given: &admin::Descriptor, rule: RuleIdx) -> admin::Descriptor {
         let entries = given.iter();
         entries
@@ -114,6 +119,7 @@ pub(crate) fn explain<M: Mem>(
     descriptors: &[admin::Descriptor],
     hits: u32,
 ) -> Value {
+    // A configuration without rules has no hasher. Nothing is hashed then, so any key serves.
     let without_rules = KeyHasher::new([0; 16]);
     let request = Request {
         zones: Preview {
@@ -158,6 +164,8 @@ impl<M: Mem> Previewed for Request<'_, M> {
             selector.cost.hits = self.hits.into();
             for (at, given) in preview.descriptors.iter().enumerate() {
                 selector.cost.descriptor = at;
+                // Values are decoded for each rule, since rules can bind one key to different
+                // variables.
                 let is_on = |rule| {
                     let decoded = preview.decoded(given, rule);
                     let entries = borrowed(&decoded);
@@ -168,6 +176,8 @@ impl<M: Mem> Previewed for Request<'_, M> {
                     let decoded = preview.decoded(given, rule);
                     selector.rule_by_entries(rule, Descriptor(&borrowed(&decoded)).entries());
                 });
+                // Rules with `match: request` read the descriptor as request attributes. They share
+                // their templates, so decoding for the first rule serves all.
                 if let Some(rule) = rules.request_rules(domain).first() {
                     Descriptor(&borrowed(&preview.decoded(given, *rule)))
                         .with_attributes(rules, |values| selector.domain(domain, values, &[]));

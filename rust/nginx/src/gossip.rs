@@ -1,5 +1,11 @@
 //! The gossip thread of a worker. One worker at a time, the leader, runs the driver.
 //!
+//! All workers count in shared memory (the *zones*), but the nginx instance must appear to its
+//! cluster as one member. The *driver* is the library's thread that exchanges those counts with
+//! peers, saves the state file and asks the owners of exact keys. The *lease* is a word of shared
+//! memory that elects the worker to run it. Each new driver has a higher *session* number, by which
+//! peers tell it from the last one.
+//!
 //! Each worker's thread polls the instance's lease. The holder starts the driver and publishes its
 //! status in the first zone. It stops the driver if it loses the lease, and releases the lease once
 //! a worker that shuts down has a successor. Requests never wait for this thread, and are decided
@@ -37,7 +43,8 @@ use crate::zone::Zone;
 pub use self::stop::Stop;
 pub use crate::settings::shared_hasher;
 
-/// Wakes the leader's driver from any worker. Without it, the driver never rests.
+/// Lets a request in any worker wake the leader's driver, so that an idle driver can sleep. Without
+/// the bell, the driver keeps polling the zones.
 pub(crate) static BELL: OnceLock<Bell> = OnceLock::new();
 
 /// Notes that this worker may have changed a counter or a slot. spec: pmp-18
@@ -49,7 +56,8 @@ pub(crate) fn note_request() {
     }
 }
 
-/// Work that needs the driver, if this worker runs it. Returns whether any is unfinished.
+/// Carries out the admin commands that need the driver. Its argument is the driver, if this worker
+/// runs one. Returns whether any command is unfinished.
 type Executor<'a> = dyn FnMut(Option<&Arc<DriverHandle>>) -> bool + 'a;
 
 /// Receives a log message and its stable event name.
@@ -63,7 +71,7 @@ pub struct Part<M: Mem> {
     pub names: Vec<String>,
     /// The rules' specifications for the pump, which moves counts between table and node.
     pub subs: Vec<SubSpec>,
-    /// The same for the gossip node.
+    /// The rules' specifications for the gossip node, which exchanges counts with peers.
     pub limiters: Vec<LimiterSpec>,
     /// The identifiers by which resets and flag changes address each rule, in table order.
     pub order_names: Vec<Names>,
@@ -94,7 +102,8 @@ pub struct Leader<M: Mem> {
 pub(crate) enum Duty {
     /// It competes for the lease, and runs the driver while it holds that.
     Serve,
-    /// It only drains, while another instance needs the configured port. spec: slt-14
+    /// It only finishes its open requests, during a binary upgrade. Its driver moves to a temporary
+    /// port, since the new master needs the configured one. spec: slt-14
     Drain,
     /// It leaves gossip to other workers.
     Resign,
@@ -189,6 +198,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             if let Some(running) = &mut running {
                 publish_status(lead, running);
                 let snapshot = running.driver.poll_snapshot();
+                // The configured port is taken. That is expected only during a binary upgrade, so
+                // the driver is told whether one is still going on.
                 if snapshot.stands_in_for.is_some() {
                     running.driver.set_hosting(hosting(settings));
                 }
@@ -238,14 +249,16 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             return;
         }
         if let Some(current) = running {
-            // The fence has ended if another worker had the lease in between.
+            // The driver restarts if its duty has changed, or if its fence has ended, which means
+            // that another worker had the lease in between.
             if !current.fence.has_ended() && current.duty == duty {
                 return;
             }
             keeping_lease(lead, self.me, || stop_driver(running));
         }
-        // The last driver may have announced hits that were also relayed. If peers returned them
-        // before the table has them, they would count twice. spec: pmp-12
+        // After a reload, old workers relay hits to the new zones, and the last driver may have
+        // announced the same hits. They are counted now: if peers returned them before the table
+        // has them, they would count twice. spec: pmp-12
         if let Some(crate::exact::Collect(collect)) = settings.exact.collect.get() {
             collect();
         }
@@ -335,6 +348,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
 fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
     let snapshot = running.driver.poll_snapshot();
     let due_ns = running.posted_mono_ns + POST_EVERY_MS * 1_000_000;
+    // The next driver starts with the published peers, so an empty list must not replace them.
     if running.inherited_peers && snapshot.stats.peer_sets == 0 {
         return;
     }
@@ -342,7 +356,10 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
         return;
     }
     running.posted_mono_ns = snapshot.taken_mono_ns;
+    // Readiness is kept in shared memory, so a new driver does not make the instance unready.
     let is_ready = lead.is_caught_up() || running.driver.is_caught_up();
+    // `post` calls this with ever fewer peers and bounds until the text fits. With 0, all that is
+    // optional is left out.
     lead.post(|max| {
         let mut state = snapshot.json(max);
         state["bounds"] = snapshot.packed_bounds(max);

@@ -1,6 +1,10 @@
 //! Tells the driver's health monitor about this instance, and chooses the log level of its
 //! warnings.
 //!
+//! The *driver* is the library's gossip thread. Its monitor reports lasting problems, such as
+//! unreachable peers, with a remedy that names a setting. `gossip` passes it `hosting`, so that the
+//! remedies name nginx's directives. `ffi::log` calls `is_routine` for each warning of the library.
+//!
 //! nginx logs only errors by default. So a warning of the driver is logged as an error, unless it
 //! also occurs in a healthy cluster.
 
@@ -22,8 +26,9 @@ pub(crate) fn hosting(settings: &Settings) -> Hosting {
     }
 }
 
-/// Whether a warning also occurs in a healthy cluster. The driver's monitor reports the conditions
-/// behind those if they last. All others are errors. `fields` are the warning's, as text.
+/// Whether a warning also occurs in a healthy cluster. The monitor reports the condition behind
+/// such a warning if it lasts. All other warnings are logged as errors. `fields` are the warning's,
+/// as text.
 #[cfg(feature = "ngx-module")]
 pub(crate) fn is_routine(event: &str, fields: &str, uptime_ns: u64) -> bool {
     match event {
@@ -33,10 +38,11 @@ pub(crate) fn is_routine(event: &str, fields: &str, uptime_ns: u64) -> bool {
         | "bad_signature"
         | "foreign_cluster"
         | "one_way_link" => true,
+        // A port that is in use is routine, since a predecessor may not have released it yet.
         "gossip_bind_failed" => {
             fields.contains(&std::io::Error::from_raw_os_error(libc::EADDRINUSE).to_string())
         }
-        // The driver repeats this one every minute.
+        // The driver repeats this warning every minute. It is routine only during the first minute.
         "clock_skew" => uptime_ns < gabion::driver::limits::WARN_EVERY_NS,
         _ => false,
     }

@@ -2,6 +2,11 @@
 //!
 //! The two differ mainly for `$binary_remote_addr`, whose 4 or 16 bytes an operator reads and types
 //! as an IP address. So the functions here look up the template that a key comes from.
+//!
+//! `encode` runs when a request's key is sampled or denied. `decode` runs when an operator names a
+//! key in an admin request, and must give the bytes that requests have, or the hash would name
+//! another counter. A `key` here is the name of one entry of a rule's key, and its *template* is
+//! the nginx text, such as `$host`, that supplies the value.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -39,7 +44,9 @@ fn is_binary_address(catalog: &Catalog, rule: usize, key: &[u8]) -> bool {
 }
 
 impl<M: Mem> View<'_, M> {
-    /// How requests spell the value that a rule takes `key` from.
+    /// What kind of value requests have for `key`, such as an address or a host name, as far as the
+    /// template shows. `None` if the key has no template, or if nothing can be said of a composite
+    /// one.
     pub(crate) fn key_form(&self, rule: usize, key: &[u8]) -> Option<KeyForm> {
         let template = template_of(self.catalog, rule, key)?;
         let Some(name) = sole_variable(template) else {
@@ -104,7 +111,7 @@ pub(crate) fn encode_for(
     text
 }
 
-/// The address that a value is if it has the length of one.
+/// Reads a value of 4 or 16 bytes as an IP address.
 fn binary_address(value: &[u8]) -> Option<IpAddr> {
     if let Ok(v4) = <[u8; 4]>::try_from(value) {
         return Some(v4.into());
@@ -112,13 +119,14 @@ fn binary_address(value: &[u8]) -> Option<IpAddr> {
     <[u8; 16]>::try_from(value).ok().map(IpAddr::from)
 }
 
+/// 45 bytes hold the longest text of an IPv6 address.
 fn address_text(address: IpAddr) -> Option<ArrayString<45>> {
     let mut text = ArrayString::new();
     write!(text, "{address}").ok()?;
     Some(text)
 }
 
-/// The bytes of one value of such a text.
+/// The inverse of `encode` for one value: the bytes that a request would have.
 pub fn decode(catalog: &Catalog, rule: usize, key: &[u8], value: &[u8]) -> Vec<u8> {
     decode_as(is_binary_address(catalog, rule, key), value)
 }

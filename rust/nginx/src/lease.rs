@@ -1,8 +1,13 @@
 //! The lease that elects one worker to run gossip. Pure arithmetic: callers pass the time in.
 //!
-//! One shared word holds the holder's id and the expiry tick. The id is 32 random bits,
-//! because process ids are reused. A dead or stalled holder can be replaced after one term, so two
-//! workers never both keep renewing. Ticks are compared as serial numbers and may wrap.
+//! Each worker's gossip thread reads the lease from shared memory every 100 ms and calls `step`. It
+//! then applies the result with a compare-and-swap, so only one of several candidates wins. A
+//! *tick* is 10 ms, and a *term*, the time that a lease lasts without renewal, is 50 ticks.
+//!
+//! One shared word has the holder's id in its high half, and the expiry tick in its low half. The
+//! id is 32 random bits, because process ids are reused. A dead or stalled holder can be replaced
+//! after one term, so two workers never both keep renewing. Ticks are compared as serial numbers
+//! and may wrap.
 
 use crate::limits::{LEASE_TERM_TICKS, LEASE_TICK_MS};
 
@@ -37,7 +42,9 @@ impl Lease {
     }
 
     fn has_expired(self, now: u32) -> bool {
-        // Serial comparison: `now` is past `until` when it is less than half a period ahead.
+        // Serial comparison: `now` is past `until` when it is less than half a period ahead. With
+        // `until` at `u32::MAX` and `now` wrapped to 2, the difference is 3, so the lease has
+        // expired. With `now` one tick before `until`, it is `u32::MAX`, so the lease holds.
         self.holder == 0 || now.wrapping_sub(self.until) < u32::MAX / 2
     }
 }

@@ -1,5 +1,10 @@
 //! The directives of `http`, `server` and `location`: which rules apply, and how a denial looks.
 //!
+//! Each such block is a *level*, and has one `Level`. `ffi::conf` calls `Level::apply` for each
+//! directive as nginx parses it, and `ffi::resolve` calls `Level::inherit` when nginx merges a
+//! block with its parent. Requests then read the result through the methods that supply the
+//! defaults.
+//!
 //! As in `limit_req`, a level that names rules replaces all of its parent's. Every other directive
 //! is inherited separately. The catalog resolves rule names after parsing.
 
@@ -115,6 +120,7 @@ impl Level {
         Ok(())
     }
 
+    /// Applies `gabion_limit`. Several of them at one level add up, but `off` must stand alone.
     fn limit(&mut self, args: &[&str]) -> Result<(), ConfError> {
         let bad = |value: &str, why: String| Err(ConfError::new("gabion_limit", value, why));
         let off = args.contains(&"off");
@@ -187,6 +193,8 @@ impl Level {
     }
 }
 
+/// Adds the words of one `gabion_headers` to those given `earlier` at this level. A family is a
+/// group of response headers: `x` for `X-RateLimit-*`, for example.
 fn families(earlier: Option<Families>, words: &[&str]) -> Result<Families, ConfError> {
     let known = ["x", "ietf", "retry_after", "name", "on", "off"];
     let mut sent = earlier.unwrap_or(Families::NONE);

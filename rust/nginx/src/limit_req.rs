@@ -1,6 +1,9 @@
 //! The syntax and arithmetic of nginx's `limit_req`, for the zones of [`crate::stock`].
 //!
-//! Each zone is a token bucket, which is replicated as precisely as its smallest burst needs.
+//! `gabion_limit_req` must reject and delay exactly as `limit_req` does, but its counters are the
+//! library's token buckets, which the cluster shares. This file parses the directive, and converts
+//! a bucket's reading into nginx's terms for each request. A bucket's *depth* is nginx's burst plus
+//! the first request. A zone is replicated as precisely as its smallest burst needs.
 //!
 //! nginx describes a bucket by its *excess*: the requests ahead of this one that have not drained
 //! yet, in thousandths. With `rate=2r/s burst=5 delay=1`, the fourth of several simultaneous
@@ -33,7 +36,8 @@ impl Rate {
         Some(Rate(milli.min(MAX_HITS_PER_SECOND * MILLI)))
     }
 
-    /// Caps a burst at the deepest bucket of this rate.
+    /// Caps a burst, so that its bucket refills at this rate within the longest window that the
+    /// library supports. The depth must also fit 32 bits.
     pub(crate) fn cap(self, burst: u64) -> u32 {
         let depth = self.0.saturating_mul(MAX_WINDOW_NS / SECOND_NS) / MILLI;
         u32::try_from(depth.min(burst.saturating_add(1))).unwrap_or(u32::MAX) - 1
@@ -81,7 +85,8 @@ pub(crate) struct Bucket {
     /// The index of its rule in the catalog.
     pub(crate) rule: u16,
     burst: u32,
-    /// The burst plus the first request, if that is less than the rule's depth.
+    /// This location's depth, if that is less than the rule's. The rule has the largest depth of
+    /// all locations that use the zone.
     pub(crate) depth: Option<u32>,
     pub(crate) text: RuleText,
     /// The excess that is not delayed, in thousandths.
@@ -96,6 +101,7 @@ impl Bucket {
         let rate = zones.declared.get(&limit.zone)?.rate?;
         let burst = rate.cap(limit.size);
         let largest = rate.cap(zones.used.get(&limit.zone)?.largest);
+        // The seconds in which an empty bucket refills, which headers show as the window.
         let fill_s = (u64::from(burst + 1) * MILLI).div_ceil(rate.0);
         Some(Bucket {
             zone: limit.zone.clone(),
@@ -109,6 +115,11 @@ impl Bucket {
     }
 
     /// The requests ahead of this one, in thousandths.
+    ///
+    /// The whole requests come from the reading, and the fraction from the time that the oldest
+    /// request still needs to drain. At 2 r/s, `used` of 4 with 250 ms left gives
+    /// `2 * 1000 + 0.25 * 2000 = 2500`. A denied request is over the burst by what drains until it
+    /// may retry.
     #[inline(always)]
     pub(crate) fn excess(&self, verdict: &Verdict) -> u64 {
         let (whole, rest_ns) = match (verdict.outcome, verdict.reading.used) {

@@ -1,4 +1,9 @@
 //! The module's bounds and defaults, with units in their names.
+//!
+//! They are in one file so that every table, queue and wait has a bound that is easy to find.
+//! Several concern the *leader*: the one worker that holds the gossip *lease*, runs the gossip
+//! thread (the *driver*), and asks other members for *grants* of quota under exact limits. A *zone*
+//! is a piece of shared memory with counters.
 
 /// Smallest zone: the header, the statistics and one set of rows for a few rules.
 pub const ZONE_BYTES_MIN: u64 = 64 << 10;
@@ -10,7 +15,7 @@ pub const ZONES_MAX: usize = 4_096;
 pub const RULES_MAX: usize = 65_000;
 /// Rules that `gabion_limit` may name at one level. Those of `gabion_domain` are not limited.
 pub const RULES_PER_REQUEST_MAX: usize = 16;
-/// Bindings of one rule.
+/// Bindings of one rule, which are the variables or texts that make up its key.
 pub const BINDINGS_MAX: usize = 8;
 /// Attributes that one configuration binds.
 pub const BINDS_MAX: usize = 128;
@@ -18,7 +23,7 @@ pub const BINDS_MAX: usize = 128;
 pub const KEY_BYTES_DEFAULT: u64 = u64::MAX;
 /// Default of `gabion_storage_max_descriptor_bytes`: nginx's own buffers bound a request.
 pub const DESCRIPTOR_BYTES_DEFAULT: u64 = u64::MAX;
-/// Largest value of both.
+/// Largest value of those two directives.
 pub const DESCRIPTOR_BYTES_MAX: u64 = 4 << 20;
 /// Largest rules file.
 pub const RULES_FILE_BYTES_MAX: u64 = gabion::rule::limits::MAX_DOCUMENT_BYTES as u64;
@@ -33,7 +38,8 @@ pub const LOGGED_VALUE_BYTES_MAX: usize = 256;
 /// Bytes of a log line's text. nginx cuts lines at 2,048, and its prefix and `event=` must fit too.
 #[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
 pub(crate) const LOGGED_TEXT_BYTES_MAX: usize = 1_900;
-/// Worker slots that statistics are kept in, so that workers do not share cache lines.
+/// Copies of the statistics, of which each worker uses one, so that workers do not share cache
+/// lines.
 pub const STAT_SLOTS: usize = 8;
 /// Length of a tick of the lease's deadline, ms.
 pub const LEASE_TICK_MS: u64 = 10;
@@ -64,14 +70,17 @@ pub(crate) const EXACT_RETRY_MS: u64 = 5;
 pub(crate) const EXACT_HOLDS_MS: u64 = 2 * LEASE_LOOK_MS;
 /// How long a leader that stops waits for its workers to use their grants.
 pub(crate) const EXACT_CLOSE_MS: u64 = 250;
-/// The size of the pipe for late charges: the most that Linux allows any user by default.
+/// The size of the pipe through which old workers relay hits after a reload. It is the most that
+/// Linux allows any user by default.
 #[cfg(feature = "ngx-module")]
 pub(crate) const RELAY_BYTES: i32 = 1 << 20;
-/// Bytes of one read from the connection between them.
+/// Bytes of one read from the socket between a worker and the leader.
 pub(crate) const EXACT_READ_BYTES: usize = 4 << 10;
-/// Unsent bytes from which a worker parks no more requests.
+/// When this many bytes wait to be sent to the leader, a worker decides further requests on local
+/// counts instead of making them wait.
 pub(crate) const EXACT_UNSENT_BYTES_MAX: usize = 8 << 20;
-/// The least memory for slots in use, bytes.
+/// The least memory for slots, which requests in flight hold under concurrency limits and
+/// reservations.
 #[cfg(feature = "ngx-module")]
 pub(crate) const SLOT_BYTES_MIN: u64 = 2 << 20;
 /// A `gabion_limit_zone` whose rules hold slots adds this fraction of its size to their memory.

@@ -1,5 +1,9 @@
 //! Formats log lines. Client-supplied values are escaped, so that a value cannot end the line,
 //! start another field, reorder the displayed text or grow without bound.
+//!
+//! `ffi::respond` and `ffi::warnings` format a request's values with `fields`, and `ffi::log` wraps
+//! a whole message in a `Line`. Credentials are masked too, so that an API key in a rule's key or
+//! in the request's URL does not reach the error log.
 
 use std::fmt::{self, Write as _};
 
@@ -92,6 +96,7 @@ impl fmt::Display for Line<'_> {
     }
 }
 
+/// Control characters, and the Unicode marks that change the direction in which text is displayed.
 #[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
 fn needs_escape(c: char) -> bool {
     c.is_control()

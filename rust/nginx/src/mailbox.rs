@@ -1,5 +1,10 @@
 //! Carries admin writes and surveys to the worker that runs the driver, and its responses back.
 //!
+//! An admin request can arrive at any nginx worker, but only one worker runs the *driver*, the
+//! gossip thread that reaches the cluster. A *write* is a command such as a reset, and a *survey*
+//! is a question to all peers. The asking worker calls `send` and then polls `collect`. The
+//! driver's worker polls `receive`, and then calls `answer`.
+//!
 //! A slot's state is one word: a deadline and a phase. A slot is free again after its deadline, so
 //! a worker that dies blocks nobody.
 //!
@@ -17,13 +22,15 @@ use gabion::table::{Mem, RawMem};
 
 use crate::board::{Board, Posted};
 
-/// Longer than a new driver makes a key reset wait for catch-up.
+/// How long a write keeps its slot. A new driver holds a key's reset back until it has its peers'
+/// counts, and this must be longer than that wait.
 const TIMEOUT_NS: u64 = 30_000_000_000;
 /// Longer than a survey waits for its turn and for its answers.
 #[cfg(feature = "ngx-module")]
 const SURVEY_TIMEOUT_NS: u64 = 3_000_000_000;
 const SLOTS: usize = 16;
-/// Anyone may ask for a survey, so these leave room for writes.
+/// Surveys use only this many of the slots. Anyone may ask for a survey, so the others are kept for
+/// writes.
 #[cfg(feature = "ngx-module")]
 const SURVEY_SLOTS: usize = 8;
 const SLOT_WORDS: usize = 16 << 10;
@@ -63,6 +70,9 @@ impl Ticket {
 impl Mailbox {
     pub(crate) const BYTES: usize = 8 * SLOTS * SLOT_WORDS;
     /// The longest request or response.
+    ///
+    /// A slot has 8 bytes in each word. Without its state and pointer, it has two halves that each
+    /// start with a checksum: `(SLOT_WORDS - 2) / 2 - 1` words of text.
     pub const MESSAGE_BYTES: usize = 4 * SLOT_WORDS - 16;
 
     pub(crate) fn new(memory: RawMem) -> Self {
@@ -113,6 +123,7 @@ impl Mailbox {
     /// Takes one of the first `slots` slots that is free or has expired.
     fn claim(&self, slots: usize, now_ns: u64, deadline_ns: u64) -> Option<Ticket> {
         for (word, state) in self.slots().take(slots) {
+            // The state is the deadline, give or take its phase. A free slot's state is 0.
             if state > now_ns {
                 continue;
             }
@@ -145,7 +156,7 @@ impl Mailbox {
         }
     }
 
-    /// Queues a received request again, with its old deadline.
+    /// Queues a received request again, with its old deadline, so that the next driver takes it.
     pub(crate) fn put_back(&self, ticket: Ticket) {
         let Ticket { word, deadline_ns } = ticket;
         // It fails if the slot has gone to another request.

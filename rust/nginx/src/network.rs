@@ -1,6 +1,10 @@
 //! The value of `$gabion_client_network`: an IPv4 client's address, or an IPv6 client's /64
 //! network. An IPv6 client can usually choose any address in its /64, so a single address is a poor
 //! key.
+//!
+//! `ffi::vars` passes the text of `$remote_addr` here, and uses that text unchanged if the result
+//! is `None`, as for IPv4. For example, `2001:db8:1:2::7` gives `2001:db8:1:2::/64`, and
+//! `::ffff:192.0.2.1` gives `192.0.2.1`.
 
 use std::fmt::Write as _;
 use std::net::Ipv6Addr;
@@ -14,6 +18,7 @@ pub(crate) fn of_ipv6(address: &[u8]) -> Option<ArrayString<32>> {
     if let Some(ipv4) = address.to_ipv4_mapped() {
         write!(text, "{ipv4}").ok()?;
     } else {
+        // The shifts clear the low 64 bits.
         let network = Ipv6Addr::from_bits(address.to_bits() >> 64 << 64);
         write!(text, "{network}/64").ok()?;
     }

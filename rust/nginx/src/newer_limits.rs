@@ -1,6 +1,9 @@
 //! Tells the workers that a reload has replaced what has become of their rules with a queue.
 //! spec: que-8
 //!
+//! After a reload, nginx's old workers keep running until their requests end. A request can wait in
+//! a queue for a long time, and must not be held to a limit that the operator has since changed.
+//!
 //! Those workers cannot load the new configuration, but their queued requests (*waiters*) must
 //! follow it. So the master writes an [`Enforced`] as JSON to an anonymous file, which all workers
 //! inherit. It lists the rules that some location enforces, each with its queue, the limit of each
@@ -29,17 +32,18 @@ use serde::{Deserialize, Serialize};
 
 static FILE: OnceLock<File> = OnceLock::new();
 
-/// Identifies a server or a location across reloads. The default is the top level.
+/// Identifies a server or a location (a *level*) across reloads. The default is the top level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LevelId {
-    /// A hash of its name and of those around it.
+    /// A hash of its name and of the names of the enclosing levels.
     name: u64,
-    /// The earlier levels with that name.
+    /// How many earlier levels have the same name.
     ordinal: usize,
 }
 
 impl LevelId {
-    /// The next level with this name inside this one. `counts` has those that came before.
+    /// The id of the next level with this name inside this one. `counts` has the number of levels
+    /// so far with each hash. `flag_name` serves here only as a hash function.
     pub(crate) fn child(self, name: &[u8], counts: &mut BTreeMap<u64, usize>) -> LevelId {
         let name = flag_name(&format!("{} {}", self.name, name.escape_ascii()));
         let count = counts.entry(name).or_default();
@@ -84,7 +88,8 @@ pub(crate) struct LevelCap {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Enforced {
     rules: BTreeMap<u64, EnforcedRule>,
-    /// The caps of every level by their rule, under the level's name and in its order.
+    /// For each level's name, the levels with that name in order, each with its caps by the counter
+    /// name of their rule.
     caps: BTreeMap<u64, Vec<BTreeMap<u64, LevelCap>>>,
 }
 
@@ -196,7 +201,7 @@ pub(crate) fn publish(enforced: &Enforced) -> io::Result<()> {
     file.write_all_at(&json, 0)
 }
 
-/// A request under a rule of its own worker.
+/// A queued request, with the rule that it waits under in its own worker's configuration.
 pub(crate) struct Waiter<'w> {
     pub(crate) table: &'w RuleTable,
     pub(crate) rule: &'w Rule,
@@ -205,8 +210,9 @@ pub(crate) struct Waiter<'w> {
 }
 
 impl Waiter<'_> {
-    /// Its value of the attribute that the newer rule reads in the place of `own`. One that its
-    /// worker does not know is taken for a new name of `own`.
+    /// The waiter's value of the attribute `newer`, which the new rule reads where the old rule
+    /// read `own`. If this worker does not know `newer`, the reload is assumed to have renamed
+    /// `own`.
     fn read(&self, newer: Option<&[u8]>, own: Option<&[u8]>) -> Option<Vec<u8>> {
         let newer = newer?;
         let derived = self.table.attributes().attributes().iter();
@@ -217,7 +223,7 @@ impl Waiter<'_> {
     }
 }
 
-/// What a waiter has its limit from.
+/// Where a waiter's limit comes from.
 pub(crate) enum Source<'s> {
     /// The rule, one of its tiers, or its `limit_from`.
     Rule(Waiter<'s>),
@@ -228,7 +234,7 @@ pub(crate) enum Source<'s> {
 /// The newest configuration, as a worker of an earlier one sees it.
 pub(crate) struct Newer {
     enforced: Enforced,
-    /// The [`name_of`] each rule that the worker has.
+    /// The [`name_of`] hash of each rule in the worker's own configuration.
     own_names: BTreeSet<u64>,
 }
 

@@ -1,7 +1,14 @@
 //! Stores control commands (resets and flag changes, called orders in the API) in the zones.
 //!
-//! A reset raises a limiter's reset generation (its era), which lives as long as the counters do.
-//! Each of a rule's two flags has its own slot. The driver replicates the commands.
+//! An operator sends a command to one member, and gossip spreads it. Requests in every worker must
+//! see it without a lock, so it is written next to each rule that it concerns, in the zones of
+//! shared memory. The gossip thread (the *driver*) calls `apply` for each command, and a reload
+//! copies the settings to new zones with `Saved`.
+//!
+//! A reset raises the reset generation (the *era*) of a *limiter*, which is a rule's named set of
+//! counters. The era is hashed into every key, so the old counts are no longer found. A *flag*
+//! switches rules on or off at runtime, and its setting is a *share*: on, off or a percentage. A
+//! rule can use two flags, and each has its own *slot* in the zone.
 //!
 //! A *total* is a named word in the shared memory of denied keys, which reloads keep.
 //!
@@ -21,7 +28,8 @@ use crate::zone::{FLAGS_OF_RULE, Zone};
 
 /// The name of the total that counts the commands left there.
 const COMMANDS: u64 = u64::from_be_bytes(*b"commands");
-/// Set in the total of a flag, so that its default differs from no command.
+/// Set in the total of a flag, so that a command which restores the flag's default differs from no
+/// command at all.
 const IS_SET: u64 = 1;
 
 /// The identifiers by which control commands address one rule.
@@ -93,6 +101,7 @@ pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, order: Order) {
     match order {
         Order::Era { limiter, .. } => {
             let is_own = names.iter().any(|rule| rule.limiter == limiter);
+            // A reset generation only rises, so an old or repeated reset changes nothing.
             if !is_own || word <= keys.total(limiter) {
                 return;
             }
@@ -132,7 +141,7 @@ pub(crate) fn last_share(keys: &DeniedKeys, flag: u64) -> Option<Share> {
     Orders::from_word(keys.total(flag)).share()
 }
 
-/// Gives the rules that have gained a flag what that was set to before.
+/// After a reload, gives each rule that has gained a flag the setting which that flag already had.
 #[cfg(feature = "ngx-module")]
 pub(crate) fn adopt_flags<M: Mem>(zone: &Zone<M>, rules: &[Names]) {
     let Some(keys) = zone.table.denied_keys() else {

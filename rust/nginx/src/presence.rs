@@ -1,5 +1,9 @@
 //! Which other workers of this instance exist, and whether any still takes new requests.
 //!
+//! nginx does not tell a worker about its siblings. `drain` needs to know about them, to decide
+//! whether an exiting worker can leave gossip to another, or must stay for the others' last hits.
+//! The master calls `open` before it forks, and each worker takes both roles when it starts.
+//!
 //! Each worker holds a shared lock on anonymous files of the master. The kernel drops its locks
 //! when it ends, so a crash leaves nothing behind.
 //!
@@ -20,7 +24,7 @@ static FILES: OnceLock<[OwnedFd; 2]> = OnceLock::new();
 pub(crate) enum Role {
     /// It has not exited.
     Running,
-    /// It has not begun to drain either.
+    /// It still takes new requests.
     Serving,
 }
 

@@ -1,4 +1,9 @@
 //! The metrics of an nginx instance: the library's, plus delays and one family of release 0.1.
+//!
+//! `gabion_status prometheus` and the admin API's metrics page call `scrape`. The library renders
+//! the metrics that all adapters share from a `Member`, which is a snapshot of this instance. This
+//! file appends the counts of delayed requests, and `gabion_rule_requests`, which release 0.1
+//! exported and which stays for compatibility.
 
 use std::cmp::Ordering;
 
@@ -43,6 +48,8 @@ struct Row {
     delays: [u64; DELAYS.len()],
 }
 
+/// One row for each of the first `RULE_SERIES_MAX` rules, and one for the sum of all others, so
+/// that a large policy cannot create an unbounded number of series.
 fn rows<M: Mem>(view: &View<'_, M>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (at, bound) in view.catalog.rules.iter().enumerate() {
@@ -66,6 +73,7 @@ fn rows<M: Mem>(view: &View<'_, M>) -> Vec<Row> {
     rows
 }
 
+/// The label of a row in the metrics of delays. The row of all other rules has an empty name.
 fn label_or_others(name: &str) -> String {
     if name.is_empty() {
         OTHERS.to_owned()

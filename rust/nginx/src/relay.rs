@@ -1,10 +1,14 @@
 //! Carries hits from the workers whose zones a reload has replaced to the workers that have the new
 //! zones. spec: slt-14, que-8
 //!
+//! A *zone* is shared memory with counters. When a reload changes a zone's layout, the master
+//! copies its counts into new memory, and any hit that an old worker counts after that would be
+//! lost.
+//!
 //! Old workers finish their requests after a reload, but cannot reach the new memory. Once their
 //! zone is being copied, they write their late charges (those made after a response) to a pipe,
-//! each with its limit and plan. Once the new configuration is active, they also write every hit
-//! that they count.
+//! each with the limit and the *plan* (the tier or rate of a token bucket) that its request had.
+//! Once the new configuration is active, they also write every hit that they count.
 //!
 //! The master opens the pipe, and all workers inherit it. Each record is written and read whole.
 //! New workers read the pipe every 250 ms, and a new leader reads it before it starts its driver. A
@@ -62,10 +66,12 @@ pub(crate) fn send(part: &Part) -> bool {
     };
     let mut writer: &PipeWriter = writer;
     HAS_SENT.set(true);
+    // A pipe writes so small a record whole or not at all, so records never interleave.
     writer.write(record.as_flattened()).is_ok()
 }
 
-/// Whether this thread has sent a charge since the last call.
+/// Whether this thread has sent a charge since the last call. If so, the caller asks the leader,
+/// which is the worker that runs gossip, to read the pipe at once.
 pub(crate) fn take_has_sent() -> bool {
     HAS_SENT.take()
 }
@@ -106,7 +112,8 @@ impl Sink {
         self.zones.get(usize::from(zone))?.as_deref()
     }
 
-    /// Counts what older workers have relayed, unless a newer worker may. Returns whether it has.
+    /// Counts what older workers have relayed, and returns true. If another reload is replacing
+    /// this worker's zones too, it leaves the pipe to the newer workers and returns false.
     pub(crate) fn collect(&self) -> bool {
         let is_current = !self.zones.iter().flatten().any(|zone| zone.is_outdated());
         if is_current {

@@ -1,9 +1,10 @@
 //! Presents an nginx instance to the library, and arranges its status by zone for `gabion_status`.
 //!
 //! Any worker can report. Counts come straight from the zones, and the state of gossip from the
-//! JSON that the leader publishes in the first zone. A [`View`] holds a configuration and its
-//! zones. A [`Member`] adds one reading of that JSON, and implements the library's [`Instance`], on
-//! which the admin API and the metrics are built.
+//! JSON that the *leader*, the one worker that runs the gossip *driver*, publishes in the first
+//! zone of shared memory. A [`View`] holds a configuration and its zones. A [`Member`] adds one
+//! reading of that JSON, and implements the library's [`Instance`], on which the admin API and the
+//! metrics are built.
 
 use std::sync::Arc;
 
@@ -80,7 +81,9 @@ impl<M: Mem> View<'_, M> {
         text
     }
 
-    /// Whether this instance has its lookups and its peers' counts, or has stopped waiting.
+    /// Whether this instance has loaded its lookups (lists from files or URLs) and its peers'
+    /// counts, or has stopped waiting for them. Without gossip or without rules, there are no
+    /// counts to wait for.
     pub fn is_ready(&self) -> bool {
         let idle = self.catalog.zones.iter().all(|zone| zone.rules.is_empty());
         (self.settings.bind.is_none() || idle || self.lead().is_some_and(Zone::is_caught_up))
@@ -119,6 +122,7 @@ impl<M: Mem> View<'_, M> {
 
     fn flag_override(&self, flag: &FlagSpec) -> Option<Share> {
         let names = self.catalog.table.flags();
+        // No rule stores a flag that it does not use, so such a flag is read from the last command.
         let Some(at) = names.iter().position(|named| named.name == flag.name) else {
             let keys = self.zones.iter().flatten().next()?.table.denied_keys()?;
             return crate::orders::last_share(keys, gabion::rule::flag_name(&flag.name));
@@ -156,7 +160,8 @@ impl<M: Mem> View<'_, M> {
         zone.map_or([0; 2], |zone| zone.delays(rule.index.into()))
     }
 
-    /// The state of the exact rules, from the one that the leader `posted` with its gossip status.
+    /// The status of the exact rules. `posted` is that part of the leader's gossip status, if there
+    /// is one.
     fn exact(&self, posted: Option<Value>) -> Value {
         let settings = &self.settings.exact;
         let lead = match self.lead() {
@@ -164,7 +169,8 @@ impl<M: Mem> View<'_, M> {
             _ => return Value::Null,
         };
         let timeout_ns = settings.timeout.for_claims(1, 0);
-        // Without gossip, only the zone has it. While the leader starts, nothing has.
+        // Without gossip there is no `posted`, so the status is read from the zone. While the
+        // leader starts, the zone has none either, and an empty status stands in.
         let mut state = posted
             .or_else(|| Some(lead.posted(true).ok()?.get_mut("exact")?.take()))
             .unwrap_or_else(|| exact::json(&ExactStatus::default(), lead.waits(), timeout_ns));
@@ -204,7 +210,8 @@ pub struct Member<'a, M: Mem> {
     shared: Option<&'a Shared>,
     gossip: Value,
     exact: Value,
-    /// The packed over-admission bounds, in the driver's order.
+    /// For each rule, the packed bound on how far the cluster can exceed its limit. They are in the
+    /// order of `driver_index`.
     bounds: Value,
     /// The driver's index of each zone's first rule.
     offsets: Vec<usize>,
@@ -236,6 +243,8 @@ impl<'a, M: Mem> Member<'a, M> {
         }
     }
 
+    /// The driver numbers the rules of all zones in a row. If the first zone has 3 rules, rule 1 of
+    /// the second zone has the index 4.
     pub(crate) fn driver_index(&self, rule: &Bound) -> usize {
         self.offsets[rule.zone] + usize::from(rule.index)
     }

@@ -1,13 +1,19 @@
 //! Keeps what a request's costs need from before an internal redirect.
 //!
+//! Some rules charge a request what it really cost, such as the tokens that an upstream reports in
+//! a header. `ffi::flight` creates a `Reported` when such a rule admits a request, `ffi::outcome`
+//! adds each upstream's answer to it, and `evaluate::late` computes the cost. A *life cycle* is one
+//! admission, from the decision to the end of the request. An attribute's *slot* is its number.
+//!
 //! A cost is read after the response. By then a redirect may have replaced the URI, and nginx
 //! forgets an upstream's headers if it contacts another. A cost is either the template of `cost=`,
 //! or a policy's *price*: a sum of *amounts*, each at a *weight* that another attribute can select.
 //!
 //! If a rule's cost reads only an upstream's headers, the costs that the upstreams report are added
-//! up. So is each amount that a price takes from those headers, at the weights that its own
-//! upstream names, and rounded up for each upstream. For example, an application reports 30 and
-//! redirects with `X-Accel-Redirect` to a backend that reports 12, so the request costs 42.
+//! up. The amounts that a price takes from those headers are added up too. Each amount has the
+//! weight that its own upstream names, and is rounded up for each upstream. For example, an
+//! application reports 30 and redirects with `X-Accel-Redirect` to a backend that reports 12, so
+//! the request costs 42.
 //!
 //! - A later upstream need not report, unless it has received the request as the fallback of one
 //!   that failed (`error_page` with `=`), or never answers.
@@ -42,7 +48,8 @@ pub(crate) struct PricedHeader {
 /// What a rule's cost reads that a redirect can change.
 #[derive(Default)]
 pub(crate) struct CostInputs {
-    /// The attributes that are maps of the URI, by slot. Evaluating them at admission is enough.
+    /// The attributes that are maps of the URI, by slot. Evaluating them at admission is enough,
+    /// since nginx caches the first result of a `map`.
     pub(crate) cached: Vec<usize>,
     /// The attributes that read the URI itself, by slot.
     pub(crate) copied: Vec<usize>,
@@ -95,8 +102,11 @@ pub(crate) type Given = Vec<(usize, Vec<u8>)>;
 /// How far a request has come at an upstream.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reception {
+    /// Nothing was sent to the upstream, as when it refused the connection.
     Unreached,
+    /// The upstream has received the request, but has sent no response head.
     Unanswered,
+    /// The upstream has sent the head of a response.
     Answered,
 }
 
@@ -105,16 +115,17 @@ pub(crate) enum Reception {
 pub(crate) struct Answer {
     pub(crate) upstream: Upstream,
     pub(crate) reception: Reception,
-    /// Whether a later upstream owes a report: its fallback, or one that has not answered.
+    /// Whether a later upstream owes a report of its own, because it is this upstream's fallback or
+    /// has received the request without answering.
     pub(crate) has_successor: bool,
-    /// Those of rules with `cost=`.
+    /// The cost that the upstream has reported for each rule with `cost=`.
     pub(crate) costs: Vec<(RuleIdx, u64)>,
     /// Every header that a price reads. A missing one is empty.
     pub(crate) headers: Vec<(PricedHeader, Vec<u8>)>,
 }
 
 impl Answer {
-    /// Whether its report, if it has one, leaves out work.
+    /// Whether this upstream's report, if any, is not the whole cost so far.
     fn is_superseded(&self) -> bool {
         self.has_successor || self.reception == Reception::Unanswered
     }
@@ -130,9 +141,10 @@ impl Answer {
 pub(crate) struct Copies {
     /// The attributes that prices take from the URI.
     pub(crate) of_uri: Given,
-    /// Each `cost=` that does. A redirect's own value comes first, since an upstream may report it.
+    /// The value of each `cost=` that reads the URI. It applies only if the value is empty after a
+    /// redirect, since an upstream may report a cost in the redirect's URI.
     pub(crate) costs: Vec<(RuleIdx, u64)>,
-    /// Those of [`CostInputs::assigned`], which each location with an upstream replaces.
+    /// The values of [`CostInputs::assigned`]. Each location with an upstream replaces them.
     pub(crate) assigned: Given,
 }
 
@@ -199,6 +211,9 @@ impl Reported {
     }
 
     /// Decides by the last `upstream` whether the earlier reports are the whole cost.
+    ///
+    /// If the last upstream received the request and never answered, it did work that nobody has
+    /// reported. The walk goes back to the latest upstream that was reached, and marks that.
     pub(crate) fn close(&mut self, upstream: Option<Upstream>, last: Reception) {
         if last == Reception::Answered {
             return;

@@ -1,7 +1,11 @@
 //! Keeps the counts of the rules that reloads remove. spec: ret-1
 //!
+//! An operator may remove a rule by mistake and restore it soon afterwards. Its clients must not
+//! get a fresh quota that way. `ffi::build` calls `Retention::carry_over` on each reload, before
+//! the *zones* (the pieces of shared memory with counters) are declared.
+//!
 //! The rules removed from a zone move to a hidden zone of the same name, so they take no space from
-//! configured rules. It is replicated like any other, and has no entry in the status.
+//! configured rules. The hidden zone is replicated like any other, and has no entry in the status.
 //!
 //! A rule that a later reload restores thus has its counts from its first request. The library's
 //! [`Retained`] decides for how long each rule is kept.
@@ -14,7 +18,8 @@ use gabion::specs::{Retained, TableSpecs, counter_name};
 use crate::catalog::{Catalog, ZonePlan, memory_name};
 use crate::limits::{ZONE_BYTES_MIN, ZONES_MAX};
 
-/// More than a rule's statistics and its smallest share of a table.
+/// The bytes added to a hidden zone for each rule. They cover the rule's statistics and its
+/// smallest share of a table.
 const RULE_BYTES: u64 = 512;
 
 /// The rules removed from one zone.
@@ -31,14 +36,16 @@ struct Removed {
 pub(crate) struct Retention(BTreeMap<String, Removed>);
 
 impl Retention {
-    /// Appends to `catalog` the hidden zones for what `old` has and it lacks. `self` describes
-    /// `old`, and `now_ns` is monotonic time.
+    /// Appends hidden zones to the new `catalog` for the rules that `old` has and `catalog` lacks,
+    /// and returns the new configuration's retention. `self` is that of `old`, and `now_ns` is
+    /// monotonic time.
     pub(crate) fn carry_over(
         &self,
         (old, catalog): (&Catalog, &mut Catalog),
         hasher: Option<&KeyHasher>,
         now_ns: u64,
     ) -> Retention {
+        // `placed` has the counters that some zone holds already, so that no rule is kept twice.
         let configured = catalog.zones.iter().flat_map(|zone| &zone.subs);
         let mut placed: BTreeSet<u64> = configured.map(counter_name).collect();
         let subs = old

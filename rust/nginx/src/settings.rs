@@ -3,6 +3,11 @@
 //! An invalid or repeated directive is rejected with its value and a fix. Settings that other
 //! limiters need but this one does not are validated, then ignored with a notice. The files that
 //! directives name are read here.
+//!
+//! `ffi::conf` calls `Settings::apply` for each directive as nginx parses it, and `ffi::build`
+//! calls `Settings::finish` after the last one. `catalog` then builds the rules from the result.
+//! Workers share the settings and only read them. Directives of a server or location are in
+//! `level`.
 
 mod attributes;
 mod events;
@@ -94,7 +99,7 @@ pub struct Settings {
     pub key_secret: Option<[u8; 16]>,
     /// Default error budget of rules, in parts per million.
     pub error_budget_ppm: Option<u32>,
-    /// The node's tunables.
+    /// The tuning of the gossip protocol, such as its intervals and capacities.
     pub tunables: gabion::node::Tunables,
     /// The addresses in `gabion_peers`.
     pub peers: Vec<SocketAddr>,
@@ -104,7 +109,7 @@ pub struct Settings {
     pub peers_file: Option<PathBuf>,
     /// The first name of `gabion_discovery_dns`.
     pub dns: Option<(String, u16)>,
-    /// Its other names.
+    /// The further names of `gabion_discovery_dns`.
     pub more_dns: Vec<PeerAddress>,
     /// `gabion_discovery_kubernetes` and related directives.
     pub kubernetes: Kubernetes,
@@ -140,7 +145,7 @@ pub struct Settings {
     events: events::Directives,
     pub(crate) sharing: zones::Sharing,
     pub(crate) exact: Exact,
-    /// By the name of the rule.
+    /// The `cost=` and `reserve=` of each rule, by the rule's name.
     pub(crate) costs: BTreeMap<String, crate::cost::Costs>,
     /// The notices to log as warnings: those about a rule that probably never matches.
     warnings: BTreeSet<String>,
@@ -518,12 +523,14 @@ impl Settings {
         ))
     }
 
-    /// Whether one worker runs the driver: for gossip, the state file or exact rules.
+    /// Whether one worker must run the driver, the library's background thread: for gossip, the
+    /// state file or exact rules.
     pub fn needs_driver(&self) -> bool {
         self.bind.is_some() || self.state_path.is_some() || self.exact.is_asking()
     }
 
-    /// Whether anything reads the keys that are denied, or the totals that are kept with them.
+    /// Whether the shared memory for denied keys is needed. The admin API, gossip and bans read
+    /// those keys, and queues use words of the same memory to pass changes between workers.
     pub(crate) fn lists_denials(&self, rules: &gabion::rule::RuleTable) -> bool {
         self.serves_admin || self.bind.is_some() || rules.any_bans() || rules.any_queues()
     }

@@ -1,4 +1,12 @@
 //! The shared memory behind metrics and `gabion_admin`: samples, reload counts and the mailbox.
+//!
+//! A scrape or an admin request reaches one worker, but must describe all of them, so this data is
+//! in a zone of its own. `ffi::shm` maps the zone if a location serves metrics or the admin API,
+//! and calls `Shared::open` for each configuration.
+//!
+//! The zone has a header, then a histogram of sampled decision times. With `gabion_admin`, two
+//! parts follow: the *mailbox*, which carries commands to the worker that runs gossip, and sketches
+//! of the busiest keys.
 
 use std::time::Duration;
 
@@ -10,6 +18,7 @@ use gabion::table::{Mem, RawMem};
 
 use crate::mailbox::Mailbox;
 
+// The indices of the header's words. `LAST_REFUSED` is 1 if the latest reload failed.
 const STARTED_NS: usize = 0;
 const RELOADS: usize = 1;
 const REFUSALS: usize = 2;
@@ -48,6 +57,7 @@ impl Shared {
         admin: bool,
         slice: impl Fn(usize, usize) -> Result<RawMem, E>,
     ) -> Result<Self, E> {
+        // `next` hands out consecutive ranges of the memory. `end` counts words of 8 bytes.
         let mut end = 0;
         let mut next = |bytes: usize| {
             end += bytes / 8;

@@ -1,6 +1,9 @@
 //! The slots in use of one nginx instance. A *slot* is what a request in flight holds under a
 //! concurrency limit or a reservation.
 //!
+//! The library's `SlotTable` counts the slots of each key in shared memory. `SlotZone` wraps that
+//! table for the evaluator, and adds recovery from crashes and growth across reloads.
+//!
 //! A worker that crashes cannot release its slots. So each worker records a slot in shared memory
 //! before it takes it (see [`records`]), and every 250 ms each worker releases the recorded slots
 //! of processes that no longer exist. A crash between the two steps leaves a record without a slot,
@@ -20,8 +23,11 @@ use gabion::table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots, Want};
 
 use records::Records;
 
-/// The sizes of the parts, for a configuration that needs this many bytes and follows one with the
-/// parts `before`. The total grows only if it more than doubles, which keeps the parts few.
+/// The sizes of the parts for a configuration that needs this many bytes. `before` has the parts of
+/// the previous configuration.
+///
+/// A part is added only if the need is more than twice the total, which keeps the parts few. After
+/// a part of 2 MiB, a need of 3 MiB adds nothing, and a need of 5 MiB adds a part of 3 MiB.
 pub(crate) fn part_sizes(before: &[u64], needed: u64) -> Vec<u64> {
     let mut sizes = before.to_vec();
     let total: u64 = before.iter().sum();
@@ -60,7 +66,8 @@ impl Part {
 /// One process's access to the shared memory.
 pub(crate) struct SlotZone {
     pub(crate) table: Arc<SlotTable>,
-    /// By part. A slot's record is numbered through all of them.
+    /// The records of each part. A slot numbers its record through all parts: after a part with 64
+    /// records, record 70 is record 6 of the second part. So `release` can find the part again.
     records: Vec<Records>,
 }
 
@@ -97,6 +104,7 @@ impl SlotZone {
         self.records.iter().for_each(Records::shrink);
     }
 
+    /// Releases a slot, and wakes the gossip thread so that peers and queues learn of it.
     fn end(&self, part: usize, slot: Slot) {
         self.table.release_in(part, slot);
         crate::gossip::note_request();
@@ -117,6 +125,8 @@ impl Slots for SlotZone {
                         let record = first_record + in_part;
                         return Ok((Slot { record, ..slot }, before));
                     }
+                    // This part's memory is full, so the next part is tried. Any other refusal is
+                    // final.
                     Err(Refusal::Full) => records.remove(in_part),
                     Err(no_room) => {
                         records.remove(in_part);

@@ -1,5 +1,10 @@
 //! Connects the driver's state file to the zones. Its status lives in the first zone's header.
 //!
+//! The *driver* is the library's gossip thread, which one nginx worker at a time (the *leader*)
+//! runs. It saves the counts to a file and loads them when it starts, so that they survive a
+//! restart. `gossip` calls `persistence` for each new driver. The status of loading and saving is
+//! in shared memory, so that every worker can wait for the load and report the last save.
+//!
 //! The driver restarts with every reload, and would forget its peers' counts. So without
 //! `gabion_state_file`, the same format is written to an anonymous file in memory, which the next
 //! driver reads.
@@ -12,6 +17,7 @@ use gabion::table::Mem;
 use crate::settings::{Settings, shared_hasher};
 use crate::zone::{AT_STATE_STATUS, Zone};
 
+/// Lets the library keep the state file's status in words of the zone's header.
 impl<M: Mem + Send + Sync> StatusWords for Zone<M> {
     fn get(&self, index: usize) -> u64 {
         self.head().load(AT_STATE_STATUS + index)
@@ -53,16 +59,20 @@ pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
     settings: &Settings,
     lead: &Arc<Zone<M>>,
 ) -> std::io::Result<Option<Persistence>> {
+    // Saved keys are hashes under the counter secret. Without a secret that the cluster shares, the
+    // zone has a random one.
     let generated = KeySecret::Generated(lead.kept().secret);
     let secret = shared_hasher(settings).map_or(generated, KeySecret::Shared);
     let standalone = settings.bind.is_none();
     let mut persistence = match (settings.state_file(), IN_MEMORY.get()) {
         (Some(file), _) => Persistence::new(file, secret.clone(), status(lead), standalone),
-        // There are no peers' counts to pass on.
+        // Without gossip there are no peers' counts to pass on, so this driver gets a file of its
+        // own.
         (None, _) if standalone => Persistence::in_memory(secret.clone())?,
         (None, Some(in_memory)) => in_memory.clone(),
         (None, None) => return Ok(None),
     };
+    // The in-memory file may date from an earlier configuration, which had other settings.
     persistence.secret = secret;
     persistence.standalone = standalone;
     Ok(Some(persistence))

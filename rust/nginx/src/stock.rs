@@ -1,7 +1,11 @@
 //! The directives that mirror nginx's own `limit_req` and `limit_conn`: zones, limits and levels.
 //!
-//! Each zone becomes one rule in a zone of its own. The rule has the largest burst or number of
-//! connections that any level uses, and each level passes its own with every request.
+//! `ffi::conf` collects the directives here while nginx parses them. At the end of the block,
+//! `Zones::add_to` translates each declared zone into an ordinary rule in a zone of its own, so
+//! that the rest of the module replicates it like any other.
+//!
+//! nginx lets each *level* (a server or a location) give one zone a different burst or number of
+//! connections. The rule has the largest of them, and each level passes its own with every request.
 //!
 //! *Stock* means these directives of unmodified nginx, and each of the two is a [`Family`]. A site
 //! migrates by adding the prefix `gabion_`, so syntax and defaults follow nginx's.
@@ -19,6 +23,7 @@ use crate::limits::{ZONE_BYTES_MAX, ZONE_BYTES_MIN};
 use crate::settings::{Settings, ZoneWords};
 use crate::words::{check_fair_by, rule_words};
 
+/// The smallest zone that these directives accept.
 const MIN_SIZE: u64 = 32 << 10;
 /// Added to each zone for its header, so that a small one holds as many keys as nginx's.
 const OVERHEAD: u64 = ZONE_BYTES_MIN - MIN_SIZE;
@@ -96,7 +101,8 @@ pub(crate) struct Zone {
     is_local: bool,
     extensions: Extensions,
     place: Place,
-    /// The name of its rule, once that is added: its own, unless another rule or zone has that.
+    /// The name of the zone's rule, once that is added. It is the zone's name, with the family as a
+    /// prefix if another rule or zone has the plain name.
     pub(crate) rule: Option<String>,
 }
 
@@ -172,6 +178,7 @@ impl Zone {
 
 /// How levels use a zone.
 pub(crate) struct Use {
+    /// Every burst, or number of connections, that a level gives the zone.
     sizes: BTreeSet<u64>,
     pub(crate) largest: u64,
     /// The largest queue.
@@ -272,6 +279,7 @@ impl Zones {
                 .cloned(),
         );
         for (name, zone) in &mut self.declared {
+            // This runs at the end of both `http` and `stream`, so the zone may have its rule.
             if zone.rule.is_some() {
                 continue;
             }
@@ -308,7 +316,8 @@ impl Zones {
                 queue.add_to(fair_by, &mut extensions);
             }
             settings.attributes.set_extensions(domain, &id, extensions);
-            // Zone names and keys allow more than the native syntax, so they are set afterwards.
+            // Zone names and keys allow more than the syntax of `gabion_limit_rule`. So the rule is
+            // parsed with the placeholders `name` and `$key`, which are replaced afterwards.
             let words = Vec::from_iter(words.iter().map(String::as_str));
             let mut rule = rule_words(&words, zone.place.clone())?;
             rule.spec.name.clone_from(&id);
@@ -318,7 +327,8 @@ impl Zones {
             rule.zone = Some(id.clone());
             settings.rules.push(rule);
             settings.named.rules.insert(id.clone());
-            // The keys of connections are in the memory for slots.
+            // A zone of connections needs only the minimum here, since its keys are in the separate
+            // memory for slots.
             let bytes = OVERHEAD + zone.rate.map_or(MIN_SIZE, |_| zone.size);
             zone.rule = Some(id.clone());
             settings.zones.push(ZoneWords { name: id, bytes });
@@ -369,6 +379,7 @@ pub(crate) struct Limit {
     pub(crate) zone: String,
     /// The burst, or the number of connections.
     pub(crate) size: u64,
+    /// How many excess requests pass without a delay. `nodelay` is `u64::MAX`.
     pub(crate) delay: u64,
     pub(crate) queue: Option<Queue>,
     /// The template of `queue_fair_by=`.

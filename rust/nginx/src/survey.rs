@@ -1,5 +1,9 @@
 //! Lets any worker ask the peers for their busiest keys, through the worker that runs the driver.
 //!
+//! The admin API shows the busiest keys of the whole cluster, but only one worker (the *leader*)
+//! runs the gossip thread (the *driver*) that can reach peers. A `Site` is one worker's view of the
+//! configuration and its shared memory.
+//!
 //! Such a round of questions is a *survey*. The asking worker puts the question into the
 //! [`Mailbox`] and waits on a background thread. The leader's driver asks the peers, and also
 //! answers their surveys through the callbacks that are set here.
@@ -13,7 +17,9 @@ use gabion_admin::{adapter as admin, survey};
 use crate::admin::Site;
 use crate::mailbox::Mailbox;
 
-/// A question in the mailbox: its counters, its two caps and the inquiry. A write has two elements.
+/// A question as a JSON array in the mailbox: the rule's counters (or all), the most keys for one
+/// rule, the most keys in all, and the *inquiry*, which encodes whatever else the page asks of
+/// peers. An admin write is an array of two elements, so it never parses as this.
 type Message = (Option<u64>, u8, u8, Vec<u8>);
 
 /// The question in a message of the mailbox. `None` if the message is an admin write.
@@ -27,7 +33,7 @@ pub(crate) fn question_in(message: &str) -> Option<Asked> {
     Some(Asked { question, inquiry })
 }
 
-/// Takes a survey, and encodes it for the mailbox.
+/// Asks the peers, and encodes their answers for the mailbox.
 pub(crate) async fn answer(driver: Arc<DriverHandle>, asked: Asked) -> String {
     let taken = driver.survey(asked.question, asked.inquiry).await;
     taken.map_or("null".into(), |taken| {
@@ -36,8 +42,7 @@ pub(crate) async fn answer(driver: Arc<DriverHandle>, asked: Asked) -> String {
 }
 
 impl Site {
-    /// Has a driver answer the inquiries of its peers, but not about the rules that count only
-    /// here.
+    /// Has a driver answer the inquiries of its peers, but not about `local` rules.
     pub(crate) fn respond_through(&self, driver: &DriverHandle) {
         let Some(hasher) = self.hasher.clone() else {
             return;
@@ -51,7 +56,8 @@ impl Site {
         })));
     }
 
-    /// Has a driver answer its peers, but not about the rules that count only here.
+    /// Has a driver tell its peers this instance's busiest keys, but not those of `local` rules.
+    /// `None` if no keys are sampled.
     pub(crate) fn report_to(&self, driver: &DriverHandle) -> Option<()> {
         let rules = self.catalog.rules.iter();
         let local = rules.filter(|rule| self.settings.is_local(&rule.rule.name, rule.zone));

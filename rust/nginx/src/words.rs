@@ -2,6 +2,12 @@
 //!
 //! The result is a [`RuleSpec`], so a rule means the same as it does in YAML. Unknown words are
 //! rejected with a fix. Templates stay text, for nginx to compile later.
+//!
+//! `settings::zones` calls this file for each directive. The directive's arguments are its *words*.
+//! A *binding* is a word that gives the rule one part of its key (a *descriptor*), and the
+//! *template*, a text with nginx variables, that supplies the value. For example, in
+//! `gabion_limit_rule api $remote_addr user:$http_x_user rate=10r/s`, the two bindings have the
+//! keys `remote_addr` and `user`.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +47,7 @@ pub struct RuleWords {
     pub except_if: Option<String>,
     /// Template of the condition that a request must meet.
     pub only_if: Option<String>,
-    /// Replaces an empty value.
+    /// The constant that replaces an empty value of a binding.
     pub fallback: Option<String>,
     /// Zone that holds the counters; the first when `None`.
     pub zone: Option<String>,
@@ -180,6 +186,7 @@ fn with_options(
         }
     }
     let spec = draft.spec.clone();
+    // Extensions are stored under the rule's domain and name, which building the rule gives.
     if draft.is_extended() && !spec.descriptors.is_empty() {
         draft.spec.domain.get_or_insert(DOMAIN_DEFAULT.to_owned());
         let (rule, _) = draft.build().map_err(|errors| joined(errors.iter()))?;

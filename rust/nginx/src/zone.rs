@@ -1,5 +1,10 @@
 //! A shared memory zone: a header and statistics, followed by the counter table.
 //!
+//! Each `gabion_limit_zone` that holds rules has one. Every worker decides requests against its
+//! table, and the *driver* (the gossip thread, which one worker runs) replicates the table.
+//! `ffi::shm` formats a new zone or attaches an existing one, and this file reads and writes the
+//! words before the table.
+//!
 //! The words before the table outlive workers and reloads. They hold the member's identity, clock
 //! offset and secret, per-rule statistics, reset generations and flags, and the published gossip
 //! status. Each word is an atomic, so a worker killed at any point blocks no other. Memory with an
@@ -38,8 +43,9 @@ pub use state::annex_bytes;
 const MAGIC: u64 = u64::from_le_bytes(*b"gabionzn");
 /// Raise it when the meaning of any word changes.
 const VERSION: u64 = 6;
-/// Earlier versions are this one with zeros in the header: version 5 in [`AT_HAS_DELAYS`], and
-/// version 4 from [`AT_EVICTIONS`] on.
+/// The oldest layout that can be attached. Earlier layouts read as the current one with zeros in
+/// some header words: version 5 has a zero in [`AT_HAS_DELAYS`], and version 4 has zeros from
+/// [`AT_EVICTIONS`] on.
 const OLDEST_VERSION: u64 = 4;
 /// Words before the statistics.
 pub const HEADER_WORDS: usize = 64;
@@ -142,7 +148,8 @@ pub struct Kept {
     pub offset_ns: i64,
     /// The counter secret, used when none is shared with other members.
     pub secret: [u8; 16],
-    /// The session of the latest driver.
+    /// The number of the latest driver. Each new driver has a higher one, so peers can tell them
+    /// apart.
     pub session: u32,
 }
 
@@ -172,7 +179,9 @@ pub fn words_before_table(rules: usize, bytes: u64) -> usize {
 pub struct Zone<M: Mem> {
     head: M,
     layout: Layout,
+    /// Separate memory for a gossip status that does not fit the board.
     annex: OnceLock<M>,
+    /// The memory that all zones share and that every reload keeps, with the gossip lease.
     instance: OnceLock<M>,
     /// The counters.
     pub table: Arc<Table<M>>,
@@ -314,14 +323,16 @@ impl<M: Mem> Zone<M> {
         &self.head
     }
 
-    /// A rule's reset generation. Takes one load.
+    /// A rule's reset generation, which is hashed into its keys, so that raising it resets all its
+    /// counters. Takes one load.
     #[inline(always)]
     pub fn era(&self, rule: usize) -> u32 {
         self.orders(rule, 0, None).era()
     }
 
-    /// The reset generation and flag setting in one of a rule's slots. `flag` is the hash of the
-    /// flag that the slot is for in this configuration. Takes one load, or two with a flag.
+    /// The reset generation and flag setting in one of a rule's two control slots. Each slot has
+    /// two words: the setting, then the hash of the flag that it belongs to. `flag` is the hash of
+    /// the flag that the slot is for in this configuration. Takes one load, or two with a flag.
     #[inline(always)]
     pub fn orders(&self, rule: usize, slot: usize, flag: Option<u64>) -> Orders {
         if rule >= self.layout.rules || slot >= FLAGS_OF_RULE {
@@ -436,6 +447,7 @@ impl<M: Mem> Zone<M> {
     /// Counts what happened to rule `rule` in a worker's slot.
     #[inline]
     pub fn note(&self, slot: usize, rule: usize, stat: Stat) {
+        // `slot` is the worker's number. `slots` is a power of two, so this takes the remainder.
         let slot = slot & (self.layout.slots - 1);
         if rule < self.layout.rules {
             let line = self.layout.stats(slot, rule);
@@ -482,6 +494,7 @@ impl<M: Mem> Zone<M> {
     /// One statistic of a rule, summed over all workers.
     pub fn count(&self, rule: usize, stat: Stat) -> u64 {
         match stat as usize {
+            // The word of `Stat::Skipped` now holds the time of the last match. See `activity`.
             LAST_MATCH => self.skipped(rule),
             word => self.sum(rule, word),
         }

@@ -1,4 +1,12 @@
-//! Names a zone's shared memory. A reload keeps the memory if the name stays, and else copies it.
+//! Computes the name under which nginx allocates a zone's shared memory.
+//!
+//! On a reload, nginx reuses the memory of a zone that has the same name and size as before. That
+//! is safe only if the rows of the counter table still mean the same. So the name includes a hash
+//! of everything that determines their layout and meaning. If the hash changes, the zone gets new
+//! memory, and `ffi::migration` copies the counts into it.
+//!
+//! `catalog` calls this for each configured zone, and `retention` for each zone of removed rules. A
+//! `SubSpec` describes one rule's part of the table.
 
 use gabion::admit::Pacing;
 use gabion::rule::own_limits;
@@ -17,16 +25,18 @@ pub(crate) fn memory_name(
     bucket_tiers: &[&Tier],
     hasher: Option<&KeyHasher>,
 ) -> String {
+    // The hash key is a constant, so that every configuration and process computes the same name.
     let naming = KeyHasher::new(*b"zone memory name");
     let mut text = Vec::new();
     for sub in subs {
         text.extend(sub.identity.0);
         let shape = match sub.plan.as_window() {
-            // A paced row has an extra word.
+            // A paced window, whose limit the members divide among themselves, has an extra word in
+            // each row.
             Some(window) if window.pacing == Pacing::Paced => {
                 format!("{}|paced", window.limit >= WIDE_LIMIT)
             }
-            // So has one that counts in units.
+            // A window that counts in units of several hits has an extra word too.
             Some(window) if window.unit() > 1 => format!("{}|units", window.limit >= WIDE_LIMIT),
             Some(window) => format!("{}", window.limit >= WIDE_LIMIT),
             None => sub
@@ -50,8 +60,9 @@ pub(crate) fn memory_name(
     format!("gabion_{name}_{:012x}", hash.a)
 }
 
-/// The tiers of the token buckets among `rules`. They set what a hit takes from a row, so new tiers
-/// need new memory, to which old workers relay their late charges. spec: slt-14
+/// The tiers of the token buckets among `rules`. A tier is a limit for one class of clients, such
+/// as a paid plan. The tiers set how much of a bucket one hit takes, so new tiers need new memory.
+/// Old workers then relay the charges of their open requests to that memory. spec: slt-14
 pub(super) fn bucket_tiers<'r>(rules: impl Iterator<Item = &'r Rule>) -> Vec<&'r Tier> {
     let buckets = rules.filter(|rule| own_limits::is_scaled(rule));
     let tiers = buckets.filter_map(|rule| rule.tiers.as_ref());

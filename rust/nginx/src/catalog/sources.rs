@@ -1,5 +1,10 @@
 //! Maps each request attribute that rules use to an nginx template.
 //!
+//! An *attribute* is a named value of a request, such as `path` or `api_key`. Rules with
+//! `match: request` use attributes, so that one rules file serves nginx, Envoy and gabiond.
+//! `Catalog::build` calls `resolve` to learn which nginx text supplies each of them. The rule table
+//! numbers the attributes, and calls that number a *slot*.
+//!
 //! The template comes from `gabion_bind`, a built-in default, or the variable of the same name.
 
 use gabion::rule::lists::list_of;
@@ -32,7 +37,8 @@ pub(crate) const DEFAULTS: [(&str, &str); 7] = [
     ("forwarded", "$http_x_forwarded_for"),
     (STATUS, "$status"),
 ];
-/// It had no default in earlier releases, so a variable of this name comes first.
+/// This attribute had no default in earlier releases, where a site had to define `$remote_address`.
+/// Such a variable still takes precedence over the default.
 pub(crate) const REMOTE_ADDRESS: &str = "remote_address";
 const STATUS: &str = "status";
 
@@ -47,7 +53,8 @@ pub(super) fn resolve(
         .rules()
         .iter()
         .filter(|r| r.matching == Matching::Request);
-    // A lookup may be there only for its variable.
+    // A lookup (an attribute that is read from a list) needs sources even if no rule is applied,
+    // since the site may use only its `$gabion_attr_` variable.
     let mut derived = table.attributes().attributes().iter();
     let uses_attributes = !named.domains.is_empty()
         || requests.any(|r| named.rules.contains(&r.name))
@@ -80,6 +87,8 @@ fn text(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
+/// Chooses an attribute's template: its `gabion_bind`, or else its default, or else the variable of
+/// the same name.
 fn source(name: &str, settings: &Settings) -> Result<SourceText, ConfError> {
     let bound = settings.binds.iter().find(|bind| bind.key == name);
     let is_own = name == REMOTE_ADDRESS && settings.defines_remote_address;

@@ -1,7 +1,12 @@
 //! Lets a leader stop only once its workers have used the grants that it has passed on.
 //!
-//! An owner takes a grant back when the leader's channel closes. Unless it knows of the request's
-//! slot or hits by then, it grants the same quota again. spec: slt-14
+//! Under an exact limit, the member that *owns* a key must *grant* each request its quota. In nginx
+//! only the *leader*, the worker that runs gossip, talks to owners. It passes their answers
+//! (*rulings*) on to the workers that have the requests. `exact::server` takes each ruling through
+//! the gate here, and closes the gate when the leader stops, as in a reload.
+//!
+//! An owner takes a grant back when the leader's channel closes. Unless the owner has learnt of the
+//! request's slot or hits by then, it grants the same quota again. spec: slt-14
 //!
 //! So a leader that stops closes the [`Gate`]: it passes on no more rulings, and waits up to 250 ms
 //! for its workers to decide the requests that have theirs.
@@ -12,7 +17,9 @@ use std::time::{Duration, Instant};
 
 /// Counts the requests that have their rulings but are not decided yet.
 ///
-/// All accesses are SeqCst: of [`Gate::pass`] and [`Gate::close`], one sees the other's write.
+/// All accesses are SeqCst: [`Gate::pass`] and [`Gate::close`] each write one field and then read
+/// the other, so at least one of them sees the other's write. A request is thus either refused or
+/// waited for.
 #[derive(Default)]
 pub(crate) struct Gate {
     is_closed: AtomicBool,
@@ -33,6 +40,7 @@ impl Gate {
     pub(super) fn pass(self: &Arc<Self>) -> Option<Undecided> {
         self.undecided.fetch_add(1, Ordering::SeqCst);
         let request = Undecided(Arc::clone(self));
+        // Returning drops `request`, which takes the count back.
         if self.is_closed.load(Ordering::SeqCst) {
             return None;
         }

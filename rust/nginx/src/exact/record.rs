@@ -1,5 +1,10 @@
 //! The fixed-size records between a worker and the leader. Both run the same build of the module.
 //!
+//! Under an exact limit, a request needs quota from the member that owns its key. A *claim* is the
+//! request's need on one counter, and a *ruling* is the owner's answer. Only the *leader*, the
+//! worker that runs gossip, can reach owners, so workers exchange these records with it over a Unix
+//! socket. `tickets` writes steps and reads rulings, and `server` does the opposite.
+//!
 //! A record is 13 words in native byte order. A worker sends a [`Step`] for each claim of a
 //! request, which it identifies by a *ticket*. The leader answers with one ruling for each claim.
 //!
@@ -23,17 +28,20 @@ type Words = [u64; 13];
 /// What a worker says about one claim of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Asks for it. The request has this many claims, which are sent in a row.
+    /// Asks for a grant of the claim. The request has this many claims, which are sent in a row.
     Ask(usize),
     /// Gives the claim of the next record a queue.
     Queue(Place, Arrival),
-    /// As [`Step::Ask`], for a request that an earlier leader has answered.
+    /// Registers a grant that the request has from an earlier leader. The number is as in
+    /// [`Step::Ask`].
     Hold(usize),
     /// The request no longer needs the claim, and has or has not used its grant.
     End(Ending),
-    /// The worker has relayed charges, which must be counted before the claim ends.
+    /// The worker has passed hits on through the pipe of `relay`, because a reload has replaced its
+    /// zone. The leader must count them before the claim ends.
     Collect,
-    /// Its limit may have changed, so the waiters of all workers are selected again together.
+    /// A queued request's limit may have changed, so the queued requests of all workers must select
+    /// their rules again, together.
     Recall,
 }
 
@@ -57,7 +65,8 @@ mod step_kind {
     pub(super) const RECALL: u64 = 7;
 }
 
-/// The bits of a queue's record, above its size.
+/// In a `Queue` record, the `size` word has the queue's size in its low 32 bits, and these three
+/// flags above them. A size of 10 with `IS_RETURNING` is `0x2_0000_000a`.
 const IS_EXACT: u64 = 1 << 32;
 const IS_RETURNING: u64 = 1 << 33;
 const HAS_LACKED_QUOTA: u64 = 1 << 34;
@@ -160,6 +169,7 @@ fn decode_step(words: Words) -> (u64, Claim, Step) {
         step_kind::SETTLED => Step::End(Ending::Settled(value, narrow(cost))),
         step_kind::COLLECT => Step::Collect,
         step_kind::RECALL => Step::Recall,
+        // Only `step_kind::QUEUE` is left.
         _ => {
             let place = Place {
                 queue: Queue {

@@ -1,6 +1,11 @@
 //! The leader's side of [`crate::exact`]: serves the workers' connections on the driver's event
 //! loop.
 //!
+//! Under an exact limit, the member that *owns* a key grants its quota. Only the *leader*, the
+//! worker that runs the gossip *driver*, can reach owners. Workers therefore send it each request's
+//! *claims* (one for each counter) under a number called a *ticket*, and get a *ruling* for each
+//! claim. `gossip` calls `start` whenever this worker starts a driver.
+//!
 //! Each connection is a [`Worker`]. For every request it reads the claims, asks the keys' owners in
 //! a task, and sends the rulings back. It holds the resulting [`Permit`] until the worker has ended
 //! each claim, or disconnects.
@@ -91,9 +96,11 @@ pub(crate) fn start(
             if is_superseded() {
                 return; // the worker connects again, and waits for the next leader
             }
-            // An abstract name has no permissions.
+            // An abstract socket has no file permissions, so any local user can connect. Only this
+            // process's own user is served.
             if stream.peer_cred().is_ok_and(|peer| peer.uid() == own_user) {
-                // It may be from a reload that the waiters have yet to notice. spec: que-8
+                // The worker may come from a reload that the waiters have yet to notice. A recall
+                // makes all waiters select their rules again. spec: que-8
                 shared.recall();
                 let mut worker = Worker {
                     owners: Arc::clone(&shared),
@@ -111,8 +118,9 @@ pub(crate) fn start(
     Ok(Some(server))
 }
 
-/// Has a waiter join its line, and recalls it before that can ask. During a new leader's pause it
-/// was in no line, and so has missed every change. spec: que-8
+/// Has a waiter join its key's queue (its *line*), and recalls it before the line can ask an owner.
+/// During a new leader's pause the waiter was in no line, and so has missed every change of its
+/// limit. spec: que-8
 async fn recalled(joining: impl Future<Output = Permit>, owners: &Owners) -> Permit {
     let mut joining = pin!(joining);
     match poll_fn(|cx| Poll::Ready(joining.as_mut().poll(cx))).await {
@@ -135,25 +143,29 @@ fn own_user() -> io::Result<u32> {
 struct Worker {
     owners: Arc<Owners>,
     gate: Arc<Gate>,
-    /// Until then workers may still be registering the grants that they hold.
+    /// When requests may first ask owners. Until then, workers may still be registering the grants
+    /// that they hold.
     asks_from: Option<Instant>,
-    /// Until then they may still be sending the waiters that the last leader had.
+    /// When waiters may first join their queues. Until then, workers may still be sending the
+    /// waiters that the last leader had.
     queues_from: Option<Instant>,
     collect: Option<Collect>,
-    /// Until then the driver may still be looking for its peers.
+    /// The monotonic time until which the new driver may still be looking for its peers. A request
+    /// that no owner answers before then asks again.
     starting_until_ns: u64,
     input: Vec<u8>,
     output: Vec<u8>,
     /// The claims of the request that is being read.
     claims: Vec<Claim>,
-    /// Their queues, up to the last that has one.
+    /// The queues of those claims, up to the last claim that has one.
     queueing: Option<Queueing>,
     tasks: JoinSet<(u64, Permit)>,
     /// The tasks of the requests that have no rulings yet.
     waiting: HashMap<u64, AbortHandle>,
     /// Each permit with the number of its claims that have not ended.
     held: HashMap<u64, (Permit, usize)>,
-    /// Those with a claim that ends at the request's decision.
+    /// The answered requests whose decision a stopping leader must wait for, because one of their
+    /// claims ends with that decision.
     undecided: HashMap<u64, Undecided>,
     /// The requests that wait, or have waited, in a queue.
     queued: HashSet<u64>,
@@ -189,7 +201,7 @@ impl Worker {
         Poll::Pending
     }
 
-    /// Queues the rulings of a request, unless that has ended meanwhile.
+    /// Adds a request's rulings to the output, unless the request has ended meanwhile.
     fn answer(&mut self, ticket: u64, permit: Permit) {
         if self.waiting.remove(&ticket).is_none() {
             return;
@@ -231,7 +243,8 @@ impl Worker {
                     }
                 }
                 Step::Recall => {
-                    // In a task, like the waiters before it, so that those are in their lines.
+                    // Waiters join their queues in tasks. The recall is a later task, so that it
+                    // finds the waiters that were sent before it.
                     let owners = Arc::clone(&self.owners);
                     tokio::spawn(async move { owners.recall() });
                 }
@@ -282,7 +295,7 @@ impl Worker {
     fn ask(&mut self, ticket: u64) {
         let owners = Arc::clone(&self.owners);
         let starting_until_ns = self.starting_until_ns;
-        // A waiter keeps these for long, so they have no spare capacity.
+        // A waiter keeps its claims for long, so it gets a clone, which has no spare capacity.
         let claims = self.claims.clone();
         self.claims.clear();
         let mut queueing = self.queueing.take();
@@ -296,7 +309,7 @@ impl Worker {
             None => self.asks_from,
         };
         if monotonic_ns() >= starting_until_ns {
-            // Without copies for another try, the task is smaller.
+            // The usual case asks once. It keeps no copies for a retry, so its task is smaller.
             let permit =
                 async move { (ticket, acquire(&owners, claims, queueing, None, None).await) };
             self.waiting.insert(ticket, self.tasks.spawn(permit));
@@ -308,7 +321,8 @@ impl Worker {
             if let Some(until) = paused_until {
                 tokio::time::sleep_until(until).await;
             }
-            // Asking again keeps a reload from causing lapses.
+            // A new driver may not know the owner yet. Asking again keeps a reload from causing
+            // lapses, which are decisions on local counts alone.
             loop {
                 let is_starting = monotonic_ns() < starting_until_ns;
                 let asking = acquire(&owners, claims.clone(), queueing.clone(), None, None);

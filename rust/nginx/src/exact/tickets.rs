@@ -1,5 +1,11 @@
 //! A worker's side of [`crate::exact`]: its requests that wait for rulings or hold grants.
 //!
+//! Under an exact limit, a request needs a *grant* from the member that owns its key. It has one
+//! *claim* for each counter, and is *parked* (suspended) until each claim has its answer, a
+//! *ruling*. The claims go through the *leader*, the worker that runs gossip. When limits may have
+//! changed, queued requests (*waiters*) are *recalled*: they wake without a ruling, select their
+//! rules again and rejoin their queues.
+//!
 //! Each request gets a *ticket*, a number that identifies it in the records to and from the leader.
 //! A request stays here until all its claims have ended, so that it can be sent again to a new
 //! leader. This file does no I/O: the caller writes [`Tickets::output`] to the socket, and passes
@@ -14,14 +20,16 @@ use gabion::node::ownership::PARKED_MAX;
 use super::record::{self, Arrival, Step};
 use crate::limits::EXACT_UNSENT_BYTES_MAX;
 
-/// The open requests by ticket. A `W` resumes a parked one.
+/// The open requests by ticket. `W` is the caller's handle for waking a parked request.
 pub(crate) struct Tickets<W> {
     open: BTreeMap<u64, Request<W>>,
     /// The latest ticket.
     last: u64,
-    /// What `last` was at the latest recall without a leader.
+    /// The value of `last` when this worker last recalled its waiters itself, for lack of a leader.
+    /// No leader keeps a place for the tickets up to this one.
     last_leaderless: u64,
-    /// Whether a change was noticed without a waiter. The next one then asks for the recall.
+    /// Whether a recall was needed while this worker had no waiter. A record needs a claim, so the
+    /// next waiter asks for the recall.
     owes_recall: bool,
     input: Vec<u8>,
     /// What has yet to be sent to the leader.
@@ -29,7 +37,8 @@ pub(crate) struct Tickets<W> {
 }
 
 struct Request<W> {
-    /// The claims that have not ended. One without an answer has timed out.
+    /// The claims that have not ended. Each ruling starts as a timeout, which stands if no answer
+    /// comes.
     rulings: Vec<(Claim, Ruling)>,
     queueing: Option<Queueing>,
     /// How many of the claims have their ruling.
@@ -90,6 +99,7 @@ impl<W> Tickets<W> {
         self.open.is_empty()
     }
 
+    /// Whether no further request may be parked. The caller then decides on local counts.
     pub(crate) fn is_full(&self) -> bool {
         self.open.len() >= PARKED_MAX || self.output.len() >= EXACT_UNSENT_BYTES_MAX
     }
@@ -165,7 +175,8 @@ impl<W> Tickets<W> {
         }
     }
 
-    /// Has the leader recall all waiters, as soon as any is this worker's.
+    /// Asks the leader to recall the waiters of all workers. If this worker has no waiter, that is
+    /// put off until it has one.
     pub(crate) fn ask_for_recall(&mut self) {
         let is_queued =
             |request: &Request<W>| request.queueing.is_some() && request.waiter.is_some();
@@ -184,7 +195,7 @@ impl<W> Tickets<W> {
         ticket > self.last_leaderless && self.open.get(&ticket).is_some_and(Request::is_recalled)
     }
 
-    /// Ignores further answers to a request. Returns whether it still lacked any.
+    /// Ignores further answers to a request. Returns whether the request was still waiting for one.
     pub(crate) fn stop_waiting(&mut self, ticket: u64) -> bool {
         match self.open.get_mut(&ticket) {
             Some(request) => request.waiter.take().is_some(),

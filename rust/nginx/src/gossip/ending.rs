@@ -1,6 +1,11 @@
 //! How a leader gives up the lease, and leaves its last hits with its peers or in the state file.
 //! spec: slt-14
 //!
+//! The *leader* is the nginx worker that holds the lease, and so runs the gossip *driver*, which
+//! replicates the counters and saves them. Every worker's gossip thread calls `hand_over` and then
+//! `pass_on_late_requests` as it ends. `lead` is the first zone of shared memory, through which the
+//! lease is reached.
+//!
 //! In a graceful shutdown, workers can count requests after the leader's last save. So a leader
 //! records each zone's number of requests when it resigns. Each exiting worker that finds a
 //! different number, and finds the lease free, takes the lease and saves again. With gossip, it
@@ -33,8 +38,9 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         }
     }
 
-    /// Resigns for good. A driver that has just started first meets its peers, unless a successor
-    /// will.
+    /// Resigns as the worker exits. If there are unsaved hits and the driver has only just started,
+    /// this first waits up to 2 s for it to meet its peers. `Duty::Resign` skips the wait, since a
+    /// successor will pass the hits on, or nginx is stopping at once.
     pub(super) fn hand_over(&self, lead: &Zone<M>, running: Option<Running<M>>, duty: Duty) {
         if let Some(running) = &running {
             let deadline = Instant::now() + Duration::from_millis(2 * LEAVE_PATIENCE_MS);
@@ -46,7 +52,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                     }
                 });
             }
-            // In a graceful stop the leader has waited for the other workers. spec: use-15
+            // In a graceful stop the leader has waited for the other workers. If none is left, the
+            // member's counts are final, and usage exports need to know that. spec: use-15
             #[cfg(feature = "ngx-module")]
             if duty == Duty::Serve && crate::presence::Role::Running.has_other() == Some(false) {
                 running.driver.stop_counting();
@@ -67,7 +74,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         if !(tells_peers || settings.state_file().is_some()) || !has_unsaved(&self.parts) {
             return;
         }
-        // After a reload, a new worker takes the lease within this time and saves them.
+        // After a reload, a new worker takes the lease within this time, and saves those requests
+        // itself.
         sleep(Duration::from_millis(2 * LEASE_LOOK_MS));
         if has_unsaved(&self.parts) {
             let mut running = None;
@@ -81,7 +89,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     }
 }
 
-/// Rises with every request that may have been charged in a zone.
+/// A number that rises with every request that may have been charged in a zone. It is only compared
+/// for equality.
 fn requests<M: Mem>(part: &Part<M>) -> u64 {
     let stats = [
         Stat::Passed,
@@ -101,8 +110,8 @@ fn mark_saved<M: Mem>(parts: &[Part<M>]) {
     }
 }
 
-/// Whether requests arrived after [`mark_saved`]. Not so once a reload has replaced a zone, since
-/// only newer workers may run a driver then.
+/// Whether requests arrived after [`mark_saved`]. Always false once a reload has replaced a zone,
+/// since only newer workers may run a driver then.
 fn has_unsaved<M: Mem>(parts: &[Part<M>]) -> bool {
     if parts.iter().any(|part| part.zone.is_retired()) {
         return false;

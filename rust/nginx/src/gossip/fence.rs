@@ -1,12 +1,19 @@
 //! Keeps a replaced driver from reading rows that its successor owns.
 //!
-//! A driver outlives its lease if its worker stalls. If it announced a new row, the successor would
-//! take those hits for an evicted row's, and count them twice.
+//! The *driver* is the gossip thread. It reads the rows of the counter tables in shared memory, and
+//! announces their hits to peers. One nginx worker at a time holds the *lease* to run it. Each
+//! driver gets its tables through a `Fence`, which stops that reading as soon as the lease has been
+//! acquired again.
+//!
+//! A driver outlives its lease if its worker stalls. If that driver announced a new row, the
+//! successor would find announced hits for a row that it has never seen. It would conclude that
+//! they came from an earlier, evicted row of the key, add the row's own hits to them, and so count
+//! them twice.
 //!
 //! The hits in a zone that a reload has replaced belong to the successor too, because workers
 //! [relay](crate::relay) them to the new zone. If both drivers announced such a hit, it would count
-//! twice whenever the two put it into different epochs or slots, as after a change of rate.
-//! spec: pmp-17
+//! twice whenever the two put it into different time buckets (epochs or slots), as after a change
+//! of rate. spec: pmp-17
 
 use std::sync::Arc;
 

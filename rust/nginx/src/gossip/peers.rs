@@ -1,7 +1,9 @@
 //! Builds a driver's sources of peers from the settings.
 //!
-//! A driver restarts whenever the lease changes hands. The new one starts with the peers that its
-//! predecessor published, so it need not wait for discovery.
+//! The *driver* is the gossip thread, which one nginx worker at a time runs under a lease. `gossip`
+//! calls this file whenever it starts a driver, as after a reload or a worker's crash. The new
+//! driver starts with the peers that its predecessor published in the first zone of shared memory
+//! (`lead`), so it need not wait for DNS or Kubernetes.
 
 use std::net::SocketAddr;
 
@@ -41,8 +43,12 @@ pub(super) fn peers(settings: &Settings, bind: SocketAddr, remembered: PeerSet) 
 }
 
 /// Moves to a port that the kernel chooses, and makes a peer of whoever takes the configured one.
+///
+/// In a binary upgrade the new master needs the configured port, while the old workers still finish
+/// requests. As its peer, the old instance can pass their hits on to it.
 pub(super) fn vacate_port(cluster: &mut Cluster) {
     let configured = cluster.self_addr.take().unwrap_or(cluster.bind);
+    // Port 0 and a wildcard address cannot be sent to.
     if configured.port() != 0 && !configured.ip().is_unspecified() {
         cluster.peers.listed.push(configured.into());
     }

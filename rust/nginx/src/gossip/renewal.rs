@@ -1,7 +1,10 @@
 //! Renews the lease while its holder starts or stops a driver.
 //!
-//! With many rules or little CPU, that can outlast a term. Workers would then take the lease from
-//! each other in turn, and none would replicate or save.
+//! The *lease* elects the one nginx worker that runs the *driver*, the library's gossip thread. It
+//! expires after a *term* of 500 ms, and the holder normally renews it in its polling loop.
+//! Starting or stopping a driver blocks that loop, and with many rules or little CPU can outlast a
+//! term. Workers would then take the lease from each other in turn, and none would replicate or
+//! save. So `gossip` wraps those steps in `keeping_lease`.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
@@ -14,7 +17,8 @@ use crate::lease::tick_of;
 use crate::limits::LEASE_LOOK_MS;
 use crate::zone::Zone;
 
-/// Runs `work` while another thread renews the lease of worker `me`.
+/// Runs `work` while another thread renews the lease of worker `me`. `lead` is the zone of shared
+/// memory through which the lease is reached.
 pub(super) fn keeping_lease<M: Mem + Send + Sync, R>(
     lead: &Zone<M>,
     me: u32,
@@ -24,7 +28,7 @@ pub(super) fn keeping_lease<M: Mem + Send + Sync, R>(
         // Dropping the sender ends the thread, also if `work` panics.
         let (_working, done) = channel::<()>();
         let pause = Duration::from_millis(LEASE_LOOK_MS);
-        // Without the thread, `work` still has one term.
+        // If the thread cannot start, `work` runs anyway, and has one term to finish.
         let _ = thread::Builder::new().spawn_scoped(scope, move || {
             while done.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 lead.renew_lease(me, tick_of(monotonic_ns()));

@@ -1,4 +1,9 @@
 //! Asks a worker's gossip thread to end.
+//!
+//! That thread sleeps between its checks of the lease that elects one worker to gossip. It sleeps
+//! in `Stop::wait`, so nginx's main thread can wake it at once with `Stop::ask` when the worker
+//! exits. The request is a flag that stays set, so it is not lost if the thread is busy at that
+//! moment.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -25,6 +30,7 @@ impl Stop {
         let waited = self
             .changed
             .wait_timeout_while(requested, timeout, |requested| !*requested);
+        // A panic in another thread cannot leave a `bool` half written, so poisoning is ignored.
         let (requested, _) = waited.unwrap_or_else(PoisonError::into_inner);
         *requested
     }

@@ -1,4 +1,11 @@
 //! `gabion_flag` and `gabion_bind`, which give the rules of a policy their flags and attributes.
+//!
+//! A *flag* is a switch that an operator can change at runtime, to turn rules on or off for all
+//! requests or for a share of them: `gabion_flag strict default=25% by=user`. An *attribute* is a
+//! named value of a request, and `gabion_bind user $http_x_user` says which nginx text supplies it.
+//!
+//! `Settings::apply` calls this file, which only parses and stores the directives. `catalog` later
+//! connects them to the rules.
 
 use gabion::rule::limits::MAX_FLAGS;
 use gabion::rule::policy::FlagSpec;
@@ -42,6 +49,7 @@ impl Settings {
             .map_err(|why| ConfError::new("gabion_flag", args.join(" "), why))
     }
 
+    /// Adds a flag from a directive or from the rules file. The two share one set of names.
     pub(super) fn declare(&mut self, flag: FlagSpec) -> Result<(), String> {
         let name = &flag.name;
         if self.flags.iter().any(|other| other.name == *name) {

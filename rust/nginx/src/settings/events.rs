@@ -1,4 +1,10 @@
 //! `gabion_events_url` and its files, which stand for the section `events` of a policy.
+//!
+//! Events are notifications about bans, thresholds and reloads, which workers post to an HTTP
+//! *receiver*. A rules file can name the receiver itself, and these directives serve a site that
+//! has no such file. They can come in any order, so they are only collected while parsing.
+//! `Catalog::build` then calls `attributes_with_receiver`, since the library carries a policy's
+//! receiver with its attributes.
 
 use std::path::PathBuf;
 
@@ -21,7 +27,8 @@ pub(super) struct Directives {
 }
 
 impl Directives {
-    /// An error does not repeat the arguments, since a URL can hold a secret.
+    /// Applies one of the three directives. An error does not repeat the arguments, since a URL can
+    /// hold a secret.
     pub(super) fn apply(&mut self, name: &str, args: &[&str]) -> Result<(), ConfError> {
         let &[text] = args else {
             return Err(ConfError::new(name, "", "exactly one value is expected"));
@@ -41,6 +48,7 @@ impl Directives {
         Ok(())
     }
 
+    /// Refuses a token file or a CA file without a URL. Call it after the last directive.
     pub(super) fn check(&self) -> Result<(), ConfError> {
         if self.receiver.is_none() && (self.token_file.is_some() || self.ca_file.is_some()) {
             let why = "it is missing, although a file for it is given; add it";

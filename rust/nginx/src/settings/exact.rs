@@ -1,7 +1,12 @@
 //! `gabion_exact_timeout`, and which rules ask their keys' owners.
 //!
-//! Under `pace: exact`, one member owns each key and grants its quota. Queues and shared slots use
-//! the same connection to the leader, so they are found here too.
+//! Under `pace: exact`, one member owns each key and grants its quota. A worker asks owners through
+//! the *leader*, the one worker that runs the gossip thread (the *driver*), and waits for at most
+//! this timeout. Queues, and the *slots* that requests hold under a concurrency limit, use the same
+//! connection to the leader.
+//!
+//! `ffi::build` calls `find_exact` once the rules are built. If no rule needs the leader, the
+//! socket between the workers is never opened.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -24,13 +29,14 @@ pub(crate) struct Exact {
     pub(crate) timeout: Timeout,
     /// The wire names of the limiters whose owners are asked.
     pub(crate) names: BTreeSet<u64>,
-    /// Whether any of them counts requests in flight.
+    /// Whether an exact rule is charged after the response, so that a request keeps its grant while
+    /// it runs.
     pub(crate) holds_grants: bool,
     /// Whether the driver reads the slots in use, for peers or for queues.
     pub(crate) shares_slots: bool,
-    /// Set when nginx has mapped it, if any rule needs it.
+    /// The shared table of slots. It is set when nginx has mapped its memory, if any rule needs it.
     pub(crate) slots: OnceLock<Arc<SlotTable>>,
-    /// Set when a worker starts.
+    /// Counts the hits that old workers relay after a reload. It is set when a worker starts.
     pub(crate) collect: OnceLock<Collect>,
 }
 
@@ -62,6 +68,7 @@ impl Exact {
                     ConfError::new(DIRECTIVE, word, "expected a time from 1ms to 1h")
                 })?);
         }
+        // A `min=` above the default maximum raises that maximum.
         let max = max.unwrap_or(self.timeout.max_ns.max(min.unwrap_or(0)));
         if min.is_some_and(|min| min > max) {
             let why = format!("min is above max, {}ms; raise max=", max / 1_000_000);
@@ -79,6 +86,8 @@ impl Settings {
         self.exact.holds_grants = holds_grants(rules);
         let mut queues = queue_names(rules);
         self.exact.shares_slots = (self.bind.is_some() && rules.any_holds()) || !queues.is_empty();
+        // Without gossip, the shared counters alone make a rule exact. The driver is needed only to
+        // count the requests in flight, or to order a queue.
         if self.bind.is_some() || self.exact.holds_grants || !queues.is_empty() {
             self.exact.names = names(rules);
         }

@@ -1,4 +1,9 @@
 //! The directives for Kubernetes discovery.
+//!
+//! With discovery, the gossip thread watches the endpoints of Kubernetes services and uses their
+//! pods as peers. This file parses the directives, and checks them together after the last one.
+//! `gossip::peers` calls `Kubernetes::wanted` whenever a worker starts gossiping, and the library
+//! does the watching.
 
 use gabion::discovery::kubernetes::{GossipPort, Place, Watched, namespace};
 use gabion::node::limits::MAX_PEERS;
@@ -15,6 +20,7 @@ pub struct Kubernetes {
     watched: Watched,
     /// `gabion_storage_peer_capacity`.
     pub(super) peers_max: Option<usize>,
+    /// How to reach the API server. `finish_kubernetes` sets it only if discovery will run.
     place: Option<Place>,
 }
 

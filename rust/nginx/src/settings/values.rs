@@ -1,4 +1,8 @@
 //! Parsers for values that several directives share.
+//!
+//! The modules of `settings` call these while nginx reads the configuration. Most take the
+//! directive's `name` and the `text` of its argument, and put both into the error with an example
+//! of a valid value. Ranges include both ends.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -8,6 +12,7 @@ use gabion::rule::{parse_duration_ns, parse_size_bytes};
 
 use crate::error::ConfError;
 
+/// The only argument of a directive.
 pub(super) fn one<'a>(name: &str, args: &[&'a str]) -> Result<&'a str, ConfError> {
     match args {
         [only] => Ok(only),
@@ -21,6 +26,7 @@ pub(super) fn one<'a>(name: &str, args: &[&'a str]) -> Result<&'a str, ConfError
 
 pub(super) type Range = std::ops::RangeInclusive<u64>;
 
+/// A decimal number, or a hexadecimal one after `0x`. A `+`, which Rust would accept, is refused.
 pub(super) fn number(name: &str, text: &str, range: Range) -> Result<u64, ConfError> {
     let digits = match text.strip_prefix("0x") {
         Some(hex) => u64::from_str_radix(hex, 16),
@@ -52,6 +58,7 @@ pub(super) fn size_of(name: &str, text: &str, range: Range) -> Result<u64, ConfE
     })
 }
 
+/// A time such as `250ms`. The result and `range` are in nanoseconds.
 pub(super) fn duration(name: &str, text: &str, range: Range) -> Result<u64, ConfError> {
     match parse_duration_ns("duration", text) {
         Ok(ns) if range.contains(&ns) => Ok(ns),

@@ -1,5 +1,11 @@
 //! The directives that declare zones and rules, and which of them are `local`.
 //!
+//! A *zone* is a piece of shared memory that holds the counters of some rules. `Settings::apply`
+//! calls this file for each `gabion_limit_zone` and `gabion_limit_rule`, and `catalog` later
+//! assigns the rules to the zones. `stock` adds a further zone and rule for each
+//! `gabion_limit_req_zone` and `gabion_limit_conn_zone`, and fills the fields of `Sharing` that
+//! concern them.
+//!
 //! A `local` rule counts on this instance alone, and is not replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +24,8 @@ use crate::words::read_rule;
 pub(crate) struct Sharing {
     pub(crate) local_zones: BTreeSet<String>,
     local_rules: BTreeSet<String>,
-    /// The smallest depth that a location gives a token bucket.
+    /// For each token bucket, the smallest depth (the burst plus one) that any location gives it.
+    /// Replication must be precise enough for that depth.
     pub(crate) least_bursts: BTreeMap<String, u32>,
     /// The depths, or the numbers of connections, that locations give the rule of a zone.
     pub(crate) location_limits: BTreeMap<String, BTreeSet<u32>>,
@@ -52,9 +59,11 @@ impl Settings {
             ));
         }
         let name = name.to_owned();
+        // The only other word that the match above accepts is `local`.
         if args.len() > 1 {
             self.sharing.local_zones.insert(name.clone());
         }
+        // The derived zones stay last, since the first zone is the default for rules.
         let at = self.zones.len() - self.sharing.derived;
         self.zones.insert(at, ZoneWords { name, bytes });
         Ok(())

@@ -1,7 +1,10 @@
-//! Which worker holds each slot. spec: slt-10
+//! Records in shared memory which worker holds each slot. spec: slt-10
 //!
-//! A worker records a slot before it takes it, so that any other can release it after a crash.
-//! Records come in *chunks*, which a worker claims under its process id.
+//! A *slot* is what a request holds under a concurrency limit or a reservation: a key's id and a
+//! weight. The table of slots has only totals, so a crashed worker's slots would stay taken for
+//! ever. `SlotZone` therefore adds a record here before it takes a slot, and any other worker can
+//! release the recorded slots with `reap`. Records come in *chunks*, which a worker claims under
+//! its process id.
 //!
 //! ```text
 //! owners   a bound on the chunks ever used, then a process id for each chunk; 0 if it is free
@@ -18,6 +21,7 @@ const CHUNK: u32 = 32;
 const RECORD_WORDS: usize = 2;
 /// The records take this fraction of the memory.
 const RECORDS_FRACTION: usize = 3;
+/// The word of `owners` that bounds the chunks ever used, so that `reap` need not scan all of them.
 const AT_USED: usize = 0;
 
 /// One process's access to the records of a part.
@@ -35,6 +39,7 @@ impl Records {
         slice: impl Fn(usize, usize) -> Result<RawMem, String>,
     ) -> Result<(Self, usize), String> {
         let chunks = words / RECORDS_FRACTION / RECORD_WORDS / CHUNK as usize;
+        // The records start on a cache line of 8 words.
         let owner_words = (chunks + 1).next_multiple_of(8);
         let record_words = chunks * CHUNK as usize * RECORD_WORDS;
         let records = Records {
@@ -69,6 +74,7 @@ impl Records {
     #[cold]
     fn claim_chunk(&self, free: &mut Vec<u32>) -> Option<u32> {
         let chunk = self.own_free_chunk()?;
+        // Raises the bound past this chunk. Racing workers may overshoot, which `reap` tolerates.
         while self.owners.load(AT_USED) <= chunk.into() {
             self.owners.fetch_add(AT_USED, 1);
         }
@@ -109,6 +115,7 @@ impl Records {
         }
         let mut all = std::mem::take(&mut *free);
         all.sort_unstable();
+        // A chunk can be given up only if all its records are free.
         for records in all.chunk_by(|a, b| a / CHUNK == b / CHUNK) {
             if records.len() == CHUNK as usize {
                 self.owners.swap(Self::owner_at(records[0] / CHUNK), 0);

@@ -1,9 +1,16 @@
 //! Splits a template into text and variables, as nginx does.
+//!
+//! A *template* is a directive's argument with variables, such as `user-$http_x_user`. nginx
+//! compiles templates itself, but does not say what is in them. Parsing and the lints use this file
+//! to find the variables that a key or a condition reads.
+//!
+//! A name ends at the first character that is not a letter, a digit or `_`. So `a-$b.${c}d` starts
+//! with `a-`, and has the variable `b` followed by `.`, and `c` followed by `d`.
 #![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // the lints read the text
 
 /// A variable in a template.
 pub(crate) struct Variable<'t> {
-    /// As it was written.
+    /// The name as it was written, without `$` and braces.
     pub(crate) name: &'t str,
     pub(crate) has_braces: bool,
     /// The text up to the next variable.
@@ -29,7 +36,7 @@ impl<'t> Template<'t> {
         }
     }
 
-    /// Its value if every variable has this one.
+    /// The template's text with every variable replaced by `value`.
     pub(crate) fn with_values(&self, value: &str) -> String {
         let mut text = self.start.to_owned();
         for variable in &self.variables {

@@ -1,14 +1,19 @@
-//! When each rule last matched a request.
+//! Records when each rule last matched a request, which shows operators the rules that match
+//! nothing.
 //!
-//! The time is one word of a rule's statistics in each worker's slot. It is written at most once a
-//! second, and shows operators the rules that match nothing.
+//! A zone of shared memory has several copies of each rule's statistics, called *slots*, so that
+//! workers do not contend. A worker's slot is its number modulo the number of slots, which is a
+//! power of two. The time of the last match is one word in each slot. The request path writes that
+//! word only when the second has changed, and a status report takes the latest of all slots.
 
 use gabion::pipeline::activity::LAST_MATCH;
 use gabion::table::Mem;
 
 use super::Zone;
 
-/// Release 0.1 counted skipped rules in the same word. No count reaches the year 2001.
+/// Tells a time from a count. Release 0.1 counted skipped rules in the same word, and its memory
+/// stays readable. This many seconds after 1970 is in the year 2001, and no such count gets as
+/// high.
 const PLAUSIBLE_S: u64 = 1_000_000_000;
 
 impl<M: Mem> Zone<M> {
@@ -22,7 +27,7 @@ impl<M: Mem> Zone<M> {
         }
     }
 
-    /// Counts an admitted finding in a worker's slot, and notes its match.
+    /// Counts a rule's result for an admitted request in a worker's slot, and notes the match.
     #[cfg(feature = "ngx-module")]
     #[inline(always)]
     pub(crate) fn count_admitted(
@@ -45,6 +50,7 @@ impl<M: Mem> Zone<M> {
         });
     }
 
+    /// The rule's `LAST_MATCH` word in each slot.
     fn words(&self, rule: usize) -> impl Iterator<Item = u64> + '_ {
         let slots = if rule < self.layout.rules {
             self.layout.slots
@@ -59,7 +65,7 @@ impl<M: Mem> Zone<M> {
         self.words(rule).filter(|word| *word >= PLAUSIBLE_S).max()
     }
 
-    /// What release 0.1 has counted there.
+    /// The count of skipped rules that release 0.1 has left in those words.
     pub(super) fn skipped(&self, rule: usize) -> u64 {
         self.words(rule).filter(|word| *word < PLAUSIBLE_S).sum()
     }

@@ -2,8 +2,15 @@
 //! the rules, and the counts of waits for owners. These have one zone of a fixed name and size,
 //! which every reload keeps.
 //!
-//! Its words have the positions that they have in a zone's header, so that a zone which stands
-//! alone can keep them there. The rest follow.
+//! The *lease* elects the worker that runs the gossip thread (the *driver*). The *session* numbers
+//! those drivers for the peers. *Readiness* says that a driver has received the peers' counts. The
+//! *generation* numbers the configurations that the master has described to older workers, whose
+//! queued requests must follow a reload. A reload can replace any zone of counters, so none of this
+//! can be kept there.
+//!
+//! Every `Zone` is attached to that memory. A zone that is not attached keeps the lease, the
+//! session and readiness in its own header, so those words have the same positions in both. The
+//! other words follow the header.
 //!
 //! Only a new counter secret resets readiness. spec: slt-14
 
@@ -19,9 +26,11 @@ use crate::lease::{Lease, Step, release, step};
 
 /// The number of times that the master has published [newer rules](crate::newer_limits).
 const AT_GENERATION: usize = HEADER_WORDS;
-/// The latest generation of which a worker has loaded its lookups, or that has none to wait for.
+/// The latest generation in which a worker has loaded its lookups (lists from files or URLs), or
+/// that has no lookups to wait for.
 const AT_STARTED: usize = HEADER_WORDS + 1;
-/// On a cache line of their own.
+/// One count for each way in which a wait for an exact key's owner can end. Requests write them, so
+/// they have a cache line of their own.
 const AT_WAITS: usize = HEADER_WORDS + 8;
 
 impl<M: Mem> Zone<M> {
@@ -106,6 +115,8 @@ impl<M: Mem> Zone<M> {
     }
 
     /// Records that this zone's counts have caught up with those of the peers.
+    ///
+    /// The word holds the incarnation, which identifies one run of this member's counts.
     pub(crate) fn set_caught_up(&self) {
         self.instance()
             .swap(AT_READY, self.head.load(AT_INCARNATION));
@@ -122,7 +133,8 @@ impl<M: Mem> Zone<M> {
         self.load_extra(AT_GENERATION)
     }
 
-    /// Whether the newest rules may belong with entries of lookups that no worker has yet.
+    /// Whether no worker of the newest generation has loaded its lookups yet. Until one has, old
+    /// workers keep their limits, since the new limits may depend on those lists.
     pub(crate) fn is_starting(&self) -> bool {
         self.load_extra(AT_STARTED) < self.generation()
     }

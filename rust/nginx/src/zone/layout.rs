@@ -3,6 +3,11 @@
 //! In order, these are the statistics (by slot, then by rule), the control state, the counts of
 //! delays, and the board for the gossip status. Each section starts on a cache line of 8 words. A
 //! *slot* here is one copy of the statistics, which a worker chooses by its number.
+//!
+//! `Zone` calls this file for every such word, so all processes compute the same offsets. They are
+//! in 64-bit words from the start of the zone. The control state (*orders*) is each rule's reset
+//! generation and flag settings. Memory from earlier releases must stay readable, so an existing
+//! zone's layout is read from its header.
 
 use gabion::stats::Counter;
 use gabion::table::Mem;
@@ -43,6 +48,7 @@ impl Layout {
     pub fn fitted(rules: usize, zone_bytes: u64) -> Layout {
         let mut layout = Layout::full(rules);
         layout.has_delays = true;
+        // `orders(0)` is where the statistics end, in words of 8 bytes.
         while layout.slots > 1 && layout.orders(0) as u64 * 8 > zone_bytes / STATS_FRACTION {
             layout.slots /= 2;
         }
@@ -51,6 +57,7 @@ impl Layout {
 
     /// The layout of an existing zone.
     pub fn read<M: Mem>(header: &M, rules: usize) -> Layout {
+        // Version 4 left this word at 0, and always had all slots.
         let slots = match usize::try_from(header.load(AT_SLOTS)) {
             Ok(slots @ 1..STAT_SLOTS) => slots,
             _ => STAT_SLOTS,
@@ -64,6 +71,9 @@ impl Layout {
     }
 
     /// Words before the table: whole cache lines.
+    ///
+    /// The board takes an eighth of the zone within its bounds, rounded down to cache lines of 64
+    /// bytes. A zone of 1 MiB has a board of 128 KiB, or 16,384 words.
     pub fn words_before_table(self, zone_bytes: u64) -> usize {
         let board_bytes = (zone_bytes / 8).clamp(BOARD_BYTES_MIN, BOARD_BYTES_MAX);
         self.board() + usize::try_from(board_bytes / 64).unwrap_or(0) * 8

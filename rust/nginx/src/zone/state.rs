@@ -1,7 +1,11 @@
 //! Publishes the gossip status in the first zone, for all workers to read.
 //!
-//! A zone's board has a fixed share of the zone. A status that outgrows it, with many peers or
-//! rules, is abridged there and published in full in the annex, a separate zone sized to fit.
+//! Only one worker runs gossip, but any worker may get a request for the status or the metrics. So
+//! that worker posts its status as JSON on the zone's *board*, a double buffer in shared memory.
+//! The status lists the peers, and each rule's *bound* on how far the cluster can exceed its limit.
+//!
+//! The board has a fixed share of the zone. A status that outgrows it, with many peers or rules, is
+//! abridged there and published in full in the annex, a separate zone sized to fit.
 
 use gabion::table::Mem;
 use serde_json::Value;
@@ -13,6 +17,8 @@ use crate::board::{Board, Posted};
 const ABRIDGED: &str = "abridged";
 
 /// The size of an annex for this many rules and the largest cluster.
+///
+/// That is 1 MiB, plus 256 bytes for each rule, rounded up to a power of two.
 pub fn annex_bytes(rules: usize) -> u64 {
     ((1 << 20) + 256 * rules as u64).next_power_of_two()
 }
@@ -32,7 +38,7 @@ fn post_part(
     state: &impl Fn(usize) -> Value,
     is_abridged: bool,
 ) -> bool {
-    // No peer takes fewer than 256 bytes.
+    // No peer takes fewer than 256 bytes, so more than this cannot fit. Each failure halves it.
     let mut most = board.room_bytes() / 256;
     loop {
         let mut part = state(most);
@@ -78,6 +84,7 @@ impl<M: Mem> Zone<M> {
                 in_annex = post_part(board_of(annex), annex, &state, false);
             }
         }
+        // The mark sends readers to the annex, so it is set only if the annex has this status.
         post_part(self.board(), &self.head, &state, in_annex);
     }
 
