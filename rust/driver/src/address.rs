@@ -1,8 +1,10 @@
-//! Conversions between the forms of a socket address.
+//! Converts socket addresses for the gossip socket, which may be bound to a wildcard address or
+//! serve both IPv4 and IPv6.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Where a socket bound to `addr` is reached on this host.
+/// The address at which a socket that is bound to `addr` is reached from this host. A wildcard such
+/// as `0.0.0.0` names no destination, so it becomes the loopback address.
 pub(crate) fn on_this_host(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         ip if !ip.is_unspecified() => ip,
@@ -13,6 +15,8 @@ pub(crate) fn on_this_host(addr: SocketAddr) -> SocketAddr {
 }
 
 /// Converts `addr` to the address family of a socket bound to `local`.
+///
+/// An IPv6 socket reaches the IPv4 peer `10.0.0.7` as `::ffff:10.0.0.7`.
 pub(crate) fn for_family(addr: SocketAddr, local: SocketAddr) -> SocketAddr {
     match (addr.ip(), local.ip()) {
         (IpAddr::V4(v4), IpAddr::V6(_)) => {

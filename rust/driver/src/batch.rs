@@ -1,4 +1,8 @@
-//! Frames to and from the socket, collected so that one system call moves many.
+//! Buffers for gossip's UDP socket, so that one system call receives or sends many datagrams.
+//!
+//! A *frame* is one gossip message, and fills one datagram. The gossip loop allocates one `Inbox`
+//! and one `Batch`, and reuses them in every iteration. It fills the batch with outgoing frames and
+//! sends as many as the kernel takes. The rest stay in the batch until the socket is writable.
 
 use std::net::SocketAddr;
 
@@ -11,6 +15,7 @@ use crate::limits::RECEIVE_BUFFER_BYTES;
 /// Frames per system call.
 pub(crate) const BATCH_FRAMES: usize = 16;
 
+/// One outgoing frame and its destination.
 #[derive(Clone)]
 pub(crate) struct Datagram {
     pub(crate) to: SocketAddr,
@@ -38,7 +43,8 @@ impl Inbox {
         })
     }
 
-    /// The source and content of the first `count` datagrams.
+    /// The source and content of the first `count` datagrams. A dual-stack socket reports an IPv4
+    /// source as an IPv6 address, so `canonical` converts it back.
     pub(crate) fn datagrams(&self, count: usize) -> impl Iterator<Item = (SocketAddr, &[u8])> {
         let filled = self.headers.iter().zip(&self.buffers).take(count);
         filled.map(|(header, buffer)| {
@@ -50,8 +56,10 @@ impl Inbox {
     }
 }
 
+/// Outgoing frames, in the order in which they are sent.
 pub(crate) struct Batch {
     slots: Vec<Datagram>,
+    /// The slots whose frames have yet to be sent.
     unsent: std::ops::Range<usize>,
 }
 

@@ -1,8 +1,11 @@
-//! Lets other processes wake a resting driver. An idle driver rests: it stops polling the table.
+//! Lets other processes wake the gossip thread (the *driver*).
 //!
-//! In nginx, requests are served by workers that do not run the driver. Each request notes itself
-//! in shared memory, and only the request that ends a rest writes a byte to a pipe, on which the
-//! driver's event loop waits. spec: pmp-18
+//! The driver normally polls the counter table for new hits. While requests are rare it *rests*: it
+//! polls far less often, and relies on the next request to wake it.
+//!
+//! In nginx, most requests are served by workers that do not run the driver. Each request records
+//! its arrival in an `Idle` in shared memory. Only the request that ends a rest *rings*: it writes
+//! a byte to a pipe, on which the driver's event loop waits. spec: pmp-18
 
 use std::io::{self, PipeReader, PipeWriter, Write as _};
 use std::os::fd::OwnedFd;
@@ -14,7 +17,8 @@ use tokio::net::unix::pipe::Receiver;
 use crate::clock::monotonic_ns;
 use crate::wake::HitWaker;
 
-/// Made before a fork, and used by all processes after it.
+/// The pipe and the shared record of requests. It is made before a fork, so that all processes
+/// inherit it.
 #[derive(Debug)]
 pub struct Bell {
     idle: &'static Idle,
@@ -51,9 +55,10 @@ impl Bell {
         let _ = (&self.writer).write(&[0]);
     }
 
-    /// Passes rings on to a driver, which may rest from then on. Runs on its event loop.
+    /// Wakes the driver whenever a process rings. Runs as a task on the driver's event loop.
     pub(crate) async fn relay(&self, waker: Arc<HitWaker>) -> io::Result<()> {
         let pipe = Receiver::from_owned_fd(OwnedFd::from(self.reader.try_clone()?))?;
+        // This allows the driver to rest, so it comes only after the pipe has been registered.
         waker.shared_idle.get_or_init(|| self.idle);
         loop {
             pipe.readable().await?;

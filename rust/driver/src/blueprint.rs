@@ -1,5 +1,10 @@
-//! The identity, rules and tunables from which the loop builds its node and pump, at its start and
-//! after a panic.
+//! The configuration of the driver, which is the thread that gossips a member's counts.
+//!
+//! An adapter (the nginx module, or the runtime of the other hosts) passes a `DriverConfig` to
+//! `spawn`. The driver keeps it as a `Blueprint`, from which its loop builds two state machines:
+//! the *node* runs the gossip protocol, and the *pump* moves counts between the node and the
+//! counter table. A panic discards both, so the blueprint outlives the loop and builds them again.
+//! A reload replaces the blueprint's rules and settings, but keeps the member's identity.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -29,7 +34,8 @@ pub struct DriverConfig {
     pub node: u64,
     /// Identifies this run of the member. Keep it for as long as the table's memory.
     pub incarnation: u64,
-    /// Must increase whenever another driver takes over that memory.
+    /// Numbers the nodes of one incarnation. It must increase whenever another driver takes over
+    /// the table's memory, since a new node's sequence numbers start over.
     pub session: u32,
     /// Cluster tag ([`crate::ClusterId::tag`]).
     pub cluster: u32,
@@ -55,6 +61,7 @@ pub struct DriverConfig {
     pub orders: StandingOrders,
 }
 
+/// What is needed to build a node and a pump. See `DriverConfig` for the fields.
 pub(crate) struct Blueprint {
     pub(crate) bind: SocketAddr,
     pub(crate) self_addr: Option<SocketAddr>,
@@ -62,7 +69,8 @@ pub(crate) struct Blueprint {
     pub(crate) on_offset: Option<Box<dyn Fn(i64) + Send>>,
     pub(crate) on_order: Option<Box<dyn Fn(Order) + Send>>,
     pub(crate) names: RuleNames,
-    /// Only the gossip thread uses it.
+    /// The current session number, which overrides the one in `node`. Only the gossip thread uses
+    /// it.
     session: Cell<u32>,
     node: Config,
     pub(crate) rules: Vec<SubSpec>,
@@ -72,7 +80,8 @@ pub(crate) struct Blueprint {
 }
 
 impl Blueprint {
-    /// Also returns the source of peers.
+    /// Splits a configuration into the blueprint and the source of peers, which runs as a task of
+    /// its own.
     pub(crate) fn new(
         config: DriverConfig,
         rules: Vec<SubSpec>,
@@ -127,6 +136,7 @@ impl Blueprint {
     /// A new node in the current session.
     pub(crate) fn node(&self) -> Node {
         let mut node = Node::new(self.node_config(), monotonic_ns());
+        // The place is this member's ordinal for strict pacing, if a rule has one.
         node.set_place(
             self.rules
                 .iter()
@@ -157,6 +167,7 @@ impl Blueprint {
         self.session.get()
     }
 
+    /// The status that readers get until the loop has published one.
     pub(crate) fn first_snapshot(&self) -> DriverSnapshot {
         DriverSnapshot {
             node: self.node.node,
@@ -180,6 +191,7 @@ impl Blueprint {
     }
 }
 
+/// Pairs each limiter with its rule's name, or with `rule N` if the adapter gave none.
 fn names(texts: Vec<String>, limiters: &[LimiterSpec]) -> RuleNames {
     let mut texts = texts.into_iter();
     let names = limiters.iter().enumerate().map(|(i, limiter)| RuleName {

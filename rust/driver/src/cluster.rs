@@ -1,6 +1,9 @@
-//! Parses cluster ids, for all adapters.
+//! Parses the cluster id that an operator configures.
 //!
-//! The same text gives the same tag on every member. A number that overflows is an error.
+//! Every gossip frame carries a 32-bit *tag* that is derived from the id, and a member drops the
+//! frames with another tag. That keeps two clusters on one network from mixing their counts. The
+//! nginx module, the Envoy module and gabiond all parse the id here, so the same text gives the
+//! same tag on every member. A number that overflows is an error.
 
 use std::fmt;
 
@@ -64,7 +67,8 @@ impl ClusterId {
         u32::from_be_bytes([a, b, c, d]) ^ u32::from_be_bytes([e, f, g, h])
     }
 
-    /// The canonical text, from which a key secret can be derived.
+    /// The canonical text. A cluster without a configured secret derives the secret for hashing its
+    /// counter keys from this text.
     pub fn text(&self) -> &str {
         &self.text
     }

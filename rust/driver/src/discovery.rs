@@ -1,5 +1,9 @@
-//! Follows a source of peers in a task of its own, so that a delay or a panic in either the task or
-//! the loop does not stop the other.
+//! Runs peer discovery (a list, DNS, a file or Kubernetes) for the gossip loop.
+//!
+//! The source runs in a task of its own on the gossip thread, so that a slow lookup or a panic in
+//! the task does not stop the loop, and a restart of the loop does not restart discovery. The task
+//! writes each peer set to a watch channel, from which the loop takes the latest. A reload that
+//! changes the source drops the `Discovery`, which aborts the task.
 
 use std::future::poll_fn;
 
@@ -10,6 +14,7 @@ use tokio::task::AbortHandle;
 
 /// The latest peer set, and the task that updates it.
 pub(crate) struct Discovery {
+    /// `None` until a peer set is known.
     pub(crate) peers: watch::Receiver<Option<PeerSet>>,
     /// The health of each source.
     pub(crate) sources: Vec<Health>,

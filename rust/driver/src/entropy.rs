@@ -1,4 +1,4 @@
-//! Randomness for the gossip node.
+//! Random numbers for the gossip protocol, and for the ids of a member.
 //!
 //! Numbers come from the operating system. If that fails, they come from a generator seeded with
 //! the time and process id, and are no longer unpredictable. A fixed seed repeats the same numbers.
@@ -9,13 +9,16 @@ use crate::clock::wall_clock_ns;
 const BATCH: usize = 64;
 
 /// The incarnation (the id of one run) of a member that starts now, made of the time and random
-/// bits. It must be kept for as long as the counters' memory.
+/// bits.
+///
+/// Peers file a member's counts under its incarnation, so it must be kept for as long as the memory
+/// of the counter table.
 pub fn new_incarnation() -> u64 {
     gabion_node::dated_incarnation(wall_clock_ns(), Entropy::from_system().next())
 }
 
-/// 64 random bits, never 0. They are a valid incarnation, but one of [`new_incarnation`] takes less
-/// memory after its member has left.
+/// 64 random bits, never 0. They are a valid incarnation, but the cluster needs less memory to
+/// remember a departed member whose incarnation came from [`new_incarnation`].
 pub fn random_incarnation() -> u64 {
     Entropy::from_system().next().max(1)
 }
@@ -25,8 +28,10 @@ pub fn random_node_id() -> u64 {
     Entropy::from_system().next().max(1)
 }
 
+/// A stream of random numbers, which fetches `BATCH` of them from the system at a time.
 pub(crate) struct Entropy {
     batch: [u8; BATCH * 8],
+    /// How many numbers of `batch` have been handed out.
     used: usize,
     /// The generator's state, if system randomness is not used.
     state: Option<u64>,

@@ -1,9 +1,15 @@
-//! Connects the adapter's request threads with the loop, for `pace: exact`.
+//! Connects the threads that serve requests with the gossip loop, for rules with `pace: exact`.
 //!
-//! Under such a rule one member, the key's *owner*, decides each request. The adapter parks the
-//! request and queues a command through [`ExactLink`]. In each turn [`Exact`] passes the commands
-//! to [`Grants`], which asks the owners. Their decisions, the *rulings*, go to the adapter's
-//! callback with the ticket of the parked request.
+//! Under such a rule one member, the key's *owner*, must grant each request's quota. The adapter
+//! (the proxy module or server that has the request) *parks* the request: it suspends the request
+//! under a number, the *ticket*, and queues a command through [`ExactLink`].
+//!
+//! In each iteration of the loop, a *turn*, [`Exact`] passes the commands to [`Grants`], which asks
+//! the owners. Their decisions, the *rulings*, go to the adapter's callback with the ticket, and
+//! the adapter resumes the request.
+//!
+//! Concurrency limits use the same queues. A *slot* is what a request in flight holds under such a
+//! limit, and a *lease* is the slots of one request under an id that a caller of gabiond releases.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -18,18 +24,23 @@ use gabion_pump::internal::{Instruction, Lessor};
 use gabion_pump::{Command, Counters, Grants, Pump};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// How long after a command or a message the loop avoids blocking its thread.
+/// How long after a command or a message the loop avoids blocking its thread. A blocked thread
+/// could not be woken by the next command, which would delay a parked request.
 const ACTIVE_NS: u64 = 1_000_000_000;
 
 type OnRulings = Box<dyn Fn(u64, Vec<Ruling>) + Send + Sync>;
 
+/// What the adapter sends to the loop: an instruction for `Grants`, or access to its leases.
 enum Queued {
     Instruction(Instruction),
     Lessor(Box<dyn Lessor + Send>),
 }
 
+/// The state that both ends share.
 #[derive(Default)]
 struct Common {
+    /// The commands in both queues. The channels are unbounded, so the adapter checks this number
+    /// before it parks a request.
     queued: AtomicUsize,
     round_trip_ns: AtomicU64,
     member: AtomicU64,
@@ -126,6 +137,7 @@ pub(crate) struct Exact {
     active_until_ns: u64,
 }
 
+/// Creates the adapter's end and the loop's end.
 pub(crate) fn pair() -> (ExactLink, Exact) {
     let (urgent_sender, urgent) = unbounded_channel();
     let (deferred_sender, deferred) = unbounded_channel();
@@ -148,6 +160,8 @@ pub(crate) fn pair() -> (ExactLink, Exact) {
 }
 
 impl Exact {
+    /// Executes the queued commands and the messages of peers, and passes the resulting rulings to
+    /// the adapter.
     pub(crate) fn turn<T: Counters>(
         &mut self,
         table: &T,
@@ -193,7 +207,7 @@ impl Exact {
         }
     }
 
-    /// Whether the next turn has any to take.
+    /// Whether commands are queued for the next turn.
     pub(crate) fn has_commands(&self) -> bool {
         self.common.queued.load(Ordering::Relaxed) > 0
     }
@@ -208,6 +222,7 @@ impl Exact {
         mono_ns < self.active_until_ns
     }
 
+    /// Updates the status and the round-trip time that the adapter reads.
     pub(crate) fn publish(&self, node: &Node, now: Now) {
         let status = self.grants.status(node, now);
         self.common
@@ -216,7 +231,7 @@ impl Exact {
         self.common.status.store(Arc::new(status));
     }
 
-    /// Resolves when a command arrives.
+    /// Resolves when an urgent command arrives, and keeps that command for the next turn.
     pub(crate) async fn wait(&mut self) {
         let command = poll_fn(|cx| match self.urgent.poll_recv(cx) {
             Poll::Ready(Some(command)) => Poll::Ready(command),

@@ -1,14 +1,20 @@
-//! Tracks what an export of usage from this member may lack: the counts of peers, and keys that
-//! have left a lookup (spec: use-8). The admin API reads the result in the status.
+//! Tracks what a usage export from this member may lack (spec: use-8).
+//!
+//! An export reports each customer's hits in the whole cluster, for billing, and is computed from
+//! one member's counts. It must say when it is incomplete. The gossip loop calls `Exports::observe`
+//! periodically, and publishes the result in its status, where the admin API reads it. Two things
+//! can be missing: the counts of peers, and the names of customers who have left a *lookup* (a list
+//! such as API keys and their plans). The second is tracked by `Billing`, and only reported here.
 //!
 //! An export lacks a peer that is up or listed by discovery, unless its link is caught up and has
 //! carried a frame within 2.5 keepalives, or the peer has announced its stop (spec: use-15). A peer
-//! that has timed out and is no longer listed may only be cut off, so it is missing for an hour
-//! too.
+//! that has timed out and is no longer listed may still be counting behind a network partition, so
+//! it is missing for an hour too.
 //!
-//! For each peer this keeps the time up to which its counts have arrived. For the previous period,
-//! a peer is missing only if it was not caught up at any time from 750 ms after the period's end.
-//! The hits that a crashed member had neither published nor saved are not known to be missing.
+//! For each peer this keeps the time up to which its counts have arrived. For a rule's previous
+//! period, such as yesterday for a daily quota, a peer is missing only if it was not caught up at
+//! any time from 750 ms after the period's end. The hits that a crashed member had neither
+//! published nor saved are not known to be missing.
 // defines: use-5
 
 use std::collections::BTreeMap;
@@ -23,11 +29,15 @@ use crate::status::{Departure, ExportStatus, FormerKeys, Lag, PeerBehind};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const MS_NS: u64 = 1_000_000;
-/// A peer that goes down sooner after its last frame did not time out: it announced its leave.
+/// A peer that goes down within this time of its last frame cannot have timed out, so it has
+/// announced its leave.
 const LEAVE_SILENCE_NS: u64 = 4 * SECOND_NS;
-/// For how long a peer that has vanished, also from discovery, may only be cut off.
+/// How long a peer that has timed out, and that discovery no longer lists, is assumed to be still
+/// counting.
 const VANISHED_NS: u64 = 3_600 * SECOND_NS;
-/// Keepalives are rare in large clusters. A link that is up has delivered what is this old.
+/// A link that is up and caught up is assumed to have delivered all counts older than this.
+/// Keepalives are rare in large clusters, so a longer silence does not mean that counts are
+/// missing.
 const DELIVERY_NS: u64 = 2 * SECOND_NS;
 /// The most peers that are remembered after their links are gone.
 const PEERS_MAX: usize = 8_192;
@@ -37,13 +47,13 @@ const SHOWN_MAX: usize = 32;
 /// What a member knows of the keys that have left one lookup.
 #[derive(Clone, Debug)]
 pub struct KnownKeys {
-    /// Its name.
+    /// The lookup's name.
     pub lookup: String,
-    /// A time in seconds since 1970.
+    /// The time from which `count` runs, in seconds since 1970.
     pub since_s: u64,
-    /// How many that it can name have left since then.
+    /// How many keys have left since then whose text this member knows.
     pub count: usize,
-    /// When the latest left that it cannot name; 0 for none.
+    /// When the latest key left whose text this member does not know; 0 for none.
     pub unnamed_s: u64,
 }
 
@@ -52,7 +62,8 @@ pub struct KnownKeys {
 pub struct StateLoss {
     /// Whether the file was rejected or could not be read.
     pub is_rejected: bool,
-    /// The seconds since 1970 from its last save to a later one that failed.
+    /// The time from the file's last save to a later save that failed, in seconds since 1970. The
+    /// hits of that time are not in the file.
     pub unsaved_s: Option<RangeInclusive<u64>>,
 }
 
@@ -62,13 +73,18 @@ pub struct Circumstances {
     pub cluster_ns: u64,
     /// What the state file could not restore.
     pub loss: StateLoss,
-    /// How many peers count without naming customers; `None` while counts are still arriving.
+    /// How many peers run a release that does not record customers' names; `None` while counts are
+    /// still arriving.
     pub earlier_peers: Option<usize>,
 }
 
-/// The adapter's side of the names of customers, and of the gaps that members share.
+/// The store of customers' names, and of the gaps in usage that members tell each other about.
+///
+/// A counter has only a hash of its key, so an export needs the names too. `gabion-observe` keeps
+/// them, and the gossip node replicates and saves them.
 pub trait Billing: Send {
-    /// Gives the node those that it lacks, and takes the others. `None` if nothing has changed.
+    /// Gives the node what has changed in the store, and takes what peers have sent. Returns what
+    /// is known of each lookup, or `None` if nothing has changed.
     fn exchange(&mut self, node: &mut Node, now: &Circumstances) -> Option<Vec<KnownKeys>>;
 }
 
@@ -87,6 +103,7 @@ pub(crate) fn earlier_peers(node: &Node, now: Now) -> Option<usize> {
 /// A peer that is up or listed, or has vanished.
 #[derive(Clone, Copy)]
 struct Peer {
+    /// The node's last report on the link to the peer.
     source: Source,
     /// The cluster time up to which its counts have arrived; 0 if they never have.
     through_ns: u64,
@@ -97,7 +114,7 @@ struct Peer {
 }
 
 impl Peer {
-    /// Follows a link. `before` is the peer at its address at the last look.
+    /// Updates a peer from its link. `before` is the peer at the same address at the last call.
     fn of(source: Source, before: Option<Peer>, now: Now) -> Peer {
         let was_up = before.is_some_and(|before| before.source.is_up);
         let has_vanished = match before {
@@ -122,7 +139,7 @@ impl Peer {
         }
     }
 
-    /// Follows a peer whose link is gone.
+    /// Updates a peer to which the node no longer has a link.
     fn unlinked(mut self, now: Now) -> Peer {
         self.has_vanished |=
             now.mono_ns.saturating_sub(self.heard_ns) >= LEAVE_SILENCE_NS && self.source.is_up;
@@ -132,6 +149,7 @@ impl Peer {
         self
     }
 
+    /// Why the peer's counts may be missing; `None` if they are current.
     fn lag(&self) -> Option<Lag> {
         match self.source.standing {
             Standing::Current => None,
@@ -143,9 +161,11 @@ impl Peer {
     }
 }
 
+/// The state of every peer whose counts an export needs.
 #[derive(Default)]
 pub(crate) struct Exports {
     peers: BTreeMap<SocketAddr, Peer>,
+    /// The last result of `Billing::exchange`.
     pub(crate) former: Vec<KnownKeys>,
     /// The last peer to be neither up nor listed any more, and the cluster time of its last frame.
     departed: Option<(SocketAddr, u64)>,
@@ -175,6 +195,7 @@ impl Exports {
             if has_left && self.departed.is_none_or(|(_, known_ns)| known_ns < at_ns) {
                 self.departed = Some((peer.source.addr, at_ns));
             }
+            // A vanished peer is forgotten early if its node id is up at another address.
             let may_run = peer.has_vanished && now.mono_ns < peer.heard_ns + VANISHED_NS;
             peer.source.is_up || peer.source.is_listed || may_run && !up.contains(&node)
         });

@@ -1,6 +1,10 @@
-//! Logs that a starting member is ready, and the node's warnings. Conditions that persist
-//! are logged at most once a minute: a clock offset, a peer with a different counter secret, a
-//! capacity that is used up, or peers that treat this member as departed.
+//! Writes the gossip thread's log lines about the health of the cluster.
+//!
+//! The gossip state machine (the *node*) does no I/O, so it returns its warnings as values, which
+//! the gossip loop passes to the `log_` functions here. The loop also calls `Warnings` periodically
+//! to look for conditions that persist: a clock offset, a peer with a different counter secret, a
+//! capacity that is used up, or peers that treat this member as departed. Each of those is logged
+//! at most once a minute.
 
 use std::net::SocketAddr;
 
@@ -36,6 +40,8 @@ pub(crate) fn log_readiness(readiness: Readiness, waited_ns: u64) {
     }
 }
 
+/// Logs that this member has taken a new incarnation (the id of one run), because its peers had
+/// taken it for departed and had compacted the counts of the old one.
 pub(crate) fn log_renewal() {
     tracing::warn!(
         event = "incarnation_renewed",
@@ -44,7 +50,8 @@ pub(crate) fn log_renewal() {
     );
 }
 
-/// Logs a warning of the node. The word in parentheses is the one that the runbook lists.
+/// Logs a warning of the node. Each line ends in the warning's kind, such as `(ClockSkew)`, by
+/// which the runbook lists it.
 pub(crate) fn log_note(note: Note, node: &Node, rules: &[RuleName]) {
     // One call site for each kind, since adapters throttle by call site.
     macro_rules! warn {
@@ -104,7 +111,9 @@ pub(crate) struct Warnings {
     secret_ns: u64,
     retired_ns: u64,
     peer_timeouts: LoggedTotal,
+    /// In the order of the list in `check_capacities`.
     capacities: [LoggedTotal; 4],
+    /// The records of keys that have left a lookup, for which the node had no room.
     former_keys: LoggedTotal,
 }
 
@@ -129,7 +138,8 @@ impl LoggedTotal {
 }
 
 impl Warnings {
-    /// Logs the capacities that have dropped counts, other than those that the node reports itself.
+    /// Logs the tables that were full and so have dropped counts, other than those that the node
+    /// reports itself. `pump` has the counters of the step between the node and the counter table.
     pub(crate) fn check_capacities(&mut self, node: &Node, pump: &PumpStats, now_ns: u64) {
         let refusals = [
             (
@@ -170,6 +180,8 @@ impl Warnings {
         }
     }
 
+    /// Logs a clock offset, this member's retirement by its peers, peers that were too slow for
+    /// exact limits, and a peer with another counter secret.
     pub(crate) fn check(&mut self, node: &Node, clock_offset_ns: i64, now_ns: u64) {
         if clock_offset_ns.unsigned_abs() > CLOCK_OFFSET_WARN_NS && now_ns >= self.clock_ns {
             self.clock_ns = now_ns + WARN_EVERY_NS;

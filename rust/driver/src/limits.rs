@@ -1,4 +1,8 @@
-//! The driver's limits and timings.
+//! The limits and timings of the driver, which is the thread that gossips a member's counts.
+//!
+//! The driver's loop polls the counter table for new hits, and feeds them and the datagrams of
+//! peers to the gossip state machine (the *node*). One iteration of the loop is a *turn*. Each kind
+//! of work has a budget per turn, so that a flood of one kind cannot starve the others.
 
 /// The table's poll interval after activity.
 pub const POLL_MIN_NS: u64 = gabion_pipeline::wake::POLL_MIN_NS;
@@ -14,7 +18,7 @@ pub const BURST_PAUSE_MAX_NS: u64 = 300_000;
 pub const RECEIVES_PER_TURN: usize = 256;
 /// One turn stops sending once it has sent or dropped this many frames.
 pub const SENDS_PER_TURN: usize = 512;
-/// The most node effects that one turn handles.
+/// The most outputs of the node, such as warnings and clock corrections, that one turn handles.
 pub const EFFECTS_PER_TURN: usize = 8_192;
 /// The receive buffer per datagram. Frames have at most 1,200 bytes, or 1,500 in a later format.
 /// Anything longer than this is truncated, and then rejected by the decoder.
@@ -28,14 +32,18 @@ pub const REBIND_MAX_NS: u64 = 5_000_000_000;
 /// How long the port must be in use before a fallback port is bound. This is longer than a reload,
 /// in which one worker hands the port to another.
 pub const STAND_IN_AFTER_NS: u64 = 2_000_000_000;
-/// The interval between attempts to bind the configured port while on a fallback port. The
-/// instance that has vacated it must meet this one there before its gauges are dropped.
+/// The interval between attempts to bind the configured port while on a fallback port.
+///
+/// It is short because, in an upgrade of nginx, the old instance vacates the port while it still
+/// has requests in flight. The old instance must find the new one at that port before the new one
+/// drops its record of those requests.
 pub const STAND_IN_LOOK_NS: u64 = 50_000_000;
 /// Consecutive send errors after which the socket is replaced.
 pub const SEND_ERRORS_BEFORE_REBIND: u32 = 64;
 /// The age from which a reader of the status gets a new snapshot.
 pub const SNAPSHOT_EVERY_NS: u64 = 200_000_000;
-/// A snapshot has an entry per rule, so beyond 10,000 rules that age is this much per rule.
+/// Raises [`SNAPSHOT_EVERY_NS`] for very many rules, since a snapshot has an entry for each. With
+/// 50,000 rules a snapshot is kept for 1 s.
 pub const SNAPSHOT_PER_RULE_NS: u64 = 20_000;
 /// The lowest rate at which the cluster clock is slewed: 500 parts per million.
 pub const SLEW_PPM: u64 = 500;
@@ -60,7 +68,7 @@ pub const HAND_OVER_MAX_NS: u64 = 5_000_000_000;
 pub const CLOCK_OFFSET_WARN_NS: u64 = 1_000_000_000;
 /// How often a warning about a lasting condition is repeated.
 pub const WARN_EVERY_NS: u64 = 60_000_000_000;
-/// How long after a start a key reset waits for counts that are still arriving.
+/// How long after a start a key reset waits for the peers' counts, which it must clear too.
 pub const RESET_CATCH_UP_NS: u64 = gabion_node::limits::WARM_CATCH_UP_NS;
 /// How long [`gabion_node::Node::is_warm`] waits for peers that do not answer.
 pub const RESET_CONNECT_NS: u64 = gabion_node::limits::WARM_CONNECT_NS;

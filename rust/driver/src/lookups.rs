@@ -1,7 +1,9 @@
 //! Compares this member's lookups with its peers', and reports the differences that last.
 //!
-//! Each member reads its lists by itself, so two members can give one client different limits. They
-//! gossip a digest of each list. Members poll at different times, so a difference is reported only
+//! A *lookup* is a list from a file or a URL, such as customers and their plans. Each member reads
+//! its lists by itself, so two members can give one client different limits. To notice that, they
+//! gossip a digest of each list, and the gossip loop calls `Comparison::run` periodically. Members
+//! poll their sources at different times, so a difference is logged and shown in the status only
 //! after a grace period and two polling intervals. spec: lkp-7
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +25,10 @@ const REPEAT_NS: u64 = 60 * SECOND_NS;
 /// The most differences in the status.
 const SHOWN_MAX: usize = 64;
 
+/// One lookup that differs at one peer: both digests when the difference began, and that time.
 #[derive(Clone, Copy)]
 struct Difference {
-    /// The digests when it began.
+    /// This member's digest.
     ours: u64,
     theirs: u64,
     since_ns: u64,
@@ -40,12 +43,15 @@ pub(crate) struct Comparison {
     quiet_until_ns: u64,
 }
 
-/// One digest for each name. A lookup without a copy has the digest 0, and lookups of one name
-/// have the sum of their distinct digests.
+/// One digest for each name of a lookup. A lookup that has not been loaded has the digest 0.
+///
+/// Policies of different domains can use one name for different lists. The name then has the sum of
+/// their distinct digests, which does not depend on their order.
 fn digests_of(attributes: &Attributes) -> Vec<(LookupDigest, Followed<'_>)> {
     let mut all = Vec::<(LookupDigest, Followed<'_>)>::new();
     let mut seen = BTreeSet::new();
     for lookup in followed(attributes) {
+        // Peers know a lookup by the upper half of the hash of its name.
         let name = u32::try_from(flag_name(lookup.name) >> 32).unwrap_or(0);
         let digest = lookup.list.snapshot().map_or(0, |copy| copy.digest());
         if !seen.insert((lookup.name, digest)) {
@@ -84,7 +90,8 @@ impl Comparison {
                 theirs: digest,
                 since_ns: now_ns,
             };
-            // Members that both move on are only following a source that keeps changing.
+            // If both digests have changed, both members are following a source that keeps
+            // changing, so the time starts again. If either is unchanged, that member may be stuck.
             let difference = match before.get(&(name, peer)) {
                 Some(old) if old.ours == new.ours || old.theirs == new.theirs => *old,
                 _ => new,

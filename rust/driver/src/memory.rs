@@ -1,6 +1,9 @@
-//! Sizes replication from the counter table, and computes a member's memory bound. spec: rep-14
+//! Sizes the gossip state from the counter table, and computes a member's memory bound.
 //!
-//! The unit is the cell: the node's replication state for one key in one epoch.
+//! An operator sets only the table's size, so every other capacity is derived from it. The unit is
+//! the *cell*: the replication state of one key in one *epoch*, which is one time bucket of a
+//! window. Cells belong to the gossip state machine (the *node*). The *pump*, which moves counts
+//! between the node and the table, has two maps that are sized here too. spec: rep-14
 
 use gabion_node::Tunables;
 use gabion_table::SubSpec;
@@ -19,6 +22,9 @@ const RULE_BYTES: u64 = 2_048;
 const THREAD_BYTES: u64 = 4 << 20;
 
 /// The number of replication cells that suits a table of `table_bytes` with these rules.
+///
+/// For example, a table of 40 MB with fixed windows gets a million cells. A rule that keeps more
+/// than two epochs raises that to 2.5 million.
 pub fn default_max_cells(table_bytes: u64, rules: &[SubSpec]) -> u32 {
     let per_cell = if rules.iter().any(|rule| epochs_kept(rule) > 2) {
         SLIDING_TABLE_BYTES_PER_CELL
@@ -42,6 +48,9 @@ pub fn size_tunables(
 
 /// The number of epochs that a rule keeps. A token bucket's history is replicated in time slots,
 /// each with one epoch for hits and one for checkpoints; some buckets add a series of long slots.
+///
+/// Each series counts as `Slot::LIVE + 1` = 17 epochs, so a token bucket adds 34, or 51 with long
+/// slots.
 fn epochs_kept(rule: &SubSpec) -> u32 {
     let series = rule
         .plan
@@ -53,7 +62,8 @@ fn epochs_kept(rule: &SubSpec) -> u32 {
 /// The most memory, in bytes, that the table and its replication hold together.
 pub fn memory_bound(table_bytes: u64, rules: &[SubSpec], tunables: &Tunables) -> u64 {
     let pump = size_pump(gabion_pump::Tunables::default(), tunables);
-    // The pump keeps 4 bytes for each 64-byte line of the table.
+    // The pump keeps 4 bytes for each 64-byte line of the table. Its two capacities count twice,
+    // since token buckets may keep as many entries again.
     let beside = table_bytes / 16
         + PUMP_ENTRY_BYTES * 2 * (pump.bases_max + pump.early_max) as u64
         + RULE_BYTES * rules.len() as u64
@@ -63,6 +73,9 @@ pub fn memory_bound(table_bytes: u64, rules: &[SubSpec], tunables: &Tunables) ->
 }
 
 /// Lowers the pump's capacities to suit the node's cell budget.
+///
+/// `bases_max` bounds the counts that the pump remembers apart from the table's rows, and
+/// `early_max` the peers' totals that wait for an epoch too far ahead for the table.
 pub(crate) fn size_pump(mut pump: gabion_pump::Tunables, node: &Tunables) -> gabion_pump::Tunables {
     let cells = node.max_cells as usize;
     pump.bases_max = pump.bases_max.min(cells);

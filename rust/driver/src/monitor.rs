@@ -1,5 +1,13 @@
-//! Tells a broken cluster from routine events. A reload, an upgrade or a rollout causes some of the
-//! driver's warnings for a moment, and the conditions behind them become errors if they last.
+//! Tells a broken cluster from routine events.
+//!
+//! A reload, an upgrade or a rollout leaves the gossip port taken or a peer silent for a moment, so
+//! neither is an error at once. The gossip loop shows each snapshot of its status to the `Monitor`.
+//! If the port stays unavailable or a peer stays unreachable for 8 s, the monitor logs an error
+//! with a remedy, and returns the text for the status. A member that finds no peer at all gets one
+//! warning.
+//!
+//! The *adapter* is the host of the gossip thread, such as nginx or gabiond. Each adapter has its
+//! own names for the settings, so it supplies the names that the remedies use.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +19,8 @@ const SECOND_NS: u64 = 1_000_000_000;
 const GRACE_NS: u64 = 8 * SECOND_NS;
 /// The least time between two errors, and for how long a refused frame counts as recent.
 const REPEAT_NS: u64 = 60 * SECOND_NS;
-/// A peer that goes down sooner after its last frame did not time out: it announced its leave.
+/// A peer that goes down within this time of its last frame cannot have timed out, so it has
+/// announced its leave.
 const LEAVE_SILENCE_NS: u64 = 4 * SECOND_NS;
 const ADDRESSES_SHOWN: usize = 5;
 
@@ -31,6 +40,7 @@ const REFUSALS: [(Refusal, &[&str]); 3] = [
     (Refusal::Version, &["bad_version", "unknown_flag"]),
 ];
 
+/// Why this member has dropped frames that it received.
 #[derive(Clone, Copy)]
 enum Refusal {
     Signature,
@@ -100,7 +110,8 @@ fn has_lasted(since_ns: u64, now_ns: u64) -> bool {
 #[derive(Default)]
 pub(crate) struct Monitor {
     started_ns: Option<u64>,
-    /// When the driver last had its own port, or a reason not to.
+    /// When the member last had its configured port, or a fallback port while the process that it
+    /// replaces was still running.
     bound_ns: u64,
     peers: BTreeMap<SocketAddr, Peer>,
     /// Whether there ever was a peer, or the lack of one was reported.
@@ -170,12 +181,15 @@ impl Monitor {
         Some(problem)
     }
 
+    /// Updates the state of each peer that is up or listed by discovery, and the refused frames.
     fn observe(&mut self, driver: &DriverSnapshot) {
         let now_ns = driver.taken_mono_ns;
         let members = driver.peers.iter().filter(|p| p.configured || p.up);
         let states = members.map(|peer| {
             let announced_leave = !peer.up && peer.identity.is_some();
             let announced_leave = announced_leave && peer.silent_ns < LEAVE_SILENCE_NS;
+            // A peer that has announced its leave is not unreachable, although discovery may go on
+            // listing it.
             let state = match self.peers.get(&peer.addr) {
                 _ if peer.hears_us => Peer::Reached,
                 Some(Peer::Left) if !peer.up => Peer::Left,

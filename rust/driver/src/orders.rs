@@ -1,8 +1,15 @@
-//! Control commands (resets and flag changes): passes them from a handle to the node, and their
-//! results from the node to the adapter.
+//! Carries an operator's control commands, called *orders* in identifiers, to the gossip thread.
 //!
-//! A command applies on this member before its caller gets the answer, and survives a restart of
-//! the loop. The node resolves conflicts between commands.
+//! There are three commands. A key reset clears the counts of some keys. A limiter reset raises the
+//! *era* (reset generation) of a rule's counters. The era is hashed into every key, so all keys
+//! start from zero. A flag change sets a named percentage that rules can depend on. The eras and
+//! flags together are the `Registers`.
+//!
+//! The driver's handle sends a `Command`, and the gossip loop gives it to the gossip state machine
+//! (the *node*), which replicates it and resolves conflicts between members. `CommandCursor` then
+//! reports each change, from this member or a peer, to the adapter that decides requests. A command
+//! applies on this member before its caller gets the answer, and eras and flags survive a restart
+//! of the loop.
 
 use std::fmt;
 
@@ -60,6 +67,7 @@ impl Registers {
 
     /// The reset generation of a limiter (`gabion_rule::limiter_name`); 0 before its first reset.
     pub fn era(&self, limiter: u64) -> u32 {
+        // Entries are sorted by name and then from old to new, so the last of a name applies.
         let end = self.eras.partition_point(|entry| entry.limiter <= limiter);
         let last = end.checked_sub(1).and_then(|at| self.eras.get(at));
         last.filter(|entry| entry.limiter == limiter)
@@ -113,11 +121,14 @@ pub(crate) struct Reset {
 /// A request from a handle to the loop.
 pub(crate) enum Command {
     Reset(Reset),
+    /// A question for all peers, such as their busiest keys. It only shares the channel.
     Survey(Caller),
+    /// Raises a limiter's era.
     Raise {
         limiter: u64,
         answer: oneshot::Sender<Result<u32, OrderError>>,
     },
+    /// Sets a flag.
     Set {
         flag: u64,
         share: Option<Share>,
@@ -128,7 +139,9 @@ pub(crate) enum Command {
 /// The loop's end of the command channel.
 pub(crate) struct CommandQueue {
     commands: tokio::sync::mpsc::Receiver<Command>,
+    /// A command that `wait` has received, and that `serve` has yet to execute.
     next: Option<Command>,
+    /// Key resets that wait until a starting member has its peers' counts.
     resets: Vec<Reset>,
     pub(crate) surveyor: Surveyor,
 }
@@ -161,7 +174,8 @@ impl CommandQueue {
         std::mem::take(&mut self.resets)
     }
 
-    /// Gives the queued key resets the indexes of a reload.
+    /// Updates the rule indexes in queued key resets after a reload, and drops the keys of removed
+    /// rules.
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering) {
         for reset in &mut self.resets {
             reset.keys.retain_mut(|(rule, _)| renumbering.apply(rule));

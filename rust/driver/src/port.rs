@@ -1,5 +1,9 @@
 //! Binds the gossip socket, and rebinds it with backoff after errors.
 //!
+//! The gossip loop owns one `Port`, calls `Port::ensure` in every iteration, and receives and sends
+//! through it. Requests are decided on local counts while there is no socket. A `Link` is an open
+//! socket, or a test's substitute for one.
+//!
 //! An error of the socket replaces it. An error that concerns one peer is only counted, unless
 //! [`SEND_ERRORS_BEFORE_REBIND`] sends fail in a row. The member keeps its port across rebinds. If
 //! another process holds that port for [`STAND_IN_AFTER_NS`], the member uses a fallback port that
@@ -26,7 +30,9 @@ pub(crate) enum Step {
     Freed,
 }
 
+/// The socket, if there is one, and the state of the attempts to bind.
 pub(crate) struct Port {
+    /// The configured address. If its port was 0, it has the kernel's choice after the first bind.
     wanted: SocketAddr,
     link: Option<Box<dyn Link>>,
     /// `link` is on a fallback port, typically because the instance being replaced holds `wanted`.
@@ -36,7 +42,9 @@ pub(crate) struct Port {
     /// When binding began to fail; `None` if the last attempt succeeded.
     failing_since_ns: Option<u64>,
     retry_at_ns: u64,
+    /// The current backoff between attempts to bind.
     pause_ns: u64,
+    /// The sends that have failed since the last success.
     consecutive_errors: u32,
 }
 
@@ -127,6 +135,8 @@ impl Port {
         self.link = Some(link);
     }
 
+    /// Handles a failure to bind the configured address: backs off, and binds a fallback port if
+    /// another process has held the address for long enough.
     fn failed(
         &mut self,
         error: &std::io::Error,

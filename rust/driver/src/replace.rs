@@ -1,9 +1,17 @@
-//! Gives a running driver new rules and a new table, for a reload.
+//! Gives the running gossip thread (the *driver*) new rules and a new counter table, for a reload.
 //!
-//! The thread, the socket, the node and the pump all stay, so peers notice nothing. The adapter
-//! sends requests through a [`Replacer`], and the loop takes them from the [`ReloadReceiver`]
-//! between turns. There are two ways to reload. Either the adapter pauses the driver, copies the
-//! counts and resumes it, or it switches tables at once and copies the counts afterwards.
+//! The thread, the socket and the gossip state all stay, so peers see no restart. The reloading
+//! thread sends requests through a [`Replacer`], and the driver's loop takes them from the
+//! [`ReloadReceiver`] between two of its iterations, which are called *turns*.
+//!
+//! The caller copies the counts to the new table itself, in one of two ways:
+//!
+//! - It calls `pause`, copies the counts, and calls `resume`. Gossip stops meanwhile.
+//! - It calls `switch`, which moves both decisions and gossip to the new table at once. It then
+//!   copies the counts, and calls `end_copy`.
+//!
+//! In the other direction, the loop reports when the table has the counts of the gossip state
+//! machine (the *node*), and which removed rules still have counts there.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -56,6 +64,7 @@ pub(crate) enum Request<T> {
     EndCopy,
 }
 
+/// The caller's function that makes requests use the new table.
 type Step = Box<dyn FnOnce() + Send>;
 
 /// The moment at which decisions move to another table. It comes between two turns, so the loop
@@ -66,7 +75,8 @@ pub(crate) struct Switch {
     pub(crate) done: mpsc::Sender<Duration>,
 }
 
-/// Runs a step, unless the other thread has. Either way it is complete afterwards.
+/// Runs the step, unless the other thread has taken it. The lock is held while the step runs, so
+/// the step is complete when this returns in either thread.
 fn run_once(step: &Mutex<Option<Step>>) {
     let mut step = step.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(step) = step.take() {
@@ -79,18 +89,21 @@ impl Switch {
         run_once(&self.step);
     }
 
+    /// Whether the step has run, or is running in the caller's thread.
     pub(crate) fn has_run(&self) -> bool {
         self.step.try_lock().map_or(true, |step| step.is_none())
     }
 }
 
-/// What the driver's node has taken over from a state file and peers.
+/// The loop's reports to the `Replacer`.
 #[derive(Default)]
 struct Restored {
     /// The configurations that the driver has been given, after its first.
     reloads: AtomicU64,
-    /// Exceeds `reloads` once the table has the node's counts: it is then `reloads + 1`.
+    /// The number of configurations, counting the first, for which the table has got the node's
+    /// counts. So the latest configuration is complete when this equals `reloads + 1`.
     done: AtomicU64,
+    /// See `Replacer::retained_limiters`.
     retained: ArcSwap<BTreeSet<u64>>,
 }
 
@@ -133,7 +146,8 @@ impl<T> Replacer<T> {
         true
     }
 
-    /// The wire names of the limiters whose counts the driver keeps although the table lacks them.
+    /// The limiters (sets of counters) of removed rules, by their ids in gossip. The driver keeps
+    /// their counts for a while, in case the rules return.
     pub fn retained_limiters(&self) -> Arc<BTreeSet<u64>> {
         self.restored.retained.load_full()
     }
@@ -184,7 +198,7 @@ pub(crate) struct ReloadReceiver<T> {
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl<T> ReloadReceiver<T> {
-    /// Takes the next request, unless it is to `wait`.
+    /// Takes the next request. If `wait` returns true for it, the request stays first in the queue.
     pub(crate) fn take(&mut self, wait: impl FnOnce(&Request<T>) -> bool) -> Option<Request<T>> {
         self.next = self.next.take().or_else(|| self.requests.try_recv().ok());
         self.next.take_if(|request| !wait(request))
@@ -216,6 +230,9 @@ impl<T> ReloadReceiver<T> {
     }
 
     /// Reports the node's state to the [`Replacer`], after a turn that left nothing to do.
+    ///
+    /// The table is complete once no state file is being read, no peer is sending its counts, and
+    /// no token bucket waits for those counts (`has_waiting_keys`).
     pub(crate) fn observe(&mut self, node: &Node, has_waiting_keys: bool) {
         if node.is_restoring() {
             return;

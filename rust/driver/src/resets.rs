@@ -1,11 +1,19 @@
-//! Tells the adapter when keys were reset, which the ids of its events depend on. spec: evt-3
+//! Reports each reset of a key's counter to the code that emits events.
+//!
+//! An event such as "this key has used 80% of its quota" has the same id at every member, so that
+//! receivers can drop duplicates. After a reset the key can cross the threshold again, which must
+//! be a new event, so the id includes the time of the reset. spec: evt-3
+//!
+//! The gossip state machine (the *node*) replicates a reset as a *tombstone* in its log of
+//! commands. The gossip loop follows that log with a `ResetCursor`.
 
 use arc_swap::ArcSwapOption;
 use gabion_node::Node;
 use gabion_rule::Key;
 use gabion_wire::Tombstone;
 
-/// Takes a key, and the cluster time of its reset in milliseconds. That is equal at all members.
+/// Takes a key, and the cluster time of its reset in milliseconds, which is the same at all
+/// members.
 pub type ResetListener = Box<dyn Fn(Key, u64) + Send + Sync>;
 
 /// How far the listener has followed the node's tombstones.
@@ -15,7 +23,11 @@ pub(crate) struct ResetCursor {
 }
 
 impl ResetCursor {
-    /// Call it after the pump, so that the rows no longer hold what was forgiven.
+    /// Passes the resets since the last call to the listener. Without a listener the position
+    /// stays, so a listener that is set later gets the earlier resets too.
+    ///
+    /// Call it after the resets have been applied to the counter table. Otherwise an event could
+    /// pair the new reset time with the old count.
     pub(crate) fn publish(&mut self, node: &Node, listener: &ArcSwapOption<ResetListener>) {
         if node.orders_head() == self.position {
             return;

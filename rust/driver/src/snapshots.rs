@@ -1,7 +1,8 @@
-//! Passes the driver's status to other threads.
+//! Passes the status of the gossip thread (the *driver*) to other threads, such as the admin API's.
 //!
-//! A snapshot is most of an idle driver's work, and is rarely read. So the driver publishes few by
-//! itself, and a reader who finds an old one asks for the next.
+//! Building a snapshot is most of an idle driver's work, and few snapshots are read. So the driver
+//! publishes them rarely by itself. A reader who finds an old snapshot sets a flag, wakes the
+//! driver and waits briefly on a condition variable for the next snapshot.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -19,6 +20,7 @@ pub(crate) struct Snapshots {
 
 struct Latest {
     snapshot: Arc<DriverSnapshot>,
+    /// The monotonic time from which a reader asks for a new snapshot.
     fresh_until_ns: u64,
     /// When the first reader asked for the next snapshot.
     asked_ns: Option<u64>,
@@ -48,8 +50,11 @@ impl Snapshots {
         Arc::clone(&self.lock().snapshot)
     }
 
-    /// A fresh snapshot, unless the driver does not answer `wake` within `patience_ns` of the first
-    /// reader's request. So a stalled driver does not hold up each reader again.
+    /// Returns a fresh snapshot, and calls `wake` to get one if the latest is old. If the driver
+    /// does not publish in time, returns the old snapshot.
+    ///
+    /// `patience_ns` counts from the first unanswered request, so that a stalled driver does not
+    /// delay every later reader by that time again.
     pub(crate) fn fresh(&self, patience_ns: u64, wake: impl FnOnce()) -> Arc<DriverSnapshot> {
         let now_ns = monotonic_ns();
         let mut latest = self.lock();
@@ -71,6 +76,7 @@ impl Snapshots {
         self.is_wanted.load(Relaxed)
     }
 
+    /// Replaces the snapshot, and wakes the readers who wait for it.
     pub(crate) fn publish(&self, snapshot: DriverSnapshot, fresh_until_ns: u64) {
         let new = Latest {
             snapshot: Arc::new(snapshot),

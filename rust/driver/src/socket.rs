@@ -1,5 +1,9 @@
 //! The member's UDP socket: binding, buffer sizes, batched I/O, dual-stack address mapping and
 //! error classification. Retries are in [`crate::port`].
+//!
+//! The gossip loop sees the socket only through the traits `Binder` and `Link`, so that tests can
+//! make binding, receiving and sending fail. No call blocks: the loop tries an operation, and waits
+//! for readiness after `WouldBlock`.
 
 use std::future::Future;
 use std::io;
@@ -64,6 +68,7 @@ impl UdpLink {
         let domain = Domain::for_address(addr);
         let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
         if addr.is_ipv6() && addr.ip().is_unspecified() {
+            // A socket on `[::]` serves IPv4 peers too, whatever the system's default is.
             socket.set_only_v6(false)?;
         }
         // If a size is refused, the kernel's default is good enough.

@@ -1,6 +1,10 @@
 //! The state file: a member's counts, resets, bans and flags on disk, so that they survive a
 //! restart of all members.
 //!
+//! The gossip thread (the *driver*) holds the counts of this member and of its peers, each under
+//! its *origin*: the run of the member that counted the hits. A count only rises, so merging a
+//! count twice changes nothing.
+//!
 //! The file acts as a peer. It holds every count that the member replicates, by origin, and is
 //! merged by maximum, so it can be loaded at any time and any number of times (spec: state-1). A
 //! member without gossip runs the driver without a socket, only to keep the file.
@@ -29,8 +33,10 @@ pub(crate) use access::{Jobs, PumpState, StateLink};
 pub use status::{StateMetric, StateStatus, StatusWords};
 pub(crate) use worker::start;
 
-/// How long a stopping driver may spend moving the table's counts into the node.
+/// How long a stopping driver may spend collecting the counter table's last hits for the final
+/// save.
 pub(crate) const FLUSH_MAX_NS: u64 = 10_000_000_000;
+/// How long a shutdown waits for the final save.
 pub(crate) const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where the state is saved, and how often.

@@ -1,4 +1,8 @@
-//! The driver's counters and status snapshot.
+//! The counters and the status snapshot of the gossip thread (the *driver*).
+//!
+//! The driver's loop owns the gossip state machine (the *node*) and the *pump*, which moves counts
+//! between the node and the counter table. Other threads cannot read those, so the loop copies
+//! their state into a `DriverSnapshot`, from which metrics and status pages are made.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -59,9 +63,9 @@ pub struct DriverStats {
 pub struct DriverSnapshot {
     /// Node id.
     pub node: u64,
-    /// Incarnation.
+    /// The id of this run of the member.
     pub incarnation: u64,
-    /// Session.
+    /// Increases with each restart of the node within that run.
     pub session: u32,
     /// The socket's address, or `None` while unbound.
     pub local_addr: Option<SocketAddr>,
@@ -77,7 +81,8 @@ pub struct DriverSnapshot {
     pub sources: Vec<HealthView>,
     /// What is known of each peer.
     pub peers: Vec<PeerView>,
-    /// The over-admission bound and the staleness of each limiter.
+    /// For each rule, how many hits the cluster may admit beyond the limit, and how old the peers'
+    /// counts may be.
     pub bounds: Bounds,
     /// Counters of the gossip node.
     pub node_stats: NodeStats,

@@ -1,5 +1,9 @@
 //! The driver's status as types: the `gossip` object of `/snapshot` and of nginx's `gabion_status`.
 //!
+//! The *driver* is the thread that gossips a member's counts. Its *node* is the protocol's state
+//! machine, and its *pump* moves counts between the node and the counter table. A *lookup* is a
+//! list from a file or a URL, such as customers and their plans.
+//!
 //! The status travels as JSON, because the public API has it as a `Value`, and because in nginx one
 //! worker runs gossip and posts its status for the others. The driver writes these structs and
 //! every reader reads them, so a misspelt field does not compile.
@@ -201,7 +205,7 @@ pub struct LookupDifference {
     pub for_s: u64,
 }
 
-/// What an export of usage from this member may lack.
+/// What a usage export (each customer's hits, for billing) from this member may lack.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExportStatus {
@@ -271,9 +275,9 @@ pub struct FormerKeys {
     pub lookup: String,
     /// The time from which `count` runs.
     pub since_unix_s: u64,
-    /// How many keys have left that this member can name.
+    /// How many keys have left whose text this member knows.
     pub count: usize,
-    /// When the latest key left that it cannot name; 0 for none.
+    /// When the latest key left whose text this member does not know; 0 for none.
     pub unnamed_unix_s: u64,
 }
 

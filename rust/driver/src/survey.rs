@@ -1,6 +1,10 @@
 //! Runs *surveys*: asks the peers for their busiest keys, and answers their questions. Each member
 //! samples only its own requests, and nothing is sent unless an operator looks.
 //!
+//! The admin API is the caller. It sends a `Caller` to the gossip thread, whose loop runs
+//! `Surveyor::turn` in each iteration. The `node` parameters are the gossip state machine, which
+//! only carries the messages.
+//!
 //! A survey asks every peer for the keys of one rule or of all. A peer is asked for at most 255
 //! keys, and at most 2,048 divided by the number of peers, but at least 16. The asker adds up the
 //! hits of each key and keeps the 255 busiest, to which the admin API adds the member's own
@@ -45,10 +49,11 @@ const KEYS_PER_PEER_MIN: u8 = 16;
 /// On average a member answers at most once in this time, with a burst of [`ANSWER_BURST`].
 const ANSWER_EVERY_NS: u64 = 25 * MS_NS;
 const ANSWER_BURST: u64 = 8;
-/// About the most bytes of the replies of all peers together, and the least of one.
+/// The approximate size of all peers' replies to an inquiry together. Each peer gets an equal
+/// share, but at least `REPLY_BYTES_MIN`.
 const REPLY_BYTES: usize = 30_000;
 const REPLY_BYTES_MIN: usize = 200;
-/// How often a reply that is being made is looked for.
+/// How often the loop checks whether this member's reply to an inquiry is ready.
 const REPLY_POLL_NS: u64 = 2 * MS_NS;
 
 /// Gives this member's busiest keys, busiest first. It runs on the gossip thread.
@@ -76,7 +81,7 @@ pub struct Survey {
     pub peers: usize,
     /// The peers that have not answered in full.
     pub gaps: Vec<(SocketAddr, Gap)>,
-    /// Some peers that lack a limiter of this member, each with its wire name.
+    /// Some of the peers that lack a rule of this member, each with the id of that rule's counters.
     pub lacking: Vec<(SocketAddr, u64)>,
     /// Each peer's reply to the inquiry, if there was one.
     pub replies: Vec<(SocketAddr, Result<Vec<u8>, Gap>)>,
@@ -93,14 +98,15 @@ pub(crate) struct Caller {
 /// What one peer has answered so far. A repeated answer fills the gaps of the first.
 struct Answer {
     addr: SocketAddr,
+    /// By the id of the rule's counters and the key.
     keys: BTreeMap<(u64, Key), BusyKey>,
-    /// A bit for each part that has arrived.
+    /// An answer can take several datagrams. This has a bit for each part that has arrived.
     parts: u64,
-    /// `None` once it is complete.
+    /// Why the keys are incomplete; `None` once they are complete.
     gap: Option<Gap>,
-    /// The parts of its reply that have arrived.
+    /// The parts of its reply to the inquiry that have arrived.
     reply: BTreeMap<u8, Vec<u8>>,
-    /// `None` once that is complete, or if none is wanted.
+    /// Why the reply is incomplete; `None` once it is complete, or if there is no inquiry.
     reply_gap: Option<Gap>,
 }
 
@@ -110,7 +116,9 @@ struct Running {
     question: Question,
     inquiry: Vec<u8>,
     callers: Vec<Caller>,
+    /// The peers that are asked, by their member ids.
     answers: BTreeMap<u64, Answer>,
+    /// The peers that cannot be asked.
     unasked: Vec<(SocketAddr, Gap)>,
     repeat_ns: u64,
     end_ns: u64,
@@ -122,7 +130,7 @@ pub(crate) struct Surveyor {
     waiting: VecDeque<Caller>,
     running: Option<Running>,
     next_start_ns: u64,
-    /// The time by which its answers so far would have been spread evenly.
+    /// The state of the rate limit on this member's answers; see `may_answer`.
     answered_until_ns: u64,
     desk: Desk,
     /// The time of the last turn.
@@ -204,6 +212,8 @@ impl Running {
         !self.answers.values().any(Answer::is_awaited)
     }
 
+    /// Sends the question and the inquiry to each peer that has yet to answer them in full. The
+    /// more peers there are, the less each is asked for: with 64 peers, 2,048 / 64 = 32 keys.
     fn ask(&self, node: &mut impl CarriesSurveys) {
         let share = u8::try_from(KEYS_ASKED / self.answers.len().max(1)).unwrap_or(u8::MAX);
         let question = Question {
@@ -238,6 +248,7 @@ impl Running {
         all
     }
 
+    /// Adds up each key's hits over the peers, and sends the busiest keys to every caller.
     fn finish(self, node: &impl CarriesSurveys) {
         let mut survey = Survey {
             keys: Vec::new(),
@@ -256,6 +267,7 @@ impl Running {
                 };
                 sum.hits = sum.hits.saturating_add(busy.hits);
                 sum.hits_error = sum.hits_error.saturating_add(busy.hits_error);
+                // `sealed` is the key's encrypted text, which some peers may withhold.
                 if sum.sealed.is_empty() {
                     sum.sealed = busy.sealed;
                 }

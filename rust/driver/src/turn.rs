@@ -1,8 +1,17 @@
-//! The driver's event loop.
+//! The event loop of the gossip thread (the *driver*).
 //!
-//! Each turn receives datagrams, polls the table, runs the node's timers and sends frames, all
-//! within fixed budgets. Socket errors do not end the loop, and frames that do not fit in the
-//! kernel's buffer are kept until they do.
+//! The loop does the I/O for two state machines. The *node* runs the gossip protocol. The *pump*
+//! polls the counter table for this member's new hits, gives them to the node, and writes the
+//! peers' totals back to the table. The *adapter*, such as the nginx module or gabiond, decides
+//! requests from that table on other threads.
+//!
+//! One iteration is a *turn*. It executes the operator's commands, receives datagrams, runs the
+//! pump, serves the state file, exact limits and surveys, runs the node's timers and sends frames.
+//! Each step has a fixed budget, so that none starves the others. Socket errors do not end the
+//! loop, and frames that do not fit in the kernel's buffer are kept until they do.
+//!
+//! The submodules have the other methods of `Loop`: `wait` sleeps between turns, `reload` adopts
+//! new rules, `status` publishes health, and `leave` ends the loop.
 
 mod leave;
 mod reload;
@@ -49,13 +58,16 @@ pub(crate) struct LoopState<T, B> {
     pub(crate) binder: B,
     pub(crate) reloads: ReloadReceiver<T>,
     pub(crate) discovery: Discovery,
+    /// Moves the cluster clock towards the peers' time.
     pub(crate) steering: Steering,
     pub(crate) stats: DriverStats,
     /// The first bound address, which later sockets reuse.
     pub(crate) bound: Option<SocketAddr>,
     /// Incoming control commands.
     pub(crate) commands: CommandQueue,
+    /// The requests that wait for an exact limit or in a queue.
     pub(crate) exact: Exact,
+    /// The link to the thread that loads and saves counts, if there is one.
     pub(crate) state: Option<StateLink>,
 }
 
@@ -67,7 +79,9 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     shared: &'a Shared,
     stopped: watch::Receiver<bool>,
     node: Node,
+    /// How far the adapter has been told of limiter resets and flag changes.
     cursor: CommandCursor,
+    /// How far the adapter has been told of key resets.
     reset_cursor: ResetCursor,
     started_ns: u64,
     pump: Pump,
@@ -76,10 +90,15 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     received: Box<Inbox>,
     /// Between turns, the frames that wait for space in the send buffer.
     outgoing: Batch,
+    /// The number of peers that discovery lists; `None` until it has answered.
     discovered: Option<usize>,
+    /// When the pump next polls the table.
     schedule: PollSchedule,
+    /// Suspends frequent polling while requests are rare.
     rest: Rest,
+    /// When the next periodic check of health is due.
     review_due_ns: u64,
+    /// When the status is next published. Setting it to 0 publishes it in the same turn.
     snapshot_due_ns: u64,
     /// Cluster time minus the host's clock at the last reading.
     clock_offset_ns: i64,
@@ -88,6 +107,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     lookups: Comparison,
     exports: Exports,
     changes: Changes,
+    /// The calls that the state thread wants to make on the node.
     state: Option<Jobs>,
 }
 
@@ -182,6 +202,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
     }
 
+    /// Whether the socket must stay unbound, because the state file is still loading or the member
+    /// has no cluster.
     fn holds_gossip(&self) -> bool {
         self.kept
             .state
@@ -250,8 +272,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         received >= RECEIVES_PER_TURN || sent >= SENDS_PER_TURN || pump_busy
     }
 
+    /// Has the requests that wait in queues decided again if a flag, a ban or a lookup has changed.
     fn recall_waiters_if_changed(&mut self, mono_ns: u64) {
-        // A new request may have a limit that the waiters lack, and must not overtake them.
+        // Check early when commands are queued. A new request may already have a changed limit, and
+        // must not overtake the waiters that still have the old one.
         if !self.changes.is_due(mono_ns) && !self.kept.exact.has_commands() {
             return;
         }
@@ -264,6 +288,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
     }
 
+    /// Whether this member can reach its peers yet, which the pump needs to judge readiness.
     fn connection(&self) -> Connection {
         let is_alone = self.kept.state.as_ref().is_some_and(StateLink::is_alone);
         if is_alone || (self.discovered.is_some() && self.port.is_open()) {
@@ -275,6 +300,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
     }
 
+    /// Binds the socket if there is none, or moves from a fallback port to the configured one.
     fn ensure_port(&mut self) {
         match self
             .port
@@ -292,7 +318,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.kept.discovery.peers.mark_changed();
     }
 
-    /// Peers know a member by its address, so it leaves and rejoins in a new session. spec: link-14
+    /// Moves from a fallback port to the configured one. Peers know a member by its address, so it
+    /// leaves and rejoins in a new session. spec: link-14
     fn move_to_wanted(&mut self) {
         let now = self.now();
         self.node.handle(Input::Leave, now);
@@ -363,6 +390,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if let Some(idle) = self.shared.waker.idle() {
             self.rest.start_poll(idle, now.mono_ns);
         }
+        // A member is retired if its peers took it for departed. The pump then gives it a new id.
         let was_retired = self.node.is_retired();
         let turn = self.pump.turn(&**self.table, &mut self.node, now);
         if was_retired && !self.node.is_retired() {
@@ -383,6 +411,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         turn.next_turn_ns == 0
     }
 
+    /// Applies or logs one output of the node.
     fn take_effect(&mut self, effect: Effect, mono_ns: u64) {
         match effect {
             Effect::RemoteTotal { .. } => {} // the pump consumes these
@@ -429,6 +458,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         count
     }
 
+    /// Gives the node discovery's peer set, without this member, if the set has changed.
     fn take_peers(&mut self) {
         let discovery = &mut self.kept.discovery;
         match discovery.peers.has_changed() {
@@ -460,6 +490,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.node.handle(Input::Peers(&others), now);
     }
 
+    /// Advances a gradual correction of the cluster clock, and tells the adapter the new offset.
     fn steer(&mut self, mono_ns: u64) {
         let offset_ns = self.kept.steering.advance(mono_ns);
         if offset_ns != self.blueprint.clock.offset_ns() {
@@ -471,6 +502,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 }
 
+/// Reports new limiter resets and flag changes, and stores the result for the driver's handle and
+/// for a restart of the loop.
 fn publish(cursor: &mut CommandCursor, node: &Node, blueprint: &Blueprint, shared: &Shared) {
     if let Some(registers) = cursor.publish(node, blueprint.on_order.as_deref()) {
         shared.registers.store(Arc::new(registers));

@@ -1,5 +1,10 @@
 //! Renders the driver's status as the `gossip` object of gabiond's `/snapshot` and nginx's
 //! `gabion_status`. See `docs/reference/status.md`.
+//!
+//! The gossip thread publishes a `DriverSnapshot`. This module converts it to the structs of
+//! `crate::status`, which define the JSON. A rule's *bound* is the number of hits that the cluster
+//! may currently admit beyond its limit. Bounds are shown with their rules, so they are rendered
+//! apart from the `gossip` object.
 
 use gabion_discovery::HealthView;
 use gabion_node::{PeerView, RuleBound};
@@ -15,7 +20,8 @@ pub(crate) fn hex(n: u64) -> String {
     format!("{n:016x}")
 }
 
-/// Counters that also appear under a plainer name.
+/// Pairs of a counter's released name and a plainer name. Both appear, so that existing readers of
+/// the status keep working.
 const ALIASES: [(&str, &str); 7] = [
     ("news_overflow", "update_overflow"),
     ("refused_shelves", "refused_epochs"),
@@ -95,6 +101,9 @@ impl DriverSnapshot {
     }
 
     /// The bounds of the first `rules_max` limiters as compact arrays. [`unpacked`] decodes one.
+    ///
+    /// In nginx, the worker that runs gossip posts these to the other workers through shared memory
+    /// of a fixed size, so the arrays leave out the names of the fields.
     pub fn packed_bounds(&self, rules_max: usize) -> Value {
         let rules = self.bounds.rules.iter().take(rules_max);
         let packed = rules.map(|b| {

@@ -1,4 +1,12 @@
-//! Wakes the driver's task, for example when an adapter has spent its [`Allowance`]. spec: pmp-8
+//! Lets requests wake the gossip thread (the *driver*), so that it need not poll often.
+//!
+//! The driver finds new hits by polling the counter table, and peers do not know of a hit until
+//! then. Each request is reported to a `HitWaker`, which wakes the driver early in two cases:
+//!
+//! - The hits since the last poll have spent the [`Allowance`], which is the share of their keys'
+//!   remaining quota that may go unreported. spec: pmp-8
+//! - The driver *rests*, which means that it has suspended frequent polling because requests are
+//!   rare. An `Idle` records that, and tells the first request to *rouse* the driver.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -15,10 +23,12 @@ use crate::clock::monotonic_ns;
 #[derive(Debug, Default)]
 pub struct HitWaker {
     pub(crate) allowance: Allowance,
+    /// Signals that the allowance is spent.
     spent: Notify,
     idle: Idle,
-    /// Set instead if the requests are in other processes.
+    /// Replaces `idle` in nginx, where other processes serve requests. It is in shared memory.
     pub(crate) shared_idle: OnceLock<&'static Idle>,
+    /// Keeps a signal that comes while the driver is awake, so that none is lost.
     roused: Notify,
 }
 
@@ -35,7 +45,8 @@ impl HitWaker {
         }
     }
 
-    /// `None` if no request would end a rest.
+    /// The record through which requests end a rest. `None` if requests are not reported, in which
+    /// case the driver must not rest.
     pub(crate) fn idle(&self) -> Option<&Idle> {
         let shared = self.shared_idle.get().copied();
         shared.or(self.allowance.is_attached().then_some(&self.idle))

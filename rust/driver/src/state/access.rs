@@ -1,5 +1,13 @@
-//! How the state thread reaches the node: by short jobs while the driver's loop runs, and by
-//! owning the node once that loop has ended.
+//! Lets the thread that reads and writes the state file use the gossip thread's *node*, the state
+//! machine that holds all replicated counts.
+//!
+//! The gossip loop owns the node, and must not wait for a disk. So the state thread sends it short
+//! closures, called *jobs*, through an `Access`, and blocks for each result. The loop runs at most
+//! one job in each iteration, through `Jobs`. When the loop ends, it gives the node to the state
+//! thread, which then runs the jobs of the last save itself.
+//!
+//! A loop that restarts after a panic has a new node, and makes a new connection with
+//! `StateLink::connect`.
 
 use std::io;
 use std::sync::mpsc;
@@ -12,7 +20,11 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use super::Persistence;
 use crate::clock::wall_clock_ns;
 
-/// Differs after counts, resets or flags have changed or expired. An equal one skips a save.
+/// Changes when counts, resets or flags change or expire. A save is skipped if the revision is
+/// already on disk.
+///
+/// Its parts are the number of polls of the table that found work, the position in the log of
+/// resets and flags, and the number of stored counters.
 pub(super) type Revision = [u64; 3];
 
 /// The loop's state when it runs a job.
@@ -25,13 +37,15 @@ pub(super) struct Moment {
     pub(super) wall_ns: u64,
 }
 
-/// How closely the node follows the table.
+/// The state of the *pump*, which moves counts between the counter table and the node. A save reads
+/// the node, so this says whether the save has the table's latest hits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PumpState {
     /// The node lacks the rows that the first pass has yet to read.
     Starting,
     /// There is more to move between the node and the table.
     Busy,
+    /// There is nothing to move.
     Idle,
     /// Another driver reads the table, so the node lacks the latest hits.
     Superseded,
@@ -52,6 +66,7 @@ impl PumpState {
 }
 
 type Job = Box<dyn FnOnce(&mut Node, Moment) + Send>;
+/// The node of a loop that has ended, and the loop's last state.
 type Ended = Box<(Node, Moment)>;
 
 /// Connects each run of the driver's loop to the state thread, which ends after this is dropped.
@@ -103,6 +118,7 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
+    /// Records that the pump has moved counts, so that the next save is not skipped.
     pub(crate) fn note_change(&mut self) {
         self.changes += 1;
     }
@@ -168,7 +184,8 @@ impl Access {
             let _ = reply.send(job(node, moment));
         }));
         loop {
-            // A job that is sent while the queue closes may be neither run nor dropped.
+            // A job that is sent while the queue closes may be neither run nor dropped. Its result
+            // would never come, so the wait checks every 100 ms whether the queue has closed.
             match result.recv_timeout(Duration::from_millis(100)) {
                 Err(mpsc::RecvTimeoutError::Timeout) if !self.jobs.is_closed() => {}
                 result => return result.map_err(|_| io::ErrorKind::Interrupted.into()),

@@ -1,8 +1,16 @@
-//! Encodes and decodes version 1 of the state file. spec: state-2
+//! Encodes and decodes version 1 of the state file, which keeps a member's counts through a
+//! restart. `docs/spec/storage.md` has the exact bytes. spec: state-2
 //!
-//! A file is a header, tagged records (counts, tombstones, reset generations and flags), an end
-//! tag, the bans and exemptions that were given by hand, and an 8-byte checksum of all that.
-//! Release 0.2 stops reading at the end tag. The checksum detects corruption, not tampering.
+//! A file has these parts, with little-endian integers:
+//!
+//! 1. A `Header`.
+//! 2. Records that each start with a tag byte: counts, tombstones (records of what was deleted,
+//!    such as a key's reset), reset generations of whole rules (*eras*), and flags. They are read
+//!    and written in batches, so that a large file is never in memory as a whole.
+//! 3. An end tag, at which release 0.2 stops reading.
+//! 4. The `Trailer`, whose records later releases have added. Each release stops at the first tag
+//!    that it does not know, so the file stays readable after a rollback.
+//! 5. An 8-byte checksum of all that. It detects corruption, not tampering.
 
 use std::hash::Hasher as _;
 use std::io::{self, BufRead, Read, Seek, Write};
@@ -26,11 +34,14 @@ const COUNTS: u8 = 1;
 const RESET: u8 = 2;
 const FLAG: u8 = 3;
 const TOMBSTONES: u8 = 4;
+/// The bans and exemptions of keys that an operator has set.
 const MANUAL: u8 = 5;
+/// What usage exports must know about the past, such as the keys that have left a lookup.
 const FORMER: u8 = 6;
-/// The bans and exemptions of clients, and the reasons.
+/// The bans and exemptions of whole clients, and the reasons that operators gave. Release 0.3 does
+/// not read these, so they are apart from `MANUAL`.
 const LATER_MANUAL: u8 = 7;
-/// Sealed names of customers. There can be several such records.
+/// Encrypted names of customers, for usage exports. There can be several such records.
 const NAMES: u8 = 8;
 /// The percentage of a flag that has its declared default.
 const DEFAULT_SHARE: u8 = 255;
@@ -68,10 +79,13 @@ impl From<io::Error> for Rejection {
 pub(super) struct Header {
     /// The cluster tag, for diagnosis; 0 for a standalone member.
     cluster: u32,
+    /// Identifies the secret with which the counter keys were hashed.
     fingerprint: [u8; 12],
+    /// That secret if the member generated it itself, and otherwise zeros.
     secret: [u8; 16],
-    /// The writer's incarnation.
+    /// The writer's incarnation, which is the id of one run of a member.
     pub(super) writer: u64,
+    /// The cluster time of the save, in nanoseconds since 1970.
     pub(super) written_ns: u64,
 }
 
@@ -132,6 +146,7 @@ impl Header {
         (fingerprint(&KeySecret::Generated(self.secret)) == self.fingerprint).then_some(self.secret)
     }
 
+    /// Rejects a file that was written under another secret, since its keys would match no client.
     pub(super) fn check_owner(&self, ours: &Header) -> Result<(), Rejection> {
         if self.fingerprint != ours.fingerprint {
             return Err(Rejection::OtherSecret);
@@ -164,7 +179,8 @@ pub(super) struct Batch {
     pub(super) counts: Vec<Count>,
     pub(super) resets: Vec<EraEntry>,
     pub(super) flags: Vec<FlagEntry>,
-    /// They end a batch, and apply after its counts.
+    /// Tombstones end a batch. They apply after its counts, and before the counts of the next
+    /// batch.
     pub(super) tombstones: Vec<Tombstone>,
     pub(super) is_last: bool,
 }
@@ -198,6 +214,8 @@ impl Batch {
         Ok(batch)
     }
 
+    /// Reads one record of counts: the fields that its rows share, and then up to 255 rows of a key
+    /// and its count.
     fn read_counts(&mut self, input: &mut impl Read) -> Result<(), Rejection> {
         let limiter = read_u64(input)?;
         let epoch = read_u64(input)?;
@@ -275,7 +293,8 @@ fn read_flag(input: &mut impl Read) -> Result<FlagEntry, Rejection> {
     Ok(flag)
 }
 
-/// The words that head a record of counts, which all its rows share.
+/// The fields that all rows of a record of counts share: the rule's counters, the time bucket, and
+/// the run of the member that counted the hits.
 fn scope(count: &Count) -> [u64; 4] {
     [
         count.limiter,
@@ -288,7 +307,9 @@ fn scope(count: &Count) -> [u64; 4] {
 /// Writes a file batch by batch.
 pub(super) struct Encoder<W> {
     output: W,
+    /// The bytes that have yet to be added to the checksum and written.
     pending: Vec<u8>,
+    /// This and the next two fields belong in the trailer, so they are held until `finish`.
     manual: ManualBytes,
     former: Vec<u8>,
     pub(super) names: Vec<Vec<u8>>,
@@ -350,6 +371,8 @@ impl<W: Write> Encoder<W> {
         }
     }
 
+    /// Writes counts, grouped by `scope`. A record's number of rows is one byte, so a larger group
+    /// takes several records.
     pub(super) fn counts(&mut self, counts: &mut [Count]) -> io::Result<()> {
         counts.sort_by_key(scope);
         let groups = counts.chunk_by(|a, b| scope(a) == scope(b));
@@ -364,6 +387,7 @@ impl<W: Write> Encoder<W> {
         self.flush()
     }
 
+    /// Writes the reset generations and flags, the end tag, the trailer and the checksum.
     pub(super) fn finish(mut self, registers: &Registers) -> io::Result<()> {
         for reset in registers.eras() {
             self.record(RESET, &[reset.limiter], &reset.era.to_le_bytes());

@@ -1,5 +1,8 @@
 //! Carries counts over a reload of nginx when there is no state file.
 //!
+//! In nginx one worker, the *leader*, runs gossip. Its *node*, the gossip state machine, holds each
+//! member's counts in the worker's private memory.
+//!
 //! The counts of departed members exist only in nodes, and in nginx a reload replaces the node. A
 //! reload of all members at once would therefore lose them. So on Linux, the old node is written in
 //! the state file's format to an anonymous file in memory, which the master process holds. The next
@@ -34,7 +37,8 @@ impl Handoff {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Gives `node` what its predecessors leave, and leaves its counts for its successor.
+    /// Merges what earlier leaders have left into `node`, until the gossip loop ends. Then writes
+    /// the node's counts for the next leader.
     pub(super) fn serve(&self, header: &Header, node: &mut Access) {
         let _ = self.locked(|file| take(file, header, node));
         let _ = node.call(|node, _| node.set_restoring(false));
@@ -57,7 +61,8 @@ impl Handoff {
         }
     }
 
-    /// Unlike `flock`, a POSIX lock excludes processes that share one open file.
+    /// Runs `body` under a lock on the file. Forked workers share one open file, so `flock` would
+    /// not exclude them from each other, but a POSIX lock does.
     fn locked(&self, body: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
         let file = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         fcntl_lock(&*file, FlockOperation::LockExclusive)?;
@@ -67,7 +72,8 @@ impl Handoff {
     }
 }
 
-/// Merges and empties the file. One from a killed writer, or under another secret, is dropped.
+/// Merges the file into the node, and empties it. Content that a killed writer left incomplete, or
+/// that was written under another counter secret, is discarded.
 fn take(mut file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
     if file.metadata()?.len() > 0 {
         file.rewind()?;

@@ -1,5 +1,9 @@
-//! Load progress and metrics of the state file, kept in 64-bit words so that nginx's processes can
-//! share them in a zone.
+//! The load progress and the metrics of the state file, which keeps counts through a restart.
+//!
+//! The thread that reads and writes the file updates this status. Start-up waits on it before
+//! serving requests, and the metrics pages read it. In nginx those readers are other processes, so
+//! the status is an array of 64-bit words that can live in shared memory (a *zone*). `Word` names
+//! the elements.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,21 +31,29 @@ impl StatusWords for [AtomicU64; StateStatus::WORDS] {
     }
 }
 
-/// The order is part of the nginx zone layout.
+/// The index of each word. The order is part of the nginx zone layout.
 #[derive(Clone, Copy)]
 pub(super) enum Word {
+    /// 1 while requests and gossip wait for the file at a start.
     Loading,
+    /// 1 if the process that this one replaces is still running.
     HasPredecessor,
+    /// 1 while a rejected file exists or the last save has failed.
     Failing,
+    /// The number of completed saves.
     Saves,
+    /// When the file was last known to be current, in seconds since 1970.
     SavedAt,
+    /// The size of the last saved file.
     Bytes,
+    /// This word and the next five count errors by their cause.
     Corrupt,
     Foreign,
     Newer,
     Future,
     Read,
     Write,
+    /// 1 if a file was read at the start.
     Loaded,
     /// When the newest file that was loaded had been written, in seconds since 1970.
     LoadedUntil,
@@ -193,6 +205,8 @@ impl StateStatus {
         causes.into_iter().any(|cause| self.get(cause) > 0)
     }
 
+    /// What the file could not restore, for usage exports. If a save failed after the loaded file
+    /// was written, the hits between those two times are missing.
     pub(crate) fn loss(&self) -> StateLoss {
         let span = self.get(Word::LoadedUntil)..=self.get(Word::UnsavedUntil);
         StateLoss {

@@ -1,4 +1,14 @@
-//! File-system operations on the state file: names, change detection, locking, atomic replacement.
+//! File-system operations on the state file, which keeps a member's counts through a restart.
+//!
+//! The state thread calls these functions, and does the encoding itself. A crash must leave either
+//! the old file or the new one, and several processes may share the file. So it has these
+//! companions:
+//!
+//! - `FILE.tmp` receives each save, and is then renamed into place.
+//! - `FILE.lock` excludes other writers, and records when a save has failed.
+//! - `FILE.recovery` and `FILE.recovery2` receive the saves while `FILE` cannot be loaded, so that
+//!   a damaged or foreign file is not overwritten.
+//! - `FILE.old1` and so on are files that were written under another counter secret.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, BufReader};
@@ -39,7 +49,7 @@ pub(super) fn header(path: &Path) -> Option<Header> {
     Header::read(&mut BufReader::with_capacity(64, open(path).ok()?)).ok()
 }
 
-/// The secret of the most recently changed file that stores one.
+/// The secret for hashing counter keys, from the most recently changed file that stores one.
 pub(super) fn stored_secret(path: &Path) -> Option<[u8; 16]> {
     let (_, secret) = candidates(path)
         .iter()
@@ -99,13 +109,14 @@ pub(super) fn lock(path: &Path) -> io::Result<File> {
     if let Ok(existing) = fs::metadata(path) {
         require_regular(&existing)?;
     }
-    // A daemon may run without a umask.
+    // The mode is explicit, since a daemon may run without a umask.
     let mut folders = DirBuilder::new();
     folders
         .recursive(true)
         .mode(0o755)
         .create(directory(path))?;
-    // A run under another user leaves a lock that this one cannot open, like its state file.
+    // A run under another user may have left a lock file that this user cannot open. The lock files
+    // of the recovery files are used in that case.
     let [_, recovery @ ..] = candidates(path);
     let mut file = open_lock_file(path);
     for next in &recovery {
@@ -147,8 +158,10 @@ pub(super) fn replace(path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -
     Ok(())
 }
 
-/// Records when a save failed, in the length and date of the lock file. That needs no new block or
-/// inode. spec: use-14
+/// Records when a save failed, so that the next start knows that the file lacks hits.
+///
+/// The disk may be full, so the record needs no new block or inode: the lock file gets a length of
+/// 1, and the time as its date of modification. spec: use-14
 pub(super) fn mark_unsaved(lock: &File, unix_s: u64) -> io::Result<()> {
     lock.set_len(1)?;
     lock.set_modified(UNIX_EPOCH + Duration::from_secs(unix_s))
@@ -161,6 +174,7 @@ pub(super) fn unsaved_s(path: &Path) -> Option<u64> {
     marked.map(|lock| lock.mtime()).max()?.try_into().ok()
 }
 
+/// Clears the record of a failed save.
 pub(super) fn mark_saved(lock: &File) {
     let _ = lock.set_len(0); // a mark that stays is older than the file, and so means nothing
 }

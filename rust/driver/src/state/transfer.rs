@@ -1,4 +1,11 @@
-//! Moves counts, resets and flags between a file and the node, batch by batch.
+//! Loads a state file into the gossip state machine (the *node*), and saves the node to a file.
+//!
+//! These functions run on the state thread, while the node stays with the gossip loop. Each
+//! `node.call` sends the loop a closure, a *job*, and waits for its result. Counts move in batches,
+//! so gossip goes on during a large load or save.
+//!
+//! A *tombstone* records that counts were deleted, for example by a key's reset, so that they do
+//! not come back from a peer or a file. Its position among the counts therefore matters.
 
 use std::fs::File;
 use std::io::{self, BufReader, Seek as _, SeekFrom};
@@ -16,8 +23,10 @@ const BATCH: usize = 2_048;
 /// How often the file is checked for a save by another process.
 pub(super) const POLL: Duration = Duration::from_millis(100);
 
-/// Verifies and merges a file. Returns its header, its number of counts, and how many are live.
-/// `is_start` is false for a reload.
+/// Verifies a file and merges it into the node. Returns its header, its number of counts, and how
+/// many of those the node has accepted.
+///
+/// `ours` is the header that this member would write. `is_start` is false for a reload.
 pub(super) fn read(
     file: &File,
     ours: &Header,
@@ -39,6 +48,8 @@ pub(super) fn read(
         done = batch.is_last;
         live += node.call(move |node, moment| {
             node.remember(&batch.resets, &batch.flags);
+            // The writer may still be running, so its counts must not be compacted as those of a
+            // departed member.
             node.note_alive(header.writer, moment.now);
             let live = node.restore(&batch.counts, moment.now);
             node.merge_tombstones(&batch.tombstones);
@@ -47,7 +58,8 @@ pub(super) fn read(
     }
     let mut trailer = Trailer::read(&mut input)?;
     if is_start {
-        // A peer that had stopped may have served again while this member was down. spec: use-15
+        // Drop the saved announcements that peers have stopped. Such a peer may have served again
+        // while this member was down. spec: use-15
         trailer.former.retain(|register| register.lookup != STOPS);
     }
     node.call(move |node, _| {
@@ -58,8 +70,11 @@ pub(super) fn read(
     Ok((header, counts, live))
 }
 
-/// Reads ahead to the file's last tombstone record, then seeks back. That record holds the output
-/// of `Node::file_tombstones`, if there was any, which must be loaded before the counts.
+/// Reads ahead to the file's last tombstone record, then seeks back.
+///
+/// That record holds the output of `Node::file_tombstones`, if there was any. It describes the
+/// rules that have counts, so that a member without one of those rules can keep its counts. It must
+/// therefore be loaded before the counts.
 fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejection> {
     let start = input.stream_position()?;
     let mut last = Vec::new();
@@ -79,6 +94,7 @@ fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejec
 pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
     let mut encoder = Encoder::new(file, header);
     let mut cursor = Some(0);
+    // The position in the node's log up to which tombstones have been written.
     let mut saved = 0;
     while let Some(from) = cursor {
         let (tombstones, head, (mut counts, next)) = node.call(move |node, _| {

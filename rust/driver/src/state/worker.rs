@@ -1,5 +1,9 @@
-//! The state thread: merges the file into each new node, and saves that node. Without a state file,
-//! it runs [`super::handoff`] instead.
+//! The state thread, which loads the state file and saves it, so that counts survive a restart.
+//!
+//! The counts are in the *node*, the gossip state machine, which this thread reaches through short
+//! calls to the gossip loop. The *pump* is the step of that loop that moves counts between the node
+//! and the counter table. The thread merges the file into each new node, and saves that node.
+//! Without a state file, it runs [`super::handoff`] instead.
 //!
 //! A save happens after each load, once the pump has made its first pass over the table. After that
 //! it happens at each interval, reload and shutdown, if anything has changed. A key reset waits for
@@ -103,6 +107,7 @@ struct Worker {
     node: Access,
     header: Header,
     status: StateStatus,
+    /// The state file and its two recovery files, in the order in which a save tries them.
     files: [Candidate; 3],
     /// The node's revision that is on disk.
     saved: Option<Revision>,
@@ -111,7 +116,9 @@ struct Worker {
     standalone: bool,
     /// The other processes whose files were merged.
     other_writers: BTreeSet<u64>,
+    /// How many files have been merged, so that a start can wait for one more.
     merges: u64,
+    /// When each cause of errors was last logged, by its `Word`.
     logged: [Option<Instant>; StateStatus::WORDS],
 }
 
@@ -132,6 +139,7 @@ impl Worker {
         }
     }
 
+    /// Loads the file, saves at each interval, and saves once more when the gossip loop ends.
     fn run(&mut self, interval: Duration) {
         // If the loop ends meanwhile, the next worker loads again.
         if self.load().is_ok() {
@@ -142,8 +150,9 @@ impl Worker {
             .node
             .ends_within(POLL.min(due.saturating_duration_since(Instant::now())))
         {
+            // A new writer may be this process's successor, which waits for a save with this
+            // process's newer counts. So save at once, even if nothing has changed.
             if self.finds_new_writer() {
-                // A successor waits for an answer to its first save.
                 self.saved = None;
                 due = Instant::now();
             }
@@ -226,6 +235,8 @@ impl Worker {
             if let Some(rejection) = &rejection {
                 self.report_rejection(&path, rejection);
             }
+            // A file has gone, or is or was rejected. The counts may now be missing from the disk
+            // or belong in another file, so the next save must not be skipped.
             if stamp.is_none() || rejection.is_some() || self.files[at].rejection.is_some() {
                 self.saved = None;
             }
@@ -345,6 +356,7 @@ impl Worker {
         written?;
         store::mark_saved(&lock);
         target.stamp = Stamp::of(&target.path)?;
+        // The later recovery files were merged above, so the new file has all their counts.
         for superseded in usable.filter(|file| file.stamp.is_some()) {
             fs::remove_file(&superseded.path)?;
             superseded.stamp = None;

@@ -1,4 +1,9 @@
-//! Has the adapter answer the inquiries of peers, such as a search of its history.
+//! Answers the *inquiries* of peers: questions from another member's admin API, such as a search of
+//! this member's history.
+//!
+//! Gossip carries an inquiry and its reply as opaque bytes, and the host's `Responder` makes the
+//! reply. The gossip loop passes each inquiry to `Desk::take`, and calls `Desk::turn` in every
+//! iteration.
 //!
 //! A reply can take long to make, and the gossip thread must not wait. So inquiries queue here, and
 //! are answered one at a time on a thread that exists only meanwhile. The asker repeats an inquiry
@@ -25,6 +30,7 @@ pub(super) struct Asker {
     pub(super) token: u64,
 }
 
+/// An inquiry that waits. `room` is the size in bytes that the asker allows for the reply.
 struct Inquiry {
     asker: Asker,
     room: u16,
@@ -36,7 +42,8 @@ pub(super) struct Desk {
     pub(super) responder: Option<Arc<Responder>>,
     waiting: VecDeque<Inquiry>,
     working: Option<(Asker, JoinHandle<Vec<u8>>)>,
-    /// A repeated inquiry gets the same bytes, so that their parts fit those of the first.
+    /// The latest replies, newest first. A repeated inquiry must get the same bytes, since the
+    /// asker combines the parts that it receives from several attempts.
     replies: VecDeque<(Asker, Vec<u8>)>,
 }
 

@@ -3,6 +3,10 @@
 //! Hits that no peer has yet would vanish with this member, so [`Loop::hand_over`] keeps gossiping
 //! until the peers have acknowledged them, or the time that the shutdown allows is up.
 //! [`Loop::flush`] then sends the last frames, and is also used before a pause for a reload.
+//!
+//! In this file the *node* is the gossip state machine, and the *pump* moves counts from the
+//! counter table into it. A *lease* is what a request in flight holds under a concurrency limit in
+//! gabiond. A peer must take it over, since the caller releases it later.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,6 +22,10 @@ use crate::socket::Binder;
 impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// Keeps gossiping until the peers have this member's leases and have acknowledged its counts,
     /// or the time that the shutdown allows is up. spec: rep-17
+    ///
+    /// The time is divided so that each stage gets some. If the shutdown allows 8 s, the leases may
+    /// take until 6 s. The counts then get up to 4 s, but end by 7 s, which leaves 1 s for the last
+    /// frames.
     pub(super) async fn hand_over(&mut self) {
         let patience_ns = self.shared.patience_ns.load(Ordering::Relaxed);
         let end_ns = monotonic_ns() + patience_ns;
@@ -48,6 +56,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         while self.pump_if_due(true) && monotonic_ns() < until_ns {}
         self.exchange_billing();
         let has_read_all = monotonic_ns() < until_ns && self.pump.has_read_table();
+        // Only a member that has read its last hit may tell its peers that it has stopped for good.
+        // Their usage exports then do not report it as missing.
         if has_read_all && self.shared.is_last.load(Ordering::Relaxed) {
             self.node.hand_over_for_good(self.now());
         } else {
@@ -64,12 +74,15 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             }
             self.turn_or_pause().await;
         }
+        // This does nothing unless the hand-over was for good. The announcement needs its own
+        // acknowledgements.
         self.node.announce_stop();
         while !self.node.has_handed_over() && monotonic_ns() < until_ns {
             self.turn_or_pause().await;
         }
     }
 
+    /// Runs one iteration of the loop, and waits up to 1 ms for a datagram if no work is left.
     async fn turn_or_pause(&mut self) {
         if self.turn() {
             tokio::task::yield_now().await;

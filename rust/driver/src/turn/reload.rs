@@ -1,7 +1,12 @@
-//! Carries out the requests of a reload, between two turns of the loop.
+//! Carries out a reload of the rules on the gossip thread, between two iterations of its loop.
 //!
-//! A reload gives rules new indexes. The pump carries its state and the node's over to them, and
-//! whatever else names a rule by its index, such as a queued key reset, is renumbered here.
+//! The reloading thread sends the requests through a `Replacer`. It either pauses the loop while it
+//! copies the counts to a new table, or has the loop switch tables at once and reports the end of
+//! the copy later.
+//!
+//! A reload gives rules new indexes. The *pump*, which moves counts between the table and the
+//! gossip state machine (the *node*), carries its state and the node's over to them. Whatever else
+//! names a rule by its index, such as a queued key reset, is renumbered here.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,6 +26,9 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// Carries out the requests of the [`crate::Replacer`].
     pub(super) async fn follow_reloads(&mut self) {
         loop {
+            // A switch waits until the pump has passed over the rows of the last reload, or it
+            // would announce them all at once. It cannot wait if the caller has already switched
+            // alone.
             let is_rereading = self.pump.is_rereading();
             let request = self.kept.reloads.take(|request| match request {
                 Request::Switch(_, switch) => is_rereading && !switch.has_run(),
@@ -56,8 +64,11 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         first_of([(true, pin!(stop)), (true, pin!(request))]).await;
     }
 
+    /// Moves to the new table, rules and source of peers. `is_copying` says that the new table has
+    /// yet to receive the rows of the old one.
     fn adopt(&mut self, mut next: Next<T>, is_copying: bool) {
-        // Queued resets name their rules by the old indexes.
+        // Resets that are still in the channel name their rules by the old indexes. Take them now,
+        // so that they are renumbered below.
         self.run_commands();
         if let Some(source) = next.discovery.take() {
             let known = self.kept.discovery.peers.borrow().clone();

@@ -1,8 +1,14 @@
-//! Sleeps between the turns of the loop.
+//! Sleeps between the iterations (*turns*) of the gossip loop.
 //!
-//! The sleep lasts until the next poll of the table or the next deadline, unless a datagram or
-//! another thread ends it. An idle driver *rests*: it stops polling, and the next request wakes it.
-//! In a burst the next poll is due too soon for tokio's timers, so the thread blocks instead.
+//! The loop finds new hits by polling the counter table. It sleeps until the next poll or the next
+//! deadline of the gossip protocol, unless a datagram or another thread ends the sleep. There are
+//! two special cases:
+//!
+//! - While requests are rare, the loop *rests*: it polls far less often, and the next request wakes
+//!   it.
+//! - In a burst of hits the next poll is due too soon for tokio's timers, which count whole
+//!   milliseconds, so the thread blocks instead. It does not block while requests may be waiting
+//!   for it under an exact limit, because nothing could wake it.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -37,11 +43,14 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             && let Some(idle) = self.shared.waker.idle()
         {
             let mono_ns = monotonic_ns();
+            // A pause of this thread widens the reported bound on excess hits. No hits wait during
+            // a rest, so only the time since the request that ended it counts as a pause.
             let late_ns = self.rest.end(idle, mono_ns).unwrap_or(0);
             self.node.rested_until(mono_ns - late_ns);
         }
     }
 
+    /// Chooses the end of the sleep, and begins a rest if requests are able to end one.
     fn plan_sleep(&mut self, mono_ns: u64) -> Sleep {
         let passes = self.pump.stats().scrub_passes;
         let rounds = self.node.stats().rounds;
@@ -61,7 +70,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         self.rest.begin(idle, sleep, plan)
     }
 
-    /// The length of the timer for a sleep until `until_ns`.
+    /// The length of the timer for a sleep until `until_ns`, or until an earlier attempt to bind or
+    /// step of a survey. Except in a rest it is shortened, since tokio rounds timers up.
     fn pause(&self, until_ns: u64, mono_ns: u64) -> Duration {
         let mut due_ns = until_ns;
         if let Some(retry_ns) = self.port.retry_at_ns()
@@ -82,6 +92,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         Duration::from_nanos(pause_ns.max(POLL_MIN_NS - TIMER_EARLY_NS))
     }
 
+    /// Waits for the timer or for any new work. `is_wakeable` lets many new hits end the sleep
+    /// early.
     async fn wait_for_event(&mut self, pause: Duration, is_wakeable: bool) {
         let held = self.holds_gossip();
         let Discovery {
@@ -96,6 +108,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         let stop = async { stopped.changed().await.unwrap_or(()) };
         let discovered = async {
             let _ = peers.changed().await;
+            // `changed` marks the set as seen, but the next turn has yet to take it.
             peers.mark_changed();
         };
         // Polling whenever the timer fires saves a second wake-up if it fires early.
