@@ -1,4 +1,7 @@
-//! A configured peer: a socket address, or a host name with a port.
+//! A peer as an operator configures it: a socket address, or a host name with a port.
+//!
+//! Peer lists and peer files are parsed into this type, so that a typing error is reported when the
+//! text is read. Host names are resolved later, and again whenever their records expire.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

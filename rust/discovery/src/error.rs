@@ -1,6 +1,9 @@
-//! Discovery errors, and throttled reporting of them.
+//! The errors in finding a cluster's peers, and their throttled reporting.
 //!
-//! No error ends a stream of peer sets; the last good set is kept.
+//! An invalid setting is returned to the caller. A failure of a running source (a file, DNS or
+//! Kubernetes) does not end its stream of peer sets: the source keeps the last good set and
+//! retries. The same error can therefore recur every second, so `ThrottledReporter` counts each
+//! occurrence for the metrics but logs a repeat only after an interval.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
-//! A static list of peer addresses, without name resolution.
+//! The simplest source of a cluster's peers: a fixed list of socket addresses.
+//!
+//! It yields its set once and never changes. For a list with host names, see `ListedPeers`.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,8 @@
 //! Per-source statistics for status pages and metrics: peer count, staleness and error counts.
+//!
+//! Each source of peers, such as DNS or a file, updates a `Health` from its task, and the gossip
+//! thread reads a clone of it. A failing source keeps its last peers, so the age of the last
+//! confirmation and the error counts are what show the failure.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -94,7 +94,8 @@ impl Watched {
         Ok(())
     }
 
-    /// The namespaces to watch; `None` is the member's own.
+    /// The namespaces to watch: the configured ones, or else those of the configured Services.
+    /// `None` stands for the member's own, whose name is known only after connecting.
     fn namespaces(&self) -> Vec<Option<String>> {
         if !self.namespaces.is_empty() {
             let named = self.namespaces.iter().collect::<BTreeSet<_>>().into_iter();
@@ -228,10 +229,12 @@ type Watch = stream::BoxStream<'static, (usize, Update)>;
 struct Watches {
     cache: SliceCache,
     updates: SelectAll<Watch>,
-    /// Each kind of problem has its own reporter, since a reporter only throttles repeats of its
-    /// last error.
+    /// Reports Services without slices. Each kind of problem has its own reporter, since a reporter
+    /// only throttles repeats of its last error.
     missing: ThrottledReporter,
+    /// Reports Services without the gossip port.
     portless: ThrottledReporter,
+    /// Reports more peers than the capacity.
     crowded: ThrottledReporter,
     health: Health,
     /// The set that was last yielded.

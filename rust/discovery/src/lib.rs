@@ -1,5 +1,8 @@
 //! Peer discovery from a static list, DNS, a watched file or Kubernetes.
 //!
+//! The members of a Gabion cluster exchange their counts over UDP, and each must know the others'
+//! addresses. The gossip thread gets them from this crate, as a stream of peer sets.
+//!
 //! Every source implements [`PeerDiscovery`]. The built-in sources never end, and keep their last
 //! good peer set while lookups fail. Addresses are in canonical form, so that equal addresses
 //! compare equal, and [`WithoutSelf`] removes this member's own. Sources do not contact peers;

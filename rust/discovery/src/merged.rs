@@ -1,4 +1,7 @@
-//! The union of several sources. A source that is silent or failing does not delay the others.
+//! Combines several sources of peers, such as a fixed list and DNS, into one.
+//!
+//! The result is the union of each source's latest set. A source that is silent or failing does not
+//! delay the others.
 
 use std::collections::VecDeque;
 use std::task::Poll;
@@ -80,6 +83,8 @@ impl PeerDiscovery for MergedPeers {
             last: None,
             reporter: ThrottledReporter::new(self.report, Health::new("all", &[])),
         };
+        // The first set is yielded at once if there is no source to wait for, or if peers are
+        // remembered.
         let mut changed = if self.sources.is_empty() || !union.remembered.is_empty() {
             union.change()
         } else {

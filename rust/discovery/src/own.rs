@@ -1,5 +1,8 @@
 //! Removes this member's own addresses from a peer set.
 //!
+//! Discovery usually lists every member of the cluster, including the one that asks, and a member
+//! must not gossip with itself.
+//!
 //! Only addresses that certainly belong to this member are removed. A false positive would cut off
 //! a peer, while a false negative is cheap, because `gabion-node` drops frames with its own node
 //! id.

@@ -1,5 +1,8 @@
 //! Resolves host names repeatedly and tracks their addresses.
 //!
+//! Each host name among the configured peers gets one task, which runs `watch` and sends its
+//! results to the source that lists the name. The submodule `hickory` makes the queries.
+//!
 //! A name is resolved again when its TTL expires, within bounds. After a failure the last addresses
 //! are kept and the lookup is retried within seconds. A failure of one address family does not hide
 //! the other.

@@ -1,14 +1,19 @@
 //! Builds the minimal Role and RoleBinding that are suggested after a 403 from the API server.
+//!
+//! Discovery must be allowed to list and watch EndpointSlices. The error message includes this
+//! YAML, so that an operator can fix the permission by passing it to `kubectl apply`.
 
 use super::names::is_label;
 
 /// YAML that lets the user named in the server's `message` watch EndpointSlices in `namespace`. If
 /// no user is named, it is for the default service account.
 pub(super) fn role(namespace: &str, message: &str) -> String {
+    // The server writes, for example: User "system:serviceaccount:edge:gabion" cannot list ...
     let user = message
         .split_once("User \"")
         .and_then(|(_, rest)| rest.split_once('"'))
         .map(|(user, _)| user);
+    // A service account's names go into the YAML unquoted, so they must be valid Kubernetes names.
     let account = user.and_then(|user| {
         let (space, name) = user
             .strip_prefix("system:serviceaccount:")?

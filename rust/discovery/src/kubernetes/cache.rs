@@ -1,5 +1,9 @@
 //! Caches the EndpointSlices of all namespaces and derives the peer set from them.
 //!
+//! One watch for each namespace supplies the updates. After each batch of them, the Kubernetes
+//! source asks this cache for the gossip addresses of the other members, and for any
+//! misconfiguration to report, such as a misspelt Service.
+//!
 //! The result does not depend on the order of updates, so members that see the same slices agree on
 //! the peers. Each pod is one peer. A namespace that has not been listed yet contributes nothing.
 

@@ -1,4 +1,5 @@
-//! Parses and validates namespaces, Service names and the gossip port by Kubernetes' naming rules.
+//! Parses the settings that tell Kubernetes discovery where a cluster's members are: namespaces,
+//! Service names and the gossip port. They are validated by Kubernetes' naming rules.
 //!
 //! Valid names need no escaping in request paths or label selectors.
 

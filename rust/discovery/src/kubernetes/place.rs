@@ -2,6 +2,10 @@
 //!
 //! The environment is captured up front, because nginx clears it in its workers. Files are read on
 //! every reconnect, so that rotated tokens and certificates take effect.
+//!
+//! A `Place` describes where this process runs. Kubernetes discovery calls `Place::connect` before
+//! it watches for peers, and again after failures. The result is an error with advice if the
+//! process is neither in a pod nor has a kubeconfig.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -129,6 +133,7 @@ impl Place {
                 "KUBERNETES_SERVICE_HOST and _PORT, {host}:{port}: {error}"
             ))
         })?;
+        // These are read here only to fail early, with advice on mounting the service account.
         for file in ["token", "ca.crt"] {
             self.read(file)?;
         }

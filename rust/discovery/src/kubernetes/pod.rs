@@ -1,4 +1,5 @@
-//! An API client for use inside a pod: TLS with the cluster's CA, and the service account's token.
+//! The Kubernetes API client with which a member in a pod discovers its peers. It uses TLS with the
+//! cluster's CA, and the service account's token.
 //!
 //! The token is read for each request, so rotation takes effect at once. kube's own client builder
 //! is avoided because it would link the kubeconfig and plugin code.
@@ -79,6 +80,7 @@ struct Pod {
 }
 
 impl Pod {
+    /// Adds the server's address and the token to a request of kube, which has only a path.
     fn authorize(&self, mut request: Request<Body>) -> Result<Request<Body>, BoxError> {
         let path = request.uri().path_and_query().cloned();
         let uri = Uri::builder()

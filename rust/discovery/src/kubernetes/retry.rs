@@ -1,5 +1,8 @@
-//! Capped exponential backoff with jitter, so that members that fail together do not retry
-//! together.
+//! Delays for retrying requests to the Kubernetes API server: capped exponential backoff with
+//! jitter.
+//!
+//! Every member watches the same server, so all fail together when it restarts. Jitter keeps them
+//! from retrying together. The generator is seeded, so that tests can repeat a run.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
@@ -26,11 +29,15 @@ impl Jitter {
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+        // An `f64` has 53 bits of precision, so the top 53 bits divide exactly.
         ((z ^ (z >> 31)) >> 11) as f64 / (1u64 << 53) as f64
     }
 
     /// The backoff after `failures` consecutive failures, counted from 1. It doubles each time, and
     /// jitter shortens it by up to half.
+    ///
+    /// The first failure gives 250 to 500 ms, the second 500 ms to 1 s, and the sixth and later
+    /// ones 7.5 to 15 s.
     pub(super) fn pause(&mut self, failures: u32) -> Duration {
         let doubled = KUBE_MIN_RETRY_MS.saturating_mul(1 << failures.saturating_sub(1).min(16));
         let most = Duration::from_millis(doubled.min(KUBE_MAX_RETRY_MS));

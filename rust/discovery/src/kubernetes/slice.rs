@@ -1,5 +1,9 @@
 //! Parses an EndpointSlice and reduces it to the fields that discovery needs.
 //!
+//! Discovery finds a cluster's members among the endpoints of Kubernetes Services. Its watch
+//! deserializes each slice as a `Slice`, and caches only the Service's name, the gossip port, and
+//! each address with its pod.
+//!
 //! A slice without the gossip port keeps no endpoints, so unrelated Services cost little memory.
 //! Conditions are ignored: an endpoint that is not ready or is terminating is still a peer.
 
@@ -163,6 +167,7 @@ fn find(ports: &[Port], wanted: &GossipPort, named: bool) -> Result<u16, Box<str
                         && port.protocol.as_deref() == Some("UDP")
                 }));
             }
+            // Gossip uses UDP, so a UDP port is preferred among those that fit.
             fits.sort_by_key(|port| port.protocol.as_deref() != Some("UDP"));
             fits.first().and_then(|port| port.number())
         }

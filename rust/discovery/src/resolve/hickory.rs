@@ -2,6 +2,10 @@
 //!
 //! `getaddrinfo` itself reports no TTL and cannot be cancelled, so hickory sends the queries. No
 //! answer is cached, and both files are read for every resolution.
+//!
+//! One resolution has three levels. `search` tries each name of the search list, `both_families`
+//! asks for a name's A and AAAA records, and `query` asks all name servers for one of those types.
+//! Each level overlaps its attempts, so that their timeouts do not add up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -155,6 +159,7 @@ async fn search(clients: &[TokioResolver], name: &Name, config: &Config) -> Answ
         }
         match timeout(STAGGER, running.next()).await {
             Ok(Some(answer)) if answer.is_found() => return answer,
+            // Keep the first failure: a failed query must not pass for a name without addresses.
             Ok(Some(answer)) if outcome == Answer::NOTHING => outcome = answer,
             Ok(None) => return outcome,
             Ok(Some(_)) | Err(_) => {}
@@ -162,7 +167,8 @@ async fn search(clients: &[TokioResolver], name: &Name, config: &Config) -> Answ
     }
 }
 
-/// Queries A and AAAA together. After a conclusive reply, the other query is not retried.
+/// Queries A and AAAA together. Once either has found addresses, or the A query says that the name
+/// does not exist, the other query gets only one more `QUERY_TIMEOUT`.
 async fn both_families(clients: &[TokioResolver], name: Name, no_aaaa: bool) -> Answer {
     let a = pin!(query(clients, &name, RecordType::A));
     let aaaa = pin!(query(clients, &name, RecordType::AAAA));
@@ -190,11 +196,13 @@ async fn both_families(clients: &[TokioResolver], name: Name, no_aaaa: bool) -> 
     }
 }
 
-/// Asks every server for one record type. `None` means that the name does not exist (NXDOMAIN).
+/// Asks every server at once for one record type. `None` means that the name does not exist
+/// (NXDOMAIN).
 ///
-/// A reply with records decides, as does a negative one that names its zone, once the servers that
-/// are listed before its own have had time to reply: a public server at the end of the list does
-/// not know internal names. Any other reply counts only if no server has a better one.
+/// A reply is *conclusive* if it has records, or if it is negative and names its zone (has an SOA
+/// record). After a conclusive reply, the servers that are listed earlier still get `STAGGER` to
+/// reply, because a public server at the end of the list does not know internal names. The records
+/// of the earliest server win. Without records, a negative reply is preferred to a failure.
 async fn query(clients: &[TokioResolver], name: &Name, kind: RecordType) -> Option<Family> {
     let mut deadline = Instant::now() + Duration::from_millis(DNS_FAMILY_TIMEOUT_MS);
     let mut replies = FuturesUnordered::new();
