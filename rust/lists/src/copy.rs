@@ -1,5 +1,9 @@
 //! Stores a lookup's entries on disk, with a record of the last reading beside them. spec: lkp-2
 //!
+//! A *lookup* is a list that a policy uses, such as customers and their plans. It is parsed from a
+//! *source*, which is a file or a URL, into a `Snapshot`. The thread that follows the source saves
+//! each good snapshot in a `Store`, so that a restart does not need the source.
+//!
 //! The *copy* (`.list`) has the bytes of the snapshot as they are in memory, so processes map it
 //! and share one set of pages. The [`Record`] (`.json`) says which version of the source was last
 //! read and how that went, so that only one process has to parse it.
@@ -40,7 +44,7 @@ const REMOTE_FILE_SYSTEMS: [u32; 6] = [
     0x0102_1997,
 ];
 
-/// How reading a source has gone, for all processes that read it alike.
+/// The outcome of the last reading of a source, shared by the processes that use the same files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
@@ -58,8 +62,8 @@ pub(super) struct Record {
     pub(super) is_unread: bool,
     /// The parser's warnings about rows that may have been misread.
     pub(super) warnings: Vec<String>,
-    /// The other columns of the table, if the column of the keys is named like `from`. They show
-    /// whether a later version has lost that column.
+    /// The other columns of the table, if the column of the keys is named like `from`, the
+    /// attribute that is looked up. They show whether a later version has lost that column.
     pub(super) other_columns: Vec<String>,
     /// A warning about the last change of the entries, and its time in milliseconds since 1970.
     pub(super) change: Option<(String, u64)>,
@@ -89,8 +93,10 @@ fn legacy_name(Followed { list, source, .. }: Followed<'_>) -> u64 {
     ])
 }
 
-/// A hash that is the same for lookups that get the same entries from their source. It includes the
-/// lookup's name and `from`, since those select the columns unless a setting does.
+/// A hash that is the same for lookups that get the same entries from their source.
+///
+/// It includes the lookup's name and `from` (the attribute that is looked up), since those select
+/// the columns unless a setting does.
 pub(super) fn reading_of(lookup: Followed<'_>) -> u64 {
     let source = lookup.source;
     hash([
@@ -105,8 +111,9 @@ pub(super) fn reading_of(lookup: Followed<'_>) -> u64 {
     ])
 }
 
-/// A hash that is the same for a lookup of one policy file, whatever its source. A policy that is
-/// no file could be anybody's, so only its source identifies it.
+/// A hash that identifies a lookup by its policy file and its name, whatever its source. A policy
+/// that is not in a file has no path to tell it from others, so its lookups are identified by their
+/// sources.
 pub(super) fn name_of(lookup: Followed<'_>) -> u64 {
     name_in_policy(lookup.attribute).unwrap_or_else(|| reading_of(lookup))
 }
@@ -181,20 +188,28 @@ impl Store {
         self.directory.lock(&self.stem)
     }
 
-    /// The record and the copy, each if it has changed since the last call and is whole.
+    /// The record and the copy, each if it has changed since the last call and is valid.
     pub(super) fn updates(&mut self) -> (Option<Record>, Option<Snapshot>) {
         let has_changed = self.record.has_changed() || self.copy.has_changed();
         if !has_changed || self.directory.check_owner().is_err() {
             return (None, None);
         }
-        // The copy is replaced first, so in this order it is never older than the record.
+        // A writer replaces the copy before the record. Reading in the opposite order never gives a
+        // copy that is older than the record.
         let record = self.record.record_if_new();
         (record, self.copy.open_if_new().and_then(open_entries))
     }
 
-    /// The best entries to start with. The candidates are `own`, the entries that this lookup had
-    /// under other settings or in release 0.3, and those of another lookup that reads the same. The
-    /// last kind must `pass` the policy's check. Complete entries are best, and then the latest.
+    /// Chooses the entries to start with, before the source has been read. There are three kinds of
+    /// candidate:
+    ///
+    /// - `own`, from this store's files;
+    /// - the entries that this lookup had under other settings, or in release 0.3;
+    /// - the entries of another lookup that reads the same source in the same way, if `pass` finds
+    ///   that this policy can use them.
+    ///
+    /// A complete list is preferred to the good rows of a faulty one, and then the most recently
+    /// confirmed wins.
     pub(super) fn best(
         &self,
         own: Option<Found>,

@@ -1,5 +1,8 @@
-//! The directory in which the processes of one user share downloaded bodies and entries. spec:
-//! lkp-2
+//! The directory in which the processes of one user share the files of lookups. spec: lkp-2
+//!
+//! A *lookup* is a list from a file or a URL, such as customers and their plans. Processes such as
+//! nginx's workers keep the downloaded body and the parsed entries here, so that only one of them
+//! downloads and parses a list, and a restart does not need the source.
 //!
 //! Files that belong together have the same *stem*, and differ in their extension: `.json` for a
 //! record, `.list` or `.body` for the data, and `.lock`. Only the holder of a stem's lock writes
@@ -90,7 +93,7 @@ impl Directory {
     }
 
     /// Fails unless the directory is this user's, is no symbolic link and is not world-writable.
-    /// Whoever can write there decides limits.
+    /// Anyone who could write there could plant a list, and so change clients' limits.
     pub(super) fn check_owner(&self) -> io::Result<()> {
         let found = fs::symlink_metadata(&self.0)?;
         if !found.is_dir() || found.uid() != user() || found.mode() & 0o002 != 0 {

@@ -1,5 +1,9 @@
 //! Supplies the text of a source, which is a file or a URL, without parsing it.
 //!
+//! The text is the list of a *lookup*, such as customers and their plans. Each source has one
+//! thread, which calls `Feed::check` and `Feed::poll`, lets each lookup of that source take
+//! `Feed::text`, and then calls `Feed::release`.
+//!
 //! A [`Feed`] hides the difference between the two kinds: [`mod@file`] watches a file, and
 //! [`poller`] polls a URL with `download`. Both report a *version*, an opaque string that changes
 //! with the content. A lookup compares that string with the version that it last read, and asks for
@@ -138,8 +142,8 @@ impl Feed {
         }
     }
 
-    /// Whether this process has just found out [`Feed::failure`] or its absence, and so should log
-    /// it.
+    /// Whether this process should log the current [`Feed::failure`], or the recovery from one.
+    /// Processes share the result of a poll, and only the process that made the request logs it.
     pub(super) fn has_just_polled(&self) -> bool {
         match &self.origin {
             Origin::File(file) => file.failure().is_some(),

@@ -1,5 +1,9 @@
 //! Keeps the entries of one lookup current, and replaces them only by better ones.
 //!
+//! A *lookup* is a list that a policy uses, such as customers and their plans. Its *source* is a
+//! file or a URL, whose bytes a `Feed` supplies. Its *entries* are the parsed list, an immutable
+//! `Snapshot` that requests read, and a *copy* is a snapshot on disk.
+//!
 //! The thread of a source calls [`Follower::step`] after each check of that source. A step adopts
 //! what other processes have saved, parses the source if it has a new version, and publishes the
 //! lookup's status. Processes that read a source alike, such as nginx's workers, share a [`Store`]:
@@ -29,7 +33,8 @@ use super::reader::{Reader, Reading, Refusal};
 use super::staleness::Staleness;
 use super::{Occasion, unix_ms};
 
-/// How long a member without a copy is not ready, once it has tried the source.
+/// How long after its start a member without a lookup's entries stays unready, even if its first
+/// attempt to read the source has failed.
 pub const GRACE: Duration = Duration::from_secs(15);
 /// The pause before a source whose bytes could not be read is tried again.
 const RETRY_MS: u64 = 30_000;
@@ -67,7 +72,7 @@ pub(super) struct Follower {
     store: Store,
     /// Takes the entries that cannot be saved on disk. Only nginx has one.
     handoff_file: Option<MemoryFile>,
-    /// Set if a rule is billed by this lookup.
+    /// Remembers the customers who leave the list. Set if usage exports bill by this lookup.
     former: Option<FormerFile>,
     /// The outcome of the last reading, by this process or another.
     record: Record,
@@ -82,7 +87,8 @@ pub(super) struct Follower {
     has_read: bool,
     /// Whether this lookup keeps the member from being ready. Once cleared, it stays clear.
     is_awaited: bool,
-    /// Replaced entries, which are freed here so that no request has to.
+    /// Replaced entries. They are kept until no request holds them, so that this thread frees them
+    /// and no request pays for that.
     retired: Vec<Arc<Snapshot>>,
     log: Log,
     events: Option<Arc<Events>>,
@@ -316,7 +322,7 @@ impl Follower {
             let is_deleted = self.saved.is_some() && !self.store.has_copy();
             return is_deleted || feed.confirmed_ms().abs_diff(record.confirmed_ms) >= CONFIRM_MS;
         }
-        // The source of an earlier configuration may have come back, with a body from long ago.
+        // Whether the feed's version was last confirmed before the active entries were.
         let is_older = feed.confirmed_ms() < record.confirmed_ms;
         // A reload may have gone back to an earlier URL, whose saved body is from long ago. That
         // body must not replace newer entries before the server has confirmed it.
@@ -370,8 +376,8 @@ impl Follower {
         }
     }
 
-    /// Reports a lapse, which is a time whose hits may be missing from usage exports, if these
-    /// entries correct a key that requests have sought while the list was stale. spec: use-14
+    /// Records that usage exports may lack hits, if the new entries add or change a key that
+    /// requests looked up while the list was out of date. spec: use-14
     fn note_late_keys(&self, entries: &Snapshot) {
         let (Some(events), Some(old)) = (&self.events, self.list.snapshot()) else {
             return;
@@ -428,6 +434,8 @@ impl Follower {
     /// its keys in a column named like `from`, and one of its other columns would now give them.
     /// After `user,org,plan`, the header `org,plan` would otherwise turn organisations into users.
     /// spec: lkp-5
+    ///
+    /// `from` is the attribute that is looked up, which is `user` in this example.
     fn check_keys(&self, new: Reading) -> Result<Reading, Refusal> {
         let key_column = match &new.account.guessed_key_column {
             Some(name) if self.record.other_columns.contains(name) => name,

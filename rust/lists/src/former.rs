@@ -1,7 +1,10 @@
-//! Saves the customers who have called and then left a lookup, in a file beside its copy. spec:
-//! use-12
+//! Saves the customers who have made requests and then left a lookup. spec: use-12
 //!
-//! A usage export must still list such a customer, although the list no longer has the key.
+//! A *lookup* is a list such as API keys and their plans. Counters have only hashes of their keys,
+//! so a usage export finds its customers by hashing the list's entries. The thread that follows the
+//! list calls `FormerFile::note_change` before each new version takes effect.
+//!
+//! An export must still include a customer who has left, although the list no longer has the key.
 //! [`Names`] remembers those *former entries*, and this file keeps them across the restart of a
 //! member without a state file. That includes the keys that peers must not learn, and so cannot
 //! send back.
@@ -32,7 +35,8 @@ fn decode(Line(key, value, left_s, tag): Line) -> Option<Departure> {
     Some(Departure { entry, left_s, tag })
 }
 
-/// The file of one billed lookup.
+/// The file of one lookup by whose keys usage is billed. It is in the directory that has the
+/// lookup's saved entries.
 pub(super) struct FormerFile {
     tracked: Tracked,
     names: Arc<Names>,
@@ -83,7 +87,8 @@ impl FormerFile {
     }
 
     /// Records the entries that leave with this change, and rewrites the file if there are any.
-    /// Call it before the entries change, so that no export finds a key in neither place.
+    /// Call it before the entries change, or an export could find a key neither in the list nor
+    /// among the former entries.
     pub(super) fn note_change(&self, old: &Snapshot, new: &Snapshot) {
         if !self.names.note_change(&self.tracked, old, new) {
             return;

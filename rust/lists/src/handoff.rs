@@ -1,4 +1,8 @@
-//! Passes entries between nginx's workers of successive configurations, without a disk.
+//! Passes the entries of lookups between nginx's workers of successive configurations, without a
+//! disk.
+//!
+//! A *lookup* is a list such as customers and their plans. A reload starts new workers, which
+//! should not begin with empty lists, while the old workers finish their requests.
 //!
 //! Before it forks, the master makes a [`MemoryFile`] for each lookup, which its workers inherit.
 //! Entries travel through such files in both directions:
@@ -162,7 +166,8 @@ impl Handback {
         for channel in self.0.values_mut().filter(|channel| channel.is_needed()) {
             let mut all = rules.attributes().attributes().iter();
             let attribute = channel.index.and_then(|index| all.nth(index));
-            // Written `values` never change, and their entries take time to build.
+            // A list whose `values` are written in the policy never changes, and its entries take
+            // time to build, so it is offered only once.
             let due =
                 attribute.filter(|lookup| channel.offered.is_none() || list_of(lookup).is_some());
             let Some(entries) = due.and_then(entries_of) else {
@@ -174,7 +179,8 @@ impl Handback {
         }
     }
 
-    /// A number that changes with what this worker has taken.
+    /// A number that changes when this worker takes new entries, which means that its queued
+    /// requests must be decided again.
     pub fn revision(&self) -> u64 {
         let digests = self.0.values().filter_map(|channel| channel.taken);
         digests.fold(0, |all, digest| all.rotate_left(1) ^ digest)

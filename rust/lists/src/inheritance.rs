@@ -2,6 +2,11 @@
 //!
 //! A reload compiles a new policy, whose lookups are empty. Without their old entries, rules would
 //! not limit as they should until each source had been read again, which can take long or fail.
+//!
+//! A *lookup* is an attribute of a policy that maps keys to values, such as customers to plans. Its
+//! list is written in the policy, or comes from a *source* (a file or a URL) that a background
+//! *follower* keeps current. `inherit` runs after the new policy is compiled and before its
+//! followers start. Most of this file decides which old lookup a new one continues.
 
 use std::collections::BTreeSet;
 
@@ -71,11 +76,13 @@ fn note_written_changes(rules: &RuleTable, before: &RuleTable, names: &Names) {
     }
 }
 
-/// The attributes of `before` that this one continues under their name, the closest first.
+/// The attributes of the old policy that have this attribute's name and that it continues, the
+/// closest first.
 ///
-/// Domains can define one name differently, so there are several when such domains come to agree.
-/// An old attribute with the same definition comes first. Another counts if its definition is gone,
-/// or if a domain that declared it now declares this attribute. spec: attr-15
+/// Each domain (a group of rules) can define a name differently, so one name can have several old
+/// attributes. An old attribute with the same definition comes first. Another counts if the new
+/// policy no longer has its definition, or if a domain that declared it now declares this
+/// attribute. spec: attr-15
 fn earlier_namesakes<'b>(
     attribute: &Attribute,
     rules: &RuleTable,
@@ -105,8 +112,11 @@ fn declarers<'r>(rules: &'r RuleTable, attribute: &Attribute) -> BTreeSet<&'r st
         .collect()
 }
 
-/// The earlier attribute of the same name that has entries of the same kind, or else one that has
-/// read the same entries.
+/// The old attribute whose entries `lookup` takes over.
+///
+/// The first choice has the same name, has been loaded, and has the same kind of keys (texts or
+/// networks). The second choice is any lookup that read the same source in the same way, as after a
+/// rename.
 fn predecessor<'r>(
     lookup: Followed<'_>,
     rules: &RuleTable,

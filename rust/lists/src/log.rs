@@ -1,8 +1,10 @@
-//! Writes a lookup's log messages and events.
+//! Writes the log messages and events of a *lookup*: a list from a file or a URL (its *source*),
+//! such as customers and their plans.
 //!
-//! A follower finds the same failure at every step, so [`Log`] remembers what it has said, and
-//! repeats a lasting failure only once a minute. The start of a failure and the recovery from it
-//! are also emitted as events.
+//! The thread that follows the source checks it several times a second, and finds the same failure
+//! each time. So [`Log`] remembers what it has said, and repeats a lasting failure only once a
+//! minute. The start of a failure and the recovery from it are also emitted as events. In the
+//! messages, a *copy* is a version of the list that has been loaded.
 
 use std::io;
 use std::path::Path;

@@ -1,5 +1,8 @@
 //! Loads lookups once, for a command that ends, such as a check of the configuration.
 //!
+//! A *lookup* is a list that a policy reads from a *source*, which is a file or a URL. In a running
+//! member, a background thread (a *follower*) keeps the list current and saves a copy on disk.
+//!
 //! It reads and parses each source as a running member would, but starts no thread and saves no
 //! copy. The result describes how each list was read, so that an operator can spot a wrong column.
 
@@ -14,7 +17,8 @@ use super::reader::{Reader, Reading};
 /// Which sources [`load_once`] reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Sources {
-    /// Files, and the bodies that this user's members have downloaded.
+    /// Files, and the bodies of URLs that running members of this user have saved. Nothing is
+    /// downloaded.
     Files,
     /// Files and URLs.
     All,

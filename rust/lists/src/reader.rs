@@ -1,5 +1,8 @@
-//! Reads the text of a source for one lookup, and checks its entries against one policy. spec:
-//! lkp-5
+//! Parses the text of one lookup, and checks its entries against one policy. spec: lkp-5
+//!
+//! A *lookup* maps the values of a request's attribute, which its setting `from` names, to values
+//! in a list: for example, customers to plans. A running member reads each new version of the list
+//! here, and so does a check of the configuration.
 //!
 //! The same text can be good for one policy and bad for another, since the rules decide what a
 //! value must be: a limit, a tier, a price, or anything at all. A [`Reader`] collects those
@@ -75,8 +78,9 @@ impl Reader {
         &self.format.name
     }
 
-    /// A hash that is the same for readers which give the same result for every text. It includes
-    /// the release, since another release may parse differently.
+    /// A hash that is the same for readers which give the same result for every text. Processes
+    /// share parsed entries on disk only if it matches. It includes the release, since another
+    /// release may parse differently.
     pub(super) fn fingerprint(&self) -> u64 {
         let Source {
             min_keys,

@@ -1,4 +1,11 @@
-//! Shows lookups in the status, and logs their invalid limits.
+//! Reports the state of lookups to operators, in the status, the metrics and warnings.
+//!
+//! A *lookup* is a list such as customers and their plans, which a background thread loads from a
+//! *source* (a file or a URL). The functions here only read what that thread has published, and add
+//! the peers whose lists differ. A *copy* is the version of the list that this member has loaded.
+//!
+//! A rule can also take each request's limit from an attribute such as a lookup (`limit_from`).
+//! `report_invalid_limit` logs a value that is unfit for that.
 
 use std::time::SystemTime;
 
@@ -30,7 +37,7 @@ pub struct LookupStatus {
     pub age_s: Option<u64>,
     /// Why the last attempt to read the source failed, if it did.
     pub error: Option<String>,
-    /// The doubts about its entries.
+    /// Warnings about rows that may have been misread, and about suspicious changes.
     pub warnings: Vec<String>,
     /// The peers whose copies have differed for some time.
     pub differs_at: Vec<String>,
@@ -86,6 +93,8 @@ pub fn failures(rules: &RuleTable) -> Vec<String> {
 }
 
 /// Implements [`gabion_pipeline::Rules::report_invalid_limit`].
+///
+/// Any request can cause this warning, so all rules share one throttle.
 #[cold]
 pub fn report_invalid_limit(rules: &RuleTable, rule: RuleIdx, error: &RuleError) {
     static THROTTLE: Throttle = Throttle::new();

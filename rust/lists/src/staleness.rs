@@ -1,5 +1,9 @@
 //! Finds out whether a stale list has made usage exports incomplete. spec: use-14
 //!
+//! The list is that of a *lookup*, such as API keys and their plans, and is read from a *source* (a
+//! file or a URL). A usage export reports each listed customer's hits for billing, and must say
+//! when some may be missing. The thread that follows the source calls the methods here.
+//!
 //! A list is *stale* while its source fails or is refused, or while a poll takes over 5 s. A
 //! customer who was added to the source in that time is not yet known, so their hits may not be
 //! billed. While a list may be stale, requests therefore add their keys to a Bloom filter,

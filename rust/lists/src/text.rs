@@ -1,5 +1,9 @@
 //! Parses the text of a lookup: lines of `key value`, bare keys, a table or JSON.
 //!
+//! A *lookup* is a list that a policy uses, such as customers and their plans. A *follower* is the
+//! background task that loads each new version of it. A *bare* key has no value, as in a block
+//! list. A *tier* is a value such as `pro` that selects one of a rule's limits.
+//!
 //! Lists come from databases, spreadsheets and publishers, and no setting names their format. So
 //! [`parse`] recognises it: [`rows`] splits a text into fields, [`header`] finds the columns, and
 //! [`table`] or [`json`] gives each key with its value to [`collect`], which builds the entries.

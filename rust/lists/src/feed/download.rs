@@ -1,4 +1,8 @@
-//! Downloads a lookup's URL with one conditional GET. spec: lkp-3
+//! Downloads the list of a *lookup*, such as customers and their plans, with one conditional GET.
+//! spec: lkp-3
+//!
+//! The poller calls `get` on the source's own thread whenever a poll is due. That thread has no
+//! async runtime, so each call builds one and blocks on it.
 //!
 //! A wrong body would replace a good list, so error statuses, HTML pages and bodies that may be
 //! truncated are refused. At most five redirects are followed, and none from `https` to `http`.

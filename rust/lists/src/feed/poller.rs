@@ -1,5 +1,9 @@
 //! Decides when to poll a URL's server, and saves its last body for all processes. spec: lkp-3
 //!
+//! The URL serves the list of one or more *lookups*, such as customers and their plans. The
+//! source's thread calls `Poller::adopt` and `Poller::poll` several times a second. The setting
+//! `every` is the normal interval between two requests.
+//!
 //! The processes of one user, such as nginx's workers, share two files for each URL: the last body,
 //! and a [`Record`] of the last poll. The process that gets their lock polls the server and saves
 //! the result, and the others adopt it. So the server sees one request for each interval, however
@@ -33,9 +37,9 @@ const STEM_PREFIX: &str = "url-";
 pub(crate) enum Need {
     #[default]
     Nothing,
-    /// A version that they do not refuse.
+    /// A lookup has refused the present body, and is using earlier or partial entries.
     GoodVersion,
-    /// Any entries.
+    /// A lookup has no entries at all.
     Entries,
 }
 
@@ -103,7 +107,8 @@ pub(super) struct Poller {
     has_answered: bool,
     /// Whether this process has polled since the last [`Poller::release`].
     has_just_polled: bool,
-    /// This process's polls since its lookups last lacked nothing.
+    /// This process's polls since the need was last `Need::Nothing`. It sets the backoff while the
+    /// server answers with a body that cannot be used.
     retries: u32,
 }
 
@@ -174,7 +179,9 @@ impl Poller {
         }
     }
 
-    /// A record from the future, after a step of the clock, is as good as an old one.
+    /// The time since the last poll. After the clock was set back, that poll can lie in the future.
+    /// The distance then counts as its age, so that polling does not stop until the clock catches
+    /// up.
     fn since_attempt_ms(&self) -> u64 {
         unix_ms().abs_diff(self.record.attempted_ms)
     }

@@ -1,5 +1,9 @@
 //! Recognises the ways in which lists write addresses, and converts them to networks.
 //!
+//! The lists are those that a policy matches clients' addresses against, such as block lists. The
+//! parsers of rows call these functions on single fields, and store the result in a *snapshot*,
+//! which is what requests search.
+//!
 //! A snapshot stores only addresses and CIDR networks. Lists also have ranges (`10.0.0.2-10.0.0.7`)
 //! and netmasks (`10.0.0.0 255.255.255.0`), which [`expand`] rewrites. The other functions test
 //! what a field looks like, to choose columns and to warn about keys that cannot match.
@@ -13,7 +17,7 @@ pub(super) fn address(text: &[u8]) -> Option<IpAddr> {
     std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }
 
-/// Whether it starts like a network or a range.
+/// Whether a field starts with an address, as an address, a network and a range all do.
 pub(super) fn is_network(text: &[u8]) -> bool {
     let mut parts = text.split(|byte| b"/-".contains(byte));
     parts.next().and_then(address).is_some()
@@ -88,7 +92,8 @@ impl Span {
         }
     }
 
-    /// Whether it is larger than an IPv4 /8 or an IPv6 /32.
+    /// Whether it is larger than an IPv4 /8 or an IPv6 /32. Unless such a range is aligned, its
+    /// ends are more likely two unrelated hosts, so `expand` refuses it.
     fn is_vast(self) -> bool {
         let host_bits = if self.bits == 32 { 24 } else { 96 };
         (self.last - self.first) >> host_bits > 0
@@ -133,6 +138,9 @@ pub(super) fn expand(key: &[u8]) -> Result<Option<Vec<String>>, &'static str> {
 
 /// Whether a key is an address or a network that no client can match in a lookup without
 /// `networks`. Such a lookup compares texts, and a client's text is its address cut to `prefixes`.
+///
+/// For example, with an IPv6 prefix of 64 a client is `2001:db8::/64`, which the key `2001:db8::1`
+/// never equals.
 pub(super) fn is_never_a_client(key: &[u8], prefixes: Prefixes) -> bool {
     let mut parts = key.splitn(2, |byte| *byte == b'/');
     let spelt = match parts.next().and_then(address) {

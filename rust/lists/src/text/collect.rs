@@ -1,5 +1,11 @@
 //! Checks keys and values, whatever format they came in, and builds the entries.
 //!
+//! The entries are those of a *lookup*: a list that maps a request's attribute (`from`) to a value,
+//! such as customers to plans. The policy's rules decide what a value must be: a limit, a price, or
+//! a *tier*, which is a name for one of a rule's limits. If rules only test whether a key is listed
+//! (`is_only_tested`), any value will do. A *remark* is a note or a warning that does not refuse
+//! the list.
+//!
 //! The readers of tables and of JSON give each row to a [`Collector`]. It adds the row, leaves it
 //! out with a remark, or rejects it. Parsing goes on after a bad row, since a lookup without a
 //! complete list can use the good ones. A `number` here is that of a line, or of an entry in a JSON
@@ -35,7 +41,8 @@ pub(super) fn is_null(value: &[u8]) -> bool {
     matches!(value, b"NULL" | b"\\N")
 }
 
-/// Whether it is how programs export a switch that is off. `NO` is a country.
+/// Whether it is how programs export a switch that is off. `NO` is left out, since it is Norway's
+/// country code.
 fn says_no(value: &[u8]) -> bool {
     value.eq_ignore_ascii_case(b"false")
         || matches!(value, b"0" | b"f" | b"n" | b"N" | b"no" | b"No" | b"off")

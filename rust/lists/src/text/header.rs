@@ -1,5 +1,11 @@
 //! Finds the header row of a table, and in it the columns of the keys and the values. spec: lkp-5
 //!
+//! The table is the list of a *lookup*, which maps a request's attribute to a value. The setting
+//! `from` names that attribute, so a lookup `plan` with `from: user` expects the header
+//! `user,plan`. Operators export such tables from many tools, so other headers are accepted by the
+//! rules below. `is_only_tested` means that rules only ask whether a key is listed, and never read
+//! its value.
+//!
 //! The header is the first of 12 lines that names the columns which the settings ask for; lines
 //! before it are titles. Failing that, it is the first line, if that has the words that headers
 //! usually have. Otherwise the text has no header.
@@ -344,7 +350,7 @@ impl Format {
         // Beside a range or after other columns, the next one only describes the address.
         let is_description = self.has_networks && (extent.is_some() || key > 0);
         // In a list whose values no rule reads, an empty field leaves its row out only if the
-        // column may be meant as a switch.
+        // column may be meant as a switch, as in `user,blocked`. An empty `reason` does not.
         let is_filter = named_value.is_some() || !is_remark && !is_description;
         Ok(Header {
             line: line.number,
@@ -392,10 +398,14 @@ impl Format {
                 Some(column) => column == first,
                 None => is_any(row.get(first), &VALUE_WORDS) && !self.has_names_first(row),
             };
+            // The named column has the keys if the first column cannot have them, or in a list of
+            // networks.
             if named == first || first > 0 || has_values_first || self.has_networks {
                 return Ok((named, None));
             }
-            // Release 0.3 took the first, and rightly so if `customer` has a company's name.
+            // Otherwise the first column stays the keys, as in release 0.3, and the operator is
+            // warned. Under `api_key,plan,customer` with `from: customer`, the last column may only
+            // have a company's name.
             return Ok((first, Some(named)));
         }
         // pandas and R leave the name of an index empty, as in `,plan`.

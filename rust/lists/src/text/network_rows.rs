@@ -1,4 +1,8 @@
-//! Reads the rows of a list of networks that has no header.
+//! Reads the rows of a list of networks, such as a published block list, that has no header.
+//!
+//! The reader of tables splits each line into fields and calls `NetworkRows::add`, which passes a
+//! key and a value to the `Collector`. `is_only_tested` means that rules only ask whether an
+//! address is listed, so the rows need no values.
 //!
 //! Without names for the columns, each row must show how many of its fields make the key:
 //!
@@ -30,7 +34,8 @@ const MASK_WORDS: [&str; 3] = ["/", "mask", "netmask"];
 /// The state that is carried from one row to the next.
 #[derive(Default)]
 pub(super) struct NetworkRows {
-    /// The address after the latest range that took two fields.
+    /// The address after the latest range that took two fields. A row that starts there is a range
+    /// too, as in a table that maps consecutive ranges to countries.
     next: Option<u128>,
 }
 
@@ -47,7 +52,8 @@ impl NetworkRows {
         let fields = SmallVec::<[&[u8]; 8]>::from_iter(row.iter().take(row.filled()));
         let is_only_tested = collector.format().is_only_tested;
         let networks = fields.iter().take_while(|field| is_network(field)).count();
-        // In a table, text after two addresses shows that the second describes the first.
+        // Several addresses in a row can all be keys only if no value is needed. In a table with
+        // delimiters, other text after two addresses shows that the second describes the first.
         let are_all_keys = is_only_tested && (has_spaces || networks == fields.len());
         let mut joined = Vec::new();
         // How many fields make the key.
@@ -136,7 +142,8 @@ fn lies_in(key: &[u8], network: &[u8]) -> bool {
         && Networks::parse("networks", &[String::from_utf8_lossy(network)]).is_ok_and(is_wider)
 }
 
-/// Whether a row such as `192.0.2.0,24` may mean a network.
+/// Whether a row such as `192.0.2.0,24` may mean a network: the value is a common prefix length,
+/// and the address has only zeros after that prefix.
 fn is_network_with_length(key: &[u8], value: &[u8]) -> bool {
     let length = std::str::from_utf8(value)
         .ok()

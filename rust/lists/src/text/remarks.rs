@@ -1,5 +1,9 @@
 //! The notes and warnings about rows that were left out, converted, or may have been misread.
 //!
+//! The rows are those of a *lookup*, a list such as customers and their plans. The parser adds
+//! remarks as it reads, and they end up in an `Account`, which operators see in the log, the status
+//! and a check of the configuration.
+//!
 //! A remark does not refuse a list. A large list can earn the same remark on every row, so
 //! [`Remarks`] writes one message for each kind, with the first row's number and a count of the
 //! others.

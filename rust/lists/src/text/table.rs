@@ -1,5 +1,11 @@
 //! Reads a list that is not JSON, line by line. spec: lkp-5
 //!
+//! The list is that of a *lookup*, which maps keys to values, such as customers to plans. `Format`
+//! has what the policy expects: whether the keys are networks, whether the values are limits or
+//! prices (*weights*), and whether rules only test that a key is listed (`is_only_tested`). Each
+//! row goes to the `Collector`, which can add a *remark*: a note or a warning that does not refuse
+//! the list.
+//!
 //! Comments, titles and repeated headers are skipped, and every other line is split into a row. The
 //! row's key and value are then found in one of three ways: by the columns of the header, by
 //! [`NetworkRows`] in a list of networks without a header, or else as the first and the second
@@ -101,7 +107,8 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// Whether a line that starts with a semicolon is a row of this table.
+    /// Whether a line that starts with a semicolon is a row with an empty first field, rather than
+    /// a comment. It must be as wide as the header, and the keys must be in a later column.
     fn has_empty_first_field(&self, line: Line<'_>) -> bool {
         let Some(header) = &self.header else {
             return false;
@@ -244,6 +251,9 @@ impl Table<'_> {
             );
         }
         let value = header.value.map(|column| row.get(column));
+        // An empty value leaves its row out, unless the column only describes the key. If no rule
+        // reads the values and the column was guessed, that may be unintended, so it gets a
+        // warning.
         let value = match value {
             Some([]) if header.is_value_optional => None,
             Some([]) if self.format.is_only_tested && !header.is_value_named => {
