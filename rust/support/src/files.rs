@@ -1,4 +1,8 @@
-//! Reads the files that a configuration names. Sizes are bounded, and errors never quote contents.
+//! Reads the files that a configuration names, such as policies, gossip keys and tokens.
+//!
+//! Only regular files of a bounded size are read, so that a wrong path cannot block a start or a
+//! reload, or exhaust memory. Errors never quote contents, which may be secret. Byte-order marks
+//! are removed, since some editors add them unseen.
 
 use std::fs::File;
 use std::io::{self, Read as _};

@@ -1,9 +1,12 @@
-//! Puts names into sentences.
+//! Formats a list of names for a message to an operator, such as the peers that do not answer.
+//!
+//! A cluster can have thousands of peers or rules, so only the first few are named.
 
 /// The most names in one sentence.
 pub const NAMES_SHOWN: usize = 3;
 
-/// `a, b, c and 4 more`; `None` for no names.
+/// Sorts the names, drops duplicates and joins them, as in `a, b, c and 4 more`. `None` for no
+/// names.
 pub fn listed(names: impl IntoIterator<Item = impl ToString>) -> Option<String> {
     let mut all = Vec::from_iter(names.into_iter().map(|name| name.to_string()));
     all.sort();

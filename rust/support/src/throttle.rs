@@ -1,4 +1,9 @@
-//! Limits how often a line is logged.
+//! Limits how often a line is logged, so that a flood of requests cannot flood the log.
+//!
+//! Both types are used on the request path, so they take no lock and the caller passes the time.
+//! `Throttle` is for a warning that many requests can cause, and lets one line through every 10 s.
+//! `Gate` is for the log of denied requests. It allows a number of lines each second, and counts
+//! those that it suppresses.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,6 +14,7 @@ pub const LOG_WINDOW: Duration = Duration::from_secs(10);
 /// Lets one line through per [`LOG_WINDOW`], without a lock.
 #[derive(Debug, Default)]
 pub struct Throttle {
+    /// The earliest time of the next line.
     next_ns: AtomicU64,
 }
 
@@ -19,7 +25,8 @@ impl Throttle {
         Self { next_ns }
     }
 
-    /// Whether a line may be logged at `now_ns` of any clock. Of concurrent callers, one may.
+    /// Whether a line may be logged at `now_ns`, which can be of any clock. Of concurrent callers,
+    /// only one gets true.
     pub fn pass(&self, now_ns: u64) -> bool {
         let later_ns = now_ns.saturating_add(LOG_WINDOW.as_secs() * 1_000_000_000);
         // Relaxed: the number publishes no other memory.

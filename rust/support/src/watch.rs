@@ -3,6 +3,9 @@
 //! Polling by path works on any file system and for any kind of update: a write in place, a rename,
 //! or a symlink swap as in a Kubernetes ConfigMap. A change is reported only when two consecutive
 //! polls agree, so that a file is not read while it is being written.
+//!
+//! The thread that reloads a configuration sleeps for `Watch::pause` and then calls
+//! `Watch::is_due`. If that returns true, it calls `Watch::mark_loaded` and reads the files.
 
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -15,7 +18,8 @@ use gabion_rule::limits::MAX_DOCUMENT_BYTES;
 
 /// How often files are polled for changes.
 pub const EVERY: Duration = Duration::from_millis(250);
-/// The same for files that have not changed for [`QUIET_POLLS`], so that an idle member sleeps.
+/// The interval once the files have not changed for [`QUIET_POLLS`] polls, which is 10 s. It lets
+/// an idle process sleep longer.
 const QUIET_EVERY: Duration = Duration::from_secs(1);
 const QUIET_POLLS: u32 = 40;
 /// Extra polls to wait for a file that was emptied or removed, in case it is being rewritten.
@@ -106,8 +110,10 @@ impl Watch {
     }
 
     /// Marks the last polled state as loaded. Call it before reading the files, so that a change
-    /// during the read is reported again. Returns false if they are the same as at the last call,
-    /// so that invalid content is reported once.
+    /// during the read is reported again.
+    ///
+    /// Returns false if the files have the same content as at the last call, so that invalid
+    /// content is reported only once.
     pub fn mark_loaded(&mut self) -> bool {
         self.loaded.clone_from(&self.last);
         self.empty_polls = 0;
@@ -149,6 +155,7 @@ fn poll(paths: &[PathBuf]) -> Vec<Fingerprint> {
 pub fn fingerprint(metadata: &Metadata) -> [u64; 6] {
     // A directory's size and times also change with files outside the configuration.
     if metadata.is_dir() {
+        // The size is 1, so that a directory does not look like an emptied file.
         return [metadata.dev(), metadata.ino(), 1, 0, 0, 0];
     }
     [

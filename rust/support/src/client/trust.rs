@@ -1,5 +1,5 @@
-//! Verifies the certificate of a server from which a lookup is downloaded, or to which events are
-//! posted. spec: lkp-3
+//! Verifies the certificate of an HTTPS server from which Gabion downloads a list (a *lookup*), or
+//! to which it posts events. spec: lkp-3
 //!
 //! The client trusts the certificates in `ca_file`, or else the system's roots. Unlike plain
 //! rustls, it also accepts the self-signed certificate that `openssl req -x509` makes, if `ca_file`
@@ -45,7 +45,8 @@ impl ServerCertVerifier for Verifier {
         let result = self
             .standard
             .verify_server_cert(certificate, intermediates, name, ocsp, now);
-        // The library checks a certificate's dates before that mark, which has no variant.
+        // rustls has no error variant for a server certificate that is marked as a CA, and reports
+        // it as `Other`. It checks the dates first, so an expired certificate does not pass here.
         let is_marked_as_ca = matches!(
             result,
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
@@ -55,7 +56,8 @@ impl ServerCertVerifier for Verifier {
         }
         match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
             Ok(()) => Ok(ServerCertVerified::assertion()),
-            // Without `-addext` it has only a common name, which the library does not read.
+            // Without `-addext`, OpenSSL writes only a common name, which rustls does not read.
+            // Such a certificate is accepted for any name, since the operator has listed it.
             Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
                 presented,
                 ..
@@ -111,7 +113,8 @@ fn verifier(
     }
 }
 
-/// A configuration that trusts `ca_file` or the system's roots; nobody unless `is_https`.
+/// A TLS configuration that trusts `ca_file`, or else the system's roots. For a plain HTTP URL it
+/// trusts nobody, so that no certificates need to exist.
 pub(super) fn config(ca_file: Option<&Path>, is_https: bool) -> Result<ClientConfig, String> {
     #[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc
     let provider = Arc::new(crypto::ring::default_provider());
