@@ -37,7 +37,8 @@ pub(crate) fn parse_address(text: &[u8]) -> Option<IpAddr> {
 /// canonical form.
 #[inline(never)]
 pub(super) fn parse_ipv4(mut text: &[u8]) -> Option<Ipv4Addr> {
-    // The 1 counts the octets: after three of them it has moved to bit 24.
+    // `bits` starts with a marker bit, which each octet shifts left by 8. After three octets the
+    // marker is at bit 24, which ends the loop, and the fourth octet shifts it out.
     let mut bits = 1_u32;
     while bits >> 24 == 0 {
         let (value, rest) = match *text {
@@ -106,7 +107,8 @@ pub(super) fn parse_any_hop(text: &[u8]) -> Option<IpAddr> {
         let colon = text.iter().rposition(|b| *b == b':')?;
         let host = &text[..colon];
         let port = &text[colon + 1..];
-        // CloudFront puts no brackets around an IPv6 address. A client's port is at least 1024.
+        // CloudFront puts no brackets around an IPv6 address. A client's port is at least 1024, so
+        // a shorter number is taken for a surplus group of a malformed address.
         let is_ninth_group = port.len() < 4 && host.contains(&b':');
         if !is_port(port) || is_ninth_group {
             return None;

@@ -1,9 +1,10 @@
 //! Resolves the names of attributes to numbers when a policy loads, so that a request looks nothing
 //! up by name.
 //!
-//! Each raw attribute that the policy reads gets a *slot* in [`SourceNames`], by which the adapter
-//! supplies its value. Each derived attribute gets an [`Origin`], which says how to compute it from
-//! slots and from other derived attributes.
+//! A *raw* attribute comes from the adapter, such as `path`. A *derived* attribute is computed from
+//! others, as a lookup or the client's address is. Each raw attribute that the policy reads gets a
+//! *slot* in [`SourceNames`], by which the adapter supplies its value. Each derived attribute gets
+//! an [`Origin`], which says how to compute it from slots and from other derived attributes.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -217,9 +218,10 @@ impl BoundAttributes {
         })
     }
 
-    /// Makes requests read these entries in place of the entries of the lookup at `index`. An nginx
-    /// worker that a reload has replaced cannot load the new policy, so the new workers pass it
-    /// their entries for the requests that still wait in its queues.
+    /// Makes requests read these entries in place of the entries of the lookup at `index`.
+    ///
+    /// An nginx worker that a reload has replaced cannot load the new policy, so the new workers
+    /// pass it their entries for the requests that still wait in its queues.
     ///
     /// Unstable.
     // spec: que-8

@@ -1,6 +1,13 @@
 //! Declarations of derived attributes, and the checks on their names, sizes and cycles.
 //!
-//! [`Attributes`] also carries each rule's [`Extensions`] from the policy to the rule table.
+//! An *attribute* is a named value of a request. The adapter supplies the *raw* ones, such as
+//! `path`, and a policy can *derive* others from them: the client's address behind proxies, a part
+//! of a value, or the result of a table lookup. This module only holds and validates the
+//! declarations. `bound` resolves their names, and `resolve` computes their values for a request.
+//!
+//! [`Attributes`] also carries each rule's [`Extensions`], which are its newer options, from the
+//! policy to the rule table. They travel here because the released `Rule` and `Policy` cannot gain
+//! fields.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,7 +98,8 @@ impl Derivation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LookupTable {
     pairs: Arc<[(Box<str>, Box<str>)]>,
-    /// Set if the lookup follows a source or has networks. Requests then read this instead.
+    /// Set if the lookup loads from a file or a URL, or if its keys are networks. Requests then
+    /// read this list instead of `pairs`.
     list: Option<Arc<List>>,
 }
 

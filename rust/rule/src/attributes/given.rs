@@ -1,7 +1,9 @@
 //! Evaluates attributes for the admin API, where an operator gives the values instead of a request.
 //!
-//! An operator may give the value of a derived attribute directly, and need not know the raw
-//! attributes behind it. The module also re-exports the scopes of attributes for other crates.
+//! For example, an operator asks for the quota of `plan=pro, user=alice`. A *derived* attribute,
+//! such as a plan that is looked up by API key, is normally computed from *raw* attributes of a
+//! request. An operator may give the value of a derived attribute directly, and need not know the
+//! raw attributes behind it. The module also re-exports the scopes of attributes for other crates.
 
 pub use crate::attributes::join::{Part, join};
 pub use crate::attributes::scope::Scope;
@@ -68,7 +70,7 @@ pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
             else {
                 return None;
             };
-            // Prefixes only group the address that was found.
+            // A prefix does not change which address is found, so it is left out of the comparison.
             let mut proxies = trusted_proxies.clone();
             proxies.ipv4_prefix = 0;
             Some((&*attribute.name, (peer, forwarded, proxies)))
@@ -78,7 +80,10 @@ pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
     Some((first, other))
 }
 
-/// Whether a rule's conditions exclude every request whose attribute `known` has its value here.
+/// Whether the value of the attribute `known` is enough to show that a rule does not apply.
+///
+/// An operator gives only some attributes. A list of conditions therefore counts only if all its
+/// clauses test `known`, or attributes that are derived from it.
 pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl Values) -> bool {
     let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
         return false;

@@ -1,5 +1,9 @@
 //! Glob patterns for conditions and captures.
 //!
+//! A condition tests an attribute against a pattern such as `/api/*`. A *capture* extracts a part
+//! of a value: `/users/{}/*` takes `42` from `/users/42/posts`. A pattern is parsed into pieces
+//! when the policy loads, and each request is matched against those pieces from left to right.
+//!
 //! Matching takes at most O(pattern length x value length) steps and does not allocate. A printed
 //! pattern parses to an equal one for the same kind of attribute.
 

@@ -11,8 +11,9 @@
 //! Declarations that are equal, and whose inputs mean the same, are stored once. The result records
 //! which attributes each domain must not see, which `scope` applies.
 //!
-//! Such declarations also count once towards the limit of 64 attributes. Lookups of one name share
-//! the recorded names of their customers, as those of two members do (spec: use-7).
+//! Such declarations also count once towards the limit of 64 attributes. Lookups that have the same
+//! name also share the customers that are recorded for usage exports, as the lookups of two members
+//! do (spec: use-7).
 // defines: attr-15
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,6 +62,8 @@ struct Joiner<'p> {
 /// There are too many, or some derive from each other.
 pub fn join(parts: &[Part<'_>]) -> Result<Attributes, RuleError> {
     let mut joiner = Joiner::new(parts);
+    // `order` lists the distinct meanings in the order of their declarations. An index into it is
+    // the attribute's position in the joined list.
     let mut order = Vec::new();
     for (index, part) in parts.iter().enumerate() {
         for attribute in part.attributes.iter() {
@@ -129,8 +132,9 @@ impl<'p> Joiner<'p> {
         }
     }
 
-    /// Whether a name would derive from itself if a part took it from the others, as it would while
-    /// a lookup is being reversed.
+    /// Whether a name would derive from itself if a part took it from the others.
+    ///
+    /// For example, one part looks up `a` from `b`, and another looks up `b` from `a`.
     fn is_circular(&self, part: usize, name: &str) -> bool {
         let mut open = vec![name];
         let mut seen = BTreeSet::new();

@@ -1,9 +1,10 @@
 //! The entries of a lookup that follows a file or a URL, or whose keys are networks.
 //!
-//! A lookup has exactly one of `values`, `file` and `url`. With a file, a URL or `networks`, its
-//! entries are an immutable [`Snapshot`], which requests read without a lock. The *follower*, which
-//! watches the source from outside this crate, replaces the snapshot as a whole. A request keeps
-//! the snapshot that it has read, so it sees one value of the attribute throughout.
+//! A *lookup* maps a request's value to another, such as an API key to a plan. It has exactly one
+//! of `values`, `file` and `url`. With a file, a URL or `networks`, its entries are an immutable
+//! [`Snapshot`], which requests read without a lock. The *follower*, which watches the source from
+//! outside this crate, replaces the snapshot as a whole. A request keeps the snapshot that it has
+//! read, so it sees one value of the attribute throughout.
 //!
 //! Each member reads the source for itself. The entries are not replicated, and neither they nor
 //! the source are in a rule's digest.
@@ -37,8 +38,8 @@ pub struct List {
     pub source: Option<Source>,
     /// Whether its keys are networks.
     pub has_networks: bool,
-    /// The keys that requests have looked up. The follower records them while the source fails or
-    /// is being polled.
+    /// The keys that requests have looked up. They are recorded while the source fails or is being
+    /// polled, to find out later whether a request was decided on outdated entries.
     pub sought_keys: SoughtKeys,
     /// The proxies that the adapter trusts outside the policy. Only a warning reads them.
     pub(crate) adapter_proxies: OnceLock<Networks>,
@@ -105,7 +106,8 @@ impl List {
         }
     }
 
-    /// A new list of the same source, or with the same entries if the policy has those.
+    /// A copy of the declaration without run-time state. Entries are kept only if they are written
+    /// in the policy.
     pub(super) fn as_declared(&self) -> List {
         let list = List::new(self.source.clone(), self.has_networks);
         if self.source.is_none() {
@@ -123,7 +125,8 @@ impl List {
     pub fn replace(&self, snapshot: Arc<Snapshot>) {
         self.snapshot.store(Some(snapshot));
         if !self.has_networks {
-            // A caller may have become a customer, or have another value now.
+            // A key may be new or have another value now, so requests must record their customers
+            // for usage exports again.
             forget_marks();
         }
     }
@@ -143,8 +146,8 @@ impl List {
         self.status.store(Arc::new(status));
     }
 
-    /// Whether, since the last call, a request has found no entry while the list was missing or
-    /// partial. Its hits may then be missing from usage exports.
+    /// Whether, since the last call, a request has found no entry while the list had not loaded, or
+    /// had only the valid rows of a faulty source. Its hits may then be missing from usage exports.
     pub fn take_miss(&self) -> bool {
         self.has_missed.swap(false, Relaxed)
     }

@@ -1,9 +1,14 @@
 //! Computes the attributes of one request.
 //!
-//! The adapter supplies raw attributes through [`Source`], by the slot that each name got when the
-//! policy loaded. A [`Resolver`] computes each derived attribute on first use and keeps it in a
-//! cell, so it is computed at most once and without allocating. It caches the normal forms of the
-//! path and the host in the same way.
+//! The adapter supplies *raw* attributes, such as `path`, through [`Source`]. It is asked by
+//! *slot*, which is the number that each name got when the policy loaded. *Derived* attributes are
+//! computed from others: the client's address behind proxies, a captured part of a value, or the
+//! result of a lookup.
+//!
+//! A [`Resolver`] lives for one request. It computes each derived attribute on first use and keeps
+//! it in a `OnceCell`, so it is computed at most once and without allocating. In the same way it
+//! caches the *normal forms* of the path and the host, which are their standard spellings, such as
+//! `/login` for `/%6cogin`.
 //!
 //! This code is on the request path, so rare cases are kept out of line.
 
@@ -81,7 +86,9 @@ enum Derived<'r> {
     Bytes(Found<'r>),
     /// An address whose canonical text is in the request already.
     Hop(Hop<'r>),
+    /// An address or a network whose text had to be formatted.
     Address(AddressText),
+    /// A value in a lookup's list, which keeps that version of the list alive.
     Listed(Listed),
     /// A part of another attribute's value.
     Part(AttributeRef, Range<usize>),
@@ -113,7 +120,8 @@ pub struct Resolver<'r, S> {
 struct NormalForms<'r> {
     /// Set if the value is in that form already.
     is_value: [Cell<bool>; 2],
-    /// Most requests need neither, and then touch only the outer cell.
+    /// The normal forms that differ from their values. Most requests have none, and then touch only
+    /// the outer cell.
     others: OnceCell<[OnceCell<Normal<'r>>; 2]>,
 }
 
@@ -123,7 +131,8 @@ impl<'r> NormalForms<'r> {
         Some(self.others.get()?[kind as usize].get()?)
     }
 
-    /// Out of line, since a [`Normal`] is large.
+    /// Computes and caches the normal form of `sent`, and returns it unless it equals `value`. It
+    /// is out of line, since a [`Normal`] is large.
     #[cold]
     #[inline(never)]
     fn compute(&self, kind: Kind, sent: &'r [u8], value: &[u8]) -> Option<&[u8]> {
@@ -314,7 +323,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         }
     }
 
-    /// `inputs` are the peer and the forwarded header.
+    /// Computes a `client_address`. `inputs` are the peer and the forwarded header.
     #[inline(never)]
     fn derive_client(
         &self,
@@ -342,7 +351,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         }
     }
 
-    /// The text of a derived input does not live for `'r`, so the result has none.
+    /// Finds the client when an input is itself derived. The text of such an input does not live
+    /// for `'r`, so the result has only the address, which is formatted again.
     #[cold]
     fn client_of_derived(
         &self,
@@ -423,7 +433,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         trusted: &Trusted,
         read: impl Fn(Input) -> Found<'t>,
     ) -> Result<Hop<'t>, Missing> {
-        // Without the list, all clients behind a proxy would count as one.
+        // A list of trusted proxies has not loaded. The address is then unreadable, because all
+        // clients behind a proxy would otherwise count as one.
         if trusted.lists.iter().any(|list| list.is_missing()) {
             return Err(Missing::Failed);
         }

@@ -1,10 +1,11 @@
 //! Tells which derived attribute a name means in a domain.
 //!
-//! One policy has one attribute of each name. A member that runs several policies, as the Envoy
-//! module does for several filters, joins their attributes into one list, in which a name can
-//! appear more than once. A [`Scope`] is a view of that list which hides every attribute that the
-//! name does not mean for one domain, or for the inputs of one attribute. With a single policy,
-//! nothing is hidden.
+//! A *derived* attribute is a value that a policy computes from a request, such as the result of a
+//! lookup, and a *domain* is a namespace of rules. One policy has one attribute of each name. A
+//! member that runs several policies, as the Envoy module does for several filters, joins their
+//! attributes into one list, in which a name can appear more than once. A [`Scope`] is a view of
+//! that list which hides every attribute that the name does not mean for one domain, or for the
+//! inputs of one attribute. With a single policy, nothing is hidden.
 // spec: attr-15
 
 use std::collections::BTreeMap;
@@ -153,13 +154,14 @@ impl<'a> Scope<'a> {
     }
 
     /// Whether the attribute `name` is `known`, or is derived from it through each attribute's
-    /// first input.
+    /// first input. If `plan` is looked up by `org`, and `org` by `api_key`, then `plan` follows
+    /// `api_key`.
     pub fn follows(self, name: &[u8], known: &[u8]) -> bool {
         let chain = std::iter::successors(Some(name), |name| {
             let input = self.named(name)?.derivation.inputs().next()?;
             Some(input.as_bytes())
         });
-        // The names of several policies can form a cycle.
+        // The names of several policies can form a cycle, so the walk is bounded.
         chain.take(self.all.len() + 1).any(|name| name == known)
     }
 

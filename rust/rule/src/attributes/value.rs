@@ -1,4 +1,9 @@
 //! The types through which rules read a request's attributes.
+//!
+//! An *attribute* is a named value, such as `path`. It is either *raw*, which means that the
+//! adapter supplies it, or *derived* from other attributes by the policy. Rules read both through
+//! `Values`, so the same evaluation works for a whole request and for the key-value entries of one
+//! descriptor.
 
 /// The result of looking up an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +51,8 @@ pub trait Values {
     /// Looks up an attribute. Implementations may use its name or its precomputed reference.
     fn value(&self, name: &[u8], at: AttributeRef) -> Found<'_>;
 
-    /// The normal form of a path or host, if that is not its value.
+    /// The standard spelling of a path or host, such as `/login` for `/%6cogin`; `None` if the
+    /// value is spelt so already, or the attribute is neither.
     #[doc(hidden)]
     fn normal_form(&self, _name: &[u8], _at: AttributeRef) -> Option<&[u8]> {
         None

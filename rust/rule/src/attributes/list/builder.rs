@@ -1,5 +1,9 @@
 //! Builds a [`Snapshot`] from keys and values. `snapshot` describes the layout.
 //!
+//! A snapshot is one immutable version of a lookup's entries. The code that reads a file, a URL or
+//! a policy calls `add` for each entry, and then `finish`. To keep the valid rows of a faulty list,
+//! it calls `remove_repeats` and `build` instead.
+//!
 //! A text key is stored as a keyed hash. The hashes are sorted, and a small index points into them
 //! by their leading bits. Networks can nest, so they are flattened into disjoint ranges in which
 //! the most specific network wins. For example, `10.0.0.0/8` and `10.1.0.0/16` give three ranges,
@@ -313,7 +317,8 @@ fn sort_distinct<K: Copy + Ord>(entries: &mut Vec<Entry<K>>, values: &[u8]) -> V
     conflicts
 }
 
-/// For each bucket the position of its first hash, and then the number of hashes.
+/// Builds the index: for each bucket the position of its first hash, and at the end the number of
+/// hashes. Buckets with 2, 0 and 1 hashes give `[0, 2, 2, 3]`.
 fn index_of(hashed: &[Entry<u64>]) -> Vec<u32> {
     let buckets = hashed.len() / KEYS_PER_BUCKET + 1;
     let mut index = vec![0; buckets + 1];

@@ -1,4 +1,4 @@
-//! One version of a list, as a flat array of bytes that processes can map. spec: lkp-2
+//! One version of a lookup's entries, as a flat array of bytes that processes can map. spec: lkp-2
 //!
 //! ```text
 //! header  magic, version, flags, secret, digest, keys, six section lengths
@@ -11,6 +11,11 @@
 //! ```
 //!
 //! Numbers are little-endian. Every read is bounds-checked, so damage cannot crash a request.
+//!
+//! A lookup maps a request's value to another, such as an API key to a plan. `builder` writes the
+//! bytes, and requests search them in place. A text key is hashed, the hash selects a bucket of the
+//! index, and the few hashes of that bucket are scanned. An address is found by a binary search for
+//! the last range that starts at or before it.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -178,7 +183,8 @@ impl Snapshot {
         values.map(|(value, _)| value)
     }
 
-    /// The highest of its values, if they are weights.
+    /// The highest of its values, if they are weights in a price. A request that is not listed is
+    /// charged by that weight.
     pub(crate) fn highest_weight(&self) -> Option<Weight> {
         // Relaxed: every thread would find the same number.
         if let Some(known) = self.highest.load(Ordering::Relaxed).checked_sub(1) {

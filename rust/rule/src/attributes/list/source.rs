@@ -1,4 +1,8 @@
-//! Where a lookup's entries come from.
+//! Where a lookup's entries come from: a file that is watched, or a URL that is polled.
+//!
+//! A *lookup* maps a request's value to another, such as an API key to a plan. These types only
+//! hold its settings, as the policy gives them, and `gabion-lists` does the reading. A *copy* is
+//! one version of the source's content.
 
 use std::path::PathBuf;
 
@@ -7,9 +11,9 @@ use std::path::PathBuf;
 pub struct Source {
     /// Where it is.
     pub location: Location,
-    /// The name of the column with the values; `None` to find it.
+    /// The name of the column with the values; `None` to detect it from the content.
     pub column: Option<String>,
-    /// The name of the column with the keys; `None` to find it.
+    /// The name of the column with the keys; `None` to detect it from the content.
     pub key_column: Option<String>,
     /// The JSONPath of the entries in a JSON text; `None` for its root.
     pub entries: Option<String>,
@@ -47,7 +51,7 @@ pub struct Remote {
 
 impl Source {
     /// Members read a source at different moments, so a difference between their entries is
-    /// reported only once it has lasted this many seconds, and two polls.
+    /// reported only once it has lasted this many seconds, and also two polls.
     // spec: lkp-7
     pub const GRACE_S: u64 = 10;
 
