@@ -1,6 +1,11 @@
 //! Reads and prints the `attributes` section of a policy file.
 //!
-//! Errors point at the offending value, even inside a list. Printed attributes load unchanged.
+//! The section declares values that are derived from a request, and each has one of three kinds:
+//! `client_address` finds the client behind trusted proxies, `capture` extracts a part of another
+//! value, and `lookup` maps a value through a table.
+//!
+//! The readers add each error to `Problems` and carry on, so one load reports all mistakes. Errors
+//! point at the offending value, even inside a list. Printed attributes load unchanged.
 
 use std::fmt::Write as _;
 
@@ -151,6 +156,7 @@ fn read_capture(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Deriv
         .map_or_else(|| map.pos(), |node| node.pos);
     let path = map.path_of("pattern");
     map.finish();
+    // Without `from`, which was already reported, a stand-in lets the pattern be checked too.
     match Derivation::capture(from.unwrap_or("-"), pattern?) {
         Ok(_) if from.is_none() => None,
         Ok(capture) => Some(capture),

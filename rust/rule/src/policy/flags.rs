@@ -1,6 +1,8 @@
 //! Reads flag declarations, and the `if_flag` and `unless_flag` keys that refer to them.
 //!
-//! An undeclared flag is an error, so that a typo cannot leave a rule permanently on.
+//! A *flag* is a named switch that an operator sets at run time, for the whole cluster. It turns
+//! rules on or off without a reload, for all keys or for a percentage of them. An undeclared flag
+//! is an error, so that a typo cannot leave a rule permanently on.
 
 use super::reader::{MapReader, Problems};
 use super::yaml::nearest;
@@ -15,8 +17,8 @@ use crate::on_off::{is_off, is_on};
 ///
 /// The default applies while the flag is unset, or has been set back to its default. A rule may
 /// name one flag in `if_flag` or `unless_flag`, and is skipped for the keys that fail that test. It
-/// may name another in `charge`. Flags are in a rule's digest but not in its identity, so adding
-/// one keeps the counters.
+/// may name another in `charge`. Flags are in the digest by which members compare a rule's
+/// settings, but not in the identity of its counters, so adding a flag keeps the counts.
 // defines: ord-7
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlagSpec {

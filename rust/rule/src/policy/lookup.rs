@@ -1,8 +1,9 @@
 //! Reads and prints a `lookup` attribute in a policy file.
 //!
-//! A lookup has its pairs in `values`, or follows a `file` or a `url`. A setting that belongs to
-//! another of these three kinds is reported as an error. With `networks: true`, the keys are IP
-//! networks.
+//! A lookup maps a request's value to another, such as an API key to a plan. It has its pairs in
+//! `values`, or *follows* a `file` or a `url`, which is its *source* and is loaded again when it
+//! changes. Only the settings are read here, and not the source. A setting that belongs to another
+//! of these three kinds is reported as an error. With `networks: true`, the keys are IP networks.
 // spec: attr-10, lkp-1
 
 use std::fmt::Write as _;

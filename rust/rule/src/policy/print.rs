@@ -1,4 +1,8 @@
 //! Formats the values of rule options as YAML.
+//!
+//! The table of options in `options` calls these functions, both to print a whole policy and to
+//! describe what a reload has changed. The printed text must load back to the same rule, so
+//! `scalar` quotes any text that YAML could read as something else.
 
 use std::fmt::Write as _;
 

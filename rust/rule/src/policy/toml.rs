@@ -1,5 +1,8 @@
 //! Parses TOML into the nodes that [`crate::policy::MapReader`] reads.
 //!
+//! The nodes are those of the YAML parser, so one reader serves both formats. `registry` uses this
+//! module for a container registry's configuration.
+//!
 //! Every node has a position, and all syntax errors are reported together. Scalars stay text, so
 //! decimals are not rounded; the code that reads a key decides its type.
 

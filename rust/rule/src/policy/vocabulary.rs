@@ -1,7 +1,10 @@
 //! Reads a rule's structured options: conditions, tiers, `charge`, `queue`, fallbacks, `log` and
 //! the denial response.
 //!
-//! An invalid value is reported at its own position. `spec` checks how the options combine.
+//! These options are lists or mappings in YAML, or consist of several keys, so each has a reader of
+//! its own. The policy reader calls them for each rule. A reader adds an invalid value to
+//! `Problems`, at the value's own position, and carries on, so one load reports all mistakes.
+//! `spec` later checks how the options combine.
 
 use super::attributes::read_networks;
 use super::flags::{self, FlagSpec};
@@ -142,6 +145,8 @@ pub(super) fn read_tiers(map: &mut MapReader<'_, '_>, problems: &Problems) -> Op
         by: name.into(),
         rates: Vec::new(),
     });
+    // `TiersSpec` has no field for `limit_from`, so it is stored as an entry with an empty value,
+    // which no tier can have.
     tiers.rates.push((Vec::new(), name.to_owned()));
     Some(tiers)
 }

@@ -1,7 +1,10 @@
 //! Reads the prices of a rule from a policy: its `estimate` and its `cost`.
 //!
-//! A price is a whole number, the name of an attribute, or a mapping from attributes to weights. A
-//! weight is a number or the name of a lookup.
+//! The `estimate` is the hits that a request reserves when it arrives, and the `cost` is the hits
+//! that it is finally charged. A price is a whole number, the name of an attribute, or a mapping
+//! from attributes to weights. A weight is a number or the name of a lookup. For example,
+//! `{input_tokens: 3, output_tokens: 15}` charges 3 hits for each input token and 15 for each
+//! output token.
 
 use super::{Factor, Kind, Price, Prices, Term, Weight, all};
 use crate::attributes::{Attributes, Derivation};
@@ -94,8 +97,8 @@ pub(crate) fn read(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) {
     }
 }
 
-/// Checks that the attribute `name` can give weights. It must be a lookup, because a request that
-/// is not listed needs a highest weight.
+/// Checks that the attribute `name` can give weights. It must be a lookup, because a request
+/// without a weight is charged by the highest one, and only a lookup has a known set of values.
 fn check_lookup(name: &str, attributes: &Attributes) -> Result<(), String> {
     let found = attributes.iter().find(|attribute| attribute.name == name);
     let Some(Derivation::Lookup { values, .. }) = found.map(|attribute| &attribute.derivation)

@@ -1,6 +1,12 @@
 //! Validates a rule's descriptors and their fallbacks.
 //!
-//! A value that looks like a wildcard but is matched literally gets a notice.
+//! A rule's *descriptor* lists the keys that it counts by, each with an optional pattern for the
+//! value: exact, any, or a prefix such as `abc*`. A *fallback* is the value under which a request
+//! is counted if its own is absent, or is not among the `known` values.
+//!
+//! This is one part of building a rule from its settings. Errors are collected, so that all are
+//! reported together. A value that looks like a wildcard but is matched literally only gets a
+//! notice.
 
 use super::{DescriptorSpec, Validator};
 use crate::duration::shorten;
@@ -50,7 +56,8 @@ impl Validator<'_> {
         let mut pattern = DescriptorPattern::new(entry.key.clone(), value);
         pattern.shared = entry.shared;
         let has_star = key.contains('*') || value.is_some_and(|value| value.contains(&b'*'));
-        // In a reference tree, a star is a wildcard anywhere.
+        // In a rule from an envoyproxy/ratelimit file, which has `match: path`, a star is a
+        // wildcard anywhere. A value that parses as exact can then still match many values.
         let may_vary = has_star && matching == Matching::Path;
         if entry.shared && !may_vary && matches!(pattern.value, ValuePattern::Exact(_)) {
             self.errors.push(RuleError::Conflict {

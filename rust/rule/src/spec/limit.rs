@@ -181,6 +181,7 @@ impl Validator<'_> {
         if window_ns.div_ceil(bucket_ns) <= most {
             return bucket_ns;
         }
+        // `least` is the smallest factor by which the bucket must grow for the window to fit.
         let least = window_ns.div_ceil(most).div_ceil(bucket_ns);
         // `least` can reach 540,000,000 (400 days in 1 ms buckets), so the search stops 4,096
         // multiples above it.
