@@ -1,4 +1,13 @@
 //! The `reference` option, which holds the envoyproxy/ratelimit settings that native rules lack.
+//!
+//! That service is configured with a tree of descriptors, and Gabion converts each node to a flat
+//! rule. An `Entry` keeps what the conversion would lose, so that the rule still matches and
+//! reports as in the service. It has a text form so that a converted policy can be printed and
+//! loaded again.
+//!
+//! A *level* is one key of the path from the root to the node. Its *composite key* is the service's
+//! name for it: `user_alice` for the key `user` with the value `alice`, or `user` if it has no
+//! value.
 
 use std::fmt;
 use std::str::FromStr;

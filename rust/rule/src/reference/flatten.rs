@@ -1,7 +1,13 @@
 //! Converts a tree of envoyproxy/ratelimit descriptors to a flat list of native rules.
 //!
-//! Rules are ordered as the service tries them: a level's exact values, its wildcards as written,
-//! then the key alone, each followed by everything below it.
+//! This is the last stage of reading that service's files. A node of the tree, a `Branch`, becomes
+//! a `match: path` rule whose descriptor is the chain of keys from the root. For example, `user`
+//! below `plan=free` gives a rule for `plan=free, user=*`. What a native rule cannot express goes
+//! into its `reference` option.
+//!
+//! Only the first path rule that matches applies, so rules are ordered as the service tries them: a
+//! level's exact values, its wildcards as written, then the key alone, each followed by everything
+//! below it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +112,8 @@ pub(super) fn domain(
     rules.extend(built);
 }
 
-/// Removes the notices that are wrong for a rule of a reference tree.
+/// Removes the notices that are wrong for a rule of a reference tree. There, a star inside a value
+/// is a wildcard, and the conversion itself writes rates that are not used.
 pub(crate) fn drop_native_notices(notices: &mut Vec<Notice>) {
     use NoticeKind::{LiteralStar, RateUnused};
     notices.retain(|notice| !matches!(notice.kind, RateUnused { .. } | LiteralStar { .. }));
@@ -255,6 +262,8 @@ fn spec(
         Some(name) if names.singles.contains(name) => name.to_owned(),
         _ => unique_name(taken, &path),
     };
+    // `replaces` refers to limiters, so a named limit uses its name. An unnamed limit uses its
+    // path, with `~` added until no `replaces` can refer to it by accident.
     let mut limiter = given.map_or(path, str::to_owned);
     while given.is_none() && names.reserved.contains(limiter.as_str()) {
         limiter.push('~');
@@ -264,7 +273,8 @@ fn spec(
     let quota = branch.quota || options.quota_mode;
     let mode = match rate {
         None => Some("unlimited"),
-        // It needs no counter, because `Entry::zero` marks it as always exceeded.
+        // A limit of 0 that must not deny needs no counter, because `Entry::zero` marks it as
+        // always exceeded.
         Some((0, _)) if shadow || quota => Some("unlimited"),
         Some((0, _)) => Some("deny"),
         Some(_) if quota => Some("quota"),
@@ -290,6 +300,7 @@ fn spec(
         descriptors: item.chain.iter().map(|branch| entry(branch)).collect(),
         matching: Some("path".to_owned()),
         replaces,
+        // A native rate cannot be 0. For such a limit, the mode has the effect instead.
         rate: rate.map(|(requests, unit)| format!("{}r/{unit}", requests.max(1))),
         mode: mode.map(str::to_owned),
         metric_values: metric_values(item),

@@ -1,4 +1,9 @@
 //! Converts a descriptor's `metadata` to JSON, with scalars typed as in YAML 1.1.
+//!
+//! In envoyproxy/ratelimit, a descriptor can have a `metadata` mapping, which is returned to Envoy
+//! as dynamic metadata. Gabion's YAML parser keeps every scalar as text, so this module restores
+//! the types: an unquoted `yes` becomes `true`, `0x10` becomes 16, and a quoted scalar stays a
+//! string.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -53,6 +58,7 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
     }
 }
 
+/// Parses a YAML 1.1 number. `_` may group digits, and a leading 0 means octal, so `010` is 8.
 fn number(text: &str) -> Option<f64> {
     if text.starts_with('_') {
         return None;

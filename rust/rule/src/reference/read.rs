@@ -1,7 +1,12 @@
 //! Parses one envoyproxy/ratelimit configuration file into a tree of descriptors.
 //!
-//! Each key is used, rejected, or mentioned in a notice, except the top-level `name`, which is
-//! accepted and ignored.
+//! This is the first stage of running that service's files unchanged. A file defines one domain,
+//! whose `descriptors` nest, and each descriptor becomes a `Branch`. Later stages combine the files
+//! and convert the branches to native rules.
+//!
+//! An error rejects the file, whereas a *notice* only tells the operator about a setting that has
+//! no effect or a surprising one. Each key is used, rejected, or mentioned in a notice, except the
+//! top-level `name`, which is accepted and ignored.
 
 use std::collections::BTreeSet;
 
@@ -89,6 +94,7 @@ impl FileReader<'_, '_> {
         let name = required(&mut map, "domain").unwrap_or_default().to_owned();
         let place = self.place_of(root.get("domain").unwrap_or(root));
         let branches = self.branches(&mut map);
+        // Reading the key keeps it from being reported as unknown.
         map.text("name");
         self.misplaced(&mut map, root, &name, AT_TOP);
         map.finish();

@@ -1,8 +1,10 @@
 //! Matches descriptors as envoyproxy/ratelimit does, for rules with the `reference` option. The
 //! trees are built with the rule table, and searching them does not allocate.
 //!
-//! Each level takes the child named `key_value`, else the first wildcard that matches that text,
-//! else the child named `key`. The search never backtracks.
+//! A *descriptor* is a request's list of key-value entries, and each entry descends one level of
+//! its domain's tree. The service joins a key and its value with `_`, so the entry `user=alice`
+//! looks for a child named `user_alice`. Each level takes the child named `key_value`, else the
+//! first wildcard that matches that text, else the child named `key`. The search never backtracks.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -70,6 +72,8 @@ impl Joined<'_> {
 impl Wildcard {
     /// Returns the child if `text` matches. The caller has already checked the prefix.
     fn matches(&self, text: Joined<'_>) -> Option<usize> {
+        // The text after the last star must end `text`. Each part between two stars is then found
+        // at its leftmost position, which leaves the most room for the later parts.
         let mut parts = self.rest.split(|byte| *byte == b'*');
         let suffix = parts.next_back()?;
         let end = text.len().checked_sub(suffix.len())?;

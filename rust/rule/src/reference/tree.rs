@@ -1,7 +1,9 @@
 //! An envoyproxy/ratelimit configuration as one tree of descriptors per domain.
 //!
-//! Checks that a domain is defined in only one file, unless merging is on, and that the composite
-//! keys (`key_value`) of each level are unique.
+//! `read` builds these types from each file, and `flatten` converts them to native rules. In
+//! between, this module checks that a domain is defined in only one file, unless merging is on. It
+//! also checks that the *composite keys* of each level are unique. A composite key is the service's
+//! name for a descriptor, such as `user_alice` for the key `user` with the value `alice`.
 
 use std::collections::BTreeMap;
 
