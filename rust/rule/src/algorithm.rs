@@ -1,5 +1,13 @@
 //! The rate-limiting algorithms: their parameters, printed form and identity.
 //!
+//! A rule counts hits either in a window of time, which is divided into buckets that expire one by
+//! one, or in a token bucket. This module only holds the parameters that validation has produced.
+//! The arithmetic that admits a request is in `gabion-admit`.
+//!
+//! The parameters also go into two hashes of a rule. Its *identity* selects its counters and leaves
+//! the limit out, so that changing the limit keeps the counts. Its *digest* adds the limit, so that
+//! the members of a cluster can detect that their settings differ.
+//!
 //! This is the only module of the crate that names the variants of [`Algorithm`].
 
 use std::fmt;
@@ -55,8 +63,9 @@ pub enum Algorithm {
         per_ns: u64,
         /// The capacity in hits, at least 1.
         burst: u32,
-        /// Replication epoch: a power of two of milliseconds, at least 1 s and at least the time
-        /// the bucket needs to fill.
+        /// The *epoch*, which is the span of time by which members replicate hits. It is a power of
+        /// two of milliseconds, at least 1 s and at least the time the bucket needs to fill, so the
+        /// hits of two epochs ago have drained.
         epoch_ns: u64,
     },
 }
@@ -84,6 +93,8 @@ impl Algorithm {
 
     /// A token bucket with its rate in lowest terms and its epoch computed. `None` when it would
     /// take longer than [`MAX_WINDOW_NS`] to fill, or when a number is 0.
+    ///
+    /// For example, `10r/s` with a burst of 50 fills in 5 s, so its epoch is 8,192 ms.
     // spec: rule-6
     pub fn token_bucket(rate: Rate, burst: u32) -> Option<Algorithm> {
         let Rate { hits, per_ns } = rate.reduced();
@@ -107,7 +118,11 @@ impl Algorithm {
         })
     }
 
-    /// A token bucket that fills in the same time, but holds `parts`.
+    /// A token bucket that fills in the same time, but whose capacity is `parts`. A window is
+    /// returned unchanged.
+    ///
+    /// A bucket with tiers counts small fractions of its burst instead of hits, so that keys with
+    /// different rates can share one refill rate.
     pub(crate) fn with_burst_in(self, parts: u32) -> Self {
         match self {
             Algorithm::Window { .. } => self,
@@ -180,9 +195,11 @@ impl Algorithm {
         }
     }
 
-    /// The tag and the numbers that go into the identity of a rule's counters. Tags 5 to 7 are
-    /// taken by the key order of a path, a unit, and a bucket with tiers. A token bucket's rate and
-    /// burst enter only through its epoch, and not at all without `with_epoch`.
+    /// The tag and the numbers that go into the identity of a rule's counters.
+    ///
+    /// A tag is one byte that names the algorithm. `identity` uses tags 5 to 7 for other things, so
+    /// a new algorithm must skip them. A token bucket's rate and burst enter only through its
+    /// epoch. Without `with_epoch`, its identity therefore survives any change of either.
     // spec: rule-11, bkt-1
     pub(crate) fn identity_fields(&self, with_epoch: bool) -> (u8, Vec<u64>) {
         match *self {

@@ -2,11 +2,19 @@
 //!
 //! A rule with `cost: 500` and a limit of 100 would deny every request. That is found when the
 //! configuration loads, by comparing the amount with the largest limit of the rule and its tiers.
+//!
+//! A *cost* is the number of hits that a request is charged, and an *estimate* is the number that
+//! it reserves until its cost is known. A *tier* is another limit of the same rule, which an
+//! attribute of the request selects. The policy reader and the nginx and Envoy modules call
+//! `warning` for each constant amount.
 
 use super::own_limits::{self};
 use crate::rule::Rule;
 
 /// The most hits that any request may have under a rule; `None` if that has no bound.
+///
+/// There is no bound if the rule counts no hits, if each request brings its own limit
+/// (`limit_from`), or if a tier is unlimited.
 fn largest_limit(rule: &Rule) -> Option<u64> {
     if !rule.mode.counts() || rule.limit_from().is_some() || rule.is_concurrency() {
         return None;

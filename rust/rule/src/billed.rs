@@ -1,13 +1,17 @@
-//! The hook through which a request under a billed rule names its customer.
+//! Records which customers have made requests, so that a usage export can list them later.
 //!
 //! Counter keys are hashes, so a usage export finds its customers through a lookup, such as a list
 //! of API keys. A rule that counts by such keys is *billed*. A customer may leave the list before
 //! the export runs, so the member records the lookup's entry, called a *name*, when the customer
 //! makes a request. This module only decides when to call the [`Namer`] that records it.
 //!
-//! A name is needed only once in a period, and writing one takes a lookup and two hashes. So each
-//! counter gets a *mark* at its first request, and later requests only find that mark. Marks are a
-//! cache: losing one merely repeats the slower path, which finds the name written.
+//! A name is needed only once in a billing period, and writing one takes a lookup and two hashes.
+//! So each counter gets a *mark*, which is a 32-bit fingerprint in a cache, at its first request,
+//! and later requests only find that mark. Losing a mark merely repeats the slower path, which
+//! finds that the name is already written.
+//!
+//! `gabion-observe` calls `attach` for each billed rule of a policy, and calls `forget_marks`
+//! whenever names are due again. The request path calls `name_customer`.
 // spec: use-7
 
 use std::fmt;
@@ -25,10 +29,12 @@ use crate::key::Key;
 use crate::request::Values;
 use crate::table::{RuleIdx, RuleTable};
 
-/// Part of every mark, so that a change forgets them all.
+/// Every mark is combined with this number, so incrementing it invalidates all marks without
+/// touching the caches.
 static SALT: AtomicU32 = AtomicU32::new(1);
 
-/// Has the next request of each counter name its customer again, as after a change of a list.
+/// Invalidates all marks, so that the next request of each counter records its customer again. That
+/// is needed when a list changes, and when a new period begins.
 pub fn forget_marks() {
     // Release: a request that sees the new salt also sees the new list.
     SALT.fetch_add(1, Release);
@@ -40,7 +46,7 @@ pub fn forget_marks() {
 pub struct Marks(Arc<[[AtomicU32; 4]]>);
 
 impl Marks {
-    /// With room for twice this many counters, in 128 KiB to 4 MiB.
+    /// Creates a cache with room for about twice this many counters, within 128 KiB to 4 MiB.
     pub fn new(counters: usize) -> Marks {
         let sets = (counters / 2).clamp(1 << 13, 1 << 18).next_power_of_two();
         Marks((0..sets).map(|_| Default::default()).collect())
@@ -71,7 +77,8 @@ fn push_front(set: &[AtomicU32; 4], mark: u32) {
     set.iter().fold(mark, |newer, way| way.swap(newer, Relaxed));
 }
 
-/// Names the entry of one lookup that has this key, if there is one.
+/// A callback that records the entry of one lookup that has the given key, if there is such an
+/// entry.
 pub type Namer = Box<dyn Fn(&[u8]) + Send + Sync>;
 
 /// What a billed rule does for each request.
@@ -79,7 +86,8 @@ pub(crate) struct Billed {
     marks: Marks,
     /// Whether several customers can share a counter, as the API keys of an organisation do.
     is_shared: bool,
-    /// For each lookup, the attribute that has its keys.
+    /// For each lookup, the attribute whose value is looked up, and the callback that records the
+    /// entry.
     lookups: Vec<(Operand, AssertUnwindSafe<Namer>)>,
 }
 
@@ -90,7 +98,8 @@ impl fmt::Debug for Billed {
 }
 
 impl Billed {
-    /// Gives each customer of a shared counter a mark of its own.
+    /// A key for one customer of a shared counter, so that each customer gets a mark of its own.
+    /// Otherwise only the counter's first customer would be recorded.
     #[inline(never)]
     fn key_of_customer(&self, counter: Key, values: &(impl Values + ?Sized)) -> Key {
         let mut hasher = SipHasher13::new_with_keys(counter.a, counter.b);
@@ -167,7 +176,8 @@ pub fn name_customer(
     }
 }
 
-/// Whether a part of a rule's key is looked up, so that the rule may be billed.
+/// Whether some lookup takes an attribute of the rule's key as its input, so that the rule may be
+/// billed.
 pub fn may_be_billed(table: &RuleTable, index: RuleIdx) -> bool {
     let Some(rule) = table.rule(index) else {
         return false;

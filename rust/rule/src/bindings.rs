@@ -1,5 +1,12 @@
-//! Resolves the attribute names in a rule to references when the table is built, so that
-//! `match: request` rules need no lookups by name. Other rules get the placeholder `UNBOUND`.
+//! Resolves the attribute names in a rule to numeric references, once, when the rule table is
+//! built.
+//!
+//! An *attribute* is a named value of a request, such as `path`. A `match: request` rule can read
+//! any attribute, and with an `AttributeRef` it does so by index instead of searching by name.
+//! Other rules read only the key-value entries of the descriptor that they matched. Those entries
+//! are found by name, so such rules get the placeholder `UNBOUND`.
+//!
+//! `step` calls `Bound::of` for each rule that needs it, and keeps the result in the compiled rule.
 
 use crate::attributes::scope::Scope;
 use crate::attributes::value::Values;
@@ -46,7 +53,8 @@ pub(crate) struct Bound {
     pub(crate) rest: Bindings,
 }
 
-/// The references that an ordinary request does not need, laid out like the rule's own fields.
+/// The references that only some options need, such as tiers, flags, prices and log fields. Each
+/// field is named after the rule's option that reads the attribute.
 #[derive(Debug)]
 pub(crate) struct Bindings {
     /// In the order of the descriptors.
@@ -56,7 +64,7 @@ pub(crate) struct Bindings {
     pub(crate) flag_by: AttributeRef,
     pub(crate) charge_flag_by: AttributeRef,
     pub(crate) fair_by: AttributeRef,
-    /// In the order of [`Price::names`], as is the next.
+    /// `estimate` and `cost` are each in the order of [`Price::names`].
     pub(crate) estimate: Box<[AttributeRef]>,
     pub(crate) cost: Box<[AttributeRef]>,
     /// In the order of the log's fields.
@@ -113,6 +121,8 @@ fn by(switch: Option<&Switch>) -> Option<&[u8]> {
     switch?.flag.by.as_deref()
 }
 
+/// Resolves the names of one rule. `scope` has the derived attributes that the rule can see. Any
+/// other name is a raw attribute, which the adapter supplies, and is added to `names`.
 struct Binder<'b> {
     is_request: bool,
     scope: Scope<'b>,

@@ -6,7 +6,8 @@
 //!
 //! The check evaluates each such rule for an imagined request of which only the address is known.
 //! It tries the first address of each range in the list and among the proxies, since two ranges
-//! overlap only if one contains the start of the other.
+//! overlap only if one contains the start of the other. `gabion-lists`, which loads the entries of
+//! lookups, runs the check.
 // spec: lkp-9
 
 use std::net::IpAddr;
@@ -36,12 +37,14 @@ pub struct BlockList {
     name: String,
     list: Arc<List>,
     attributes: Attributes,
-    /// Their `except_if` includes the `only_if` of the rules that override them.
+    /// Copies of the rules that may deny. The `except_if` of each copy also has the `only_if` of
+    /// every rule that overrides it.
     rules: Vec<Rule>,
 }
 
 impl BlockList {
-    /// `None` unless the lookup has networks, and such a rule reads it.
+    /// Prepares the check of one lookup. Returns `None` unless its keys are networks, and it is
+    /// read by a rule with `mode: deny` or a tier of 0.
     pub fn of(table: &RuleTable, lookup: &Attribute) -> Option<BlockList> {
         let list = list_of(lookup).filter(|list| list.has_networks)?;
         let attributes = table.attributes().attributes();
@@ -176,7 +179,8 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// An attribute's value, which is empty if it is absent. `None` if the address does not say.
+    /// An attribute's value, which is empty if it is absent. `None` if the address alone does not
+    /// determine the value.
     fn value(&self, name: &[u8]) -> Option<Vec<u8>> {
         let attribute = self.scope.named(name);
         let is_address = match attribute.map(|attribute| &attribute.derivation) {
@@ -193,6 +197,8 @@ impl Request<'_> {
             Some(Derivation::Capture { .. }) => false,
             Some(Derivation::ClientAddress { .. }) => true,
             None => {
+                // A raw attribute holds the address if it has one of the usual names, or if the
+                // block list is looked up by it.
                 matches!(name, b"peer" | b"remote_address") || self.scope.follows(self.lookup, name)
             }
         };
@@ -240,6 +246,9 @@ impl Request<'_> {
         {
             return false;
         }
+        // The conditions let the request through to the rule. The list is the cause of a denial
+        // only if it selects a tier of 0 or, without tiers, if a condition or the key reads a value
+        // that comes from the list.
         if let Some(tiers) = &rule.tiers {
             let value = self.listed_value(tiers.by());
             let tier = value.and_then(|value| tiers.find(&value));

@@ -67,7 +67,8 @@ type Answer = Option<bool>;
 pub(crate) enum Forms {
     /// The attribute's value.
     Given,
-    /// That, and its normal form. spec: pol-23
+    /// The attribute's value, and also its normal form, such as a path with its escapes decoded.
+    /// spec: pol-23
     Any,
 }
 

@@ -1,4 +1,8 @@
-//! A rule's custom denial response. Validation bounds its size and prevents header injection.
+//! A rule's custom response to a denied request: its body, content type and extra headers.
+//!
+//! The values are validated here when the configuration loads, because the adapters copy them into
+//! HTTP responses. Validation bounds their size, and prevents header injection by rejecting line
+//! breaks and other control characters in headers.
 
 use crate::duration::shorten;
 use crate::error::RuleError;

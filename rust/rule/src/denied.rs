@@ -3,6 +3,10 @@
 //! [`Denials`] lets an operator list the keys that were denied lately. Under a rule with `ban`, a
 //! denial is also a *strike*, and enough strikes start a ban. Denials and bans belong to a key in a
 //! [`Scope`]. A ban is one [`Dated`] word, so members agree on the latest by taking the maximum.
+//!
+//! A *member* is one instance in the cluster, and *cluster time* is the clock that the members
+//! share. A limiter's *reset generation* is a number that an operator's reset raises, which
+//! restarts its counters. This module only defines the records. Other crates store and send them.
 
 use crate::key::Key;
 
@@ -31,6 +35,8 @@ impl Scope {
     /// The scope of an enforced, shared rule whose counters have this name on the wire.
     #[inline]
     pub fn new(name: u64, generation: u32) -> Scope {
+        // The odd multiplier spreads the generation over the whole word, so that consecutive
+        // generations still differ once `base` has cleared the two low bits.
         let mixed = (u64::from(generation) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Scope(name ^ mixed).base()
     }
@@ -43,7 +49,7 @@ impl Scope {
         Scope(self.base().0 | dry_run | local)
     }
 
-    /// The inverse of [`Scope::with`].
+    /// The scope with both of those bits cleared, which undoes [`Scope::with`].
     #[inline]
     pub fn base(self) -> Scope {
         Scope(self.0 & !(Self::LOCAL | Self::DRY_RUN))
@@ -66,7 +72,8 @@ impl Scope {
     }
 }
 
-/// A number with a time, in one word. The later of two is the greater.
+/// A number and a time, packed into one word. The time is in the upper bits, so the later of two
+/// words is the greater.
 ///
 /// The upper 42 bits are milliseconds of cluster time, and the lower 22 the number: 5 at 1 ms is
 /// `0x40_0005`. The word has three uses:
@@ -123,8 +130,10 @@ impl Dated {
         if self.value() == 0 { self.at_ms() } else { 0 }
     }
 
-    /// Whether these strikes count towards a ban of `seconds`. They do for that long from the first
-    /// strike, unless the key's latest `ban` or reset came after that strike.
+    /// Whether the strikes in this word still count towards a ban that lasts `seconds`.
+    ///
+    /// Strikes count for the length of the ban, measured from the first strike. They stop counting
+    /// if `ban`, which is the key's latest ban or reset, came after that strike.
     // spec: ban-3
     #[inline]
     pub fn counts(self, ban: Dated, seconds: u32, now_ms: u64) -> bool {
@@ -136,7 +145,7 @@ impl Dated {
 /// The denials of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denials {
-    /// Its rule.
+    /// The rule and the reset generation that the key belongs to.
     pub scope: Scope,
     /// The key.
     pub key: Key,

@@ -1,7 +1,12 @@
 //! Finds what a rule's verdicts depend on besides its own options: the attributes that it reads,
 //! and the declarations of its flags.
 //!
-//! The digest that members compare covers these dependencies. After a reload, [`Comparison`]
+//! A *raw* attribute comes from the adapter, such as `path`. A *derived* attribute is declared in
+//! the policy and computed from other attributes, as a lookup is. A *flag* is a switch that an
+//! operator sets at run time.
+//!
+//! The members of a cluster compare a digest of each rule to detect differences in their
+//! configuration, and that digest covers these dependencies. After a reload, [`Comparison`]
 //! describes how they have changed, since a rule can behave differently although its own text is
 //! the same.
 // spec: rule-13
@@ -36,7 +41,10 @@ fn selecting(rule: &Rule) -> impl Iterator<Item = &[u8]> {
         .chain(rule.clauses().map(|clause| &*clause.key))
 }
 
-/// The attributes that decide a rule's usage: by its price, or by selecting it or a replacement.
+/// The attributes that decide how much usage a rule records.
+///
+/// They are the attributes in its key, its conditions and its `cost`, and those in the key and
+/// conditions of every rule that replaces it.
 pub fn of_usage(table: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &[u8]> {
     let price = Price::of(table.extensions(rule), Kind::Cost);
     let all = table.rules().iter().zip(0..=RuleIdx::MAX);
@@ -53,8 +61,10 @@ fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
         .chain(flags(rule).filter_map(|flag| flag.by.as_deref()))
 }
 
-/// Whether a rule tells the values of an attribute apart, and does not only test that it has one.
-/// It does if it names the attribute more often than in tests for presence.
+/// Whether a rule depends on an attribute's value, and not only on its presence.
+///
+/// The patterns `""`, `*` and `?*` are taken as tests for presence. The value matters if the rule
+/// names the attribute anywhere other than in such a test.
 pub(crate) fn reads_value(rule: &Rule, name: &[u8]) -> bool {
     let tests = rule.clauses().filter(|clause| match &clause.test {
         Test::Like(patterns) if clause.key == name => patterns
@@ -105,7 +115,8 @@ pub(crate) fn entries(networks: &Networks) -> BTreeSet<&str> {
 pub struct Comparison<'a> {
     old: &'a Attributes,
     new: &'a Attributes,
-    /// The differences so far, by an attribute's old and new position. A lookup can be long.
+    /// Caches the differences of each attribute, by its old and its new position. Many rules can
+    /// read one lookup, and comparing a long lookup is slow.
     known: BTreeMap<[Option<usize>; 2], Vec<Difference>>,
 }
 
@@ -244,7 +255,8 @@ fn only_in(these: &Networks, others: &Networks) -> String {
     format!("[{}]", shown.join(", "))
 }
 
-/// How many keys have moved from each value to each other.
+/// Describes a lookup's changes by counting the keys for each pair of old and new value, such as 3
+/// keys that went from `free` to `pro`.
 fn compare_lookups(name: &str, old: &LookupTable, new: &LookupTable) -> Vec<Difference> {
     let keys = BTreeSet::from_iter(old.pairs().chain(new.pairs()).map(|(key, _)| key));
     let mut moves = BTreeMap::<_, usize>::new();

@@ -1,5 +1,9 @@
 //! Evaluates a domain's rules against one request.
 //!
+//! For each rule, the result is either the counter key and the limit to check, or the reason why
+//! the rule was skipped. Nothing is counted here: `gabion-pipeline` calls this code for each
+//! request, and then charges the counters.
+//!
 //! Every adapter follows this order. For each set of attributes, a rule is skipped if it:
 //!
 //! 1. is disabled,
@@ -17,8 +21,13 @@
 //!
 //! A rule that needs an unreadable attribute is skipped as [`Dropped::Unreadable`].
 //!
-//! An ordinary rule is evaluated from its compiled [`Step`] alone. Phases, flags and keys of
-//! several values read the [`crate::Rule`], in functions that stay out of line.
+//! An ordinary rule is evaluated from its [`Step`] alone, which is a compact form of the rule that
+//! is compiled at load time. A domain's list of steps is its *program*. Phases, flags and keys of
+//! several values read the full [`crate::Rule`], in functions that stay out of line so that the
+//! common path is short.
+//!
+//! A rule *displaces* another when its `replaces` or `last` removes that rule. `Aside` collects the
+//! rules that do so for the current request.
 // defines: pol-4
 
 use std::hint::cold_path;
@@ -42,7 +51,8 @@ pub trait Environment {
     /// Computes counter keys.
     fn hasher(&self) -> &KeyHasher;
 
-    /// A rule's reset generation.
+    /// A rule's reset generation: a number in its keys that an operator's reset raises, so that
+    /// counting starts again from zero.
     fn generation(&self, rule: RuleIdx) -> u32;
 
     /// What a flag is set to, or `None` for its default. It must not change during a request.
@@ -54,7 +64,8 @@ pub trait Environment {
     }
 }
 
-/// One of a rule's flags.
+/// A rule's test of one run-time flag, with the flag's index and the attribute that a percentage
+/// rollout selects by.
 struct FlagTest<'r> {
     switch: &'r Switch,
     index: FlagIdx,
@@ -83,7 +94,11 @@ impl RuleTable {
         self.evaluate_each(program, values, environment, visit);
     }
 
-    /// Whether [`RuleTable::evaluate_each`] does all that [`RuleTable::evaluate_all`] would.
+    /// Whether the simpler [`RuleTable::evaluate_each`] can be used instead of
+    /// [`RuleTable::evaluate_all`].
+    ///
+    /// It can if no rule has `replaces` or `last`, and the domain's rules are all scanned rather
+    /// than selected through an index.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -176,7 +191,8 @@ impl RuleTable {
         values: &(impl Values + ?Sized),
         environment: &mut impl Environment,
     ) -> Result<Applies, Dropped> {
-        // The rule has no bound attributes, so it cannot be evaluated against a request.
+        // A plain rule only matches descriptors. Its attribute names were never resolved, so it
+        // cannot be evaluated against a request.
         if self.is_plain(rule) {
             return Err(Dropped::Unreadable);
         }
@@ -256,7 +272,8 @@ impl RuleTable {
         })
     }
 
-    /// Tests the flag and the conditions of such a rule, and returns its limit.
+    /// Tests the flag and the conditions of a rule that matched a descriptor, and returns its
+    /// limit.
     #[inline(never)]
     fn check_entries(
         &self,
@@ -267,6 +284,8 @@ impl RuleTable {
     ) -> Result<Option<u32>, Dropped> {
         if let Some(test) = self.own_flag(rule) {
             test.check(&entries, environment, |hasher| {
+                // The key of generation 0, so that a reset does not change which keys a percentage
+                // selects.
                 let key = self.legacy_key(hasher, rule, entries.entries, 0);
                 key.ok_or(Dropped::Unreadable)
             })?;
@@ -322,7 +341,8 @@ impl RuleTable {
         Ok(self.key_of_entries(rule, step, &entries, environment))
     }
 
-    /// Adds the entries of a rule's key. They are too large to be returned for free.
+    /// Appends the entries of a rule's key to `entries`. The caller provides that array, because
+    /// returning it would copy about a kilobyte.
     ///
     /// # Errors
     /// Why the request does not supply the key.
@@ -370,7 +390,8 @@ impl RuleTable {
         };
         let mut charge = self.rule(rule).and_then(|rule| rule.charge.as_ref());
         if self.holds(rule) {
-            // The end of the request settles a reservation, and no second evaluation.
+            // A rule that holds a reservation is charged when that is settled at the end of the
+            // request, and not by a second evaluation.
             charge = None;
         } else if let Some(test) = self.charge_flag(rule) {
             match test.check(values, environment, rollout_key) {
@@ -379,6 +400,9 @@ impl RuleTable {
                 Err(why) => return Err(why),
             }
         }
+        // A status is present only in the evaluation after the response. A rule with a deferred
+        // charge reads its counter before the response, and is charged after it. Any other rule is
+        // charged before the response, and skipped after it.
         let counted = match (charge, status.value()) {
             (None, None) => Counted::Now,
             (Some(_), None) => Counted::Read,
@@ -401,7 +425,7 @@ impl RuleTable {
         })
     }
 
-    /// The flag on which it depends whether a rule's charge waits for the response.
+    /// The flag that decides whether a rule's charge waits for the response.
     fn charge_flag(&self, rule: RuleIdx) -> Option<FlagTest<'_>> {
         let step = self.step(rule)?;
         Some(FlagTest {
@@ -411,7 +435,8 @@ impl RuleTable {
         })
     }
 
-    /// See [`Applies::limit`].
+    /// The limit of the request's tier, or `None` if the rule has no tiers or the limit is found
+    /// later. See [`Applies::limit`].
     // spec: pol-14
     #[inline(always)]
     fn limit(
@@ -425,7 +450,8 @@ impl RuleTable {
         };
         match tiers.by.read(values) {
             Found::Failed => self.highest_tier(rule, step, tiers),
-            // The pipeline finds such a limit later, through `own_limits::of_request`.
+            // The limit is not one plain number, as with `limit_from`. The pipeline finds it later,
+            // through `own_limits::of_request`.
             _ if step.defers_limit => {
                 if self.is_limit_unreadable(rule, values) {
                     return self.highest_tier(rule, step, tiers);

@@ -1,7 +1,13 @@
 //! Explains why a rule does not apply to a request, and finds rules that can never apply.
 //!
-//! It reuses the table's own matching. This code allocates and scans every rule, so it is meant for
-//! diagnostics and not for the request path.
+//! The admin API uses this module to answer "why was this request not limited?". A *descriptor* is
+//! the list of key-value entries that describes a request. `explain` compares a descriptor with
+//! each rule's patterns, and `why_dropped` puts into words a reason that evaluation has already
+//! found, such as a failed condition. `never_apply` needs no request: it finds rules that another
+//! rule always overrides.
+//!
+//! The module reuses the table's own matching. This code allocates and scans every rule, so it is
+//! meant for diagnostics and not for the request path.
 
 use std::fmt;
 
@@ -166,6 +172,8 @@ impl RuleTable {
                 }
             }
         }
+        // A rule from an envoyproxy/ratelimit file is a node of a tree, whose search never
+        // backtracks. Its patterns match, so the search must have taken another branch.
         if self.extensions(index).reference.is_some() {
             return Miss::Behind {
                 rule: "another branch".to_owned(),

@@ -1,8 +1,10 @@
 //! Rule options that are not fields of [`Rule`].
 //!
-//! Programs build [`Rule`] and [`crate::RuleSpec`] with struct literals, so neither can gain a
-//! field. New options go here. A policy keeps them in its [`crate::attributes::Attributes`], and
-//! [`crate::RuleTable::extensions`] finds them by index.
+//! Users of released versions build [`Rule`] and [`crate::RuleSpec`] with struct literals, so
+//! adding a field to either would break their code. New options go here. A policy keeps them in its
+//! [`crate::attributes::Attributes`], and [`crate::RuleTable::extensions`] finds them by index.
+//!
+//! The module also checks that these options can be combined with each other and with their rule.
 
 use crate::error::RuleError;
 use crate::notify::{self, Thresholds};
@@ -103,6 +105,10 @@ impl Extensions {
     }
 
     /// Checks the options that go with `concurrency` and `reserve`.
+    ///
+    /// Under either, a request *holds* something until it ends: one slot of the concurrency limit,
+    /// or its estimated cost. Options that divide the limit among members, or that change when a
+    /// request is charged, conflict with that.
     fn check_holds(&self, rule: &Rule) -> Result<(), RuleError> {
         let is_slot = rule.is_concurrency();
         if !is_slot && !self.reserve {
@@ -148,14 +154,18 @@ impl Extensions {
     }
 
     /// Whether a request asks its key's *owner* for quota before it is admitted, in adapters that
-    /// can wait. The owner is the one member that grants a key's quota.
+    /// can wait.
+    ///
+    /// The owner is the one member that grants a key's quota, which makes the limit exact across
+    /// the cluster. It is asked under an enforced rule with `pace: exact`, `pace: paced`, or a
+    /// queue for a rate.
     // spec: exa-1
     pub fn asks_owner(&self, rule: &Rule) -> bool {
         let is_exact = self.exact || queue::is_for_rate(rule, self);
         (is_exact || rule.pace == Pace::Paced) && rule.mode == crate::Mode::Enforce
     }
 
-    /// Whether `rule` has an error budget of its own.
+    /// Whether `rule` sets `error_budget`, rather than taking the member's default.
     pub(crate) fn sets_error_budget(&self, rule: &Rule) -> bool {
         self.error_budget_explicit
             || rule.error_budget_ppm != crate::limits::DEFAULT_ERROR_BUDGET_PPM

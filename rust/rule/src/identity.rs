@@ -146,7 +146,11 @@ impl Rule {
 }
 
 /// The identities of `rules`, with the epoch of token buckets left out so that they do not depend
-/// on rate or burst. Rules whose identities then collide also hash their names.
+/// on rate or burst.
+///
+/// A token bucket's *epoch* is its replication interval, which follows from its rate and burst.
+/// Without the epoch, two buckets that differ only in their rates would have one identity, so such
+/// rules also hash their names.
 // spec: bkt-1
 pub(crate) fn stable_identities(rules: &[Rule]) -> Vec<CounterIdentity> {
     let encoded: Vec<Encoder> = rules
@@ -224,8 +228,11 @@ pub(crate) fn flag_identity(flag: &str) -> CounterIdentity {
     out.identity()
 }
 
-/// Paths that differ only in their order are different paths. In canonical order nothing is
-/// written, so that such a rule shares its counters with one that matches in any order.
+/// Adds the order of the keys of a `match: path` rule, for which `a, b` and `b, a` match different
+/// descriptors.
+///
+/// Nothing is written if the keys are already sorted, so that such a rule shares its counters with
+/// a rule that matches in any order.
 fn encode_order(rule: &Rule, out: &mut Encoder) {
     let ordered = rule
         .descriptors
@@ -294,7 +301,8 @@ fn encode_optional(rule: &Rule, out: &mut Encoder) {
         }
         if let Some(name) = tiers.limit_from() {
             out.list("limit_from", &[name.to_vec()]);
-            // Other periods follow from the rate, and keep the digest of earlier releases.
+            // A plain number in `limit_from` means hits in this period. It is hashed only if it
+            // does not follow from the rate, so other rules keep the digest of earlier releases.
             if rule.period_ns() != rule.rate.unit_ns() {
                 out.number(rule.period_ns());
             }
@@ -324,7 +332,7 @@ fn encode_clause(clause: &Clause, out: &mut Encoder) {
     out.list("", &texts);
 }
 
-/// The digest of a rule with its extensions, of which `overdraft: true` and `reserve` change it.
+/// A rule's digest, extended by `overdraft: true` or `reserve` if it has either.
 fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDigest {
     let option: &[u8] = match extensions.overdraft {
         Overdraft::On => b"overdraft",
@@ -346,7 +354,7 @@ fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
     out.number(digest.0);
     out.number(queue.size.into());
     out.number(queue.timeout_ns);
-    // Adapters name the attribute differently.
+    // Only the presence of `fair_by` is hashed, because adapters name its attribute differently.
     if queue::fair_by(extensions).is_some() {
         out.text(b"fair");
     }
@@ -420,7 +428,8 @@ fn full_digest(rule: &Rule, attributes: &Attributes, derivations: &[u64]) -> Lim
     LimitDigest(out.finish())
 }
 
-/// Leaves out the names of the inputs, which differ between adapters.
+/// A digest of how one derived attribute is computed. The names of its inputs are left out, because
+/// they differ between adapters.
 fn derivation_digest(derivation: &Derivation) -> u64 {
     let mut out = Encoder::new(DIGEST_KEY);
     match derivation {
@@ -434,7 +443,7 @@ fn derivation_digest(derivation: &Derivation) -> u64 {
             for entry in dependencies::entries(trusted_proxies) {
                 out.text(entry.as_bytes());
             }
-            // Without it, the digest is that of earlier releases.
+            // The default is not hashed, which keeps the digest of earlier releases.
             if trusted_proxies.ipv4_prefix != Prefixes::WHOLE.ipv4 {
                 out.text(b"ipv4_prefix");
                 out.byte(trusted_proxies.ipv4_prefix);
@@ -450,7 +459,8 @@ fn derivation_digest(derivation: &Derivation) -> u64 {
                 out.text(key.as_bytes());
                 out.text(value.as_bytes());
             }
-            // Members compare the entries of a source apart, and may name it differently.
+            // Neither a file or URL nor its entries are hashed: members compare those entries
+            // separately, and may reach one source by different names.
             if let Some(list) = values.list() {
                 out.byte(list.has_networks.into());
             }

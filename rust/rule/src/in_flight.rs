@@ -4,19 +4,23 @@
 //! release or to pay at its end. A [`Part`] records that for one rule, and a [`Report`] says how
 //! the request ended. Rules are identified by their names on the wire and not by index, so these
 //! records outlive a reload, and a [`Transfer`] can move them to another member.
+//!
+//! A *slot* is one unit of a concurrency limit. A *reservation* is an estimated cost that is held
+//! until the real cost is known. A rule's *name* here is the 64-bit hash that identifies its
+//! counters on every member.
 
 use super::own_limits::Plan;
 use super::price::Amount;
 use crate::key::Key;
 
-/// What one rule does when a request ends.
+/// What one request has to release or to pay under one rule when it ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
     /// The name of the rule's counters on the wire.
     pub name: u64,
     /// The counter.
     pub key: Key,
-    /// The estimate, or 1.
+    /// The hits that the request was admitted with: its estimate, or else 1.
     pub hits: u64,
     /// The limit of the request's tier.
     pub limit: Option<u32>,
@@ -40,7 +44,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// The id in `costs` of one counter of the rule with this name.
+    /// The id in `costs` of one counter of the rule with this name. Keys are hashes, so half of the
+    /// key is enough to tell counters apart.
     pub fn name_of(name: u64, key: Key) -> u64 {
         name ^ key.a
     }
@@ -77,7 +82,7 @@ impl Report {
         }
     }
 
-    /// A request with this cost, or else its estimate.
+    /// A report that has only a cost. With `None`, the request pays its estimate.
     pub fn costing(cost: Option<u64>) -> Self {
         Report {
             cost,
@@ -92,13 +97,15 @@ impl Report {
 pub struct Transfer {
     /// The lease's random number.
     pub lease: u64,
-    /// When its slots are freed, in cluster time. Its cost is taken after that too.
+    /// When its slots are freed, in cluster time. Its cost can still be reported and charged for a
+    /// while after that.
     pub expiry_ns: u64,
     /// At most [`Transfer::PARTS_MAX`].
     pub parts: Vec<Part>,
 }
 
 impl Transfer {
-    /// As many as always fit one frame.
+    /// The most parts in a transfer, chosen so that it always fits one frame of the protocol
+    /// between members.
     pub const PARTS_MAX: usize = 24;
 }

@@ -1,4 +1,8 @@
-//! The index over rules that match whole descriptors.
+//! Finds the rules that match a descriptor, without testing every rule.
+//!
+//! A *descriptor* is the list of key-value entries that describes a request, such as `user=ann`.
+//! The rule table builds one index for its `match: all` rules and one for its `match: path` rules,
+//! and queries them for each descriptor.
 //!
 //! Rules are grouped by domain and keys, then by *signature*: which positions are exact, any, or a
 //! prefix of a given length. For example, `user=ann` and `user=bob` have one signature, and
@@ -145,6 +149,7 @@ impl Index {
         let signatures = self.signatures(row.domain, || row.keys.iter().copied());
         signatures.iter().map(move |signature| {
             let mut shapes = signature.shapes.iter().zip(&row.shapes);
+            // An exact value cannot cover a wildcard, even if the two have the same text.
             if shapes.any(|(wide, narrow)| *wide == Shape::Exact && *narrow != Shape::Exact) {
                 return &[][..];
             }

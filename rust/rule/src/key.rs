@@ -1,5 +1,10 @@
 //! Counter keys: a 96-bit keyed hash of a counter identity and a descriptor's values.
 //!
+//! A *descriptor* is the list of key-value entries that describes a request, and a *counter
+//! identity* is a hash of what a rule counts. All members of a cluster hash under one secret, so
+//! they derive the same fixed-size key for a client, and store and replicate counts under that key.
+//! The rule's *reset generation* (`era`) is hashed too, so raising it restarts the rule's counters.
+//!
 //! Entries are sorted by key, so their order matters only among duplicate keys. Values are
 //! length-prefixed, so a client cannot construct a collision without the secret. Hashing does not
 //! allocate, and the secret is never exposed or printed.
@@ -42,8 +47,11 @@ impl Key {
         }
     }
 
-    /// The fixed key that a rule's first refund also counts. Members read refunds only for rules
-    /// that have it, so other rules pay nothing.
+    /// A fixed key whose count shows that a rule has had a refund, which is a return of hits that
+    /// were charged.
+    ///
+    /// The rule's first refund also increments this key. Members read refunds only for rules that
+    /// have this key, so other rules need no second lookup.
     // spec: bud-6
     #[doc(hidden)]
     pub const REFUND_MARK: Key = Key {
@@ -174,7 +182,8 @@ impl KeyHasher {
         Key::new(hash.h1, hash.h2)
     }
 
-    /// The state before the first of `count` values.
+    /// Starts a key by hashing all that comes before the values: the identity, the reset generation
+    /// and the number of values.
     #[inline(always)]
     pub(crate) fn start(
         &self,

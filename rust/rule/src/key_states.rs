@@ -16,7 +16,8 @@ use crate::table::{RuleIdx, RuleTable};
 
 /// The number of states. They take 5 KiB.
 const STATES: usize = 64;
-/// The distance between the positions of two rules. An IPv4 address has at most 15 bytes.
+/// The distance in the cache between the positions of two consecutive rules. The text of an IPv4
+/// address has at most 15 bytes, so the addresses of neighbouring rules do not evict each other.
 const RULE_STRIDE: usize = 17;
 
 /// One thread's cache of hash states, for the rules of one table under one secret.

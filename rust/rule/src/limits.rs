@@ -1,4 +1,7 @@
 //! Size limits and defaults for rules, descriptors and policy files.
+//!
+//! The bounds limit the memory and the time that a configuration can cost. Most are checked when it
+//! loads, and exceeding one is then an error that names the bound.
 
 /// Maximum rules in a configuration. Rules are indexed by `u16`, whose last value is unused.
 pub const MAX_RULES: usize = 65_535;
@@ -26,7 +29,8 @@ pub const MIN_BUCKET_NS: u64 = 1_000_000;
 pub const MAX_WINDOW_NS: u64 = 400 * 86_400 * 1_000_000_000;
 /// A sentinel window length that means calendar months in UTC: 1 ns less than their mean length.
 pub const CALENDAR_MONTH_NS: u64 = 2_629_746_000_000_000 - 1;
-/// A sentinel window length that makes the limit one on requests in flight.
+/// A sentinel window length that marks a `concurrency` rule, whose limit is on the requests in
+/// flight. It is 7 ns more than a second, so that no ordinary window has this length.
 pub(crate) const IN_FLIGHT_NS: u64 = 1_000_000_007;
 /// Fastest rate of a token bucket, in hits per second.
 pub const MAX_HITS_PER_SECOND: u64 = u32::MAX as u64;

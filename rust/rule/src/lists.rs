@@ -1,8 +1,13 @@
 //! Finds the lookups of a policy that follow a file or a URL, and says what rules do while one of
 //! them has not loaded.
 //!
-//! A lookup without a complete list takes the good rows of a faulty text, if there are at least
-//! `min_keys`, and marks them as *partial*. Of a key with two values, the first counts as good.
+//! A *lookup* is an attribute that maps a request's value through a table, such as from an API key
+//! to a plan. A lookup *follows* its *source*, a file or a URL, by loading it again when it
+//! changes. `gabion-lists` does the loading, and this module has the queries on the policy.
+//!
+//! If a source has invalid rows and the lookup has no complete list yet, it takes the valid rows,
+//! provided that there are at least `min_keys`, and marks them as *partial*. If a key is listed
+//! with two values, the first row counts as valid.
 //!
 //! Without any entries, the attribute is unreadable rather than absent, and the lookup is
 //! *awaited*. Rules then fail open:
@@ -13,8 +18,9 @@
 //!   general rule would otherwise limit the clients that the lookup would spare. That holds only
 //!   against a rule that may be stricter; see `may_spare`.
 //!
-//! Only a start makes a member wait for entries before it is ready, and a reload leaves it ready. A
-//! reload in the first 15 s, before the member has reported that it is ready, is part of the start.
+//! A member that is starting waits for the entries before it reports that it is ready. A reload
+//! does not make a ready member wait again. A reload in the first 15 s, before the member has
+//! reported that it is ready, counts as part of the start.
 // defines: lkp-6
 
 use std::sync::Arc;
@@ -72,7 +78,8 @@ pub fn entries_of(attribute: &Attribute) -> Option<Arc<Snapshot>> {
     if let Some(list) = values.list() {
         return list.snapshot();
     }
-    // They are few, and only serve until a source has loaded, so a known secret will do.
+    // The pairs are written in the policy. They are few, and only serve until a source has loaded,
+    // so they can be hashed under a known secret.
     let mut builder = Builder::new(false, [0; 16]);
     for (key, value) in values.pairs() {
         builder
@@ -104,7 +111,8 @@ pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, lookup: &Attribut
     let mut trusted = others
         .iter()
         .flat_map(|other| other.derivation.trusted_lookups());
-    // A lookup that nothing names is there for a variable of nginx, which has its value.
+    // A lookup that the policy never uses must exist for an nginx variable, which does expose its
+    // value. So at least one use is required.
     let is_tested = trusted.any(|proxies| proxies == name)
         || rules
             .clone()

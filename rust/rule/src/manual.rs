@@ -1,8 +1,9 @@
 //! Manual bans and exemptions, which an operator gives to one key or to the clients in a network.
 //!
-//! Each is replicated as a *register*: a value under a [`Name`], of which every member keeps the
-//! one with the greatest term. A later command therefore overrides an earlier one, in whichever
-//! order they arrive. Lifting a ban writes a later term of 0 seconds.
+//! Each is replicated as a last-writer-wins *register*, which is identified by a [`Name`]. Its
+//! *term* is one word with the time of the command and the length of the ban or exemption, and
+//! every member keeps the value with the greatest term. A later command therefore overrides an
+//! earlier one, in whichever order they arrive. Lifting a ban writes a later term of 0 seconds.
 // spec: ban-12 to ban-14, ban-17
 
 use super::network::Network;
@@ -20,9 +21,9 @@ pub const REASON_BYTES_MAX: usize = 100;
 /// What an operator has decided about a key or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Its rule denies it.
+    /// The requests are denied, whatever their count.
     Ban,
-    /// Its rule does not deny it.
+    /// The requests are not denied, even over the limit.
     Exemption,
 }
 
@@ -50,16 +51,17 @@ impl Topic {
 /// Identifies a register.
 pub type Name = (Topic, Kind, Key);
 
-/// One ban or exemption, or its lifting. Of two with one [`Name`], the greater term holds.
+/// One ban or exemption, or its lifting. If two have the same [`Name`], the one with the greater
+/// term wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manual {
     /// What it is about.
     pub topic: Topic,
-    /// Which of the two it is.
+    /// Whether it is a ban or an exemption.
     pub kind: Kind,
     /// The key, which is specific to its rule, or a [`Network::key`].
     pub key: Key,
-    /// Its rule, for listing.
+    /// Identifies the key's rule, so that a listing can name the rule. It is 0 for a network.
     pub scope: Scope,
     /// When it was given, and for how many seconds. A lifting has 0.
     pub term: Dated,

@@ -1,4 +1,8 @@
 //! Match results, and an allocation-free merge of rule lists into configuration order.
+//!
+//! An index of rules gives several sorted lists of the rules that match a request. Rules must be
+//! evaluated in the order in which they were configured, and the request path must not allocate, so
+//! `merge` interleaves the lists through a small array on the stack.
 
 use crate::limits::MAX_MATCHED_RULES;
 
@@ -21,6 +25,8 @@ pub(crate) fn merge<'l, L: Iterator<Item = &'l [RuleIdx]>>(
         let mut left = 0;
         // The lists come from a chain of iterators, for which `for_each` optimizes best.
         lists().for_each(|list| {
+            // Skip the rules that earlier batches have visited. The batch keeps the lowest indexes
+            // of the rest, and `left` counts all of the rest.
             let done = last.map_or(0, |last| list.partition_point(|rule| *rule <= last));
             left += list.len() - done;
             for rule in list[done..].iter().take(MAX_MATCHED_RULES) {

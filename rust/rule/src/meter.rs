@@ -1,6 +1,8 @@
 //! Rules that do more than count hits: `concurrency`, `reserve`, and limits beyond 32 bits.
 //!
-//! Under the first two, a request holds a slot or its estimated cost until it ends.
+//! Under `concurrency` a request holds one *slot* of the limit until it ends, and under `reserve`
+//! it holds its estimated cost. The rule table keeps a `Meter` for each such rule, which tells the
+//! request path what is held and in which unit to count.
 //!
 //! Counters have 32 bits, so a larger limit is counted in *units* of several hits. The limits in
 //! [`crate::Algorithm`] and [`crate::Tier`] are then in units, rounded up. For example, a limit of
@@ -18,7 +20,8 @@ use crate::spec::nominal_ns;
 pub(crate) const UNITS_MAX: u128 = 2_000_000_000;
 /// The units to choose from. There are few, because a change of unit restarts the counters.
 const UNITS: [u32; 4] = [100, 10_000, 1_000_000, 100_000_000];
-/// The fewest units in any limit of such a rule.
+/// The fewest units in any limit of a rule that counts in units, so that rounding a limit up
+/// changes it by at most about 1%.
 const UNITS_MIN: u128 = 100;
 
 /// What a request holds until it ends.
@@ -151,7 +154,8 @@ impl Rule {
             return 1;
         };
         let unit = unit_for(self.limits().map(|(rate, _)| rate), window_ns);
-        // A program can build a rule whose limit does not follow from its rate.
+        // `Rule` has public fields, so a caller can build a rule whose limit does not follow from
+        // its rate. Such a limit is taken to be in hits.
         let units = hits_in(self.rate, window_ns).div_ceil(unit.into());
         if units == self.algorithm.limit().into() {
             unit
@@ -160,7 +164,8 @@ impl Rule {
         }
     }
 
-    /// In hits, a limit of the rule or of one of its tiers that is given in [`Rule::unit`]s.
+    /// Converts a limit of the rule or of one of its tiers from [`Rule::unit`]s to hits. It
+    /// recovers the limit as it was written, before rounding, where it can.
     pub fn limit_in_hits(&self, units: u32, unit: u32) -> u64 {
         if unit > 1
             && let Some(hits) = self.exact_hits(units)

@@ -1,5 +1,7 @@
-//! One IP network as an operator names it in a ban or an exemption, and the prefixes by which
-//! clients are counted.
+//! An IP network as an operator names it in a manual ban or exemption, such as `203.0.113.0/24`.
+//!
+//! The module also defines `Prefixes`, which says how many leading bits of an address identify one
+//! client. With an IPv6 prefix of 64, all addresses of a /64 share a counter.
 //!
 //! The module also finds addresses in the values of a request, to test them against such networks.
 
@@ -14,7 +16,8 @@ use crate::attributes::address::{is_private, network_of, parse_address, parse_ho
 use crate::attributes::networks::parse_block;
 use crate::key::{Key, KeyHasher};
 
-/// The addresses of one family that share a prefix. A single address is one too.
+/// The addresses of one family that share a prefix. A single address is a network with the longest
+/// prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Network {
     first: IpAddr,
@@ -53,7 +56,7 @@ impl Network {
         self.length
     }
 
-    /// Whether it has an address.
+    /// Whether `address` is in this network.
     pub fn contains(self, address: IpAddr) -> bool {
         Network::of(address, self.length) == self
     }
@@ -139,7 +142,7 @@ impl fmt::Display for Network {
     }
 }
 
-/// The address that an entry's value is, with or without a port.
+/// Parses a request's value as one address, with or without a port.
 pub fn address_in(value: &[u8]) -> Option<IpAddr> {
     parse_hop(value)
 }

@@ -76,7 +76,8 @@ impl Kind {
         }
     }
 
-    /// The normal form, if that is a part of `text`. It spares the caller a [`Normal`].
+    /// The normal form, if that is a part of `text`. The caller then needs no [`Normal`], which has
+    /// a large inline buffer.
     #[inline]
     pub(crate) fn normal_part(self, text: &[u8]) -> Option<&[u8]> {
         match self {
@@ -94,7 +95,8 @@ impl Kind {
 }
 
 /// A request target's path as nginx normalizes it: decoded, without dot segments or repeated
-/// slashes. `?` and `#` stay encoded, or rules would stop there.
+/// slashes. `?` and `#` stay encoded, because a rule would otherwise take them for the end of the
+/// path.
 pub fn path(target: &[u8]) -> Normal<'_> {
     if let Some(path) = unchanged_path(target) {
         return Normal::Borrowed(path);
@@ -132,7 +134,7 @@ pub fn path(target: &[u8]) -> Normal<'_> {
 fn unchanged_path(target: &[u8]) -> Option<&[u8]> {
     let mut previous = b'/';
     for (at, &byte) in target.strip_prefix(b"/")?.iter().enumerate() {
-        // Letters come after all of these.
+        // Every byte that matters below is at most `?` in ASCII, so letters skip the match.
         if byte <= b'?' {
             match (previous, byte) {
                 (_, b'?' | b'#') => return Some(&target[..=at]),
@@ -206,8 +208,10 @@ pub fn without_port(address: &[u8]) -> &[u8] {
     }
 }
 
-/// Whether a rule that applies may displace others. It needs the path that the request is routed
-/// by for that, or a client could spell a request so that it looks exempt.
+/// Whether the `replaces` or `last` of a rule that applies may remove other rules.
+///
+/// Its `only_if` must hold for the values as they are given, which are what the request is routed
+/// by. If the normal form were enough, a client could spell a path so that it looks exempt.
 pub fn displaces(table: &RuleTable, index: RuleIdx, values: &(impl Values + ?Sized)) -> bool {
     let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
         return false;

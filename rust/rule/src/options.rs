@@ -1,7 +1,13 @@
 //! The table of rule options. Reading YAML and nginx directives, printing a policy and comparing
 //! two rules all iterate over it.
 //!
-//! A new option takes a row here and a field in [`Extensions`].
+//! Each row gives an option's key, how its text is stored, and how to print its value, so an option
+//! is defined once for all of those uses. A reader passes each option that it finds to a `Draft`,
+//! and then builds the rule.
+//!
+//! An option is stored in one of two places. The older options are text fields of `RuleSpec`, which
+//! is validated into a `Rule`. Those released types cannot gain fields, so a new option takes a row
+//! here and a field in [`Extensions`].
 
 use crate::duration::{DurationText, IN_FLIGHT, parse_duration_ns, shorten};
 use crate::error::{Notice, RuleError};
@@ -242,7 +248,7 @@ impl RuleOption {
 }
 
 impl Extensions {
-    /// Sets the option `key`, if it is one of these.
+    /// Sets the option `key`, if it is stored in `Extensions`. Any other key is ignored.
     ///
     /// # Errors
     /// `text` is not a valid value.
@@ -316,7 +322,7 @@ pub fn differences(
 pub struct Draft {
     /// The options that become a [`Rule`].
     pub spec: RuleSpec,
-    /// The others.
+    /// The options that `Rule` has no field for.
     pub extensions: Extensions,
     errors: Vec<RuleError>,
 }
@@ -380,7 +386,8 @@ fn yaml(value: impl ToString) -> Option<String> {
     Some(scalar(&value.to_string()))
 }
 
-/// A disabled rule keeps its rate, which gives its window and so its counters.
+/// The value of `rate`. A disabled rule still has one, because the rate sets its window, and so
+/// identifies its counters.
 fn rate(rule: &Rule, _: &Extensions) -> Option<String> {
     if rule.is_concurrency() {
         return None;

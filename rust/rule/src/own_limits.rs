@@ -1,13 +1,20 @@
 //! Finds the limit of one request under a rule with `tiers` or `limit_from`.
 //!
+//! `tiers` selects one of several limits by the value of an attribute, such as a customer's plan.
 //! `limit_from` names an attribute whose value is itself a limit, and takes precedence over the
 //! tier. Either way the key keeps its counter, and only the limit that it is compared with differs.
-//! [`Checker`] validates the values of a lookup before requests use them as limits or tiers.
+//! The request path calls `of_request` for the result, an `OwnLimit`. [`Checker`] validates the
+//! values of a lookup before requests use them as limits or tiers.
 //!
-//! A token bucket refills all its keys alike, so such a rule's bucket counts *parts* of its burst,
-//! and a key's rate sets how many parts a hit takes, which is its *scale*. With `rate: 10r/s,
-//! burst: 20` there are 2^28 parts, which refill in 2 s. A key of 50r/s gets a burst of 100, and
-//! pays 2^28 / 100 parts a hit.
+//! A window simply compares its count with the key's limit. A token bucket, however, refills all
+//! its keys at one rate, so a bucket with either option counts *parts* of its burst, and a key's
+//! rate sets how many parts a hit takes, which is its *scale*. With `rate: 10r/s, burst: 20` there
+//! are 2^28 parts, which refill in 2 s. A key of 50r/s gets a burst of 100, and pays 2^28 / 100
+//! parts a hit.
+//!
+//! A *row* is one count in the counter table, and has 32 bits. A window counts in *units* of one or
+//! more hits, and a key whose limit is too large for that also uses a *coarse* row with a larger
+//! unit.
 // spec: pol-14, pol-24
 
 pub mod buckets;
@@ -33,7 +40,8 @@ use crate::spec::nominal_ns;
 use crate::table::{RuleIdx, RuleTable};
 use crate::tier::{UNLIMITED, UNLIMITED_HITS};
 
-/// The parts of a burst. A debt of 16 bursts fits a counter.
+/// The number of parts into which a burst is divided. A 32-bit counter can then hold a debt of 16
+/// bursts.
 const PARTS_MAX: u64 = 1 << 28;
 /// Fewer parts are used if they would refill faster than this.
 const PARTS_PER_NS_MAX: u64 = 2;
@@ -53,7 +61,7 @@ struct Nearest {
 /// What one request may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnLimit {
-    /// Nothing.
+    /// The limit is 0, so the request is denied.
     Zero,
     /// Any amount.
     Unlimited,
@@ -93,7 +101,8 @@ pub(crate) struct Basis {
     pub(crate) period_ns: u64,
     pub(crate) algorithm: Algorithm,
     pub(crate) unit: u32,
-    /// Whether members divide a limit among them. Only `limit_from` depends on it.
+    /// Whether the members of the cluster divide a limit among them, as with `pace: paced`. A limit
+    /// from `limit_from` must then fit 32 bits.
     pub(crate) has_shares: bool,
 }
 
@@ -152,7 +161,11 @@ impl Basis {
         }
     }
 
-    /// The burst grows with the rate, so that every key's bucket fills in the same time.
+    /// The burst of a key with this rate, and the parts that one of its hits takes.
+    ///
+    /// The burst grows with the rate, so that every key's bucket fills in the same time: it is the
+    /// rule's burst times the key's rate over the rule's rate. The scale is the parts of a full
+    /// bucket divided by that burst. Both are computed from one exact fraction, and rounded down.
     fn burst_and_scale(&self, rate: Rate) -> (u128, u128) {
         let rate_of_rule = self.rate.reduced();
         let rate_of_key = rate.reduced();
@@ -293,8 +306,8 @@ pub(crate) fn of_tiers(rule: &Rule) -> impl Iterator<Item = OwnLimit> + '_ {
         .filter_map(move |tier| basis.limit(tier.rate).ok())
 }
 
-/// The most that any key can have, for a request whose lookup has no entries. Without tiers,
-/// `limit_from` has no such bound. spec: lkp-6
+/// The highest limit that any key can have, which a request gets while its lookup has not loaded.
+/// Without tiers, `limit_from` has no such bound. spec: lkp-6
 #[cold]
 fn highest(rule: &Rule) -> OwnLimit {
     if rule
@@ -323,7 +336,7 @@ pub fn of_tier(rule: &Rule, value: &[u8]) -> OwnLimit {
     limit.unwrap_or_else(|| default_of(rule))
 }
 
-/// The limit that a value of `limit_from` gives, unless it is none.
+/// The limit that a value of `limit_from` gives; `None` if the value is not a valid limit.
 pub fn of_value(rule: &Rule, value: &[u8]) -> Option<OwnLimit> {
     Some(Basis::of(rule, rule.unit()).read(value).ok()?.limit)
 }
@@ -369,9 +382,12 @@ pub fn is_deferred(table: &RuleTable, rule: RuleIdx) -> bool {
     table.step(rule).is_some_and(|step| step.defers_limit)
 }
 
-/// The limit of a request: that in its `limit_from`, or else its tier's, or else the rule's.
-/// `None` if an attribute cannot be read, unless a lookup is missing. `invalid` gets the reason if
-/// its `limit_from` has a value that is no limit, or one that the rule cannot count.
+/// The limit of a request: the value of its `limit_from`, or else its tier's limit, or else the
+/// rule's.
+///
+/// If an attribute cannot be read, the result is `None`. The exception is a lookup that has not
+/// loaded, which gives the highest limit. `invalid` is called with the reason if the value of
+/// `limit_from` is not a limit, or is a limit that the rule can only approximate.
 pub fn of_request(
     table: &RuleTable,
     index: RuleIdx,
@@ -456,7 +472,7 @@ impl Reader {
             .is_ok()
     }
 
-    /// Why the rule holds a key with this value only to the nearest limit, if it does.
+    /// Why the rule cannot count the limit in this value exactly; `None` if it can.
     fn why_approximated(&self, value: &[u8]) -> Option<String> {
         let basis = self.basis?;
         if self.has_tier(value) || basis.read(value).ok()?.is_exact {
@@ -562,13 +578,17 @@ impl Checker {
             .try_for_each(|reader| reader.check(value))
     }
 
-    /// Why some rule holds a key with this value only to the nearest limit that it can count.
+    /// Why some rule cannot count the limit in this value exactly, and applies the nearest limit
+    /// instead; `None` if every rule can.
     pub fn why_approximated(&self, value: &[u8]) -> Option<String> {
         let mut readers = self.readers.iter();
         readers.find_map(|reader| reader.why_approximated(value))
     }
 
-    /// A bare key is more likely a line that was cut off, or an error message, than a limit of 1.
+    /// Checks that a list may have a *bare* key, which is a key without a value.
+    ///
+    /// A bare key gets the value `1`. Where values are limits, such a line is more likely cut off,
+    /// or an error message, than meant as a limit of 1.
     ///
     /// # Errors
     /// The first rule that needs a value.

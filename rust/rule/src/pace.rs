@@ -1,6 +1,9 @@
 //! Parses and validates `pace` and `members`, which set how members divide a limit.
 //!
-//! `gabion-admit` computes the shares. spec: pace-1
+//! A *member* is one instance in the cluster. Each member decides from counts that reach it with a
+//! delay, so several members can together admit more than the limit. The default pace, `fast`,
+//! accepts that excess. `paced` and `strict` reduce it by giving each member only a share of the
+//! limit, at the risk of denying early. `gabion-admit` computes the shares. spec: pace-1
 
 use crate::algorithm::Algorithm;
 use crate::error::RuleError;
@@ -27,8 +30,9 @@ pub enum Pace {
     Strict {
         /// The number of shares; at least 1.
         members: u32,
-        /// This member's ordinal, from 0. Without one it admits nothing. It is a setting of the
-        /// member rather than the rule, so it is neither printed nor in the digest. spec: pace-6
+        /// This member's *ordinal*, which is the number of its share, from 0. A member without an
+        /// ordinal admits nothing. It is a setting of the member rather than the rule, so it is
+        /// neither printed nor in the digest. spec: pace-6
         place: Option<u32>,
     },
 }

@@ -1,4 +1,9 @@
-//! Rule precedence: `replaces`, `unlimited` and path order. Lookups do not allocate.
+//! Decides which rule wins when several match a request: through `replaces`, `unlimited`, or the
+//! order of `match: path` rules. Lookups do not allocate.
+//!
+//! A *limiter* is the name of a rule's counters, which defaults to the rule's name and which
+//! several rules can share. A *descriptor* is a list of key-value entries, and a request can have
+//! several.
 //!
 //! A rule's `replaces` lists up to 256 limiters of its domain. If the rule matches any descriptor,
 //! the rules with those limiters are removed from the whole request, even if the rule is itself
@@ -22,7 +27,7 @@ use crate::matches::RuleIdx;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::scalar::nearest;
 
-/// A limiter number that no list of replaced limiters holds.
+/// The limiter number of a rule that cannot be replaced. It is in no list of replaced limiters.
 const IRREPLACEABLE: u32 = u32::MAX;
 
 /// Which limiters each rule replaces, with limiters numbered for fast lookup.
@@ -171,7 +176,8 @@ pub(crate) fn never_match(rules: &[Rule]) -> Vec<(usize, usize)> {
             continue;
         }
         let lists = paths.covering(rule);
-        // Building the table will reject such a group, so bound the time spent on it here.
+        // These keys have too many combinations of patterns. Building the table will reject them,
+        // so bound the time spent on them here.
         if lists.len() > MAX_SIGNATURES_PER_GROUP {
             if lookups_left < lists.len() {
                 continue;

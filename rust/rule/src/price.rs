@@ -1,12 +1,14 @@
 //! Computes a rule's `cost` and `estimate`, its two *prices*, in hits.
 //!
-//! A price is a fixed number, or a sum of attributes times weights. With `{input_tokens: 3,
-//! output_tokens: 0.5}`, a request with 10 and 5 tokens comes to 32.5. A weight may also come from
-//! a lookup, such as a price for each model.
+//! The `estimate` is reserved when a request arrives, and the `cost` is what it is finally charged.
+//! A price is a fixed number, or a sum of attributes times weights. With
+//! `{input_tokens: 3, output_tokens: 0.5}`, a request with 10 and 5 tokens comes to 32.5. A weight
+//! may also come from a lookup, such as a price for each model.
 //!
 //! Values and weights are in millionths, so the sum is exact in trillionths, and is rounded up only
-//! once: to 33 hits here. A request that a lookup does not list gets its highest weight. If a value
-//! is missing, the sum is only a lower bound; see [`Amount`].
+//! once: to 33 hits here. A request that a lookup does not list gets the lookup's highest weight,
+//! so that an unknown model is never undercharged. If a value is missing, the sum is only a lower
+//! bound; see [`Amount`].
 // spec: prc-1
 
 mod read;
@@ -56,9 +58,9 @@ pub(crate) struct Prices {
 /// How the hits of a request are found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Price {
-    /// They are the same for all.
+    /// Every request has this many hits.
     Fixed(u64),
-    /// In the order of the attributes' names.
+    /// The sum of these terms, which are sorted by the attribute's name.
     Sum(Vec<Term>),
 }
 
@@ -81,7 +83,7 @@ enum Factor {
 pub enum Amount {
     /// Every attribute had a number.
     Exactly(u64),
-    /// The sum of those that had one.
+    /// Some attribute had no number. This is the sum of the other terms.
     AtLeast(u64),
 }
 
@@ -303,7 +305,8 @@ fn sum(
                     .or_else(|| highest(table, rule, name))
             }
         };
-        // Only now, so that `references` has advanced past this term.
+        // A term is skipped only here, so that `references` has advanced past it and stays in step
+        // with `terms`.
         if !counts(&term.attribute) {
             continue;
         }

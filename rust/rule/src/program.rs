@@ -1,8 +1,12 @@
 //! Compiles each domain into a [`Program`] when the table is built.
 //!
-//! A program lists the rules that a request of the domain has to evaluate, so that the request path
-//! searches as little as possible. It has the `match: request` rules, and a shortcut for the common
-//! descriptor that has a single entry.
+//! A *domain* is a namespace of rules, and each request names one. Its *program* lists the rules
+//! that such a request has to evaluate, so that the request path searches as little as possible. A
+//! *step* is the compiled form of one rule.
+//!
+//! A program has the `match: request` rules, which read any attribute of a request. It also has a
+//! shortcut for the common descriptor with a single entry, such as `user=alice`: if every rule for
+//! that key accepts any value, the matching rules are known in advance.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +55,8 @@ impl Program {
                 (Matching::All, _) => {}
             }
         }
-        // Paths, value patterns and unlimited rules make the matches depend on the value.
+        // Path rules, value patterns and unlimited rules can make the matches depend on the value,
+        // so such keys get no shortcut.
         by_key.retain(|_, group| {
             let mut group = group.iter().map(|index| &rules[usize::from(*index)]);
             !has_paths && group.all(matches_every_value)
@@ -140,8 +145,11 @@ impl RuleTable {
         self.programs.by_domain.get(domain)
     }
 
-    /// Whether a request needs more than a charge of this rule's counter. That is also true of an
-    /// index beyond the rules, which is a limit override.
+    /// Whether a request needs more than a charge of this rule's counter, such as a queue or a ban,
+    /// and so leaves the fast path.
+    ///
+    /// That is also true of an index beyond the rules, which stands for a limit that the caller
+    /// sent with its request.
     ///
     /// Unstable.
     #[doc(hidden)]

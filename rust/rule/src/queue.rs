@@ -3,6 +3,10 @@
 //! The waiting itself happens in other crates. This module parses and validates the option, ranks a
 //! request's queues so that every member takes them in the same order, and finds a request's
 //! *tenant*: the value of `fair_by`, among whose values a queue takes turns.
+//!
+//! A *slot* is one unit of a `concurrency` limit, and *quota* is room under a rate. For example, a
+//! rule for a vendor's API has one counter for all customers, and `fair_by: customer` keeps one
+//! busy customer from starving the others.
 
 use crate::attributes::value::Values;
 use crate::bindings::UNBOUND;
@@ -55,8 +59,10 @@ impl Queue {
 /// A number by which a request sorts its queues of one kind (rates, or slots). The lowest comes
 /// first.
 ///
-/// A request keeps its earlier turns while it waits, so a client's own limit must come before a
-/// limit that it shares. The number has three fields, from the most significant:
+/// A request can be subject to several queues. While it waits in one, it keeps what the earlier
+/// queues have granted, which is called its *turn*. A client's own limit must therefore come before
+/// a limit that it shares, or its waiting requests would tie up capacity that other clients could
+/// use. The number has three fields, from the most significant:
 ///
 /// 1. Bit 63 is set if the rule is known to be shared: its tenants are the keys of another queue,
 ///    or its key is a constant.
@@ -68,8 +74,8 @@ impl Queue {
 ///
 /// For example, an unshared rule of 5 slots has the rank 5 * 16 = 80.
 ///
-/// `template` gives the text from which nginx makes an entry of a rule's descriptor, by its
-/// position.
+/// `template` gives the nginx text, such as `$remote_addr`, that produces the entry at one position
+/// of a rule's descriptor. A text without a variable is a constant.
 // spec: que-5
 pub fn rank<'t>(
     table: &RuleTable,
@@ -90,7 +96,8 @@ pub fn rank<'t>(
         !rule.descriptors.is_empty() && rule.descriptors.iter().enumerate().all(is_constant);
     let mut larger = 0;
     if let Some(tenants) = fair_by(table.extensions(index)) {
-        // In nginx it is a variable, whose name is a descriptor's by default.
+        // In nginx `fair_by` is a variable, and a descriptor's key defaults to its variable's name
+        // without the `$`.
         let key = tenants.trim_start_matches('$').as_bytes();
         for (other_index, other) in (0..=RuleIdx::MAX).zip(table.rules()) {
             let options = table.extensions(other_index);
@@ -116,7 +123,9 @@ pub fn rank<'t>(
         + larger.min(POSITIONS - 1)
 }
 
-/// The least that any of a rule's keys can have: slots, or thousandths of a hit a day.
+/// The lowest limit that any key of a rule can have, in a unit that makes rules comparable: slots,
+/// or thousandths of a hit a day. `1r/s` gives 86,400,000. `limit_from` can give any limit, so it
+/// counts as 0.
 fn least_daily(rule: &Rule) -> u64 {
     const DAY_NS: u128 = 86_400_000_000_000;
     if rule.limit_from().is_some() {
@@ -132,7 +141,8 @@ fn least_daily(rule: &Rule) -> u64 {
     least.try_into().unwrap_or(u64::MAX)
 }
 
-/// The party as which a waiting request takes turns: a hash of its value of `fair_by`.
+/// The group that a waiting request belongs to, as a hash of its value of `fair_by`. A queue serves
+/// the tenants in turn.
 // spec: que-12
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tenant(u32);
@@ -185,7 +195,8 @@ pub fn fair_by(extensions: &Extensions) -> Option<&String> {
     extensions.queue_fair_by.as_ref()
 }
 
-/// Whether a rule's requests wait for quota. Each of them then asks the key's owner. spec: que-10
+/// Whether a rule's requests wait for quota. Each request then asks the key's owner, which is the
+/// one member that grants that key's quota. spec: que-10
 pub fn is_for_rate(rule: &Rule, extensions: &Extensions) -> bool {
     Queue::of(extensions).is_some() && !rule.is_concurrency()
 }
@@ -266,10 +277,10 @@ pub(crate) fn check_fair_by(
     Err(bad_fair_by(setting, name, why))
 }
 
-/// Checks that the other options of a queue have its size.
+/// Checks that `queue_timeout` and `queue_fair_by` are not given without `queue`.
 ///
 /// # Errors
-/// They have none.
+/// One of them is given, and `queue` is missing.
 pub fn check_size(extensions: &Extensions) -> Result<(), RuleError> {
     let has_others = extensions.queue_timeout_ns.is_some() || extensions.queue_fair_by.is_some();
     if has_others && extensions.queue_size.is_none() {

@@ -303,7 +303,8 @@ pub(crate) fn parse_ppm(text: &str) -> Result<u32, RuleError> {
         why: why.to_owned(),
         hint: "a share like 1%, 0.5%, 100bps or 10000ppm",
     };
-    // `ppm` is one of the unit, and `decimals` how many places after the point it allows.
+    // `ppm` is the size of the unit in parts per million, and `decimals` is how many places after
+    // the point the unit allows.
     let (number, ppm, decimals) = if let Some(number) = text.strip_suffix('%') {
         (number, 10_000u32, 4)
     } else if let Some(number) = text.strip_suffix("bps") {

@@ -238,7 +238,8 @@ fn plain_decimal(text: &str) -> Result<String, &'static str> {
     if !(-MAX_EXPONENT..=MAX_EXPONENT).contains(&exponent) {
         return Err("it is out of range; write it without an exponent");
     }
-    // Pad the digits with zeros on both sides, then move the decimal point.
+    // Pad the digits with zeros on both sides, then move the decimal point. For `1.5e2` the padded
+    // digits are `001500`, and the point goes after the fifth, which gives 150.
     let wide = usize::try_from(exponent.unsigned_abs()).unwrap_or(0);
     let zeros = "0".repeat(wide);
     let row = format!("{zeros}{all}{zeros}");

@@ -1,7 +1,15 @@
 //! The inputs and results of evaluating rules against a request, and the released functions for it.
 //!
-//! `evaluate` has the evaluation itself. Nothing here locks or counts hits, and only [`Aside`] can
-//! allocate.
+//! A caller supplies the request's attributes as `Values`, and the hasher and run-time state as a
+//! `Context`. For each rule it gets either `Applies`, with the counter key to charge, or `Dropped`,
+//! with the reason why the rule was skipped. The module `evaluate` has the evaluation itself, and
+//! most public functions here are stable wrappers around it.
+//!
+//! One rule can *displace* others, through `replaces` or `last`. A request can have several
+//! descriptors, so the caller collects such rules in one [`Aside`], and `stands_aside` then says
+//! whether a rule is displaced.
+//!
+//! Nothing here locks or counts hits, and only [`Aside`] can allocate.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -105,7 +113,8 @@ impl fmt::Debug for FlagStates<'_> {
 pub struct Context<'c> {
     /// Computes counter keys.
     pub hasher: &'c KeyHasher,
-    /// Returns a rule's reset generation.
+    /// Returns a rule's reset generation (*era*): a number in its keys that an operator's reset
+    /// raises, so that counting starts again from zero.
     pub era: &'c dyn Fn(RuleIdx) -> u32,
     /// The request's flag values.
     pub flags: &'c FlagStates<'c>,

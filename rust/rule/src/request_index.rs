@@ -40,6 +40,9 @@ pub(crate) struct DomainIndex {
 
 impl DomainIndex {
     /// Indexes each rule by the requirement that it shares with the fewest other rules.
+    ///
+    /// That requirement is the most selective one. If all rules require `method=GET` and each
+    /// requires another `path`, they are indexed by `path`.
     pub(crate) fn new(indices: &[RuleIdx], all: &[Rule], steps: &[Step]) -> Self {
         let rules = &Vec::from_iter(indices.iter().map(|&index| {
             let at = usize::from(index);
@@ -105,7 +108,8 @@ impl DomainIndex {
         merge(
             || self.candidates(values),
             |rule| {
-                // Both forms of a value can lead to one rule.
+                // A value and its normal form can both lead to one rule, which is visited only
+                // once.
                 if previous != Some(rule) {
                     previous = Some(rule);
                     visit(rule);
@@ -137,7 +141,8 @@ struct Lookup {
 }
 
 impl Lookup {
-    /// The rules for the attribute's value, and for its normal form.
+    /// The rules for the attribute's value, and those for its *normal form*, which is the standard
+    /// spelling of a path or a host.
     fn candidates(&self, values: &(impl Values + ?Sized)) -> [&[RuleIdx]; 2] {
         match values.value(&self.name, self.attribute) {
             Found::Value(value) => {
@@ -146,7 +151,8 @@ impl Lookup {
                 [self.rules_for(value), for_normal]
             }
             Found::Absent => [&[], &[]],
-            // Evaluating the rules is what reports the failure.
+            // The attribute is unreadable. All its rules are candidates, because evaluating them is
+            // what reports the failure.
             Found::Failed => [&self.rules, &[]],
         }
     }
@@ -177,6 +183,8 @@ struct Requirement<'r> {
     name: &'r [u8],
 }
 
+/// The necessary conditions of a rule by which it could be indexed. `only_if` counts only if it has
+/// a single alternative, since no clause is necessary when another alternative can hold instead.
 fn requirements<'r>(rule: &'r Rule, step: &Step) -> Vec<Requirement<'r>> {
     let mut found = Vec::new();
     let keys = step.bindings.iter().flat_map(|bindings| &bindings.keys);
@@ -208,6 +216,9 @@ fn requirements<'r>(rule: &'r Rule, step: &Step) -> Vec<Requirement<'r>> {
 }
 
 /// The exact values of a test, or else its patterns' leading text cut to a common length.
+///
+/// `/api/*` and `/admin/*` give the 5-byte prefixes `/api/` and `/admi`. Returns `None` for
+/// networks, or if a pattern does not start with text.
 fn literals(test: &Test) -> Option<(Shape, BTreeSet<&[u8]>)> {
     let Test::Like(patterns) = test else {
         return None;

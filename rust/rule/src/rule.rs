@@ -1,5 +1,11 @@
 //! A validated rule, its parts and its one-line description.
 //!
+//! A rule says which requests it counts, how many it admits, and what happens to the excess. A
+//! request arrives as *descriptors*, which are lists of key-value entries such as `user=alice`, or
+//! as a set of named *attributes*. Two hashes of a rule are mentioned below. Its *identity* selects
+//! its counters, so changing the identity restarts them. Its *digest* covers its settings, and the
+//! members of a cluster compare digests to detect differences.
+//!
 //! A [`Rule`] made by [`crate::RuleSpec::build`] has been validated on its own; conflicts between
 //! rules are checked later. [`Rule::to_spec`] gives the settings that build it again. Parsing is in
 //! `rate`, `duration` and `spec`.
@@ -246,7 +252,7 @@ pub struct Rule {
     /// How the rule is matched.
     pub matching: Matching,
     /// Limiters of this domain whose rules are skipped for a request to which this rule applies. A
-    /// native dry run displaces only other dry runs.
+    /// dry run displaces only other dry runs, unless it comes from an envoyproxy/ratelimit file.
     pub replaces: Vec<String>,
     /// The rate as written; `1r/s` if the mode needs none and none was written.
     pub rate: Rate,
@@ -278,8 +284,8 @@ pub struct Rule {
     pub except_if: Vec<Alternative>,
     /// Different limits, selected by the value of an attribute.
     pub tiers: Option<Tiers>,
-    /// When the rule applies and is not replaced, later ones of its domain do not. A native dry run
-    /// stops only other dry runs.
+    /// When the rule applies and is not replaced, later ones of its domain do not. A dry run stops
+    /// only other dry runs, unless it comes from an envoyproxy/ratelimit file.
     pub last: bool,
     /// Set if hits are charged once the response is known.
     pub charge: Option<ChargeAfter>,
@@ -439,7 +445,7 @@ impl fmt::Display for Rule {
             }
         }
         f.write_str("]")?;
-        // These modes do not use their rate.
+        // `deny` and `unlimited` do not use their rate, so it is not shown.
         if self.is_concurrency() {
             write!(f, " concurrency={}", self.algorithm.limit())?;
         } else if !matches!(self.mode, Mode::DenyAll | Mode::Unlimited) {

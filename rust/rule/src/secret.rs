@@ -1,5 +1,9 @@
 //! Gives other crates the counter secret, from which they derive further keys, such as the one that
 //! encrypts the text of denied keys. [`KeyHasher`] itself never exposes the secret.
+//!
+//! The *counter secret* is the key under which all members of a cluster hash a request's values
+//! into counter keys. These are free functions in an unstable module so that they stay out of the
+//! released API of `KeyHasher`.
 
 use crate::key::KeyHasher;
 
@@ -13,7 +17,9 @@ pub fn is_public(hasher: &KeyHasher) -> bool {
     hasher.is_public
 }
 
-/// Starts the encrypted text of a denied key that must not be sent to peers, because it may be a
-/// credential and the secret is public.
+/// A prefix that marks the encrypted text of a denied key as not to be sent to peers.
+///
+/// It is used if the text may be a credential and the secret is public, since anyone could then
+/// decrypt the text.
 // spec: ban-11
 pub const UNSENT: &[u8] = b"\0kept";

@@ -1,9 +1,10 @@
 //! Validates a rule's settings, applies defaults, and builds the [`Rule`]. [`Rule::to_spec`]
 //! converts a rule back into its settings.
 //!
-//! nginx directives and YAML both come through here, so they build the same rule. All errors of a
-//! rule are reported at once, and contradictory settings are rejected with a hint. The submodules
-//! validate the descriptors, the limit, and the options of request policies.
+//! A `RuleSpec` has the settings mostly as unchecked text. nginx directives and YAML both come
+//! through here, so they build the same rule. All errors of a rule are reported at once, and
+//! contradictory settings are rejected with a hint. The submodules validate the descriptors, the
+//! limit, and the options of request policies.
 
 use crate::condition::Alternative;
 use crate::control::Switch;
@@ -200,7 +201,8 @@ const SLIDINGS: [Sliding; 3] = [Sliding::Live, Sliding::Strict, Sliding::Weighte
 /// Validates one spec, collecting errors and notices.
 struct Validator<'s> {
     spec: &'s RuleSpec,
-    /// The [`Rule::unit`], once the window is known.
+    /// The [`Rule::unit`], once the window is known: how many hits one count stands for. It is 1
+    /// unless a limit exceeds 32 bits.
     unit: u32,
     /// The period of its rate as it is written, once that is known.
     period_ns: u64,
@@ -359,6 +361,8 @@ impl Validator<'_> {
         self.keep(pace)
     }
 
+    /// Rejects `paced` and `strict` for a limit beyond 32 bits, which is counted in units of
+    /// several hits and cannot be divided into shares.
     fn pace_of_units(&mut self, pace: Pace) {
         if self.unit > 1 && pace != Pace::Fast {
             self.errors.push(RuleError::Conflict {
@@ -424,7 +428,8 @@ impl Validator<'_> {
 }
 
 impl Rule {
-    /// The tiers as they are written, without `limit_from`.
+    /// The tiers as they are written, without `limit_from`, which a `TiersSpec` stores as an entry
+    /// with an empty value.
     pub(crate) fn listed_tiers(&self) -> Option<TiersSpec> {
         let mut spec = self.tiers_spec()?;
         spec.rates.retain(|(value, _)| !value.is_empty());

@@ -3,6 +3,10 @@
 //! A [`Rule`] keeps what the operator wrote, spread over many allocations. A proxy empties the
 //! CPU's first-level caches between two requests, so each allocation that a request reads costs a
 //! cache miss. A step holds only what an ordinary request needs, with every name resolved.
+//!
+//! A step is immutable, apart from `billed`, and lives in the rule table at its rule's index. The
+//! module `evaluate` runs it for each request. To *bind* an attribute is to resolve its name to an
+//! index, so that a request needs no search by name.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -30,7 +34,8 @@ pub type FlagIdx = u16;
 #[derive(Debug)]
 pub(crate) struct Step {
     /// Whether a request needs more than a charge of its counter if this rule applies, for example
-    /// a slot, a price or an owner's grant.
+    /// a concurrency slot, a computed cost, or the consent of another member. Such a request leaves
+    /// the fast path.
     pub(crate) is_rare: bool,
     /// Whether it has `if_flag` or `unless_flag`.
     pub(crate) has_flag: bool,
@@ -38,8 +43,9 @@ pub(crate) struct Step {
     pub(crate) has_charge: bool,
     /// Whether its key is a hash of its values as they are, with none shared or rewritten.
     pub(crate) hashes_values: bool,
-    /// Whether a request's limit is more than one number of a tier, so that the pipeline finds it
-    /// later. See [`crate::own_limits::is_deferred`].
+    /// Whether a request's limit cannot be given as one plain number, as with `limit_from`, a token
+    /// bucket with tiers, or a tier of 0 or `unlimited`. The pipeline then finds the limit later.
+    /// See [`crate::own_limits::is_deferred`].
     pub(crate) defers_limit: bool,
     /// The attribute whose presence marks an evaluation after the response.
     pub(crate) status: AttributeRef,
@@ -50,15 +56,18 @@ pub(crate) struct Step {
     pub(crate) tiers: Option<Box<BoundTiers>>,
     /// The other attributes that it reads; `None` if it depends only on its descriptor.
     pub(crate) bindings: Option<Box<Bindings>>,
-    /// Bit `i` is set when the values at position `i` of the canonical order share a counter.
+    /// Bit `i` is set when the values at position `i` of the descriptor, sorted by key, share a
+    /// counter.
     pub(crate) shared: u32,
     /// The index of its flag; unused if it has none.
     pub(crate) flag: FlagIdx,
     /// The index of the flag in its `charge`; unused if it has none.
     pub(crate) charge_flag: FlagIdx,
-    /// The lookups that it depends on, if they follow a source.
+    /// The lookups that it depends on and that load from a file or a URL, and so may have no
+    /// entries yet.
     pub(crate) lists: Box<[Arc<List>]>,
-    /// Set by the member that runs the rule, if an export lists its usage.
+    /// Records the customers of the rule's requests. It is set after the table is built, and only
+    /// if a usage export lists the rule's usage.
     pub(crate) billed: OnceLock<Box<Billed>>,
 }
 

@@ -1,8 +1,15 @@
 //! The immutable table of all rules, and descriptor matching over its indexes.
 //!
-//! It is built when a configuration is loaded. Adapters use it to find the rules that match a
-//! descriptor and to compute their counter keys. Flags, conditions and `match: request` rules are
-//! evaluated in `evaluate`.
+//! The table is built when a configuration is loaded, and requests then only read it. A rule is
+//! known by its index in the configuration, and most fields are arrays or indexes over those
+//! numbers. Adapters use the table to find the rules that match a *descriptor*, which is a list of
+//! key-value entries such as `user=alice`, and to compute their counter keys. Flags, conditions and
+//! `match: request` rules are evaluated in `evaluate`.
+//!
+//! Each rule has a *counter identity*, which is a hash of what it counts. Its first 64 bits are the
+//! *name* of the rule's counters on the wire between members. Each rule also has a *digest* of its
+//! settings, which members compare. The `any_*` answers let a request skip the features that no
+//! rule uses.
 
 use crate::attributes::value::Values;
 use crate::attributes::{Attributes, BoundAttributes, SourceNames};
@@ -54,7 +61,8 @@ pub struct RuleTable {
     replacing: Replacing,
     any_unlimited: bool,
     any_exact: bool,
-    /// By rule; empty if all are plain.
+    /// For each rule, what its requests hold and the unit that it counts in. Empty if every rule
+    /// only counts single hits.
     meters: Vec<Meter>,
     any_holds: bool,
     any_queues: bool,
@@ -197,7 +205,8 @@ impl RuleTable {
         self.any_delays
     }
 
-    /// Whether any rule can make a request wait, or hold something.
+    /// Whether any rule can make a request wait for another member or in a queue, or hold a
+    /// concurrency slot or a reservation.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -231,7 +240,8 @@ impl RuleTable {
         self.any_exact
     }
 
-    /// The wire name of a rule's counters, if their owners are asked: [`Extensions::asks_owner`].
+    /// The wire name of a rule's counters, if its requests ask the one member that owns a key for
+    /// quota. See [`Extensions::asks_owner`].
     pub fn exact_name(&self, rule: RuleIdx) -> Option<u64> {
         if !self.extensions(rule).asks_owner(self.rule(rule)?) {
             return None;
@@ -512,7 +522,8 @@ impl RuleTable {
         let signatures = self.groups.signatures(domain, || sorted.keys());
         report.lookups = lookups(signatures.len());
         let path = self.match_path(domain, entries, &mut report);
-        // The matches are not stored, so each pass over them searches again.
+        // The matches are not stored, since that could allocate, so each pass over them searches
+        // again.
         let lists = || {
             signatures
                 .iter()

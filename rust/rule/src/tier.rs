@@ -1,7 +1,13 @@
 //! The `tiers`, `limit_from` and `charge` options: limits that depend on an attribute, and
 //! deferred charges.
 //!
-//! All tiers of a rule share its counters. Only the limit differs.
+//! With `tiers`, an attribute such as a customer's plan selects one of several limits. With
+//! `limit_from`, the attribute's value is itself the limit. Either way the rule keeps one counter
+//! for each key, and only the limit differs. `Tiers` is the validated option, and `BoundTiers` is
+//! the compact copy that requests read.
+//!
+//! With `charge`, a request is counted only once its response is known, for example to count only
+//! failed logins.
 
 use smallvec::SmallVec;
 
@@ -33,7 +39,8 @@ pub struct Tiers {
     tiers: Vec<Tier>,
     /// The attribute whose value is itself a limit.
     limit_from: Option<Vec<u8>>,
-    /// The period of the rule's rate as it was written, which a plain number takes.
+    /// The period of the rule's rate as it was written. A limit that is a plain number is per this
+    /// period: under `100r/m`, a tier of `500` means `500r/m`.
     period_ns: u64,
 }
 
@@ -108,7 +115,8 @@ impl Tiers {
         self.limit_from.as_deref()
     }
 
-    /// Whether a value of `limit_from` names a tier, as it can if both read one attribute.
+    /// Whether a value of `limit_from` is the name of a tier instead of a limit. That is possible
+    /// only if `tiers` and `limit_from` read the same attribute.
     pub(crate) fn is_tier_in_limit_from(&self, value: &[u8]) -> bool {
         self.limit_from() == Some(&self.by) && self.find(value).is_some()
     }
@@ -166,7 +174,8 @@ impl Rule {
         }
     }
 
-    /// Its rate, in a spelling that gives plain numbers the same meaning.
+    /// The rule's rate as text, with the period that it was written with, so that plain numbers in
+    /// its tiers keep their meaning when the text is parsed again.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -1,8 +1,12 @@
 //! Derives the keys of the table rows that a key uses under a token bucket with tiers.
 //!
+//! A *row* is one entry of the counter table, and a row's *debt* is what it has been charged and
+//! has not yet refilled.
+//!
 //! Such a bucket counts *parts* of its burst, and a key's rate, here called its *plan*, sets the
-//! *scale*: how many parts a hit takes. A count of parts means something only under one scale, and
-//! a key's plan can change. So each plan that a key has had lately keeps up to three rows:
+//! *scale*: how many parts a hit takes. For example, a plan with twice the rate pays half as many
+//! parts for a hit. A count of parts means something only under one scale, and a key's plan can
+//! change. So each plan that a key has had lately keeps up to three rows:
 //!
 //! - Its own row, which counts its parts.
 //! - A *marker*, whose key encodes the plan's scale. The plan lasts while its marker has debt.
@@ -33,7 +37,8 @@ const FIRST_BIT: u32 = 1 << 28;
 const ROW_TAG: u64 = 0x70_6c61 << 24;
 const SEED_TAG: u64 = 0x73_6564 << 24;
 
-/// The local hits that show a row to be a seed.
+/// The number of hits that is recorded in a seed's row, by which the replication code recognizes
+/// that the seed has been written.
 pub const SEED_HITS: u32 = u32::MAX;
 
 /// One plan of a key.
@@ -51,6 +56,7 @@ impl KeyPlan {
         if self.is_first {
             return key;
         }
+        // Hash the scale to 24 bits, so that each later plan of the key gets a row of its own.
         let mixed = u64::from(self.scale).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
         Key::new(key.a, ROW_TAG | (key.b ^ mixed) & LOW_24)
     }
@@ -82,7 +88,8 @@ pub fn family(key: Key) -> Key {
     Key::new(key.a ^ 0x1f83_d9ab_fb41, key.b ^ 0x6a09_e667_f3bd)
 }
 
-/// The key of the row that tells the driver with what debt the row of a later plan began.
+/// The key of the seed of a later plan's `row`. The seed tells the replication code with what debt
+/// that row began.
 pub fn seed_of(row: Key) -> Key {
     Key::new(row.a, SEED_TAG | row.b & LOW_24)
 }

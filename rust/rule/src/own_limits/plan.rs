@@ -13,13 +13,15 @@ use super::{Basis, OwnLimit, default_scale, is_scaled, parts_of};
 use crate::rule::Rule;
 use crate::tier::Tier;
 
-/// Set in a plan that names a tier. It is the sign bit of an `f32`, which is clear for any time.
+/// Set in a plan that names a tier. It is the sign bit of an `f32`, so it is never set in the other
+/// kind of plan, which stores a positive duration.
 const NAMED: u32 = 1 << 31;
 
-/// Where a request has its rate from, in terms that outlast a reload. Open requests are many, so
-/// it is one word: [`NAMED`] and a hash of a tier's name, or else the bits of an `f32` with the
-/// nanoseconds in which one hit refills. The tier `a` is `0xe40c_292c`, and one hit a second is
-/// `0x4e6e_6b28`.
+/// The source of a request's rate, in a form that stays valid across a reload.
+///
+/// Many requests can be open, so a plan is one word. For a tier it is [`NAMED`] and a hash of the
+/// tier's name: the tier `a` is `0xe40c_292c`. For a rate from `limit_from` it is the bits of an
+/// `f32` with the nanoseconds in which one hit refills: one hit a second is `0x4e6e_6b28`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan(NonZeroU32);
 
@@ -28,8 +30,11 @@ impl Plan {
     /// The plan of a request that has the rule's own rate.
     const DEFAULT: Plan = Plan(NonZeroU32::MAX);
 
-    /// The plan under which a hit takes `scale` parts: the rule's own, or else the first such
-    /// tier's, or else a rate from `limit_from`. `None` unless the rule [`is_scaled`].
+    /// The plan of a request whose hits take `scale` parts each. `None` unless the rule
+    /// [`is_scaled`].
+    ///
+    /// That is the rule's own rate if it has this scale, or else the first tier that has it. Any
+    /// other scale must have come from `limit_from`.
     pub fn of(rule: &Rule, scale: u32) -> Option<Plan> {
         if !is_scaled(rule) {
             return None;
@@ -64,7 +69,7 @@ impl Plan {
         }
     }
 
-    /// Never 0.
+    /// The plan as a number, which is never 0.
     pub fn to_bits(self) -> u32 {
         self.0.get()
     }

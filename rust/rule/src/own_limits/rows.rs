@@ -1,10 +1,11 @@
 //! The table rows that together make up a key's usage under a window.
 //!
-//! A row's count has 32 bits, in the rule's *unit* of hits, which suits the limits that are written
-//! in the rule. `limit_from` can give a key a far larger or smaller limit. Such a key is counted in
-//! a further row, under a derived key and in another unit: a *coarse* row for a large limit, or a
-//! *fine* row for a small one. Its usage is the sum of all its rows, so it survives any change of
-//! limit. Counts only grow, so each row's refunds are counted in a row of their own and subtracted.
+//! A *row* is one count in the counter table. It has 32 bits, in the rule's *unit* of hits, which
+//! suits the limits that are written in the rule. `limit_from` can give a key a far larger or
+//! smaller limit. Such a key is counted in a further row, under a derived key and in another unit:
+//! a *coarse* row for a large limit, or a *fine* row for a small one. Its usage is the sum of all
+//! its rows, so it survives any change of limit. Counts only grow, so each row's refunds are
+//! counted in a row of their own and subtracted.
 // spec: bud-3, bud-4
 
 use crate::key::Key;
@@ -13,11 +14,14 @@ use crate::key::Key;
 const COARSE_FACTOR: u32 = 100_000;
 /// The most hits in such a unit. It is a multiple of every rule's unit.
 const COARSE_UNIT_MAX: u32 = 1_000_000_000;
-/// The ordinary row takes the whole charges of a key with a large limit up to this count. Later
+/// Under a large limit, a key's charges go to its ordinary row until the count reaches this. Later
 /// charges go to the coarse row.
 pub const WHOLE_MAX: u64 = 1 << 31;
-/// The ordinary row then takes the part of each charge that makes no coarse unit, up to this count.
-/// After that, such remainders are kept under [`loose_key`].
+/// The count up to which the ordinary row still takes remainders. Later remainders are kept under
+/// [`loose_key`].
+///
+/// A *remainder* is the part of a charge that is less than one coarse unit. With coarse units of
+/// 100,000 hits, a charge of 250,000 adds 2 to the coarse row and leaves 50,000.
 pub const REMAINDERS_MAX: u64 = 3 << 30;
 
 /// One of the three rows in which a key's hits are counted.
@@ -74,13 +78,14 @@ impl Tally {
     }
 }
 
-/// The row in which a member keeps less than a coarse unit, once the ordinary one is full.
+/// The key of the row in which a member keeps remainders below one coarse unit, once the ordinary
+/// row has reached `REMAINDERS_MAX`.
 pub fn loose_key(key: Key) -> Key {
     Key::new(key.a, key.b ^ 0x510e_527f_2b3e)
 }
 
-/// Whether two of a request's keys belong to one counter. Every row that a request can claim keeps
-/// the first half of its counter's key.
+/// Whether two of a request's keys belong to one counter. The keys of a counter's further rows
+/// differ only in their second half, so the first halves are compared.
 #[inline]
 pub fn is_kin(key: Key, other: Key) -> bool {
     key.a == other.a
@@ -97,7 +102,7 @@ pub trait Rows {
         self.count(row.refunds())
     }
 
-    /// The hits beside it that make no whole unit.
+    /// The hits that are kept beside a row because they do not add up to a whole unit.
     fn remainder(&self, _row: Key) -> u64 {
         0
     }
