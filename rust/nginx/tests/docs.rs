@@ -306,11 +306,16 @@ fn every_request_and_gossip_warning_is_in_the_runbook() {
     let sources = sources(&["rust/nginx/src"]);
     let warnings =
         fs::read_to_string(root().join("rust/nginx/src/ffi/warnings.rs")).expect("a file");
-    // Messages start on a line of their own there.
+    // A message there starts on a line of its own, or is the value of `text`.
     let mut texts: Vec<&str> = warnings
         .lines()
-        .filter_map(|line| line.trim_start().strip_prefix('"'))
+        .map(|line| line.trim_start().trim_start_matches("let text = "))
+        .filter_map(|line| line.strip_prefix('"'))
         .collect();
+    for start in ["Say::Notice(\"", "Say::Failure(\""] {
+        let calls = sources.split(start).skip(1);
+        texts.extend(calls.filter_map(|call| call.split('"').next()));
+    }
     for start in ["self.line(\n", "Say::Notice(\n", "Say::Failure(\n"] {
         let calls = sources.split(start).skip(1);
         texts.extend(calls.filter_map(|call| call.split('"').nth(1)));
