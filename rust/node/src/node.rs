@@ -153,8 +153,8 @@ impl Node {
     ///
     /// Peers know a member by its address, so this is how a member changes its port. If the
     /// configured port stays in use for 2 s, the driver binds a temporary one and peers with the
-    /// port's owner, which is usually the instance that it replaces. The driver retries twice a
-    /// second. On success the member publishes its pending rows, sends its leave message,
+    /// port's owner, which is usually the instance that it replaces. The driver retries every
+    /// 50 ms. On success the member publishes its pending rows, sends its leave message,
     /// increments its session, drops its links and reconnects from the configured port.
     // defines: link-14
     pub fn rejoin(&mut self, session: u32, now: Now) {
