@@ -33,12 +33,16 @@ use crate::slots::Usage;
 use known::Known;
 use quota::{Quota, limit_of_listed};
 
-/// A rule whose name is masked also answers to the whole one, which is that of its limiter.
+/// Whether `name` means this rule. If a credential was masked in the rule's name, the unmasked name
+/// also matches; the rule's limiter still has that name.
 fn is_named(rule: &Rule, name: &str) -> bool {
     rule.name == name || (rule.limiter == name && masked_limiter(rule) != name)
 }
 
-/// The limits that a query selects. Overrides belong to every domain, and are selected by name.
+/// The limits that the `rule` and `domain` parameters of a query select, or a 404 if there is none.
+///
+/// With `overrides`, the limits that callers send with their requests are included. They belong to
+/// no one domain, so a query with a domain selects them only by name.
 pub(crate) fn select<'a, I: Instance>(
     instance: &'a I,
     query: &'a Query,
@@ -68,8 +72,9 @@ pub(crate) fn select<'a, I: Instance>(
     Err(Response::coded(404, ErrorCode::UnknownRule, error))
 }
 
-/// A key's hits after refunds, plus what requests in flight hold. `scale` is that of its rate, if
-/// its bucket counts parts.
+/// A key's hits after refunds, plus the slots and reservations that its requests in flight hold.
+///
+/// `scale` matters only for a token bucket whose keys have different rates; see `plans_of`.
 pub(crate) fn used(
     limit: &Limit<'_, impl Mem>,
     slots: Option<&Usage>,
@@ -81,6 +86,8 @@ pub(crate) fn used(
     if let Some(plans) = plans_of(limit, key, scale, now_ns) {
         return Some(plans.used(|row| held(slots, row)));
     }
+    // Counts have 32 bits, so a rule with a huge limit counts in units of several hits. A key with
+    // a small limit under such a rule has a further, fine row, which counts single hits.
     let unit = limit.rule.map_or(1, Rule::unit);
     let held = held(slots, key) * u64::from(unit) + held(slots, Tally::Fine.key(key));
     Some(rows::used(&table.rows_at(at, now_ns), key, unit).saturating_add(held))
@@ -90,7 +97,11 @@ fn held(slots: Option<&Usage>, row: Key) -> u64 {
     slots.map_or(0, |slots| slots.of_key(row))
 }
 
-/// A key's buckets, if its rule counts parts. Without a `scale`, its largest plan is read.
+/// A key's buckets under a token bucket rule with tiers; `None` under any other rule.
+///
+/// Such a rule counts fractions of its burst, called parts. A key's plan sets its *scale*, which is
+/// the number of parts that one hit takes, so a larger plan has a smaller scale. Without a `scale`,
+/// the largest plan that the key has had lately is read.
 pub(crate) fn plans_of<'l, M: Mem>(
     limit: &Limit<'l, M>,
     key: Key,
@@ -109,6 +120,7 @@ pub(crate) fn plans_of<'l, M: Mem>(
     Some(Plans::find(table, at, key, scale, now_ns))
 }
 
+/// Builds a key's entry in a list, with its present usage and limit from the table.
 pub(crate) fn item<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,

@@ -1,9 +1,12 @@
 //! Reads the bans and exemptions of clients. A *client* is an address or a network, and its ban
 //! holds under every rule, unlike the ban of a key.
 //!
-//! Of the networks that contain an address the longest decides. A manual ban of either the client
-//! or the key comes before an exemption of the other. [`crate::writes::client`] gives and lifts
-//! them. spec: ban-17
+//! If several listed networks contain an address, the longest prefix decides. If a request's client
+//! is banned by an operator and its key is exempt, or the other way round, the ban wins.
+//! spec: ban-17
+//!
+//! The lists of bans, `/explain` and the answers to commands use this module.
+//! [`crate::writes::client`] gives and lifts the bans and exemptions.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
@@ -22,7 +25,7 @@ use crate::reply::{HeldClient, ListedClient};
 use crate::service::Admin;
 use crate::service::query::Descriptor;
 
-/// A member's networks at one moment.
+/// A member's banned and exempt networks at one moment. They are kept in the store of denied keys.
 pub(crate) struct Clients<'a> {
     pub(crate) keys: &'a DeniedKeys,
     pub(crate) hasher: KeyHasher,
@@ -50,6 +53,8 @@ impl<'a> Clients<'a> {
         all
     }
 
+    /// Builds a network's entry in a list. A foreign reader may be a hostile web page, so it gets
+    /// only an id, without the address or the reason.
     fn item(&self, network: Network, manual: &Manual, reader: Reader) -> ListedClient {
         let left_ms = manual.term.until_ms().saturating_sub(self.now_ms);
         let (client, reason) = match reader {
@@ -67,8 +72,9 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Rebuilds the sorted copy that requests search, and returns when requests see the change. It
-    /// waits only for another writer.
+    /// Rebuilds the sorted copy of the networks that requests search, and returns when requests see
+    /// the change. It waits only for another writer. The time is advanced while it waits, because
+    /// the lock of a writer that has stalled expires by that time.
     pub(crate) fn refresh(&self) {
         let start = Instant::now();
         let mut waited_ms = 0;
@@ -109,7 +115,7 @@ pub(crate) fn holding(admin: &impl Admin, address: IpAddr, reader: Reader) -> Op
     })
 }
 
-/// The banned network that has the address in a key.
+/// The banned network that covers the address among a key's entries, if there is one.
 pub(crate) fn ban_around(admin: &impl Admin, entries: &Descriptor) -> Option<String> {
     let network = entries.iter().find_map(|(_, value)| network_in(value))?;
     let held = holding(admin, network.first(), Reader::Trusted);

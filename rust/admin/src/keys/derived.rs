@@ -1,8 +1,9 @@
 //! Follows derived attributes from a value that an operator has typed.
 //!
-//! A policy can derive an attribute from another, as a lookup gives the organisation of an API key,
-//! and a rule can count by the result. The operator often knows only the input. These functions
-//! find the keys that it leads to, for the search, the history and `/explain`.
+//! A policy can derive an attribute from another, and a rule can count by the result. For example,
+//! a *lookup* maps an API key to its organisation, and a *capture* takes a part of a value. The
+//! operator often knows only the input. These functions find the keys that the input leads to, for
+//! the console's search, the history and `/explain`.
 
 use gabion_rule::attributes::Derivation;
 use gabion_rule::lists::list_of;
@@ -12,7 +13,8 @@ use gabion_rule::{Matching, Rule, RuleIdx, RuleTable};
 use super::target::{Target, counted_by};
 use crate::service::query::Descriptor;
 
-/// The keys of a rule that lookups and captures give for `text`. spec: his-4
+/// The keys of a rule that lookups and captures give for `text`, which is `name=value` or a bare
+/// value. A bare value is tried as the input of each of them. spec: his-4
 pub(crate) fn keys_from(rules: &RuleTable, rule: usize, text: &[u8]) -> Vec<Target<'static>> {
     let mut all = Vec::<Target<'_>>::new();
     let (Ok(index), Some(rule)) = (RuleIdx::try_from(rule), rules.rules().get(rule)) else {
@@ -21,6 +23,8 @@ pub(crate) fn keys_from(rules: &RuleTable, rule: usize, text: &[u8]) -> Vec<Targ
     let Some((name, value)) = Target::of_text(text).entries.pop() else {
         return all;
     };
+    // The key of a request without any attributes. A result that equals it says nothing about
+    // `text`, and is left out.
     let fallback = counted_by(rules, index, &Descriptor::new());
     for attribute in rules.scope(rule).iter() {
         let (Derivation::Lookup { from, .. } | Derivation::Capture { from, .. }) =
@@ -46,6 +50,7 @@ pub(crate) fn keys_from(rules: &RuleTable, rule: usize, text: &[u8]) -> Vec<Targ
     all
 }
 
+/// Whether a part of the rule's key is `attribute`, or is derived from it.
 fn key_follows(rules: &RuleTable, rule: &Rule, attribute: &str) -> bool {
     let mut parts = rule.descriptors.iter();
     rule.matching == Matching::Request
@@ -60,8 +65,12 @@ pub(crate) fn is_for_listed_networks(rules: &RuleTable, rule: &Rule) -> bool {
     })
 }
 
-/// The peer of a request that comes straight from the client that `entries` name by its derived
-/// attribute. `None` if they name a peer, or if another entry could keep a rule from matching.
+/// Finds the entry that `/explain` must add when an operator names a client by its derived address.
+///
+/// A `client_address` attribute is derived from the address of the connection's peer. This returns
+/// the name and value of that peer for a client that connects directly. It returns `None` if
+/// `entries` already have the peer, or if a rule matches the client's entry in a descriptor, since
+/// a further entry could keep that rule from matching.
 pub(crate) fn peer_of_client<'r>(
     rules: &'r RuleTable,
     domain: &str,

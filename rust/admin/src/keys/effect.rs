@@ -2,8 +2,9 @@
 //!
 //! Such a command belongs to one rule, and acts only on requests to which that rule applies. An
 //! operator who bans a key must not be left believing that it is blocked when it is not. So
-//! commands and the console ask here whether the rule's mode or conditions make the ban idle, and
-//! whether a flag or another rule lets the key skip the rule. spec: ban-12, ban-20
+//! commands and the console ask here whether the rule's mode or conditions make the ban *idle*,
+//! which means that it stops no request. They also ask whether a feature flag or another rule lets
+//! the key skip the rule. spec: ban-12, ban-20
 
 use gabion_observe::key_id::id_in;
 use gabion_pipeline as pipeline;
@@ -42,7 +43,8 @@ pub(crate) fn why_ban_is_idle<A: Admin>(
     Some(format!("rule {} {why}", limit.name))
 }
 
-/// Whether a part of the key is empty, which a request's attribute never is.
+/// Whether a part of the key that has no fallback is empty. No request has such a key, because a
+/// request's attribute is never empty.
 fn lacks_value(rule: &Rule, entries: &Descriptor) -> bool {
     let mut required = rule
         .descriptors
@@ -52,7 +54,8 @@ fn lacks_value(rule: &Rule, entries: &Descriptor) -> bool {
     rule.matching == Matching::Request && required.any(|part| entries.contains(&(&part.key, b"")))
 }
 
-/// Whether the rule's conditions leave out every request with these entries.
+/// Whether the rule's conditions leave out every request with these entries. `None` if that cannot
+/// be judged, as when a value is given by its id (a hash) and not by its text.
 fn is_excluded<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,
@@ -81,7 +84,8 @@ fn is_excluded<A: Admin>(
     Some(matches!(applies, Err(Dropped::OnlyIf | Dropped::ExceptIf)))
 }
 
-/// Why a request with just these entries skips the rule, if that is for a flag or another rule.
+/// Why a request with just these entries skips the rule, if the cause is a feature flag or a rule
+/// that takes precedence. It repeats the pipeline's selection of rules for such a request.
 fn why_skipped<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,
@@ -108,6 +112,8 @@ fn why_skipped<A: Admin>(
     let domain = rule.domain.as_bytes();
     let entries = borrowed(entries);
     let given = pipeline::Descriptor(&entries).entries();
+    // `aside` collects the rules that apply, since they may override this rule by `replaces` or
+    // `last`. The rules that match descriptors come first, then those with `match: request`.
     let mut aside = Aside::default();
     rules.for_each_match(domain, &entries, |other| {
         if rules.ask_entries(other, given, &context).is_ok() {
@@ -141,6 +147,7 @@ fn why_skipped<A: Admin>(
     })
 }
 
+/// Whether a value looks like `10.0.0.0/8`, and not like a path.
 fn is_network(value: &[u8]) -> bool {
     value.contains(&b'/') && !value.starts_with(b"/")
 }

@@ -1,12 +1,14 @@
 //! Gathers the keys whose text a member knows, for the pages that list keys.
 //!
-//! The counter table has only hashes, so texts come from four sources: this member's samples of
-//! busy keys, the keys that any member has denied or banned, manual bans and exemptions, and the
-//! busiest keys of the peers in a survey. [`Listed`] reads the sources once for a request, and
-//! [`Listed::keys`] merges them into one [`Known`] for each key of a rule.
+//! The counter table has only hashes, so texts such as `user=alice` come from four sources: this
+//! member's samples of busy keys, the keys that any member has denied or banned, manual bans and
+//! exemptions, and a *survey*, in which the peers report their busiest keys. [`Listed`] reads the
+//! sources once for a request, and [`Listed::keys`] merges them into one [`Known`] for each key of
+//! a rule.
 //!
-//! A text can be missing, cut short or masked. It then ends in `#` and the key's id, so that it
-//! still names exactly one counter, and [`find`] accepts it in a command.
+//! A text can be missing, cut short or masked. It then ends in `#` and the key's *id*, which is its
+//! hash in hexadecimal. So it still names exactly one counter, and [`find`] accepts it in a
+//! command.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,10 +33,11 @@ use crate::survey::Survey;
 /// One key of a rule.
 pub(crate) struct Known {
     pub(crate) key: Key,
-    /// Unique within its rule.
+    /// The text that is shown, which is unique within its rule.
     pub(crate) text: String,
     /// The text as it is stored, if the reader may not see that.
     pub(crate) hidden_text: Option<String>,
+    /// The limit that was recorded with its sample or denial; 0 if there is none.
     pub(crate) limit: u32,
     /// Its rank among the busiest keys, if it was sampled.
     pub(crate) rank: Option<usize>,
@@ -45,15 +48,17 @@ pub(crate) struct Known {
     pub(crate) is_only_surveyed: bool,
     /// Its recent denials at all members.
     pub(crate) denials: u64,
+    /// The time of its latest denial.
     pub(crate) denied_ms: u64,
     pub(crate) banned_for_ms: Option<u64>,
     pub(crate) exempt_for_ms: Option<u64>,
     /// Whether that ban or exemption was given by hand.
     pub(crate) is_manual: bool,
-    /// When that was, and why.
+    /// When the operator gave that ban or exemption. `reason` is the operator's reason.
     pub(crate) given_ms: u64,
     pub(crate) reason: Option<String>,
-    /// The scope of its denials; that of real ones if a dry run has reported others.
+    /// Set if the key has been denied or banned, and says whether that was in a dry run. A real
+    /// denial takes precedence over that of a dry run.
     pub(crate) scope: Option<Scope>,
 }
 
@@ -126,7 +131,8 @@ impl Known {
         };
     }
 
-    /// Call it in the order in which they were given.
+    /// Adds an operator's ban or exemption. Call it in the order in which they were given, because
+    /// a later ban cancels an exemption, and a later exemption cancels a ban.
     fn add_manual(&mut self, manual: &Manual, is_dry_run: bool, now_ms: u64) {
         let left_ms = Some(manual.term.until_ms().saturating_sub(now_ms));
         match manual.kind {
@@ -149,8 +155,9 @@ impl Known {
 
 /// The denied and banned keys of all rules at one moment.
 pub(crate) struct Listed {
+    /// The records of denials, by *scope*: the id of a rule's counters since their last reset.
     by_scope: BTreeMap<Scope, Vec<Entry>>,
-    /// What was given by hand, earliest first.
+    /// The operators' bans and exemptions, earliest first.
     manual: BTreeMap<Scope, Vec<Manual>>,
     /// The peers' busiest keys, by counter identity.
     surveyed: BTreeMap<u64, Vec<BusyKey>>,
@@ -197,7 +204,7 @@ impl Listed {
         self
     }
 
-    /// Has it give the texts that this reader may see.
+    /// Sets the reader, so that `keys` masks the texts which that reader may not see.
     pub(crate) fn seen_by(self, reader: Reader) -> Self {
         Listed { reader, ..self }
     }
@@ -230,7 +237,8 @@ impl Listed {
     /// The keys of one rule, busiest first.
     pub(crate) fn keys<A: Admin>(&self, admin: &A, limit: &Limit<'_, A::Mem>) -> Vec<Known> {
         let mut all = Vec::from_iter(self.gather(admin, limit).into_values());
-        // Before sorting, since the order of keys would tell their text.
+        // Texts are masked before sorting, since their order would reveal something of the hidden
+        // text.
         for known in &mut all {
             known.text = generalised(limit.rule, std::mem::take(&mut known.text));
             known.hide_from(self.reader, admin, limit);
@@ -275,7 +283,8 @@ impl Listed {
                 is_only_surveyed: true,
                 ..Known::unsealed(hasher, busy.key, &busy.sealed, busy.limit)
             });
-            // Samples go on after a change of plan has ended the denials.
+            // After a change of plan has ended a key's denials, they still record the old limit.
+            // Samples go on, so a peer's sample has the newer limit.
             if known.limit == 0 || (known.hits == 0 && busy.limit > 0) {
                 known.limit = busy.limit;
             }
@@ -323,13 +332,16 @@ fn make_unique(all: &mut [Known]) {
     }
 }
 
-/// Whether a text that ends like an id may instead be what a client has sent. That of a masked key
-/// may not, or a client could divert commands about that key by sending it.
+/// Whether a text that ends like an id may instead be a value that a client has really sent.
+///
+/// A masked text is never taken literally. Otherwise a client could send another key's masked text
+/// as its own value, and so divert the commands about that key.
 pub(crate) fn may_be_literal(text: &[u8]) -> bool {
     id_in(text).is_some_and(|(rest, _)| !rest.contains(MASK))
 }
 
-/// The key that is shown as `text`, with or without its id. Otherwise the one whose id ends `text`.
+/// Finds the key that an operator's `text` means. It prefers a key that is shown as exactly `text`,
+/// then a key whose own value is `text`, and last the key whose id ends `text`.
 pub(crate) fn find(mut all: Vec<Known>, text: &[u8]) -> Option<Known> {
     let at = all
         .iter()
@@ -339,8 +351,8 @@ pub(crate) fn find(mut all: Vec<Known>, text: &[u8]) -> Option<Known> {
     Some(all.swap_remove(at))
 }
 
-/// Whether `text` is a key's own without its id. Only a text that ends like an id is certain to be
-/// unique without its own.
+/// Whether `text` is the key's shown text without the id that was appended to it. This is tried
+/// only if `text` itself ends like an id. Any other text got its id because it is ambiguous.
 fn is_literal_value(known: &Known, text: &[u8]) -> bool {
     let own = id_in(known.text.as_bytes());
     may_be_literal(text) && own.is_some_and(|(rest, _)| rest.as_bytes() == text)

@@ -50,8 +50,10 @@ pub(crate) fn limit_of<A: Admin>(
 /// What a key may use.
 #[derive(Clone, Copy)]
 pub(crate) struct Quota {
+    /// The limit of a window in hits, or the burst of a token bucket.
     pub(crate) most: u64,
-    /// The parts that a hit takes, if its bucket counts those.
+    /// Set for a token bucket with tiers, which counts fractions of its burst, called parts. It is
+    /// the number of parts that one hit takes, so a larger plan has a smaller scale.
     pub(crate) scale: Option<u32>,
 }
 
@@ -82,7 +84,7 @@ fn plain(hits: u32) -> OwnLimit {
     }
 }
 
-/// The limit of a listed key.
+/// The limit to show for a key in a list, chosen as the module comment describes.
 pub(crate) fn limit_of_listed<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,
@@ -90,7 +92,7 @@ pub(crate) fn limit_of_listed<A: Admin>(
 ) -> OwnLimit {
     let last_charged = limit.denied_keys().and_then(|all| all.limit_of(known.key));
     let Some(rule) = limit.rule else {
-        // Each call brings the limit of an override.
+        // This is a limit override: the caller sends the limit with each request.
         return plain(last_charged.unwrap_or(known.limit));
     };
     if rule.mode == Mode::DenyAll {
@@ -105,7 +107,8 @@ pub(crate) fn limit_of_listed<A: Admin>(
     if let Some(own) = limit_by_text(admin, limit, known) {
         return own;
     }
-    // Only a request tells this key's plan.
+    // The plan does not follow from the key, as when it comes in a header. So the limit of a past
+    // request is all that is known.
     let recorded = recorded_limit(rule, known);
     let latest = match recorded {
         OwnLimit::Bucket { scale, .. } => {
@@ -131,9 +134,11 @@ fn limit_by_text<A: Admin>(
     let entries = borrowed(&entries);
     let (hasher, _) = admin.locate(limit.index)?;
     let index = RuleIdx::try_from(limit.index).ok()?;
+    // A text that was cut short or is missing hashes to another key, and cannot be trusted.
     if rules.key(&hasher, index, &entries, limit.state.generation) != Some(known.key) {
         return None;
     }
+    // Every attribute that sets the limit must be in the key, or be derived from a part of it.
     for needed in std::iter::once(tiers.by()).chain(own_limits::limit_from(rule)) {
         if !entries
             .iter()
@@ -145,7 +150,8 @@ fn limit_by_text<A: Admin>(
     limit_of(admin, limit, &entries)
 }
 
-/// The limit in a key's sample or denial under a rule with tiers, or else the rule's own.
+/// The limit in a key's sample or denial under a rule with tiers, or else the rule's own. In such a
+/// record 0 means unknown, and `OPEN_LIMIT` normally means unlimited.
 fn recorded_limit(rule: &Rule, known: &Known) -> OwnLimit {
     match known.limit {
         0 => own_limits::default_of(rule),
@@ -163,8 +169,12 @@ fn recorded_limit(rule: &Rule, known: &Known) -> OwnLimit {
     }
 }
 
-/// The scale of a bucket's latest plan at any member. That is its smallest plan whose marker is
-/// not over a 64th behind the others. spec: bkt-16
+/// The scale of a bucket's latest plan at any member.
+///
+/// Each plan that a key has had lately has a *marker*: a count that requests raise so that members
+/// can tell which plan was the last. A plan whose marker is more than a 64th of the burst behind
+/// the highest has been left. The latest plan is the smallest of the others, which is the plan with
+/// the largest scale. spec: bkt-16
 fn latest_scale<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, key: Key) -> Option<u32> {
     let (table, at) = limit.state.table?;
     let mut plans = Vec::new();

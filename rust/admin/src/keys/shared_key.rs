@@ -1,12 +1,18 @@
-//! Shows the counter that many values share by their pattern, and not by the first that came.
+//! Names a counter that many values share by their pattern.
+//!
+//! A part of a rule's key can be `shared`, so that all values that match its pattern use one
+//! counter. The text that is stored for that counter comes from a single request, such as
+//! `user=p-17`. Showing that text would blame one client for the hits of all, so lists and the
+//! answers to commands show `user=p-*` instead.
 
 use gabion_rule::{DescriptorPattern, Rule, ValuePattern};
 
+/// Whether several values of this part of a key use one counter.
 pub(crate) fn is_shared(part: &DescriptorPattern) -> bool {
     part.shared && !matches!(part.value, ValuePattern::Exact(_))
 }
 
-/// `user=p-*`.
+/// The part's name and pattern, such as `user=p-*`.
 pub(crate) fn pattern_of(part: &DescriptorPattern) -> String {
     let entry = [part.key.clone(), part.value.text()].join(&b'=');
     String::from_utf8_lossy(&entry).into_owned()

@@ -25,6 +25,8 @@ use crate::service::KeyForm;
 use crate::service::query::Descriptor;
 
 impl KeyForm {
+    /// What requests have as the entry `name` of a rule's key. The policy knows that for a derived
+    /// attribute. Otherwise the adapter may know, and failing that the name decides.
     fn of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, name: &[u8]) -> KeyForm {
         let Some(rule) = limit.rule else {
             return KeyForm::Any;
@@ -50,6 +52,9 @@ impl KeyForm {
         })
     }
 
+    /// Rewrites a typed value as a request would have it. Under a rule that counts by /24,
+    /// `10.1.2.3` becomes `10.1.2.0/24`. A wider network stays as wide, so that `mistake` can
+    /// refuse it.
     fn spell(self, value: &[u8]) -> Vec<u8> {
         let text = String::from_utf8_lossy(value);
         match (self, text.parse::<Network>()) {
@@ -99,11 +104,13 @@ impl KeyForm {
     }
 }
 
-/// A proxy may count IPv6 clients by such networks.
+/// Whether a proxy may count IPv6 clients by a network of this size, which is then a single key.
 fn is_usual_ipv6_network(network: Network) -> bool {
     network.first().is_ipv6() && matches!(network.length(), 48 | 56 | 64)
 }
 
+/// Reports a value that is no valid address but looks like one, such as `10.0.0.256` or
+/// `10.0.0.1/99`.
 fn malformed_address(value: &str) -> Option<String> {
     let is_malformed = match value.split_once('/') {
         Some((address, _)) => address.parse::<IpAddr>().is_ok(),
@@ -130,7 +137,8 @@ pub(crate) fn usual<A: Admin>(
     entries
 }
 
-/// Says that `name` is a lookup which gives no key this value, if that is so.
+/// Reports a value that no request can have, because the attribute `name` comes from a lookup table
+/// and no entry of that table has the value.
 fn not_in_lookup<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,
@@ -159,6 +167,7 @@ pub(crate) fn mistake<A: Admin>(
 ) -> Option<String> {
     entries
         .iter()
+        // Envoy's `masked_remote_address` is itself a network, and an id is not a request's value.
         .filter(|(name, value)| !name.starts_with(b"masked") && id_in(value).is_none())
         .find_map(|(name, value)| {
             let value = str::from_utf8(value).ok()?;

@@ -1,10 +1,11 @@
 //! Finds the counters that an operator means by a limiter's name and a key.
 //!
 //! A [`Target`] is what the request names, and a [`Counter`] is the result under one rule. A
-//! limiter can have several rules, so one target can give several counters. The key may be typed as
-//! `name=value`, as a bare value, as a page shows it, or as a masked text that ends in its id. The
-//! table holds only hashes, so each possible reading is hashed, and a reading that has been counted
-//! is preferred.
+//! *limiter* is a named set of counters and can have several rules, so one target can give several
+//! counters. The key may be typed as `name=value`, as a bare value, as a page shows it, or as a
+//! masked text such as `api_key=***#ID`. The *id* is the key's hash in hexadecimal. The table holds
+//! only hashes, so each possible reading is hashed, and a reading that has been counted is
+//! preferred.
 //!
 //! A key that only a peer has sampled is listed with `#` and its id, unless its text alone gives
 //! that key (see [`reference()`]). Commands accept the id at any member. A value that itself ends
@@ -64,7 +65,7 @@ struct Keys {
 }
 
 impl Keys {
-    /// Those of a counter whose text is not known.
+    /// The hashes of a counter whose text is not known, so that no legacy hash can be computed.
     fn of_id(key: Key) -> Self {
         Self { key, legacy: key }
     }
@@ -75,7 +76,7 @@ pub(crate) struct Counter<'a, M: Mem> {
     pub(crate) limit: Limit<'a, M>,
     pub(crate) table: (&'a Table<M>, RuleIdx),
     pub(crate) hasher: KeyHasher,
-    /// The rule's index in the driver.
+    /// The rule's index in the driver, which is the thread that runs gossip.
     pub(crate) in_driver: RuleIdx,
     pub(crate) key: Key,
     /// The same as an earlier release computes it.
@@ -88,7 +89,8 @@ pub(crate) struct Counter<'a, M: Mem> {
     pub(crate) is_listed: bool,
 }
 
-/// `KEY=VALUE`, or a bare value. That may end in the padding of Base64.
+/// Splits `KEY=VALUE`, or returns a bare value with an empty name. A text such as `YWI=` or `YQ==`
+/// is taken for a bare value with Base64 padding.
 fn entry_of(text: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let named = parse_entry(text).filter(|(_, value)| !value.iter().all(|byte| *byte == b'='));
     named.unwrap_or_else(|| (Vec::new(), text.to_vec()))
@@ -99,6 +101,8 @@ pub(crate) fn borrowed(entries: &Descriptor) -> Vec<(&[u8], &[u8])> {
 }
 
 impl<'a> Target<'a> {
+    /// Reads the target from a query. `overrides` has the units of time in which this member
+    /// accepts limits from callers; a limiter such as `override:minute` names one of those units.
     pub(crate) fn parse(query: &'a Query, overrides: &[OverrideUnit]) -> Result<Self, Response> {
         let limiter = query.one("limiter")?;
         let domain = query.one("domain")?;
@@ -127,7 +131,8 @@ impl<'a> Target<'a> {
                 Some(LimitOverride { unit, requests })
             }
             (Some(_), None) if !entries.is_empty() => None, // a key as it is shown
-            // Their keys have no reset generation.
+            // A whole limiter is reset by raising a number that is hashed into its keys. The keys
+            // of overrides have no such number.
             (Some(_), _) => return Err(query.error("limit overrides can only be reset one by one")),
         };
         Ok(Self {
@@ -146,7 +151,7 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// The same for a bare value, which may hold a `=`.
+    /// As `of_text`, for a bare value, which may contain `=`.
     pub(crate) fn of_value(value: &[u8]) -> Self {
         Self {
             limiter: "",
@@ -197,17 +202,19 @@ impl<'a> Target<'a> {
     ) -> Result<Vec<Counter<'i, A::Mem>>, Response> {
         let (_, text) = self.entries_for(None);
         let found = identify(admin, listed, &text);
+        // This member has the text behind the mask, and that text works under every rule.
         if let Some(whole) = found.as_ref().and_then(|found| found.whole.as_ref()) {
             let entries = vec![entry_of(whole)];
             return Target { entries, ..*self }.counters_as_written(admin, listed);
         }
         let mut all = self.counters_as_written(admin, listed)?;
         if let Some(found) = found {
+            // The id belongs only to the rules that list it.
             all.retain(|counter| {
                 counter.key != found.key || found.rules.contains(&counter.limit.index)
             });
         } else if is_masked(&text) && id_in(&text).is_none() {
-            // A client can send stars of its own.
+            // A mask without an id names no key, unless a client has really sent those stars.
             all.retain(|counter| {
                 counter.is_listed || is_counted(admin, &counter.limit, counter.key)
             });
@@ -220,6 +227,7 @@ impl<'a> Target<'a> {
         Ok(all)
     }
 
+    /// Finds the target's counter under each rule, without trying to recover a masked text.
     fn counters_as_written<'i, A: Admin>(
         &self,
         admin: &'i A,
@@ -228,6 +236,7 @@ impl<'a> Target<'a> {
         let limits = self.limits(admin);
         let rules = Vec::from_iter(limits.iter().filter_map(|limit| limit.rule));
         for part in rules.iter().flat_map(|rule| &rule.descriptors) {
+            // A bare `user` under a rule that counts by `user` is taken for a forgotten value.
             if self.entries == [(Vec::new(), part.key.clone())] {
                 let name = part.key.escape_ascii();
                 let error = format!("the entry {name} has no `=`; write {name}=VALUE");
@@ -264,7 +273,8 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// The entries as a rule's key has them, and their text.
+    /// The entries as a rule's key has them, and their text. A bare value gets the name of the
+    /// key's only part, or of the only part whose value varies.
     fn entries_for(&self, rule: Option<&Rule>) -> (Descriptor, Vec<u8>) {
         let parts = rule.map_or(&[][..], |rule| &rule.descriptors);
         let varying = parts
@@ -272,7 +282,7 @@ impl<'a> Target<'a> {
             .filter(|part| !matches!(part.value, ValuePattern::Exact(_)));
         let entries = match &self.entries[..] {
             [(name, value)] if name.is_empty() && parts.len() == 1 => {
-                // `KEY=` has been taken for Base64.
+                // `entry_of` has taken `KEY=` for a bare Base64 value, but it means an empty value.
                 let is_empty = value.strip_suffix(b"=") == Some(&parts[0].key);
                 let value = if is_empty { Vec::new() } else { value.clone() };
                 vec![(parts[0].key.clone(), value)]
@@ -298,8 +308,14 @@ impl<'a> Target<'a> {
         (entries, text)
     }
 
-    /// A value may be shown by the `keys` page, literal, encoded as that page would show it, or a
-    /// binary address. An id that nothing is known of is accepted if this `is_only` rule named.
+    /// The target's counter under one rule; `None` if the rule cannot have such a key.
+    ///
+    /// A key that the `/keys` page lists under this text is preferred. Otherwise three readings are
+    /// hashed: the values as typed, with the page's escapes decoded, and with addresses in binary.
+    /// The first reading that has been counted wins, and the decoded reading if none has.
+    ///
+    /// An id that is neither listed nor counted is accepted only if `is_only`, which says that the
+    /// target names no other rule.
     pub(crate) fn counter<'i, A: Admin>(
         &self,
         admin: &'i A,
@@ -356,7 +372,8 @@ impl<'a> Target<'a> {
         })
     }
 
-    /// The entries as the rule has counted them, or else as a request would have them.
+    /// Chooses among the spellings of the entries, such as an IPv6 address or its /64. It returns a
+    /// spelling that the rule has counted, or else the one that a request would normally have.
     fn counted_spelling<A: Admin>(
         &self,
         admin: &A,
@@ -372,6 +389,8 @@ impl<'a> Target<'a> {
                 return spelling.clone();
             }
         }
+        // A listener for both families sees `::ffff:10.0.0.1`. That form is meant only if the plain
+        // form has not been counted.
         let mapped = mapped_ipv4(&usual);
         let keys = self.keys(admin, limit, hasher, &decoded(admin, limit, &mapped));
         if keys.is_some_and(|keys| is_counted(admin, limit, keys.key)) {
@@ -418,7 +437,8 @@ fn is_limiter(rules: &RuleTable, name: &str) -> bool {
     rules.rules().iter().any(|rule| rule.limiter == name)
 }
 
-/// The name by which a command finds a rule. It takes a name for a limiter's before a rule's.
+/// The name to put into a command about this rule. A command prefers a limiter to a rule of the
+/// same name, so in that case the rule's own limiter is named.
 pub(crate) fn command_name<'a>(rules: &RuleTable, limit: &'a Limit<'_, impl Mem>) -> &'a str {
     match limit.rule {
         Some(rule) if is_limiter(rules, &limit.name) => masked_limiter(rule),
@@ -440,7 +460,7 @@ fn key_hint(rule: &Rule) -> String {
     )
 }
 
-/// The entries with the bytes that the rule counts for values as `keys` shows them.
+/// Turns values as the `/keys` page shows them, with escapes, into the bytes that the rule counts.
 pub(crate) fn decoded<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,
@@ -464,6 +484,7 @@ pub(crate) fn reference<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &
     }
 }
 
+/// The text under which this member would list the key of these entries.
 fn text_of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, entries: &Descriptor) -> String {
     let index = RuleIdx::try_from(limit.index).ok();
     let own = index.and_then(|index| counted_by(admin.rules(), index, entries));
@@ -500,6 +521,8 @@ pub(crate) fn counted_by(
             )
         })
         .collect();
+    // If every part of the key is given with a value that is counted as it is, nothing has to be
+    // derived. Otherwise the key is computed below, as for a request with these attributes.
     let named: Option<Descriptor> =
         rule.descriptors
             .iter()
@@ -523,8 +546,9 @@ pub(crate) fn counted_by(
     })
 }
 
-/// The attribute that a value is given for. A client's IPv6 address is counted by its network, so
-/// it stands for the peer's address, from which that is derived.
+/// The attribute that a value is given for. A client's IPv6 address is counted by its network, so a
+/// whole address is passed on as the address of the connection's peer. The policy then derives the
+/// network from it, as it does for a request.
 fn source_name<'a>(scope: Scope<'a>, name: &'a [u8], value: &[u8]) -> &'a [u8] {
     let attribute = scope.named(name);
     let is_ipv6_address = value.contains(&b':') && !value.contains(&b'/');
@@ -607,7 +631,8 @@ pub(crate) fn identify(admin: &impl Admin, listed: &Listed, text: &[u8]) -> Opti
     Some(Identified { key, rules, whole })
 }
 
-/// The text by which to look a key up in every rule. The answer must be masked for the reader.
+/// The text by which to look a key up in every rule: for a masked key, its whole text if that is
+/// known and may be used for this reader. The caller must mask its answer for the reader.
 pub(crate) fn sought(admin: &impl Admin, listed: &Listed, reader: Reader, text: &[u8]) -> Vec<u8> {
     if reader == Reader::Foreign || !is_masked(text) {
         return text.to_vec();
@@ -615,7 +640,7 @@ pub(crate) fn sought(admin: &impl Admin, listed: &Listed, reader: Reader, text: 
     let Some(found) = identify(admin, listed, text) else {
         return text.to_vec();
     };
-    // Only its own rule knows to mask such a key.
+    // Only its own rule knows that such a key is secret, so other rules would show it unmasked.
     let is_secret = found.rules.iter().any(|rule| admin.has_secret_key(*rule));
     match found.whole {
         Some(whole) if reader == Reader::Trusted || !is_secret => whole,
