@@ -1,4 +1,8 @@
-//! The metrics of events.
+//! The metrics that show whether events reach their receiver.
+//!
+//! An *event* reports something that an operator may want to act on, such as a ban. A member logs
+//! each event, and can also post it to an HTTP receiver. Events wait in bounded buffers, so they
+//! can be dropped. A scrape copies the counts into `Totals`, and writes them to the page later.
 
 use std::fmt;
 
@@ -6,6 +10,7 @@ use gabion_observe::events::{Count, Events};
 
 use super::page::Page;
 
+/// The values of the `cause` label of dropped events, each with its counter.
 const CAUSES: [(&str, Count); 3] = [
     ("ring_full", Count::RingFull),
     ("backlog_full", Count::BacklogFull),

@@ -4,6 +4,11 @@
 //! gauges and the most useful counters, which get families of their own. [`events`] exports every
 //! other counter of the node, the pump and the driver by its name, so that a new counter needs no
 //! change here.
+//!
+//! Those are the three parts of gossip. The *node* is the protocol's state machine, the *pump*
+//! moves counts between the node and the counter table, and the *driver* is the thread that runs
+//! both and owns the socket. A *frame* is one datagram, and a *row* in it is the update of one
+//! count.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -140,6 +145,7 @@ pub(super) fn write(
         .clone()
         .filter(|peer| peer.hears_us == Some(false))
         .count() as u64;
+    // A status can omit peers. The list is then incomplete, so the node's own count is used.
     let up = match status.peers_left_off {
         0 => up.count() as u64,
         _ => status.node_counters.get("peers_up"),
@@ -213,6 +219,7 @@ fn discovery(sources: &[DiscoveryStatus], page: &mut Page<'_, '_>) -> fmt::Resul
     page.counters("gabion_discovery_errors", "Discovery errors", errors)
 }
 
+/// Writes the series of the first `peers_max` peers. The cap bounds the number of series.
 fn each_peer(peers: &[PeerStatus], peers_max: usize, page: &mut Page<'_, '_>) -> fmt::Result {
     // Sorted by address, so that the same peers keep their series between scrapes.
     let labelled = peers
@@ -235,11 +242,14 @@ fn each_peer(peers: &[PeerStatus], peers_max: usize, page: &mut Page<'_, '_>) ->
     page.gauges("gabion_peer_backlog_rows", "Rows not yet sent", backlog)
 }
 
+/// Whether one of the node's counters is about whole frames that it dropped, because they could not
+/// be decoded or their sender was not verified.
 fn is_frame_drop(name: &str) -> bool {
     name == "drop_unproven" || WireError::ALL.iter().any(|cause| cause.name() == name)
 }
 
-/// Whether one of the node's counters is about rows that it did not accept.
+/// Whether one of the node's counters is about rows that it did not accept. The names that are
+/// excluded count frames, addresses or replies instead.
 fn is_row_drop(name: &str) -> bool {
     match name.split_once('_') {
         Some(("drop", what)) => what != "unproven",
@@ -256,6 +266,7 @@ fn is_gauge(name: &str) -> bool {
         || NODE_GAUGES.iter().any(|(_, field, _)| *field == name)
 }
 
+/// Whether another family already shows this counter, or the same traffic as the driver counts it.
 fn has_own_family(part: Part, name: &str) -> bool {
     let families = COUNTERS.iter().filter(|family| family.part == part);
     let mut fields = families.flat_map(|family| family.fields);
@@ -271,7 +282,8 @@ struct Event {
     count: u64,
 }
 
-/// Reads those counters of one part that `zeros` names.
+/// Reads the counters of one part. `zeros` is that part's default statistics, and supplies only the
+/// names, so that every series exists even when the status lacks it.
 fn read_events(
     state: &GossipStatus,
     part: Part,
@@ -296,8 +308,8 @@ fn by_cause(
     causes.map(|event| ([("cause", event.name)], event.count))
 }
 
-/// Writes the remaining counters. With `repeat`, `gabion_gossip_events` also has those with their
-/// own family.
+/// Writes the remaining counters. With `repeat`, which nginx sets, `gabion_gossip_events` also
+/// includes the counters that have a family of their own.
 pub(super) fn events(state: &GossipStatus, repeat: bool, page: &mut Page<'_, '_>) -> fmt::Result {
     let mut all = read_events(state, Part::Node, NodeStats::default().named());
     all.retain(|event| !is_gauge(event.name));

@@ -1,4 +1,7 @@
-//! Shortens names so that label values have a bounded length.
+//! Shortens names so that the values of Prometheus labels have a bounded length.
+//!
+//! The names of rules and the values of descriptors can be very long. Cutting them alone could give
+//! two series the same labels, so a shortened name ends in a hash of the whole name.
 
 use gabion_observe::sampling::text::{FNV_START, fnv1a};
 
@@ -22,6 +25,7 @@ pub fn values_label(text: &str, hash: u64) -> String {
 }
 
 fn truncate(name: &str, hash: u64) -> String {
+    // This leaves room for `~` and 16 hexadecimal digits.
     let mut end = LABEL_BYTES - 17;
     while !name.is_char_boundary(end) {
         end -= 1;

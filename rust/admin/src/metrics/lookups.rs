@@ -1,4 +1,8 @@
-//! The metrics of lookups that follow a source.
+//! The metrics that show whether a member's lookups are loaded and up to date.
+//!
+//! A *lookup* is a table in the policy, such as one from API keys to plans. Its list can come from
+//! a *source*, such as a file or a URL, of which each member keeps a copy. A missing or stale copy
+//! gives clients the wrong limits, so each such lookup has gauges to alert on.
 
 use std::fmt;
 
@@ -38,7 +42,8 @@ const GAUGES: [Gauge; 5] = [
     ),
 ];
 
-/// Lookups of one name would repeat a series. spec: attr-15
+/// Keeps the least healthy lookup of each name. Different domains can declare lookups of one name,
+/// and a page must not repeat a series. spec: attr-15
 fn worst_of_each_name(lookups: &[LookupStatus]) -> Vec<&LookupStatus> {
     let mut kept = Vec::<&LookupStatus>::new();
     for lookup in lookups {
@@ -51,6 +56,7 @@ fn worst_of_each_name(lookups: &[LookupStatus]) -> Vec<&LookupStatus> {
     kept
 }
 
+/// Orders lookups by how bad their state is: not loaded is worst, then failing, then the oldest.
 fn severity(lookup: &LookupStatus) -> impl Ord + use<> {
     (!is_loaded(lookup), lookup.error.is_some(), lookup.age_s)
 }
@@ -59,7 +65,7 @@ fn is_loaded(lookup: &LookupStatus) -> bool {
     lookup.loaded && !lookup.partial
 }
 
-/// Writes the families of the lookups , if there are any.
+/// Writes the families of the lookups, if there are any.
 pub(super) fn write(lookups: &[LookupStatus], page: &mut Page<'_, '_>) -> fmt::Result {
     if lookups.is_empty() {
         return Ok(());

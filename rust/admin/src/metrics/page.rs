@@ -1,4 +1,8 @@
 //! Writes metric families with prometheus-client.
+//!
+//! Gabion keeps its own counters, and reads them at each scrape. So it registers no long-lived
+//! metrics with that library, and uses only its encoders for the two text formats. `Page` wraps the
+//! encoder, so that writing a whole family takes one call.
 
 use std::fmt;
 
@@ -97,6 +101,7 @@ impl Page<'_, '_> {
     }
 }
 
+/// Renders one scrape. The library encodes only registries, so a temporary one holds `metrics`.
 pub(super) fn encode(metrics: impl Collector, format: Format, out: &mut String) -> fmt::Result {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(metrics));

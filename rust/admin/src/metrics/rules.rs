@@ -43,11 +43,15 @@ pub(super) struct Series {
     rule: String,
     counts: RuleCounts,
     capacity: u64,
+    /// The keys with unexpired hits.
     live: u64,
+    /// The most hits that the cluster may at present admit beyond one key's limit.
     bound_hits: u64,
     staleness_ns: u64,
+    /// Whether a rule can skip requests, so that `gabion_rule_left_out` is worth exporting.
     conditional: bool,
-    /// Whether all its rules that ask owners are exact at present.
+    /// Whether all its rules with `pace: exact` are exact at present; `None` if it has no such
+    /// rule.
     is_exact: Option<bool>,
     /// The slots or reserved hits of its rules, if any holds them.
     in_flight: Option<u64>,
@@ -69,6 +73,7 @@ struct Bans {
     started: u64,
 }
 
+/// A rule's configured values, which are exported so that alerts can compare figures with them.
 #[derive(Clone, Copy)]
 struct Settings {
     limit: u64,
@@ -108,6 +113,7 @@ impl Series {
         let bound = limit.state.bound.unwrap_or_default();
         self.counts.add(limit.state.counts);
         self.capacity += limit.capacity();
+        // The bound is per key and the staleness is an age, so a shared series takes the worst.
         self.bound_hits = self.bound_hits.max(bound.bound_hits);
         self.staleness_ns = self.staleness_ns.max(bound.staleness_ns);
     }
@@ -134,8 +140,8 @@ impl Series {
     }
 }
 
-/// Reads every rule into its series. Limit overrides, and the first `series_max` rules, have their
-/// own.
+/// Reads every rule into its series. The first `series_max` rules have their own series, unless
+/// their labels are taken. So does each unit of the limits that callers send with requests.
 pub(super) fn gather(
     instance: &impl Instance,
     slots: Option<&Usage>,
@@ -153,6 +159,7 @@ pub(super) fn gather(
     taken.extend(units.map(|unit| (OVERRIDE_DOMAIN.to_owned(), override_name(*unit))));
     let mut all = Vec::new();
     let mut shared = None;
+    // Counting banned keys takes a scan, so it is done at most once, and only if a rule can ban.
     let banned = OnceCell::new();
     for (limit, index) in Limit::all(instance).zip(0..=u16::MAX) {
         let domain = label(limit.domain);
@@ -205,6 +212,7 @@ pub(super) fn gather(
     all
 }
 
+/// Writes the families that every policy has. `rules` is the number of configured rules.
 pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fmt::Result {
     let settings = all.iter().filter_map(|s| Some((s.labels(), s.settings?)));
     page.gauge(
@@ -327,7 +335,8 @@ pub(super) fn write_bans(all: &[Series], dropped: u64, page: &mut Page<'_, '_>) 
     page.counter("gabion_bans_dropped", help, dropped)
 }
 
-/// Writes the families of `pace: exact`, if any rule asks owners.
+/// Writes the families of `pace: exact`, under which the one member that owns a key decides its
+/// requests. They are left out unless a rule or the report `exact` shows that owners are in use.
 pub(super) fn write_exact(
     all: &[Series],
     exact: Option<&ExactReport>,
