@@ -1,10 +1,11 @@
 //! The `/explain` page: what each rule would do with a request, without charging it.
 //!
-//! The adapter explains the descriptors as if they were a request's. But an operator often pastes a
-//! key from `/keys` instead, which may be masked, end in an id, or name a derived attribute. This
-//! module corrects the adapter's answer for such keys. It withdraws the verdicts that were about
-//! the mask itself ([`mark_unknown`]), previews the counter that the text stands for ([`add_key`]),
-//! and finally masks what the reader may not see.
+//! The query gives *descriptors*, which are lists of `key=value` entries. The adapter explains them
+//! as if they were a request's. But an operator often pastes a key from `/keys` instead, which may
+//! have `***` in place of a credential, end in `#` and its *id* (the key's hash), or name a derived
+//! attribute. This module corrects the adapter's answer for such keys. It withdraws the verdicts
+//! that were about the mask itself ([`mark_unknown`]), previews the counter that the text stands
+//! for ([`add_key`]), and finally masks what the reader may not see.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -48,11 +49,12 @@ const UNKNOWN: &str = "this member cannot tell the whole key from that text; wri
 /// One descriptor of the query.
 struct Asked<'a, M: Mem> {
     entries: query::Descriptor,
-    /// The counters that are shown under its text, each with its rule.
+    /// The counters that `/keys` lists under this descriptor's text, each with its rule.
     shown: Vec<(Limit<'a, M>, Known)>,
     /// Whether its text has a mask or an id in place of what a request would have.
     is_opaque: bool,
-    /// The entry from which the client that it names is derived.
+    /// If it names a client by its derived address, the entry from which that address is derived.
+    /// The adapter needs that entry, but the answer does not show it.
     peer: Option<(&'a str, String)>,
 }
 
@@ -105,7 +107,9 @@ impl<'a, M: Mem> Asked<'a, M> {
         }
     }
 
-    /// Whether a rule's verdict may differ from that on the key which this descriptor stands for.
+    /// Whether a rule's verdict cannot be trusted, because the adapter judged the mask or the id
+    /// and not the real value. A rule that lists the key is left alone, since `add_key` corrects
+    /// it.
     fn leaves_unknown(&self, explained: &ExplainedRule) -> bool {
         if self
             .shown
@@ -184,6 +188,7 @@ fn counted_under_id<A: Admin>(
     Some(known)
 }
 
+/// Answers `GET /explain`.
 pub(crate) fn page(
     admin: &impl Admin,
     request: &Request,
@@ -215,7 +220,7 @@ pub(crate) fn page(
         asked.hide_peer(&mut descriptor.descriptor);
         if asked.is_opaque {
             mark_unknown(descriptor, asked);
-            // They describe the counter of the mask itself.
+            // The headers describe the counter of the mask itself, and not that of the real key.
             explained.answer.headers.clear();
         }
         if reader != Reader::Trusted {
@@ -293,6 +298,7 @@ fn masked_quotes(why: &str, given: &query::Descriptor) -> String {
         }
     }
     let mut parts = Vec::from_iter(why.split('"'));
+    // After a split at the quotes, every second part is a quoted value.
     for quoted in parts.iter_mut().skip(1).step_by(2) {
         if credential_start(b"", quoted.as_bytes()).is_some() {
             *quoted = MASK;
@@ -333,8 +339,10 @@ fn needs_more(rule: &Rule, rules: &RuleTable) -> bool {
     rule.matching == Matching::Request && (!rule.only_if.is_empty() || has_derived_key)
 }
 
-/// Describes a counter that a descriptor shows, unless the explanation does already. `is_key` if
-/// the descriptor has the entries of the rule's key. Returns whether this adds a denial.
+/// Puts the verdict on a listed key into `rules`, unless the adapter has already explained that
+/// counter. Returns whether this adds a denial.
+///
+/// `is_key` says that the descriptor has exactly the entries of the rule's key.
 fn add_key<A: Admin>(
     rules: &mut Vec<ExplainedRule>,
     admin: &A,
@@ -360,6 +368,7 @@ fn add_key<A: Admin>(
         return false;
     };
     match explained {
+        // The descriptor is a whole request for this rule, so the skip is real and stays.
         ExplainedRule::Skipped(skipped) if is_key && !needs_more(rule, admin.rules()) => {
             if preview.is_denied {
                 let verdict = preview.applied.verdict;
@@ -412,7 +421,9 @@ fn preview_override<A: Admin>(
     Some(Preview { applied, is_denied })
 }
 
-/// The limit of a key's tier, or of its nginx location, as a check keeps it.
+/// The limit of a key's tier, or of its nginx location, as the one number that the pipeline takes.
+/// That is a window's limit in the rule's units, or what one hit costs in a token bucket. `None`
+/// means the rule's own limit.
 fn own_limit<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &Known) -> Option<u32> {
     let rule = limit.rule?;
     match limit_of_listed(admin, limit, known) {
@@ -477,7 +488,8 @@ fn preview<A: Admin>(
     })
 }
 
-/// The counters of one rule, for the pipeline.
+/// Presents one rule and its table to the pipeline, in place of an adapter. `preview` selects the
+/// rule and the key itself, so flags and the keys of earlier releases are not needed.
 struct Counter<'a, M: Mem> {
     limit: &'a Limit<'a, M>,
     rules: &'a RuleTable,

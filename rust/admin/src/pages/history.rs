@@ -1,10 +1,12 @@
 //! The `/history` page: the denials, delays and events of the last day, at all members.
 //!
-//! History is not replicated, so the page asks every peer with an inquiry. It joins the members'
-//! [`Spell`]s, drops repeated events by their id, and masks the result for its reader. A search
-//! finds the keys that its text names under this member's rules, the keys that have the text as an
-//! entry or a value, the overlapping networks, and the keys that lookups derive from it (spec:
-//! his-4).
+//! History is not replicated, so the page asks every peer with an *inquiry*, which must fit one
+//! datagram. A member records [`Spell`]s: runs of one key's requests that a rule has treated alike.
+//! The page joins the members' spells, drops repeated events by their id, and masks the result for
+//! its reader. A search finds the keys that its text names under this member's rules, the keys that
+//! have the text as an entry or a value, the overlapping networks, and the keys that lookups derive
+//! from it (spec: his-4). Keys are sought by a hash of their text, or by their *id*, which is the
+//! counter's hash in hexadecimal.
 //!
 //! An empty answer must not be mistaken for "nothing happened", so the page lists its gaps. It
 //! names each member that did not answer, is of an earlier release, has another counter secret,
@@ -52,7 +54,7 @@ const WHOLE_TEXT_BYTES: usize = 96;
 const NAME_BYTES_MAX: usize = 128;
 const THIS_MEMBER: &str = "this member";
 
-/// `/history`.
+/// The reply of `/history`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Past {
@@ -100,9 +102,10 @@ struct Search {
     sought: Sought,
     /// The texts of the sought keys, by id.
     texts: BTreeMap<String, String>,
-    /// How many of the first ids are of keys that a member may not find by their text.
+    /// How many keys a member may find only by their id. They come first in `sought.ids`, so that
+    /// they are kept if that list is cut to fit the inquiry.
     needed_ids: usize,
-    /// Their rules, each with its reset generation.
+    /// The rules of those keys, each with its reset generation, which a reset of the rule raises.
     needed_rules: Vec<(String, u32)>,
     top: usize,
     hasher: KeyHasher,
@@ -156,7 +159,8 @@ impl Search {
             let Some(counter) = Target::of_text(bytes).counter(admin, &listed, limit, false) else {
                 continue;
             };
-            // A wait is recorded without its text, and a long text is cut.
+            // The text may not find this key: a wait in a queue is recorded without its text, a
+            // long text is cut, and the rule may spell the key otherwise than the operator did.
             let is_nameless = Queue::of(admin.rules().extensions(index)).is_some()
                 || counter.text.len() > WHOLE_TEXT_BYTES
                 || !self.sought.has_key(&self.hasher, &counter.text, None);
@@ -173,11 +177,14 @@ impl Search {
         self.sought.ids = needed.iter().chain(others).cloned().collect();
     }
 
-    /// What it cannot find, since it has only the present ids, or no text to compare.
+    /// The reasons for which this search can miss records. A reset changes the ids of a rule's
+    /// keys, so the present ids miss what came before it. A member that stores only hashes of
+    /// values has no text to compare.
     fn gaps(&self, admin: &impl Admin, now_s: u64) -> Vec<PastGap> {
         let mut gaps = Vec::new();
         for (rule, generation) in &self.needed_rules {
-            // A generation is the second of its reset, or only a count without gossip. spec: ord-3
+            // With gossip, a generation is the Unix second of its reset. Without gossip it only
+            // counts resets, so a small one may stand for a reset at any time. spec: ord-3
             let reset_s = u64::from(*generation);
             if reset_s + DAY_S >= now_s || (1..DAY_S).contains(&reset_s) {
                 gaps.push(PastGap {
@@ -203,7 +210,7 @@ impl Search {
             || rules.any(|rule| sought.has_rule(Some(&rule.domain), Some(&rule.name)))
     }
 
-    /// How many ids the peers get.
+    /// How many ids fit into the inquiry beside the derived keys.
     fn room(&self) -> usize {
         IDS_MAX - 2 * self.sought.derived.len()
     }
@@ -275,7 +282,7 @@ fn joined(mut rows: Vec<Row>) -> Vec<Row> {
 }
 
 /// The latest event that banned a spell's key or client, if that ban lasted into the spell. `None`
-/// if several did, for different reasons.
+/// if several did, for different reasons. The first match in `events` counts as the latest.
 fn ban_of<'e>(row: &Row, events: &'e [Fields]) -> Option<&'e Fields> {
     if row.kind != Kind::Banned {
         return None;
@@ -301,7 +308,8 @@ fn ban_of<'e>(row: &Row, events: &'e [Fields]) -> Option<&'e Fields> {
     is_only_reason.then_some(latest)
 }
 
-/// The active bans by hand as events, since a member that restarts forgets those that it gave.
+/// The operators' active bans, in the form of events. A member that restarts loses the events of
+/// the bans that it gave, so these supply the reason of a ban whose event is gone.
 fn active_bans(admin: &impl Admin, now_s: u64) -> Vec<Fields> {
     let mut all = Vec::new();
     for ban in clients::listed(admin, manual::Kind::Ban, Reader::Trusted) {
@@ -445,6 +453,7 @@ fn silent_peers(replies: &Replies<Recalled>) -> Vec<PastGap> {
     gaps
 }
 
+/// Answers `GET /history` from this member's history and the peers' replies in `survey`.
 pub(crate) fn page(
     admin: &impl Admin,
     request: &Request,

@@ -2,8 +2,9 @@
 //!
 //! `/rules` lists the rules with their statistics. The others share one handler, [`keys`], and
 //! differ in the [`Listing`] that picks and orders each rule's keys. Denials and bans are
-//! replicated, so any member has them all. Samples are not, so the busiest keys need a survey of
-//! the peers, for which [`question`] says what to ask.
+//! replicated, so any member has them all. Each member finds its busiest keys by sampling its own
+//! requests, and does not replicate them. So before `/keys` is answered, the adapter asks the peers
+//! in a *survey*, for which [`question`] says what to ask.
 
 use std::cmp::Reverse;
 
@@ -56,6 +57,7 @@ enum Load {
     Member,
 }
 
+/// Answers `GET /rules`. The live keys of a large table are estimated from a bounded scan.
 pub(crate) fn rules(
     instance: &impl Instance,
     request: &Request,
@@ -88,7 +90,8 @@ pub(crate) enum Listing {
 }
 
 impl Listing {
-    /// Keeps a page's keys, in its order. `top` is the query's.
+    /// Keeps the keys that this page lists, and sorts them. `top` is the query's limit on their
+    /// number. The busiest keys come first, by rank, then banned keys, then the most denied.
     fn arrange(self, keys: &mut Vec<Known>, top: Option<usize>) {
         let busiest = match self {
             Listing::Busiest => top.unwrap_or(KEYS_SHOWN),
@@ -97,6 +100,7 @@ impl Listing {
         keys.retain(|known| match self {
             Listing::Banned => known.banned_for_ms.is_some(),
             Listing::Exempt => known.exempt_for_ms.is_some(),
+            // A key has a scope if it has been denied or banned.
             _ => known.rank.is_some_and(|rank| rank < busiest) || known.scope.is_some(),
         });
         keys.sort_by_cached_key(|known| {
@@ -121,7 +125,7 @@ pub(crate) fn question(admin: &impl Admin, request: &Request, shown: usize) -> O
         counters: selected
             .all(|limit| limit.counters() == first)
             .then_some(first),
-        // A key can lead the cluster without leading any member.
+        // Peers send twice as many, since a key can lead the cluster without leading any member.
         per_rule: top
             .max(shown)
             .saturating_mul(2)
@@ -145,6 +149,7 @@ pub(crate) fn keys(
     let top = query.number("top")?;
     let named = query.one("rule")?.is_some();
     let samples = admin.samples().filter(|samples| samples.keys.is_some());
+    // The page is refused only if no member can have samples. A silent peer may have some.
     let unsampled = survey.gaps.iter().filter(|(_, gap)| *gap != Gap::NoAnswer);
     if samples.is_none() && listing == Listing::Busiest && unsampled.count() == survey.peers {
         let error = "keys are not sampled on this member: observe.keys is false, or \
@@ -209,6 +214,8 @@ fn keys_of_rule<A: Admin>(
     };
     listing.arrange(&mut keys, top);
     for mut known in keys {
+        // A command cannot look this key up in a list, so its text may need the key's hash
+        // appended.
         if known.is_only_surveyed {
             known.text = reference(admin, limit, &known);
         }

@@ -1,8 +1,9 @@
-//! Collects the reasons why a command about a network may hit a proxy, or miss its clients.
+//! Collects the reasons why the ban or exemption of a network may hit a proxy, or miss its clients.
 //!
-//! A *doubt* stops the command until the operator confirms it. A *caveat* is only added to the
-//! answer. Each member knows only its own requests and trusted proxies, so the member that takes
-//! the command asks the others, and adds what it has not found itself. spec: ban-21, ban-22
+//! Banning a proxy would lock out every client behind it. A *doubt* stops the command until the
+//! operator confirms it. A *caveat* is only added to the answer. Each member knows only its own
+//! requests and trusted proxies, so the member that takes the command asks the others, and adds
+//! what it has not found itself. spec: ban-21, ban-22
 
 use std::collections::BTreeMap;
 
@@ -32,6 +33,7 @@ pub(crate) struct Proposal {
     has_proxies: bool,
 }
 
+/// The objections to a command. It is also the reply that a peer sends.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Concerns {
@@ -41,7 +43,8 @@ pub(crate) struct Concerns {
     pub(crate) caveats: Vec<String>,
 }
 
-/// Names a `client_address` that can find another client than the first, which commands go by.
+/// Warns if the policy has two `client_address` attributes that can find different clients. Bans
+/// and exemptions go only by the first.
 pub(crate) fn ignored_client_address(rules: &RuleTable) -> Option<String> {
     let (first, other) = rival_client_addresses(rules)?;
     Some(format!(
@@ -70,7 +73,7 @@ fn trusts_any_of(admin: &impl Admin, network: Network) -> bool {
 }
 
 impl Concerns {
-    /// Those of this member.
+    /// The concerns that follow from this member's sampled requests and its configuration.
     pub(crate) fn own(admin: &impl Admin, kind: Kind, network: Network) -> Self {
         let mut own = Concerns::default();
         if let Some(events) = admin.events() {
@@ -88,7 +91,8 @@ impl Concerns {
         own
     }
 
-    /// The same for a peer. The first of each kind is sent whatever the room.
+    /// This member's concerns about a peer's command, in about `room` bytes of JSON. The first
+    /// doubt and the first caveat are sent even if they do not fit.
     pub(crate) fn reply(admin: &impl Admin, proposal: &Proposal, room: usize) -> Option<Self> {
         let kind = if proposal.is_ban {
             Kind::Ban
@@ -96,6 +100,8 @@ impl Concerns {
             Kind::Exemption
         };
         let mut own = Concerns::own(admin, kind, proposal.network.parse().ok()?);
+        // Without samples, this member can only infer from the asker's proxies that it is behind
+        // one.
         let has_samples = admin.samples().is_some_and(|all| all.keys.is_some());
         if !has_samples && proposal.has_proxies && !has_proxies(admin) {
             let why = "this member trusts no proxy, so behind one it misses all clients";
@@ -108,7 +114,7 @@ impl Concerns {
         Some(own)
     }
 
-    /// Adds those of the peers, and returns the peers that have not answered.
+    /// Adds the peers' concerns about a network, and returns the peers that have not answered.
     pub(crate) async fn ask_peers(
         &mut self,
         admin: &impl Admin,
@@ -124,7 +130,7 @@ impl Concerns {
         self.ask(admin, driver, inquiry).await
     }
 
-    /// The same for any inquiry that peers answer with their concerns.
+    /// As `ask_peers`, for any inquiry that peers answer with their concerns.
     pub(crate) async fn ask(
         &mut self,
         admin: &impl Admin,
@@ -149,7 +155,7 @@ impl Concerns {
         replies.lacking(Gap::NoAnswer)
     }
 
-    /// The texts that only peers have, each with a list of those.
+    /// The doubts or caveats that only peers have, each with a list of the peers that have it.
     fn lacking(
         &self,
         replies: &Replies<Concerns>,

@@ -14,11 +14,14 @@ use serde::{Deserialize, Serialize};
 use crate::instance::Limit;
 use crate::service::Admin;
 
-/// The rule of a command. Hashes keep it within a frame.
+/// Describes the rule of a command to the peers. Names are hashed, so that it fits one datagram.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Subject {
+    /// Identifies the rule's counters. The command holds at the peers that have the same value.
     counter_name: u64,
+    /// A hash of the rule's domain and name.
     name: u64,
+    /// A hash of the rule's domain and of what it counts by.
     descriptors: u64,
     is_ban: bool,
     is_dry_run: bool,
@@ -65,7 +68,8 @@ impl Subject {
         })
     }
 
-    /// What this member, as a peer, does otherwise than the command's answer says.
+    /// Runs at a peer, and says how the command's effect here differs from what the operator was
+    /// told. It looks for the same counters, then for the same name, then for the same key.
     pub(crate) fn caveat(&self, admin: &impl Admin) -> Option<&'static str> {
         let rules =
             || Limit::all(admin).filter_map(|limit| Some((limit.counter_name, limit.rule?)));

@@ -45,13 +45,14 @@ pub struct BusyNetwork {
     pub requests_error: u64,
 }
 
-/// `None` if this member samples none.
+/// This member's busiest networks; `None` if it does not sample networks.
 pub(crate) fn own(admin: &impl Admin) -> Option<Ranking> {
     admin.samples().filter(|samples| samples.lists_networks())?;
     let networks = &admin.events()?.history().networks;
     Some(networks.ranking(OF_EACH_MEMBER, gabion_driver::monotonic_ns()))
 }
 
+/// Adds the peers' rankings to this member's, and notes the peers whose rankings are missing.
 pub(crate) fn of(admin: &impl Admin, replies: &Replies<Report>, reader: Reader) -> NetworkList {
     let own = own(admin);
     let of_peers = replies.all.iter().flat_map(|(_, report)| &report.networks);
@@ -67,7 +68,7 @@ pub(crate) fn of(admin: &impl Admin, replies: &Replies<Report>, reader: Reader) 
     }
     let mut busiest = Vec::new();
     for (network, (requests, requests_error)) in sums {
-        // It becomes part of a command, and a peer has sent it.
+        // The text comes from a peer and may be put into a ban command, so it must be a network.
         if let Ok(network) = network.parse::<Network>() {
             busiest.push(BusyNetwork {
                 network: network.to_string(),

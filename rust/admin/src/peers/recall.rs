@@ -33,9 +33,10 @@ pub(crate) type Fields = Map<String, Value>;
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Sought {
-    /// Of a key, or of one of its entries or values. `None` for all keys.
+    /// The keyed hash of a key's text, or of one of its entries or values. `None` seeks all keys.
     pub(crate) hash: Option<u64>,
-    /// The keys that it stands for under the asker's rules. Peers get the ends of their ids.
+    /// The ids (counter hashes, in hexadecimal) of the keys that the text names under the asker's
+    /// rules. To save space, peers get only the last digits of each.
     pub(crate) ids: Vec<String>,
     /// The hashes of the keys that the asker's policy derives from it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -54,9 +55,11 @@ pub(crate) struct Recalled {
     pub(crate) records_denials: bool,
     /// By rule, the time up to which denials were forgotten early.
     pub(crate) lost: BTreeMap<String, u64>,
+    /// The time up to which events were forgotten early.
     pub(crate) events_lost_s: u64,
-    /// Whether it has more than these.
+    /// Whether the member has more matching spells or events than it has included.
     pub(crate) is_cut: bool,
+    /// The matching spells.
     pub(crate) rows: Vec<Row>,
     pub(crate) events: Vec<Fields>,
 }
@@ -182,6 +185,7 @@ pub(crate) fn recall(admin: &impl Admin, hasher: &KeyHasher, sought: &Sought) ->
 
 impl Recalled {
     /// Leaves out what must not leave the member (spec: ban-11), and what exceeds `room` bytes.
+    /// `private` has the names of the rules that peers must not learn of.
     pub(crate) fn prepare_for_peer(
         &mut self,
         hasher: &KeyHasher,
@@ -192,6 +196,7 @@ impl Recalled {
         self.lost.retain(|rule, _| !private.contains(rule));
         self.events
             .retain(|event| text(event, "rule").is_none_or(|rule| !private.contains(rule)));
+        // The reply is encrypted, but under a secret that anyone can derive from the cluster's id.
         if secret::is_public(hasher) {
             for row in &mut self.rows {
                 if row.is_secret || may_be_credential(&row.text) {
@@ -202,6 +207,7 @@ impl Recalled {
                 mask_key(event);
             }
         }
+        // Both lists have their most important items first, so the longer loses its last quarter.
         while json_len(self) > room && self.rows.len() + self.events.len() > 0 {
             self.is_cut = true;
             if self.rows.len() > self.events.len() {
@@ -218,6 +224,7 @@ pub(crate) fn mask_key(event: &mut Fields) {
     let Some(key) = text(event, "key").filter(|key| !key.contains(MASK)) else {
         return;
     };
+    // `masked_key` appends the id of the key that it is given. That is a dummy, so it is removed.
     let masked = masked_key(key, Key::new(0, 0), None, false);
     if let Some((masked, _)) = masked.and_then(|masked| id_in(masked.as_bytes())) {
         event.insert("key".to_owned(), masked.into());
