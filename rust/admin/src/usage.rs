@@ -2,7 +2,8 @@
 //!
 //! A lookup is a list of customers with their plans, and its page, an *export*, is meant for
 //! invoices. So besides its rows, each page says whether it is complete, and lists its [`gaps`] if
-//! not. [`Meters`] reads the rows from the table, for the current or the previous [`period`].
+//! not. [`Meters`] reads the rows from the table, for the current or the previous [`period`], such
+//! as a calendar month.
 //!
 //! Resetting a key forgives nothing in a period that has ended. Resetting a limiter changes all its
 //! keys, so the previous period is lost, and so is the start of the current one. An export of
@@ -42,7 +43,8 @@ const USAGE: &str = "GET /usage?rule=NAME&entry=KEY=VALUE for one key, or ?looku
                      its keys, with &rule=NAME, &domain=D, &period=previous, &offset=N, \
                      &format=csv";
 
-/// Whether a rule's limit comes from a lookup of something that is not `given`.
+/// Whether a rule's limit comes from a derived attribute whose input is not among the `given`
+/// entries. The key's limit is then unknown, and the page shows none.
 fn lacks_plan(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> bool {
     let rules = admin.rules();
     let needed = [
@@ -110,8 +112,8 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
     }
 
-    /// The time until a window ends or a bucket is full again; `None` for requests in flight,
-    /// and for a period that is over.
+    /// The time until a window ends or a bucket is full again; `None` for a concurrency limit, and
+    /// for a period that is over.
     fn reset_ns(&self, limit: &Limit<'_, A::Mem>, key: Key, scale: Option<u32>) -> Option<u64> {
         if self.period == Period::Previous || limit.rule.is_some_and(Rule::is_concurrency) {
             return None;
@@ -169,7 +171,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
     }
 
-    /// A key as the reader may see it. That of one entry has no name.
+    /// A key as the reader may see it. A key of one entry is shown as its value alone.
     fn key_text(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> String {
         let text = crate::explain::text(given);
         match (self.reader.substitute(self.admin, limit, &text, key), given) {
@@ -197,9 +199,11 @@ impl<'a, A: Admin> Meters<'a, A> {
         is_filled_in.then(|| self.key_text(limit, counter.key, &borrowed(&counted)))
     }
 
+    /// Writes one key's row under each matching rule into `usage`, and returns the other fields.
     fn of_key(&self, query: &Query, usage: &mut Body) -> Result<UsagePage, Response> {
         let target = Target::parse(query, self.admin.overrides())?;
-        // Only an id is worth a scan of the denied keys.
+        // A key that is given by its id (its hash) must be looked up among the listed keys. That
+        // takes a scan, which other keys do not need.
         let listed = if target.has_id() {
             Listed::of(self.admin)
         } else {
@@ -239,6 +243,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     }
 }
 
+/// Answers `GET /usage`, as JSON or as CSV.
 pub(crate) fn page(
     admin: &impl Admin,
     request: &Request,
@@ -257,7 +262,7 @@ pub(crate) fn page(
         Some(format @ ("csv" | "json")) => format == "csv",
         Some(_) => return Err(query.error("format is json or csv")),
     };
-    // Only who may write gets this far, and an invoice needs its keys whole.
+    // Access control admits only callers who may also write, and an invoice needs unmasked keys.
     let reader = match reader {
         Reader::Anonymous => Reader::Trusted,
         other => other,
@@ -275,6 +280,7 @@ pub(crate) fn page(
     if !is_csv {
         return Ok(body.into_response(&page));
     }
+    // CSV has no field for the next page or for gaps, so it is refused where it would mislead.
     if page.next_offset.flatten().is_some() && query.one("offset")?.is_none() {
         let error = format!(
             "the lookup has {} keys, and a page {PAGE_KEYS}; ask for each with offset=0, \

@@ -1,4 +1,9 @@
-//! Writes the rows of a `usage` page as they are read, so that an export holds only its text.
+//! Writes the rows of a `/usage` page as they are read, so that an export holds only its text.
+//!
+//! A page can have tens of thousands of rows, and keeping them as values would take far more memory
+//! than their text. The fields around the rows, such as whether the page is complete, are known
+//! only at the end. So `Body` collects the rows as JSON or CSV, and puts the head in front of them
+//! last.
 
 use serde_json::json;
 
@@ -34,7 +39,8 @@ impl Body {
             ("text/csv; charset=utf-8", header)
         } else {
             body += "]}";
-            // Fields are sorted by name, so the empty list of rows comes last.
+            // Fields are sorted by name, so the page ends in `"usage":[]}`. Without its last two
+            // characters, that text is the head of the rows.
             let empty = json!(page).to_string();
             ("application/json", empty.trim_end_matches("]}").to_owned())
         };

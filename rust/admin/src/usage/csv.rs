@@ -1,4 +1,8 @@
-//! Writes the `usage` page as CSV in which text stays text in a spreadsheet.
+//! Writes the `/usage` page as CSV in which text stays text in a spreadsheet.
+//!
+//! Keys come from clients, and a spreadsheet would run `=1+1` as a formula, or turn `007` and
+//! `Mar-1` into a number and a date. So each text is quoted, and gets an apostrophe in front unless
+//! it is a plain word. The server and `gabiond usage --csv` both use this module.
 
 use crate::reply::KeyUsage;
 
@@ -14,7 +18,8 @@ const COLUMNS: [&str; 10] = [
     "reset_unix_s",
     "state",
 ];
-/// A period that has ended has no reset, which names the current one.
+/// The further columns for the previous period. The reset time tells which period a current row is
+/// of, but a period that has ended has no reset time.
 const PREVIOUS_COLUMNS: &str = ",counter,period_start,period_end";
 const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
@@ -61,7 +66,7 @@ fn number(number: Option<u64>) -> String {
     number.map(|number| number.to_string()).unwrap_or_default()
 }
 
-/// A time is meant to be read as one. Anything else that a member sends stays text.
+/// Leaves a valid timestamp bare, so that it is read as a time. Anything else stays text.
 fn time(text: Option<&str>) -> String {
     match text {
         None => String::new(),

@@ -1,10 +1,11 @@
 //! Lists the usage of every key of a lookup, and of the keys that have left it, page by page.
 //!
-//! An export reads the table. It has a row for each key of the lookup and each rule that counts by
-//! those keys alone. A key that the rule's conditions exclude has a row only if it has usage. Keys
-//! that share a counter, as an organisation's API keys do, have one row in the previous period, so
-//! that an invoice has no count twice. `used` is that of the period, and the other fields are those
-//! of the present.
+//! A *lookup* is a list of customers, such as API keys with their plans, and its *export* is meant
+//! for invoices. An export reads the table. It has a row for each key of the lookup and each rule
+//! that counts by those keys alone. A key that the rule's conditions exclude has a row only if it
+//! has usage. Keys that share a counter, as an organisation's API keys do, have one row in the
+//! previous period, so that an invoice has no count twice. `used` is that of the period, and the
+//! other fields are those of the present.
 //!
 //! The table holds only hashes, so the export starts from names: [`customers`] gives the present
 //! and former keys (spec: use-7), and [`counters`] hashes each into its counters. [`audit`] then
@@ -47,7 +48,8 @@ struct Listing<'a, A: Admin> {
     shared: BTreeSet<Key>,
 }
 
-/// The value in the lookup that belongs to a counter of `key`.
+/// The lookup's value to show in a row: the value that led to the counter, or else the customer's
+/// present value, or else the last value that the customer had.
 fn value_of<'c>(
     rule: &Candidate<'_, impl Admin>,
     customers: &'c Customers<'_>,
@@ -58,7 +60,7 @@ fn value_of<'c>(
     if let Some((_, value)) = counter.given.iter().find(|(given, _)| *given == name) {
         return value;
     }
-    // What a key has now belongs to the organisation that it has moved to.
+    // The key has moved to another organisation, and its present value does not belong to this one.
     if rule.is_shared && !counter.is_latest {
         return b"";
     }
@@ -141,7 +143,8 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
     }
 
-    /// A customer may have used a shared `fallback` before it had an entry.
+    /// The row of the shared counter that a rule's `fallback` gives to keys without an entry, if it
+    /// has usage. A customer may have used that counter before being added to the lookup.
     fn fallback_row(
         &self,
         listing: &mut Listing<'_, A>,
@@ -158,7 +161,8 @@ impl<'a, A: Admin> Meters<'a, A> {
         self.row_of(listing, customers, &counter, true)
     }
 
-    /// The selected rules that have the period.
+    /// The rules that the query selects and that have the requested period. Only a fixed or
+    /// calendar window has a previous period.
     fn limits(&self, query: &'a Query) -> Result<Vec<Limit<'a, A::Mem>>, Response> {
         let all = select(self.admin, query, false)?;
         let (limits, others): (Vec<_>, Vec<_>) =
@@ -169,6 +173,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
     }
 
+    /// Collects the reasons why the rows of these rules may be incomplete.
     fn gaps_of(
         &self,
         rules: &[&Candidate<'_, A>],
@@ -197,7 +202,8 @@ impl<'a, A: Admin> Meters<'a, A> {
         gaps
     }
 
-    /// Equal for pages that may be joined: those of one list and one period.
+    /// A value that changes with the list and, for the previous period, with the period's end. A
+    /// caller that pages through an export must start again if it changes.
     fn digest_of(
         &self,
         customers: &Customers<'_>,
@@ -215,6 +221,11 @@ impl<'a, A: Admin> Meters<'a, A> {
     }
 
     /// Writes one page of the export of lookup `name` into `usage`, and returns its other fields.
+    ///
+    /// `offset` counts customers in this order: the present ones, then those that left or changed.
+    /// Pages keep no state. So if `row_of` may drop repeated rows on this page, the shared counters
+    /// of the earlier pages are computed again. The audit scans the table for the whole export, so
+    /// only the first page has it.
     pub(super) fn of_lookup(
         &self,
         name: &str,
@@ -231,6 +242,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         let since_s = rules.iter().map(|rule| rule.since_s).min();
         let since_s = since_s.unwrap_or(self.now_ns / SECOND_NS);
         let changed = customers.changed(since_s);
+        // changed.
         let all = || customers.present().chain(changed.iter().copied());
         let present = usize::try_from(customers.entries.count()).unwrap_or(usize::MAX);
         let may_repeat = self.period == Period::Previous || next > present && !changed.is_empty();

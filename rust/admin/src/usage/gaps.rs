@@ -1,13 +1,14 @@
 //! Says what a page of usage may lack, so that nobody invoices from incomplete counts.
 //!
 //! A *gap* is one reason for doubt, with a message for the operator. The page calls an `of_…`
-//! method of [`Gaps`] for each rule and lookup that it lists, and each method adds the gaps that it
-//! finds. [`Gaps::finish`] adds those of the member and its peers. A page without gaps is complete.
+//! method of [`Gaps`] for each rule and each lookup (list of customers) that it shows, and each
+//! method adds the gaps that it finds. [`Gaps::finish`] adds those of the member and its peers. A
+//! page without gaps is complete.
 //!
-//! The evidence comes from the table, which records lost counts (spec: use-6), from the driver's
-//! status, which lists the peers that are behind (spec: use-5), and from the history. The history
-//! has each rule's *coverage*, which is the time since when it has been counted, and its *lapses*,
-//! which are times whose hits may be missing.
+//! The evidence comes from the table, which records lost counts (spec: use-6), from the gossip
+//! thread's status, which lists the peers that are behind (spec: use-5), and from the history. The
+//! history has each rule's *coverage*, which is the time since when it has been counted, and its
+//! *lapses*, which are times whose hits may be missing.
 
 use std::ops::Range;
 
@@ -26,7 +27,8 @@ use crate::reply::{GapReason, UsageGap, UsagePage};
 const MS_NS: u64 = 1_000_000;
 /// By this time after a period's end, a peer has published its last hits.
 const SETTLED_NS: u64 = 750 * MS_NS;
-/// The status of nginx's gossip is renewed far more often than this.
+/// An older gossip status is not trusted. In nginx the status comes from another process, which
+/// normally renews it far more often than this.
 const STATUS_AGE_MS_MAX: u64 = 5_000;
 /// The message for a member whose table may still lack counts.
 const LOADING: &str = "this member is still loading its counts";
@@ -121,7 +123,8 @@ impl Gaps {
             };
             self.end_ns = self.end_ns.max(Some(span.end));
             losses = table.losses_at(at, span.start);
-            // With a driver, a generation is at least the second of its reset. spec: ord-3
+            // With gossip, a rule's reset generation is at least the Unix second of its last reset.
+            // So a greater value means a reset since the period began. spec: ord-3
             if u64::from(limit.state.generation) > span.start / SECOND_NS {
                 losses.push(Loss::Reset);
             }
@@ -198,13 +201,15 @@ impl Gaps {
     /// Adds the gaps of a rule that has not been counted for the whole period. A new state file is
     /// taken for a first start. spec: use-9
     fn of_coverage(&mut self, limit: &Limit<'_, impl Mem>, coverage: Coverage) {
+        // The gossip thread has yet to find out why counting began when it did.
         if coverage.origin.is_none() && self.has_loaded_state() {
             return self.add(GapReason::CatchingUp, None, LOADING.to_owned());
         }
         let since_ns = coverage.since_s.saturating_mul(SECOND_NS);
         let Some(span) = self.period.span_ns(limit, self.now_ns) else {
-            // No previous period will report an interruption, or a reset, whose generation is its
-            // second. spec: ord-3
+            // This rule has no periods, so no later export will report an interruption or a reset.
+            // Its usage counts from the later of the two; a generation is the second of its reset.
+            // spec: ord-3
             let restart_s = coverage.resumed_s.max(limit.state.generation.into());
             let since_ns = since_ns.max(restart_s.saturating_mul(SECOND_NS));
             if since_ns > self.period.since_ns(limit, self.now_ns) {
@@ -214,6 +219,7 @@ impl Gaps {
         };
         let rule = &limit.name;
         let replaced_ns = coverage.replaced_s.saturating_mul(SECOND_NS);
+        // Another rule stood in for this one during a part of the period. A time of 0 means never.
         let is_interrupted =
             (1..span.end).contains(&replaced_ns) && coverage.resumed_s >= span.start / SECOND_NS;
         if is_interrupted && self.period == Period::Previous {
@@ -259,7 +265,7 @@ impl Gaps {
         }
     }
 
-    /// This member and its peers.
+    /// The number of members, including this one.
     pub(super) fn members(&self) -> u64 {
         self.gossip.members.unwrap_or(1)
     }
@@ -340,8 +346,9 @@ impl Gaps {
         }
     }
 
-    /// Adds the gaps of a lookup whose keys are listed from `since_ns` on. `withheld_s` is the last
-    /// second of a name whose text a peer has withheld.
+    /// Adds the gaps of a lookup whose keys are listed from `since_ns` on. Peers can withhold the
+    /// text of a former customer's key; `withheld_s` is the last second in which such a key may
+    /// have been counted, or 0.
     pub(super) fn of_lookup(&mut self, name: &str, withheld_s: u64, since_ns: u64) {
         let mut lookups = self
             .gossip
@@ -375,8 +382,8 @@ impl Gaps {
         }
     }
 
-    /// Adds the gaps of the lists on which a rule's usage depends. The page's rules must have been
-    /// added.
+    /// Adds the gaps of the lists on which a rule's usage depends. Call `of_rule` for the page's
+    /// rules first, since that finds the end of the period.
     pub(super) fn of_sources(&mut self, rules: &RuleTable, limit: &Limit<'_, impl Mem>) {
         let (Some(_), Ok(rule)) = (limit.rule, RuleIdx::try_from(limit.index)) else {
             return;
@@ -388,8 +395,8 @@ impl Gaps {
         }
     }
 
-    /// Adds the gap of a list that may have gained keys since its source was last read. The page's
-    /// rules must have been added.
+    /// Adds the gap of a list that may have gained keys since its source was last read. Call
+    /// `of_rule` for the page's rules first, since that finds the end of the period.
     pub(super) fn of_source(&mut self, name: &str, status: &Status) {
         let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
         let covers_period = self.end_ns.is_some_and(|end_ns| confirmed_ns >= end_ns);

@@ -1,4 +1,9 @@
-//! Checks an export against the table, to find usage that none of its rows shows.
+//! Checks an export of customers' usage against the table, to find usage that none of its rows
+//! shows.
+//!
+//! An export finds counters by hashing the keys of a *lookup*, which is the list of customers. So
+//! it misses a customer whose key it does not know, and must then report a *gap*: a warning that
+//! the export is incomplete.
 //!
 //! The first page of the previous period is compared with all counters of each rule. A counter that
 //! no known key leads to is often harmless, since a rule can also count callers who are not
@@ -41,7 +46,9 @@ impl<A: Admin> Meters<'_, A> {
         }
     }
 
-    /// If a name may be missing, any counter without a row may be a former customer's.
+    /// Reports all usage without a row if the key of a former customer may be unknown. That is so
+    /// if only an earlier release has seen a version of the list, or if a member had no room to
+    /// record a key.
     fn audit_unnamed(&self, rule: &Candidate<'_, A>, customers: &Customers<'_>, gaps: &mut Gaps) {
         let Some(events) = self.admin.events() else {
             return;
@@ -123,6 +130,8 @@ impl<A: Admin> Meters<'_, A> {
         {
             gaps.of_pending_poll(name, &list.status());
         }
+        // The most that a caller who is no customer can use: 0 if the rule does not count such
+        // callers.
         let most = match stranger {
             Some(_) => self.limit_without_entry(&rule.limit, from),
             None => Some(0),
@@ -130,6 +139,7 @@ impl<A: Admin> Meters<'_, A> {
         let Some(most) = most else {
             return;
         };
+        // Another lookup may explain the usage, so the counters of its keys are left out too.
         if !self.depends_only_on(&rule.limit, name) {
             let Some(of_source) = self.counters_of_source(rule, from) else {
                 return;
@@ -188,7 +198,8 @@ impl<A: Admin> Meters<'_, A> {
             && limit_from(rule).is_none_or(is_from_lookup)
     }
 
-    /// The most that a member admits of a key that is in no list; `None` if there is no such bound.
+    /// The most that a member admits of a key that is in no list. `None` if usage can exceed the
+    /// limit, as in a dry run, with an overdraft, or when the cost is charged after admission.
     fn limit_without_entry(&self, limit: &Limit<'_, A::Mem>, from: &str) -> Option<u64> {
         let rule = limit.rule?;
         let index = limit.index.try_into().ok()?;
@@ -206,7 +217,8 @@ impl<A: Admin> Meters<'_, A> {
         let Some((table, at)) = limit.state.table else {
             return Vec::new();
         };
-        // All rows of a counter have the first half of its key.
+        // A counter can have several rows, whose keys share the half `a`, and is counted once.
+        // Refunds are kept in rows under derived keys, and are not usage.
         let mut seen = BTreeSet::from_iter(known.iter().flat_map(|key| [key.a, key.refunds().a]));
         let mut all = Vec::new();
         table.each_key(at, u64::MAX, |key| {

@@ -1,9 +1,10 @@
-//! Finds the counters that one customer has used under a rule.
+//! Finds the counters that one customer has used under a rule, for an export of usage.
 //!
-//! A rule's key can include what lookups give for the customer, such as a plan or an organisation.
-//! When such a value changes, the customer moves to another counter, and the earlier counter still
-//! has usage to invoice. So each combination of the values that the customer has had in the period
-//! is hashed, and the counters with usage are kept. spec: use-2, use-7
+//! A customer is a key of a *lookup*, which is a table such as one from API keys to plans. A rule's
+//! key can include what lookups give for the customer, such as a plan or an organisation. When such
+//! a value changes, the customer moves to another counter, and the earlier counter still has usage
+//! to invoice. The table holds only hashes, so each combination of the values that the customer has
+//! had in the period is hashed, and the counters with usage are kept. spec: use-2, use-7
 
 use std::cell::Cell;
 
@@ -20,7 +21,7 @@ use crate::usage::period::SECOND_NS;
 
 /// Bounds the search for a key that has changed often in several lookups.
 const COMBINATIONS_MAX: usize = 4_096;
-/// A key that no list has.
+/// A key that no list has. It stands for any *stranger*: a caller who is not a customer.
 pub(super) const STRANGER: &[u8] = b"\0";
 
 /// A counter, with the attributes of a request that it counts.
@@ -41,6 +42,7 @@ pub(super) struct Candidate<'a, A: Admin> {
     pub(super) since_s: u64,
     /// Whether several keys can have one counter, as an organisation's API keys do.
     pub(super) is_shared: bool,
+    /// Whether the rule is a fixed or calendar window.
     has_periods: bool,
     /// Whether a search has reached [`COMBINATIONS_MAX`].
     pub(super) is_cut_short: Cell<bool>,
@@ -72,10 +74,11 @@ impl<'a, A: Admin> Candidate<'a, A> {
             all = longer;
         }
         if self.is_shared && !self.columns.is_empty() {
-            // Without any value, the counter is that of all strangers.
+            // The last combination has no value at all, so its counter is that of all strangers.
             all.pop();
         } else if !self.has_periods {
-            // There a new value starts a new count, as that of a billing cycle does.
+            // Without periods, a new value starts a new count, as a new billing cycle does. So only
+            // the latest combination is current usage.
             all.truncate(1);
         }
         all
@@ -83,6 +86,7 @@ impl<'a, A: Admin> Candidate<'a, A> {
 }
 
 impl<A: Admin> Meters<'_, A> {
+    /// Prepares a rule for the export; `None` unless its key follows from a customer's key alone.
     pub(super) fn candidate<'c>(
         &self,
         limit: Limit<'c, A::Mem>,
@@ -91,7 +95,8 @@ impl<A: Admin> Meters<'_, A> {
         let (hasher, _) = self.admin.locate(limit.index)?;
         let rule = limit.rule?;
         let scope = self.admin.rules().scope(rule);
-        // With any other part, even one with a `fallback`, a key has unknown counters.
+        // If the key had any other part, even one with a `fallback`, a customer's counters could
+        // not be enumerated.
         let mut parts = rule.descriptors.iter();
         if !parts.all(|part| part.shared || scope.follows(&part.key, customers.from.as_bytes())) {
             return None;
@@ -174,8 +179,12 @@ impl<A: Admin> Meters<'_, A> {
         all
     }
 
-    /// A customer's earlier counters, and its present one. Earlier ones that are shared come after
-    /// all present keys, since one of those may lead to them.
+    /// A customer's earlier counters with usage, and its present counter.
+    ///
+    /// A customer who has changed is visited twice: as `Present`, and as `Changed` after all
+    /// present keys. Earlier counters of its own come with the first visit. Shared ones wait for
+    /// the second, since another present key may still lead to them. A customer who has left has
+    /// only the second visit.
     pub(super) fn counters_of<'c>(
         &self,
         rule: &Candidate<'c, A>,

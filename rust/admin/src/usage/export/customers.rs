@@ -1,7 +1,8 @@
-//! The customers of an export: the keys of a lookup, and the values that they have had.
+//! The customers of a usage export: the keys of a lookup, and the values that they have had.
 //!
-//! A customer who has left the list, or changed plans, may still have usage in the period. Members
-//! therefore record the entries that requests have used (spec: use-7). A [`Column`] joins one
+//! A *lookup* is a table in the policy, such as one from API keys to plans. A customer who has left
+//! the list, or changed plans, may still have usage in the period. Members therefore record the
+//! entries that requests have used, which are called *names* (spec: use-7). A [`Column`] joins one
 //! lookup's present entries with those former entries. [`Customers`] has the column of the exported
 //! lookup, and those of the other lookups that follow from its keys.
 
@@ -99,7 +100,7 @@ impl<'a> Column<'a> {
 #[derive(Clone, Copy)]
 pub(super) enum Customer<'k> {
     Present(&'k [u8]),
-    /// One that has left the lookup, or has had another value in any.
+    /// A key that has left the lookup, or has had another value in any of the columns.
     Changed(&'k [u8]),
 }
 
@@ -110,13 +111,14 @@ pub(super) struct Customers<'a> {
     pub(super) from: &'a str,
     pub(super) entries: Arc<Snapshot>,
     pub(super) own: Column<'a>,
-    /// The other lookups by whose values a rule may count: those of the same keys, and those of
-    /// an earlier one's values.
+    /// The other lookups by whose values a rule may count. Each is keyed by the customer, or by the
+    /// value of an earlier column, as a lookup of an organisation's plan is.
     others: Vec<Column<'a>>,
 }
 
 impl<'a> Customers<'a> {
-    /// The lookup that `name` means to all these rules. spec: attr-15
+    /// The customers of the lookup `name`. Each domain can have its own declaration of that name,
+    /// so this fails unless all these rules see the same one. spec: attr-15
     pub(super) fn of_rules(
         lookups: Lookups<'a>,
         rules: &[&Rule],
@@ -158,6 +160,7 @@ impl<'a> Customers<'a> {
             let error = format!("lookup {name} has only the good rows of a faulty list");
             return Err(Response::error(503, error));
         }
+        // Finds every lookup that is reached from the customer's key, directly or through others.
         let mut others = Vec::<Column<'_>>::new();
         let mut inputs = vec![own.from, own.name];
         while let Some(from) = inputs.pop() {
@@ -189,8 +192,8 @@ impl<'a> Customers<'a> {
         self.entries.keys(0).map(|(key, _)| Customer::Present(key))
     }
 
-    /// Whether a key has been a customer since a time. A lookup that was added later has not seen
-    /// it leave, but another one with the same keys has.
+    /// Whether a key has been a customer since a time. A lookup that was added after the key left
+    /// has no record of it, so another lookup with the same present keys is also asked.
     pub(super) fn has_had(&self, key: &[u8], since_s: u64) -> bool {
         let mut witnesses = self.columns().filter(|column| {
             column.from == self.from && !column.values_of(key, since_s).is_empty()
@@ -212,8 +215,11 @@ impl<'a> Customers<'a> {
         })
     }
 
+    /// The customers that have left, or whose value in any column has changed, since a time.
     pub(super) fn changed(&self, since_s: u64) -> Vec<Customer<'_>> {
         let mut by_attribute = BTreeMap::<&str, BTreeSet<&[u8]>>::new();
+        // Going backwards carries a change to the keys that lead to it. If an organisation's plan
+        // has changed, then so has each API key of that organisation.
         for column in self.columns().rev() {
             let values = by_attribute.remove(column.name).unwrap_or_default();
             let keys = by_attribute.entry(column.from).or_default();
