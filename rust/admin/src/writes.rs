@@ -67,6 +67,7 @@ pub async fn write(admin: &impl Admin, controller: Controller<'_>, request: &Req
     done.unwrap_or_else(|error| error)
 }
 
+/// Gives or lifts a ban or an exemption, for a client's network or for one key.
 async fn give(
     admin: &impl Admin,
     controller: Controller<'_>,
@@ -78,7 +79,8 @@ async fn give(
     } else {
         key::give(admin, controller, kind, request).await?
     };
-    // Checked after the write, since a driver that stops later still reads it. spec: ban-22
+    // The driver replicates the command from the table. This is checked after the write, because a
+    // driver that begins to stop only later still reads the table. spec: ban-22
     if controller.driver.is_some_and(DriverHandle::is_stopping) {
         let error = "this member is stopping or reloading, so the command may be lost; try again";
         return Err(Response::coded(503, ErrorCode::Unavailable, error));

@@ -50,7 +50,7 @@ const WIDEST: Prefixes = Prefixes { ipv4: 16, ipv6: 32 };
 pub const CONFIRM_HINT: &str = "; if that is meant, repeat the request with confirm=true";
 
 /// Checks a command, asks the peers for their concerns, and carries it out unless it needs a
-/// confirmation.
+/// confirmation. A *doubt* needs that confirmation, and a *caveat* is only added to the answer.
 pub(crate) async fn give(
     admin: &impl Admin,
     controller: Controller<'_>,
@@ -90,6 +90,7 @@ pub(crate) async fn give(
     for caveat in concerns.caveats {
         change.message += &format!("; but {caveat}");
     }
+    // The answer already names the peers that are down.
     silent.retain(|peer| !change.unreachable.contains(peer));
     if let Some(peers) = gabion_support::prose::listed(silent) {
         change.message += &format!("; there is no word from {peers} on whether it works there");
@@ -129,6 +130,7 @@ fn carry_out(
         decree.replacement(manual, clients.keys, &clients.hasher, clients.now_ms)
     });
     if !decree.is_lift() {
+        // Keys and networks share one cap. Replacing an active ban or exemption does not add to it.
         let count = before.len() + clients.keys.all_manual(Topic::Key, clients.now_ms).len();
         if !was_active && count >= ACTIVE_MAX {
             return Err(too_many());
@@ -152,7 +154,8 @@ fn carry_out(
     Ok(change)
 }
 
-/// Names the keys with an address of `network` that are banned by hand.
+/// Names the keys with an address of `network` that an operator has banned. An exemption of the
+/// network does not override those bans.
 fn banned_keys(admin: &impl Admin, network: Network) -> Option<String> {
     let listed = Listed::of(admin).seen_by(Reader::Anonymous.at(admin));
     let mut all = Vec::new();
@@ -183,6 +186,7 @@ fn doubts(query: &Query, kind: Kind, network: Network) -> Vec<String> {
     if network.length() < widest {
         all.push(format!("is wider than a /{widest}"));
     }
+    // The server adds an `operator` parameter for each address that the admin request came from.
     let operators = query.all("operator");
     let mut operators = operators.filter_map(|text| str::from_utf8(text).ok()?.parse().ok());
     if kind == Kind::Ban
@@ -193,7 +197,9 @@ fn doubts(query: &Query, kind: Kind, network: Network) -> Vec<String> {
     all
 }
 
-/// Names the networks that go against a command for some or all of its addresses.
+/// Names the networks that go against a command for some or all of its addresses. After a lifting,
+/// those are the overlapping networks of the same kind. Otherwise they are the narrower networks of
+/// the opposite kind, because the longest prefix decides.
 fn exceptions(decree: Decree<'_>, network: Network, before: &[(Network, Manual)]) -> String {
     let others = before.iter().filter(|(other, _)| *other != network);
     let others = others.filter(|(other, _)| other.overlaps(network));

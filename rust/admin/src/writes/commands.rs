@@ -1,4 +1,13 @@
-//! Control commands: resetting a limiter and setting a flag.
+//! Control commands: resetting a limiter and setting a feature flag.
+//!
+//! A *limiter* is a named set of counters. Resetting it raises its *reset generation* (`era`), a
+//! number that is hashed into each of its keys, so all its counters start again. Setting a flag
+//! overrides the percentage of keys for which the flag is on.
+//!
+//! The admin API and the adapters both call a `Controller`. It checks the name against the policy,
+//! carries the command out and emits an event. If the member has a *driver*, which is the thread
+//! that runs gossip and saves the state file, the command goes through it so as to be replicated
+//! and saved. Otherwise the command is written straight to the `Store` that decisions read.
 
 use gabion_driver::{DriverHandle, OrderError};
 use gabion_node::Reach;
@@ -143,6 +152,7 @@ impl<'a> Controller<'a> {
         }
         let rule =
             candidates.find(|rule| rule.limiter == limiter || masked_limiter(rule) == limiter);
+        // A limiter can be named after a credential. The whole name is hashed; events get the mask.
         let whole = rule.map_or(limiter, |rule| &rule.limiter);
         let limiter = rule.map_or(limiter, masked_limiter);
         let mut done = Vec::with_capacity(domains.len());

@@ -23,14 +23,14 @@ use crate::service::query::Query;
 use crate::service::{Admin, Response};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The first release that enforces bans and exemptions of keys.
+/// The first release that enforces bans and exemptions of keys, as gossip numbers releases.
 const RELEASE_WITH_KEYS: u8 = 1;
 
 /// A ban or an exemption that a command gives or lifts.
 #[derive(Clone, Copy)]
 pub(crate) struct Decree<'q> {
     pub(crate) kind: Kind,
-    /// 0 lifts it.
+    /// How long it lasts. 0 lifts it.
     pub(crate) seconds: u32,
     pub(crate) reason: Option<&'q str>,
 }
@@ -105,11 +105,13 @@ impl<'q> Decree<'q> {
         self.seconds == 0
     }
 
+    /// Its start and its length, as the one word that is stored and replicated.
     pub(crate) fn term(self, now_ms: u64) -> Dated {
         Dated::new(now_ms, self.seconds)
     }
 
-    /// Says that it cuts `earlier` short, if it does. Call it before the reason is replaced.
+    /// Warns if this command cuts short the longer ban or exemption `earlier`. Call it before the
+    /// command is stored, since that overwrites the earlier reason, which the warning quotes.
     pub(crate) fn replacement(
         self,
         earlier: &Manual,
@@ -138,12 +140,12 @@ impl<'q> Decree<'q> {
         ))
     }
 
-    /// Its reason as it is stored under `key`.
+    /// Its reason, encrypted as it is stored under `key`.
     pub(crate) fn sealed_reason(self, hasher: &KeyHasher, key: Key) -> Option<Vec<u8>> {
         encrypt(hasher, key, self.reason?.as_bytes())
     }
 
-    /// Its event, without its subject.
+    /// Its event, to which the caller adds the key's text or the network.
     pub(crate) fn event(self, noun: Noun, key: Key, is_dry_run: bool) -> Event {
         use events::Kind::{BanLifted, BannedByHand, Exempted, ExemptionLifted};
         let (kind, deed) = match (self.kind, self.seconds) {
@@ -176,7 +178,8 @@ impl<'q> Decree<'q> {
         }
     }
 
-    /// Has the driver replicate what was stored, and says which members that reaches.
+    /// Wakes the gossip thread to replicate what was stored, and starts the answer with the members
+    /// that the command reaches.
     pub(crate) fn announce(
         self,
         admin: &impl Admin,
@@ -187,6 +190,7 @@ impl<'q> Decree<'q> {
         if let Some(driver) = controller.driver {
             driver.rouse();
         }
+        // An exemption switches limits off, so it is replicated only if gossip is authenticated.
         let is_signed = controller.driver.is_some_and(|driver| driver.is_signed());
         let (reach, why) = match controller.reach {
             Reach::Cluster if self.kind == Kind::Exemption && !is_signed => {

@@ -37,7 +37,8 @@ const USAGE: &str = "POST /ban or /exempt?limiter=NAME&entry=KEY=VALUE&for=1h, w
                      per entry, &domain=D for one domain, &reason=TEXT, and for=0 to lift it";
 
 impl<M: Mem> Counter<'_, M> {
-    /// Carries out a command, and then asks the peers about it if their rules may differ.
+    /// Stores a ban, an exemption or a lifting for this counter. Returns false if it was not
+    /// stored.
     pub(crate) fn give(&self, decree: Decree<'_>, now_ms: u64) -> bool {
         let sealed = seal(&self.hasher, self.key, &self.text);
         let manual = Manual {
@@ -78,7 +79,8 @@ impl<M: Mem> Counter<'_, M> {
         })
     }
 
-    /// Lifts the ban that its rule has given, and forgets its denials.
+    /// Lifts the ban that the rule itself has given for repeated denials, and forgets those
+    /// denials. It covers each form of the record: enforced or dry run, and replicated or local.
     pub(crate) fn lift_automatic(&self, may_ban: bool, now_ms: u64) {
         let base = self.limit.scope();
         let Some(keys) = self.limit.denied_keys() else {
@@ -106,6 +108,8 @@ impl<M: Mem> Counter<'_, M> {
         let rules = admin.rules();
         let index = self.limit.index.try_into().ok()?;
         let counted = counted_by(rules, index, &self.entries)?;
+        // If leaving an entry out gives the same key, the rule ignores that entry, and the command
+        // is wider than the operator thinks.
         for at in 0..self.entries.len() {
             let mut others = self.entries.clone();
             let entry = others.remove(at);
@@ -121,13 +125,16 @@ impl<M: Mem> Counter<'_, M> {
                 ));
             }
         }
+        // A key that has been counted is evidently spelt as requests spell it.
         if is_counted(admin, &self.limit, self.key) {
             return None;
         }
         spelling::mistake(admin, &self.limit, &self.entries)
     }
 
-    /// Warns that the key changes with a list, as it does with a billing cycle.
+    /// Warns if the key has both a customer and what a lookup gives for that customer, such as a
+    /// billing cycle. When the list changes that value, the key changes and the command stops
+    /// applying.
     fn dependence_on_list(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
         let parts = &self.limit.rule?.descriptors;
         let is_part = |name: &str| parts.iter().any(|part| part.key == name.as_bytes());
@@ -204,7 +211,8 @@ fn caveat<A: Admin>(
         .or(early_end)
 }
 
-/// Refuses a command that is mistaken, and leaves out the counters for which it is in vain.
+/// Refuses a command that is mistaken, and removes the counters whose ban would stop no request. It
+/// fails if no counter is left.
 fn check<A: Admin>(
     admin: &A,
     kind: Kind,
@@ -214,7 +222,7 @@ fn check<A: Admin>(
         return Err(Response::error(400, mistake));
     }
     let mut refusal = None;
-    // A dry run reports its bans.
+    // A dry run keeps its ban, because it reports the requests that the ban would deny.
     for counter in std::mem::take(counters) {
         match counter.why_ban_is_idle(admin) {
             Some(why) if kind == Kind::Ban && !counter.limit.is_dry_run() => refusal = Some(why),
@@ -233,6 +241,7 @@ fn check<A: Admin>(
     }
 }
 
+/// Carries out a command, and then asks the peers about it if their rules may differ.
 pub(crate) async fn give(
     admin: &impl Admin,
     controller: Controller<'_>,
@@ -254,7 +263,8 @@ pub(crate) async fn give(
     Ok(Response::reply(change))
 }
 
-/// Also returns the rule that peers must have for the command to hold there.
+/// Checks and stores a command, emits its events and words its answer. Also returns a description
+/// of the rule that peers must have for the command to hold there.
 fn carry_out(
     admin: &impl Admin,
     controller: Controller<'_>,

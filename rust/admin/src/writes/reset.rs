@@ -1,8 +1,10 @@
-//! The `reset` route: clears all counters of a limiter, or those of one key.
+//! The `/reset` route: clears all counters of a limiter (a named set of counters), or those of one
+//! key.
 //!
-//! Resetting a limiter raises its reset generation. The generation is hashed into every key, so all
-//! keys start afresh. Resetting one key clears its rows, through the driver if there is one, and
-//! then lifts its bans.
+//! Resetting a limiter raises its reset generation. That number is hashed into every key, so all
+//! keys start afresh. Resetting one key clears its rows in the counter table, and then lifts its
+//! bans. If the member has a *driver*, which is the thread that runs gossip, the driver clears the
+//! rows, so that the peers clear theirs too.
 
 use gabion_admit::period::Periods;
 use gabion_observe::events::{self, Event};
@@ -25,6 +27,7 @@ const RESET: &str = "POST /reset?limiter=NAME, &domain=D for one domain, &entry=
                      per entry) for one key; limiter=override:UNIT&domain=D&entry=KEY=VALUE for a \
                      limit override";
 
+/// `ABSENT`, `BUSY` and `HELD` are values of `result` in the reply, besides `forgotten`.
 const ABSENT: &str = "nothing was counted here";
 const BUSY: &str = "too busy at this moment, nothing changed; try again";
 const HELD: &str = "held by requests in flight";
@@ -143,6 +146,7 @@ async fn reset_counters(
         let rows = table.keys_of(at, key, admin.now_ns());
         if controller.driver.is_some() {
             replicated.extend(rows.into_iter().map(|row| (counter.in_driver, row)));
+            // An earlier release may have counted the key under another hash.
             if counter.legacy != key {
                 replicated.push((counter.in_driver, counter.legacy));
             }
@@ -176,7 +180,7 @@ async fn reset_counters(
         let done = driver.reset_keys(replicated).await;
         done.map_err(CommandError::from)?;
     }
-    // Only now, or a request would find the counter full and ban the key again. spec: ban-5
+    // Bans end last, or a request would find the counter full and ban the key again. spec: ban-5
     let now_ms = admin.now_ns() / 1_000_000;
     for counter in lifted {
         counter.lift_automatic(counter.limit.may_ban(admin.rules()), now_ms);
