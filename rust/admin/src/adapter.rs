@@ -1,4 +1,10 @@
 //! The parts of the admin API that only Gabion's own adapters call.
+//!
+//! An adapter joins Gabion to a host, such as nginx or gabiond, and serves the admin API with that
+//! host's HTTP server. The module `api` is the released interface for that job. This module gathers
+//! what our adapters and command-line clients need beyond that interface, mostly by re-exporting
+//! items of private modules: asking and answering peers, deciding what a caller may see, and the
+//! table of routes.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
@@ -31,15 +37,17 @@ pub fn basic_authorization(user_and_password: &[u8]) -> String {
     format!("Basic {}", BASE64_STANDARD.encode(user_and_password))
 }
 
-/// Whether answering a request can mean a wait for the peers, or a scan of the table.
+/// Whether answering a request can mean a wait for the peers, or a scan of the counter table.
 pub fn is_slow(request: &Request) -> bool {
     request
         .read_route()
         .is_some_and(|route| route.spec().is_slow)
 }
 
-/// As [`crate::status::rule`], with what this reader may see. The result takes a rule's index, so
-/// that the state of the exact rules is read only once for all rules.
+/// Returns a function that gives the status of the rule at an index, masked for `reader`.
+///
+/// The status is that of [`crate::status::rule`]. The state of the rules with `pace: exact` has to
+/// be parsed from JSON, so it is read once here, and not once for each rule.
 pub fn rule_statuses(instance: &impl Instance, reader: Reader) -> impl Fn(usize) -> Option<Value> {
     let exact = ExactReport::of(instance);
     move |index| crate::status::rule_for(instance, exact.as_ref(), index, reader)

@@ -1,4 +1,15 @@
-//! Reset generations and flag overrides of one process. Decisions read them without a lock.
+//! Holds the results of operators' commands in one process, where decisions read them without a
+//! lock.
+//!
+//! Two commands change how requests are decided. Resetting a limiter (a named set of counters)
+//! raises its *reset generation*, called `era` in the code. That number is hashed into every key,
+//! so all the limiter's counters start again. Setting a feature flag overrides the percentage of
+//! keys for which the flag is on. Either change arrives as an `Order`, from this member's admin API
+//! or from a peer.
+//!
+//! The `Registry` keeps all values under a mutex, by the hash of their name, and outlives
+//! configuration reloads. Each loaded policy gets its own `Switches`: arrays of atomic words that a
+//! request indexes by rule or by flag. The registry writes every update through to them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,6 +30,7 @@ pub struct Switches {
 /// One packed [`Orders`] word per entry, with the limiter and flag names whose updates it receives.
 #[derive(Debug)]
 struct Words {
+    /// For each word, the hashed name of its limiter and that of its flag, if it has one.
     names: Box<[(u64, Option<u64>)]>,
     words: Box<[AtomicU64]>,
 }
@@ -56,7 +68,8 @@ impl Words {
 #[derive(Debug, Default)]
 pub struct Registry {
     all: Mutex<State>,
-    /// They are here because commands and policies, which all have the registry, emit them.
+    /// The member's events. They are kept here because both commands and policies emit events, and
+    /// both already have the registry.
     pub events: Arc<Events>,
 }
 
@@ -64,7 +77,7 @@ pub struct Registry {
 struct State {
     generations: BTreeMap<u64, u32>,
     flags: BTreeMap<u64, Option<Share>>,
-    /// Two while a policy replaces another, else one.
+    /// The switches of the loaded policies: two while a policy replaces another, otherwise one.
     subscribers: Vec<Weak<Switches>>,
 }
 
@@ -74,7 +87,7 @@ impl Switches {
             .rules()
             .iter()
             .map(|rule| (limiter_name(&rule.domain, &rule.limiter), None));
-        // 0 stands for no limiter.
+        // A flag's word belongs to no limiter, and 0 stands for that.
         let flags = rules
             .flags()
             .iter()
@@ -104,7 +117,8 @@ impl Switches {
 }
 
 impl Registry {
-    /// The current state for `rules`, kept up to date from now on.
+    /// Creates the switches for a newly loaded policy, with the present values, and subscribes them
+    /// to later updates.
     pub fn board(&self, rules: &RuleTable) -> Arc<Switches> {
         let board = Arc::new(Switches::new(rules));
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
@@ -127,6 +141,7 @@ impl Registry {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         match order {
             Order::Era { limiter, era } => {
+                // Updates can arrive in any order, and a generation must never go back.
                 let known = all.generations.entry(limiter).or_default();
                 *known = era.max(*known);
             }

@@ -23,11 +23,12 @@ pub(crate) struct Exactness<'e> {
     report: Option<&'e ExactReport>,
     /// `None` until the driver has reported on the rule.
     state: Option<&'e LimiterReport>,
+    /// The name of the rule's counters on the wire, which is a hash.
     name: u64,
 }
 
 impl<'e> Exactness<'e> {
-    /// `None` unless the rule asks owners.
+    /// `None` unless the owners of keys decide the requests of this rule.
     pub(crate) fn of(
         rules: &RuleTable,
         report: Option<&'e ExactReport>,
@@ -75,7 +76,8 @@ impl<'e> Exactness<'e> {
         })
     }
 
-    /// A key's owner: the member that ranks highest for it.
+    /// A key's owner: the member that ranks highest for the key. Every member computes the same
+    /// ranks from the members' ids (rendezvous hashing), so no peer has to be asked.
     fn owner(&self, key: Key) -> Option<reply::Owner> {
         let owner = self.owners().max_by_key(|owner| {
             let member = u64::from_str_radix(&owner.member, 16).ok()?;

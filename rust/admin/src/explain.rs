@@ -1,4 +1,10 @@
 //! Describes a previewed request as JSON: what each rule would do, and why.
+//!
+//! A *preview* runs a request through the decision pipeline without charging it. The module
+//! `preview` does that for the `/explain` page, and then uses this module to put the result into
+//! words. A request has one or more *descriptors*, which are lists of `key=value` entries. For each
+//! descriptor, every rule of the request's domain is listed: either as applied, with its counter
+//! and its verdict, or as skipped, with the reason.
 
 use std::collections::HashMap;
 
@@ -24,11 +30,11 @@ pub struct Explanation<'a> {
     pub skipped: &'a HashMap<(usize, RuleIdx), Dropped>,
     /// The result of the preview.
     pub summary: &'a Summary<'a>,
-    /// A rule's over-admission bound.
+    /// Gives a rule's over-admission bound: how far the cluster may exceed the limit at present.
     pub bound: &'a dyn Fn(usize, &Rule) -> Value,
 }
 
-/// `key=value,key=value`.
+/// Writes entries as `key=value,key=value`.
 pub fn text(entries: &[Entry<'_>]) -> String {
     let parts = Vec::from_iter(entries.iter().map(|&(key, value)| [key, value].join(&b'=')));
     String::from_utf8_lossy(&parts.join(&b',')).into_owned()
@@ -99,6 +105,8 @@ impl Explanation<'_> {
         json!(explained)
     }
 
+    /// Words the reason for which selection skipped a rule. A rule with `match: request` reads the
+    /// request's attributes, including derived ones; other rules read the descriptor's entries.
     fn why_skipped(
         &self,
         rule: &Rule,
@@ -114,6 +122,7 @@ impl Explanation<'_> {
         }
     }
 
+    /// Describes a rule that applies, from the pipeline's `finding` for that rule.
     pub(crate) fn applies(
         &self,
         rule: &Rule,
@@ -124,13 +133,17 @@ impl Explanation<'_> {
         let charge = finding.charge;
         let reading = &charge.verdict.reading;
         let over = finding.said() != Said::Allowed;
+        // Pacing gives each member a share of the limit, which can run out before the limit does.
         let on_share = finding.shown().is_on_share() && check.mode.counts();
         let overdraft = check.overdraft.is_some() && check.mode.counts();
+        // The counter does not decide for a key that is banned or exempted by hand, is unlimited,
+        // or has a limit of 0. That reason then replaces the verdict below.
         let standing = standing_of(check).map(|why| match (over, check.mode) {
             (false, _) => format!("allows: {why}"),
             (true, Mode::DryRun) => format!("would deny: {why}, in a dry run"),
             (true, _) => format!("denies: {why}"),
         });
+        // The first arm that matches wins, so special reasons come before the plain verdicts.
         let verdict = match (check.mode, over) {
             (Mode::Unlimited, _) => "allows: unlimited",
             (Mode::DryRun, _) if check.ban == BanState::Banned => {

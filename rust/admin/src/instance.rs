@@ -1,4 +1,12 @@
 //! The read-only view of a running limiter that metrics, status and the admin API are built on.
+//!
+//! nginx, Envoy, gabiond and the library keep their rules and counters in different places. Each
+//! implements `Instance`, so that one piece of code can render the same pages for all of them. An
+//! instance is one *member* of a cluster, whose members share counts by gossip.
+//!
+//! Besides the configured rules, a caller can send a limit of its own with a request. Such *limit
+//! overrides* are counted together for each unit of time, such as `override:minute`. Pages treat
+//! each unit as one more rule, and `Limit` is their common view of both kinds.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -71,7 +79,8 @@ pub trait Instance {
         None
     }
 
-    /// [`crate::exact::json`]; null unless it asks owners.
+    /// The state of the rules with `pace: exact`, from [`crate::exact::json`]. It is null unless
+    /// this member asks the owners of keys to decide requests.
     fn exact(&self) -> &Value {
         &Value::Null
     }
@@ -90,11 +99,11 @@ pub trait Instance {
 pub struct RuleState<'a, M: Mem> {
     /// The table that holds its counters, and its index there.
     pub table: Option<(&'a Table<M>, RuleIdx)>,
-    /// Its reset generation.
+    /// Its reset generation: a number that is hashed into its keys, and that a reset raises.
     pub generation: u32,
     /// Its decisions so far.
     pub counts: RuleCounts,
-    /// The over-admission bound that gossip reports.
+    /// How many hits the cluster may at present admit beyond a key's limit, as gossip reports it.
     pub bound: Option<RuleBound>,
 }
 
@@ -196,7 +205,10 @@ impl FlagState {
     }
 }
 
-/// The bound of a token bucket that counts parts, for a key at the rule's own rate.
+/// Converts a token bucket's bound from parts to hits, for a key at the rule's own rate.
+///
+/// A bucket whose keys have different limits counts fractions of its burst, called parts, and a hit
+/// takes `scale` parts. At a scale of 1,000, a bound of 2,500 parts is reported as 3 hits.
 fn in_hits(bound: RuleBound, scale: u64) -> RuleBound {
     RuleBound {
         bound_hits: bound.bound_hits.div_ceil(scale),
@@ -212,14 +224,17 @@ pub(crate) struct Limit<'a, M: Mem> {
     pub(crate) index: usize,
     pub(crate) name: Cow<'a, str>,
     pub(crate) domain: &'a str,
+    /// The hash that identifies its counters.
     pub(crate) identity: CounterIdentity,
     /// The name of its counters on the wire.
     pub(crate) counter_name: u64,
+    /// `None` for a unit of limit overrides.
     pub(crate) rule: Option<&'a Rule>,
     pub(crate) state: RuleState<'a, M>,
 }
 
 impl<'a, M: Mem> Limit<'a, M> {
+    /// The rule at `index`, or the unit of overrides if `index` is past the last rule.
     pub(crate) fn at(instance: &'a impl Instance<Mem = M>, index: usize) -> Option<Self> {
         let rules = instance.rules();
         let rule = rules.rules().get(index);
@@ -239,6 +254,7 @@ impl<'a, M: Mem> Limit<'a, M> {
             }
         };
         let mut state = instance.rule_state(index);
+        // Under `pace: strict` each member admits only its own share, so the bound is 0.
         if rule.is_some_and(|rule| matches!(rule.pace, Pace::Strict { .. })) {
             state.bound = state.bound.map(|bound| bound.strict());
         }
@@ -259,16 +275,19 @@ impl<'a, M: Mem> Limit<'a, M> {
         })
     }
 
-    /// The name of its counters in samples and surveys.
+    /// The name of its counters in samples of busy keys, and in the surveys that ask peers for
+    /// them.
     pub(crate) fn counters(&self) -> u64 {
         self.identity.short().max(1)
     }
 
-    /// Where its denials and bans are recorded.
+    /// The id under which its denials and bans are recorded. A reset changes the id, and so ends
+    /// the bans.
     pub(crate) fn scope(&self) -> Scope {
         Scope::new(self.counter_name, self.state.generation)
     }
 
+    /// The store of denials, bans and exemptions, which lies beside the counter table.
     pub(crate) fn denied_keys(&self) -> Option<&'a DeniedKeys> {
         let (table, _) = self.state.table?;
         Some(table.denied_keys()?)
@@ -295,10 +314,12 @@ impl<'a, M: Mem> Limit<'a, M> {
     /// Whether counting its keys requires a table scan. An idle rule needs none.
     pub(crate) fn needs_scan(&self, now_ns: u64) -> bool {
         let table = self.state.table;
+        // Even with a budget of 0 rows, a rule without rows is reported as wholly examined.
         table.is_some_and(|(table, at)| table.occupancy(at, now_ns, 0).looked_at < self.capacity())
     }
 
-    /// How many rows each of `limits` may scan for one request.
+    /// How many rows each of `limits` may scan for one request. The limits that need a scan share
+    /// `ROWS_PER_PAGE` equally, so more rules do not make the page scan more.
     pub(crate) fn scan_budget(limits: impl Iterator<Item = Self>, now_ns: u64) -> u64 {
         let busy = limits.filter(|limit| limit.needs_scan(now_ns));
         ROWS_PER_PAGE / (busy.count() as u64).max(1)
@@ -310,7 +331,8 @@ impl<'a, M: Mem> Limit<'a, M> {
     }
 }
 
-/// How a rule's reservations were charged at this member; `None` unless it reserves.
+/// How many of a rule's reservations this member has charged at their real cost, and how many at
+/// their estimate. `None` unless the rule reserves an estimate when it admits a request.
 pub(crate) fn settlements<I: Instance>(
     instance: &I,
     limit: &Limit<'_, I::Mem>,

@@ -1,4 +1,9 @@
-//! Explains a request, for every adapter. Nothing is charged or counted.
+//! Explains how a request would be decided, for every adapter. Nothing is charged or counted.
+//!
+//! Each adapter (nginx, gabiond, the library) selects rules and words its response in its own way.
+//! To serve `/explain`, it implements `Previewed` for a made-up request. The function `explain`
+//! then follows the steps of a real decision: it selects the rules, reads their counters and builds
+//! the response. It also notes why each other rule was skipped, and returns all of that as JSON.
 
 use std::collections::HashMap;
 
@@ -30,7 +35,8 @@ pub trait Previewed {
     /// The adapter's response.
     fn answer(&self, summary: &Summary<'_>) -> Answer;
 
-    /// The wire name of a rule's counters, if their owners are asked.
+    /// The name of a rule's counters on the wire, if the member that owns a key decides its
+    /// requests, as under `pace: exact`.
     fn exact_name(&self, rule: RuleIdx) -> Option<u64> {
         self.rules().exact_name(rule)
     }
@@ -54,6 +60,7 @@ pub fn explain<'e>(
     request.select(&mut batch, &mut |at, rule, why| {
         skipped.entry((at, rule)).or_insert(why);
     });
+    // A preview asks no owner, so the list of the owners' rulings is empty.
     batch.apply(&|check| request.exact_name(check.rule), &[]);
     let summary = request.preview(&mut batch);
     let explanation = Explanation {

@@ -1,8 +1,9 @@
-//! Reports the queues in which requests wait for a slot or for quota, for the status, the metrics
-//! and the console.
+//! Reports the queues in which requests wait for a concurrency slot or for quota, for the status,
+//! the metrics and the console.
 //!
 //! The totals of finished waits come from the shared table. The number of waiting requests comes
-//! from the report on exact rules, because the keys of a queue have owners too.
+//! from the report on rules with `pace: exact`. Queues use the same mechanism as those rules: each
+//! key has an *owner*, which is the one member that decides when its requests may proceed.
 
 use std::collections::BTreeSet;
 
@@ -28,13 +29,16 @@ pub(crate) struct State {
     pub(crate) totals: QueueTotals,
 }
 
-/// Whom a queue serves in turn.
+/// The `fair_by` setting of a queue, which then serves the values of an attribute in turn.
 struct Fairness {
+    /// The name of that attribute.
     by: String,
-    /// Why it may not, by its name in the status.
+    /// Why the queue may not be fair at present, as the `reason` in the status.
     obstacle: Option<&'static str>,
 }
 
+/// Why `fair_by` may have no effect: a peer's release lacks it, or the waiting requests have no
+/// value for the attribute.
 fn obstacle(
     instance: &impl Instance,
     exact: Option<&ExactReport>,

@@ -49,7 +49,8 @@ pub enum Reader {
 }
 
 impl Reader {
-    /// `is_own_host` if [`is_private_host`] holds, or the adapter knows the name to be its own.
+    /// The reader of a request. `is_own_host` is true if [`is_private_host`] holds for the
+    /// request's host name, or if the adapter knows that name to be its own.
     pub fn of(access: &Access<'_>, request: &Request, is_own_host: bool) -> Self {
         if access.has_token(request) {
             Self::Trusted
@@ -60,7 +61,7 @@ impl Reader {
         }
     }
 
-    /// The same reader at a member that may be set to show credentials.
+    /// Promotes an anonymous reader to a trusted one if the member is set to show credentials.
     pub(crate) fn at(self, instance: &impl Instance) -> Self {
         let disclosure = instance.samples().map(|all| Disclosure::of(&all.formatter));
         match (self, disclosure) {

@@ -1,7 +1,9 @@
-//! The replies of the admin API, which the server writes and the commands read. The manual's admin
-//! API and status pages describe their fields.
+//! The JSON replies of the admin API, which the server writes and gabiond's command-line client
+//! reads. The manual's admin API and status pages describe their fields.
 //!
-//! The commands also read members of earlier releases, so a new field must be an `Option`.
+//! Both sides use these types, so they cannot disagree on a field's name. The client also reads
+//! members of earlier releases, so a new field must be an `Option`. An `Option<Option<T>>` keeps a
+//! field that is null apart from a field that is absent.
 #![allow(missing_docs)]
 
 use std::collections::BTreeMap;
@@ -42,6 +44,7 @@ pub struct KeyList {
 pub struct RuleKeys {
     pub rule: String,
     pub domain: String,
+    /// The keys of the rule whose text or id this member knows.
     pub keys_held: u64,
     pub keys_denied: u64,
     pub keys_banned: u64,
@@ -53,14 +56,17 @@ pub struct RuleKeys {
 pub struct ListedKey {
     pub key: String,
     pub hits: u64,
+    /// The most by which `hits`, which is estimated from samples, may be too high.
     pub hits_error: u64,
+    /// The key's recent denials at all members.
     pub over_limit: u64,
     pub last_denied_s: Option<u64>,
+    /// The seconds that are left of its ban. `exempt_s` is the same for an exemption.
     pub banned_s: Option<u64>,
     pub exempt_s: Option<u64>,
-    /// Since release 0.3.
+    /// Whether an operator gave the ban or the exemption. Since release 0.3.
     pub by_hand: Option<bool>,
-    /// When that was given, and why. Since release 0.4.
+    /// When the operator gave it. This and `reason` exist since release 0.4.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since_unix_s: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,7 +85,7 @@ pub struct ListedClient {
     pub reason: Option<String>,
 }
 
-/// What holds for the client of an explained request.
+/// The ban or exemption that covers the client of an explained request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HeldClient {
     pub address: String,
@@ -99,7 +105,7 @@ pub struct Coverage {
     pub other_secret: Vec<String>,
 }
 
-/// `/usage`. Only that of a lookup has the optional fields.
+/// `/usage`. Only the export of a lookup has `lookup`, `keys`, `digest` and `next_offset`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UsagePage {
     pub usage: Vec<KeyUsage>,
@@ -115,6 +121,7 @@ pub struct UsagePage {
     pub lookup: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<u64>,
+    /// Equal for pages that may be joined into one export.
     #[serde(
         default,
         deserialize_with = "present",
@@ -209,6 +216,7 @@ pub struct LimiterReset {
 pub struct DomainReset {
     pub domain: String,
     pub era: u64,
+    /// `cluster` if the change is replicated, and `local` if it holds at this member only.
     pub reach: String,
 }
 
@@ -240,7 +248,7 @@ pub struct ManualChange {
     /// The gossip addresses of the peers that ignore it.
     #[serde(default)]
     pub earlier_release: Vec<String>,
-    /// Those of the peers that have yet to learn of it.
+    /// The gossip addresses of the peers that are down, and have yet to learn of it.
     #[serde(default)]
     pub unreachable: Vec<String>,
     pub for_s: u64,
@@ -309,6 +317,7 @@ pub struct SkippedRule {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AppliedRule {
     pub rule: String,
+    /// A description of the rule.
     pub r#as: String,
     pub key: String,
     pub counts_by: String,
@@ -324,6 +333,7 @@ pub struct AppliedRule {
         skip_serializing_if = "Option::is_none"
     )]
     pub tier_by: Option<Option<String>>,
+    /// Whether the verdict comes from this member's share of the limit, and not from the whole.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_share: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -356,7 +366,8 @@ pub struct Owner {
     pub address: Option<String>,
 }
 
-/// The over-admission bound, which the driver writes.
+/// How many hits the cluster may admit beyond a key's limit. `bound_hits` is made up of the hits
+/// that peers hold back, those on their way, and those that unreachable peers may admit.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Bound {
     pub bound_hits: u64,
@@ -385,7 +396,7 @@ pub struct Decisions {
     pub unmatched_descriptors: u64,
 }
 
-/// The same for a rule in `/snapshot` and `/rules`.
+/// The part of a rule in `/snapshot` and `/rules` that the commands read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RuleStatus {
     pub name: String,
@@ -407,7 +418,7 @@ pub struct Counts {
     pub left_out: BTreeMap<String, u64>,
 }
 
-/// The same for a peer in the snapshot's `gossip`, which the driver writes.
+/// The part of a peer in the snapshot's `gossip` that the commands read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Peer {
     pub address: String,

@@ -1,4 +1,9 @@
 //! Reads the slots that requests in flight hold, for metrics and status.
+//!
+//! A request holds a *slot* from its admission to its end, either under a concurrency limit or as a
+//! reservation of its estimated cost. Slots are kept in a table of their own, apart from the
+//! counters. gabiond does not see requests end, so it gives its caller a *lease*: an id for the
+//! request's slots, which the caller releases or which expires.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -14,6 +19,7 @@ pub const LEASE_RESULTS: [&str; 3] = ["released", "expired", "unknown"];
 #[derive(Debug)]
 pub struct Usage {
     pub(crate) table: Arc<SlotTable>,
+    /// The slots in use for each rule. They are summed once, when a page first needs them.
     totals: OnceLock<BTreeMap<u64, u64>>,
     /// How many leases have ended in each way; `None` unless the adapter gives out leases.
     pub leases: Option<[u64; LEASE_RESULTS.len()]>,
@@ -39,6 +45,8 @@ impl Usage {
     /// The weight of a key's slots in the cluster, or here if its rule is local.
     pub(crate) fn of_key(&self, key: Key) -> u64 {
         let shared = self.table.read(key.slot_id());
+        // A rule that is not replicated uses the complement of the id, so that it sees no peer's
+        // slots.
         let local = self.table.read(!key.slot_id());
         shared.own + shared.remote + local.own
     }

@@ -1,4 +1,11 @@
-//! A limiter's state as JSON: the `snapshot` page and its parts.
+//! A limiter's state as JSON: the `/snapshot` page and its parts.
+//!
+//! The snapshot has one member's totals, configuration, tables and gossip state, and then every
+//! rule. `/rules` and `/flags` reuse the parts. The fields that the command-line client reads are
+//! built as the structs of `reply`, and merged with the other fields, which are plain JSON.
+//!
+//! A policy can have thousands of rules, so they are serialized one at a time. A rule can name a
+//! credential, so its description depends on the `Reader`, which says what the caller may see.
 
 use std::collections::BTreeMap;
 
@@ -58,6 +65,7 @@ pub(crate) fn snapshot_for(
 ) -> impl Serialize + '_ {
     let summary = instance.summary();
     let count = instance.rules().rules().len();
+    // The indices after the last rule are the units of the limits that callers send with requests.
     let overrides = (count..).map_while(|index| Limit::at(instance, index));
     let overrides = overrides.map(|limit| {
         json!({
@@ -176,7 +184,7 @@ pub(crate) fn rule_for(
     Some(merged(status, others))
 }
 
-/// A rule's over-admission bound; null while gossip reports none.
+/// How far the cluster may at present exceed a rule's limit; null while gossip reports no bound.
 pub fn bound(instance: &impl Instance, index: usize) -> Value {
     let bound = Limit::at(instance, index).and_then(|limit| limit.state.bound);
     bound.as_ref().map(bound_json).into()
@@ -193,7 +201,7 @@ pub fn flag(flag: &FlagState) -> Value {
     })
 }
 
-/// Undecided requests by cause.
+/// The requests that were let through because they could not be decided, by cause.
 pub fn fail_open(tally: &Tally) -> Value {
     json!(by_cause(tally))
 }

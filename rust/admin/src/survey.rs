@@ -1,10 +1,11 @@
 //! The adapters' side of a *survey*, in which a member asks its peers for their busiest keys.
 //!
 //! Each member samples only its own requests, so a list of the cluster's busiest keys needs the
-//! peers. The driver sends the questions. [`reporter`] gives the driver this member's answer: the
-//! keys of each rule's latest reset generation, with encrypted texts, and none of a rule that
-//! counts alone (spec: srv-2). In nginx only one worker runs gossip, so [`encode`] and [`decode`]
-//! carry the result to the worker that serves the page.
+//! peers. The driver, which is the thread that runs gossip, sends the questions. [`reporter`] gives
+//! the driver this member's answer: the keys that each rule has had since its last reset, with
+//! encrypted texts, and none of a rule that is not replicated (spec: srv-2). In nginx only one
+//! worker runs gossip, so [`encode`] and [`decode`] carry the result to the worker that serves the
+//! page.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,12 +37,12 @@ const GAPS: [Gap; 4] = [
 pub struct Asked {
     /// Which of their busiest keys are wanted.
     pub question: Question,
-    /// What else is; empty for nothing.
+    /// A further, encrypted question, such as a search of their history; empty for none.
     pub inquiry: Vec<u8>,
 }
 
-/// What answers the peers, if keys are sampled. `private` has the short counter identities of the
-/// rules that peers must not learn of.
+/// The callback with which the driver answers a peer's survey; `None` unless keys are sampled.
+/// `private` has the short counter identities of the rules that peers must not learn of.
 pub fn reporter(
     samples: &Samples,
     hasher: &KeyHasher,
@@ -58,7 +59,7 @@ pub fn reporter(
             hits: busy.used.hits,
             hits_error: busy.used.hits_error,
             limit: busy.used.limit,
-            // spec: ban-11
+            // A text that may be a credential is withheld if the secret is public. spec: ban-11
             sealed: seal(&hasher, busy.used.key, &busy.used.text)
                 .filter(|sealed| !sealed.starts_with(UNSENT))
                 .map_or_else(Vec::new, |sealed| sealed.to_vec()),

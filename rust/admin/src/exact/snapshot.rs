@@ -1,4 +1,9 @@
-//! The state of exact rules as JSON, which can cross processes.
+//! The state of the rules with `pace: exact`, as it appears in the `/snapshot` page.
+//!
+//! Under such a rule each key has an *owner*: the one member that decides its requests, and which
+//! the other members ask. Only the gossip thread knows who the owners are, and in nginx that thread
+//! may run in another process than the admin request. So the adapter publishes the state as JSON
+//! with the function `json`, and the status and the metrics parse it back into an `ExactReport`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +16,8 @@ use serde_json::{Value, json};
 
 use crate::instance::Instance;
 
-/// The `exact` object of the snapshot. Rules are named by their wire names, in hexadecimal.
+/// The `exact` object of the snapshot. Its maps name a rule by the hash that identifies the rule's
+/// counters on the wire, in hexadecimal.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExactReport {
@@ -25,7 +31,7 @@ pub struct ExactReport {
     pub limiters: BTreeMap<String, LimiterReport>,
     /// The requests that wait in each rule's queue.
     pub waiters: NamedCounts,
-    /// Whether a peer is of a release whose queues lack `fair_by`.
+    /// Whether a peer runs an earlier release, whose queues do not support `fair_by`.
     pub has_unfair_peer: bool,
     /// The gauges of peers that there was no memory for.
     pub dropped_gauges: u64,
@@ -63,7 +69,8 @@ impl ExactReport {
     }
 }
 
-/// The `exact` object of the snapshot. `waited` is by [`Waited::index`].
+/// Builds the `exact` object of the snapshot. `waited` counts the requests that have waited for an
+/// owner, by result, in the order of [`Waited::index`].
 pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: u64) -> Value {
     let mut limiters = BTreeMap::new();
     for (name, rule) in &status.rules {

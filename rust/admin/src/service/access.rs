@@ -39,7 +39,7 @@ pub struct Access<'a> {
 }
 
 impl Access<'_> {
-    /// The response to a request that is not allowed.
+    /// The response to a request that is not allowed; `None` if the request may proceed.
     pub fn refusal(&self, request: &Request) -> Option<Response> {
         let host = request.host.as_deref();
         let setting = self.setting;
@@ -54,7 +54,7 @@ impl Access<'_> {
         if is_read && !read_route.is_some_and(|route| route.spec().needs_token) {
             return None;
         }
-        // No page of another origin can have a browser send the token.
+        // A page of another origin cannot make a browser send the token, so the token suffices.
         if self.has_token(request) {
             return None;
         }

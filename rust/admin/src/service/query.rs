@@ -2,10 +2,10 @@
 //!
 //! Proxies log URLs, and a key can be a credential, so parameters may also come in a `Gabion-Query`
 //! header. They follow those of the URL. The URL then has `query=header`, which is refused without
-//! that header, so a lost header cannot widen a command or a search to all keys. The commands and
-//! the console send every key that way. If a member refuses that, they put the key into the URL
-//! only if it does not look like a credential, or if a command has reached a listener without an
-//! access log.
+//! that header, so a lost header cannot widen a command or a search to all keys. The command-line
+//! client and the console send every key that way. If a member refuses that, they put the key into
+//! the URL only if it does not look like a credential, or if a command has reached a listener
+//! without an access log.
 // defines: ban-23
 
 use percent_encoding::percent_decode_str;
