@@ -4,6 +4,11 @@
 //! The rule's key was named after a log's fields. Adapters have other names for the same attribute,
 //! and most need to be told which header holds it. A [`Key`] is the best guess of those names, and
 //! the configuration has a comment wherever it should be checked.
+//!
+//! `--suggest` reads access logs, and finds a rate and a burst that few clients would have
+//! exceeded. An *adapter* is a way to deploy Gabion: the nginx module, the Envoy module, or gabiond
+//! behind Envoy or a forward-auth proxy. `DryRun::new` renders all of them, and the report prints
+//! the texts.
 
 use serde::Serialize;
 
@@ -21,7 +26,7 @@ set_real_ip_from 127.0.0.1;
 real_ip_header X-Forwarded-For;
 ";
 const TRUSTED_HOPS: &str = "# Behind one balancer, it also needs xff_num_trusted_hops: 1.\n";
-/// The starts of names that are nginx's own, and no header.
+/// The prefixes of nginx variables that do not come from a header, separated by spaces.
 const NGINX_VARIABLES: &str = "$arg $cookie_ $ssl_ $remote_user $request_uri $server_ $realip_";
 
 /// Configuration that counts requests and denies none.
@@ -66,7 +71,8 @@ impl Key {
         // The names of headers in nginx's, Caddy's and Traefik's logs.
         let prefixes = ["$http_", "$request_headers_", "$request_x_", "$x_"];
         let prefix = prefixes.into_iter().find(|p| variable.starts_with(p));
-        // The prefix is removed, except for an `x_` that belongs to the header's name.
+        // The prefix is removed, except for an `x_` that belongs to the header's name:
+        // `$http_x_user` and `$request_x_user` both give `x_user`.
         let header = match prefix {
             Some(prefix) => variable[prefix.trim_end_matches("x_").len()..].to_owned(),
             None => format!("x_{}", name.to_lowercase()),

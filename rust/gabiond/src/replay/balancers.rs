@@ -3,6 +3,9 @@
 //! A limit by address is meaningless if the log shows only load balancers. There are two signs:
 //! most requests name another address in `X-Forwarded-For`, or many requests come from very few
 //! addresses.
+//!
+//! `gabiond replay` passes each logged request to `add`, as a *record* of packed attribute values,
+//! and puts the result of `note` in its report.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -50,7 +53,8 @@ fn is_private(address: &IpAddr) -> bool {
 
 impl Balancers {
     pub(super) fn new(policy: &Policy) -> Self {
-        // A rule that reads the header has its own list of trusted proxies.
+        // Only rules that use the logged address directly are examined. A rule that reads the
+        // forwarded header has its own list of trusted proxies.
         let inputs = policy.written.iter().map(|rule| policy.inputs(rule));
         let mut direct = inputs.filter(|of| !of.contains("forwarded")).flatten();
         let address = direct.find(|name| is_address(name));
@@ -78,7 +82,8 @@ impl Balancers {
         if self.addresses.len() <= BALANCERS {
             self.addresses.insert(address);
         }
-        // A server that has resolved the header logs one of its addresses.
+        // A server that has resolved the header logs one of the header's addresses, and that is no
+        // sign of a proxy.
         let header = self.forwarded_at.and_then(|at| unpack(record).nth(at));
         let hops = header.unwrap_or_default().split(|byte| *byte == b',');
         let hops = Vec::from_iter(hops.filter_map(|hop| parsed(&last_hop(hop))));

@@ -3,6 +3,10 @@
 //!
 //! The files are partitioned by key, so all parts of one client are in one file, in time order, and
 //! each file can be added up alone.
+//!
+//! `gabiond replay` runs access logs through rules, and calls `Clients::add` for each rule that a
+//! request meets. Its report then takes the totals from `drain`, to say how many clients a rule
+//! would have denied, and which most often. A `Spool` is one temporary file of records.
 
 use std::collections::HashMap;
 
@@ -42,7 +46,8 @@ impl Client {
         self.requests += later.requests;
         self.denied += later.denied;
         self.bans += later.bans;
-        // Compares `peak / limit` without dividing.
+        // A client's limit can change, so the peak that counts is the highest in relation to its
+        // limit. This compares `peak / limit` without dividing.
         let is_higher = u128::from(later.peak) * u128::from(self.limit)
             > u128::from(self.peak) * u128::from(later.limit);
         if self.peak == 0 || is_higher {

@@ -1,4 +1,8 @@
-//! Decides each request through the pipeline, and tallies the findings.
+//! The core of `gabiond replay`: decides each logged request through the same pipeline as a live
+//! one, and adds the results to the report.
+//!
+//! The pipeline first selects a *check* for each counter that the request must pass, and then
+//! yields a *finding*, or verdict, for each check.
 //!
 //! A second table counts every request without a limit. Its readings are the clients' demand: the
 //! limit or burst that would have admitted them.
@@ -233,6 +237,7 @@ impl<'p> Decider<'p> {
             let is_denied = finding.said() != Said::Allowed;
             let rule = &mut self.report.rules[usize::from(check.rule)];
             let mut client = Client::default();
+            // The same hits go to the demand table, whose level is the limit that they need.
             if check.mode.counts() && check.counted != Counted::Read {
                 let hits = u32::try_from(check.hits).unwrap_or(u32::MAX);
                 let mut charges = [Charge::new(check.index, check.key, hits, Mode::Enforce, 0)];
@@ -240,7 +245,8 @@ impl<'p> Decider<'p> {
                 client.peak = charges[0].verdict.reading.used;
                 client.limit = finding.limit();
             }
-            // The second step is no further request.
+            // `Late` is the charge by status, in the second step. The first step has counted the
+            // request already.
             if check.counted != Counted::Late {
                 rule.count(now, is_denied, self.report.interval_s);
                 rule.uncounted +=

@@ -2,6 +2,10 @@
 //!
 //! Each rule gets two inline SVG bar charts, of its denials over time and of its clients' peaks,
 //! and a table of the most denied clients.
+//!
+//! `gabiond replay --html` writes this page, which shows what rules would have denied in access
+//! logs. A client's *peak* is the smallest limit that would have admitted all its requests, so the
+//! second chart shows how many clients a lower or higher limit would affect.
 
 use super::report::{Report, RuleReport};
 use super::show::{Time, count, number, share};
@@ -89,6 +93,7 @@ fn x_tick(position: f64, anchor: &str, label: &str) -> String {
 /// The chart of denied requests in each interval.
 fn denials(report: &Report, rule: &RuleReport) -> String {
     let step_s = report.interval_s;
+    // The axis covers whole intervals, so its ends are rounded outwards.
     let from_s = report.from.0 / step_s * step_s;
     let to_s = (report.to.0 + step_s) / step_s * step_s;
     let x = |at_s: u64| (at_s - from_s) as f64 / (to_s - from_s) as f64;
@@ -138,6 +143,8 @@ fn peaks(rule: &RuleReport) -> String {
     // The axis counts powers of ten of a percentage, and always includes the limit, at 100%.
     let decades = highest.ilog10().max(2) + 1;
     let clients: u64 = peaks.values().sum();
+    // Ranks start at 1, and the bar of rank `r` reaches to rank `r + 1`. Clients with the same peak
+    // share one bar.
     let x = |rank: u64| (rank as f64).ln() / (clients as f64 + 1.0).ln();
     let mut marks = String::new();
     let mut rank = 1;

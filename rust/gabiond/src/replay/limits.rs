@@ -1,4 +1,8 @@
 //! The bounds of a replay.
+//!
+//! `gabiond replay` runs access logs through rules, to show what they would have denied. The logs
+//! can be far larger than memory, so these constants cap what is held at once, and say when data
+//! moves to temporary files. Others tune the guesses about log formats and load balancers.
 
 use std::time::Duration;
 
@@ -11,11 +15,12 @@ pub(super) const LINE_BYTES: usize = 64 << 10;
 pub(super) const UNRECOGNISED_LINES: u64 = 1_000;
 /// Lines that are read from one log before the merge chooses again.
 pub(super) const BATCH_LINES: usize = 256;
-/// Requests that wait to be sorted. Beyond this, the oldest second is replayed early.
+/// Bytes of requests that wait to be sorted. Beyond this, the oldest second is replayed early.
 pub(super) const PENDING_BYTES: usize = 512 << 20;
 /// The most logs that are open at once. More are read one by one, and sorted in a temporary file.
 pub(super) const OPEN_LOGS: usize = 32;
-/// Requests that are sorted in memory before they move to that file.
+/// Bytes of requests that are sorted in memory before they move to the temporary file of
+/// `OPEN_LOGS`.
 pub(super) const RUN_BYTES: usize = 8 << 20;
 /// How deep the fields of a JSON line may be nested.
 pub(super) const JSON_DEPTH: usize = 4;
@@ -24,13 +29,16 @@ pub(super) const WRAPPERS: usize = 4;
 /// How far out of order the lines of a cloud service may be, beyond `--reorder`. It writes a file
 /// for up to an hour, in any order.
 pub(super) const CLOUD_DISORDER_NS: u64 = 3_600 * SECOND_NS;
-/// Logs of which more than this share is skipped support no promise.
+/// If more than this percentage of the requests is skipped, the report warns and `--suggest`
+/// refuses to name a limit.
 pub(super) const DROPPED_PERCENT: u64 = 1;
-/// The most addresses that are taken for load balancers because they are few.
+/// If all requests come from at most this many addresses, those may be load balancers rather than
+/// clients.
 pub(super) const BALANCERS: usize = 16;
 /// Requests that are all examined for signs of load balancers.
 pub(super) const SAMPLED_FIRST_REQUESTS: u64 = 1_000;
-/// The share of later requests that are examined. A prime, since balancers take turns.
+/// One in this many later requests is examined. It is a prime, so that balancers that take turns do
+/// not fall into step with the sample.
 pub(super) const SAMPLED_ONE_IN: u64 = 61;
 /// The first size of a counter table, which doubles as it fills.
 pub(super) const TABLE_START_BYTES: usize = 1 << 20;

@@ -5,6 +5,9 @@
 //! read, in time order. `decide` runs each record through the pipeline and fills a `report`, which
 //! `text` or `html` renders. With `--suggest`, `suggest` first searches for a rate and a burst.
 //! Data that grows with the logs goes to temporary files.
+//!
+//! An operator can thus try a limit on real traffic before enforcing it. The command runs offline,
+//! and contacts no member.
 
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
@@ -115,7 +118,8 @@ fn duration_ns(text: &str) -> Result<u64, String> {
     parse_duration_ns("reorder", text).map_err(|error| error.to_string())
 }
 
-/// Refuses to overwrite anything but a page, since `--html *.log` names a log.
+/// Refuses to overwrite anything but an HTML page. In `--html *.log`, where the page's name was
+/// forgotten, the option would take the first log.
 fn check_page_path(path: &Path) -> Result<(), String> {
     let doctype = html::DOCTYPE.as_bytes();
     let mut start = Vec::new();
@@ -226,7 +230,9 @@ impl Replay {
         Ok(report)
     }
 
-    /// Completes `rule`, of which `policy` gives the keys, and replays it.
+    /// Searches for the rate and the burst that `rule` lacks, and then replays the logs with the
+    /// completed rule. `policy` has placeholder values for those, and only serves to compute each
+    /// request's key.
     fn suggestion(
         &self,
         mut rule: OneRule<'_>,

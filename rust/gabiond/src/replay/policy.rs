@@ -4,6 +4,11 @@
 //! `--rate` describe. The latter is written as YAML and parsed, so it is validated like any rule. A
 //! *raw* attribute is read from the log, while a *derived* one is computed from others by the
 //! policy.
+//!
+//! `gabiond replay` runs access logs through these rules, as one limiter without a cluster. The log
+//! reader packs the raw attributes of each request into a *record*, in the order of
+//! `Policy::attributes`. A log lacks some facts, such as when a request ended, so `caveats` lists
+//! for each rule where the result may differ from a live one.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -76,6 +81,7 @@ fn option_error(key: &str, message: &str) -> String {
         return message.to_owned();
     };
     match message.split_once("; write window") {
+        // The parser advises a `window`, for which the command has no option.
         Some((problem, _)) => format!("--{option}: {problem}; add --burst"),
         None => format!("--{option}: {message}"),
     }
@@ -176,7 +182,8 @@ impl Policy {
     /// Loads the rules of one domain from a configuration, with their lookups.
     pub(super) fn load(path: &Path, domain: Option<&str>) -> Result<Self, String> {
         let mut variables = Variables::of_process();
-        // Rules with `pace: strict` do not load without an ordinal.
+        // Rules with `pace: strict` divide their limit among members, and do not load unless this
+        // member has an ordinal.
         variables.set("GABION_RUNTIME_MEMBER_PLACE", "0");
         let loaded = FullConfig::load(path, &variables);
         let config = loaded.map_err(|error| error.to_string())?.config;
@@ -216,6 +223,7 @@ impl Policy {
         let mut names = BTreeSet::from_iter(table.sources().iter());
         let descriptors = gabion::http_request::descriptors(written.iter());
         names.extend(descriptors.iter().flatten().map(|key| &key[..]));
+        // `status` goes last, so that the request without its response is a prefix of the record.
         names.remove(&b"status"[..]);
         let names = names.into_iter().map(String::from_utf8_lossy);
         let mut attributes = Vec::from_iter(names.map(String::from));
@@ -387,6 +395,7 @@ impl Rules for Policy {
         &self.hasher
     }
 
+    /// A replay has no resets and no flag overrides, so this and `flag` return the defaults.
     fn generation(&self, _rule: RuleIdx) -> u32 {
         0
     }

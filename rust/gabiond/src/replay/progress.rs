@@ -1,4 +1,7 @@
 //! Shows the progress of a long run on standard error.
+//!
+//! `gabiond replay` reports after every batch of log lines, and `Progress` drops all but an
+//! occasional report. Nothing appears during the first period, so a short run stays silent.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Instant;
@@ -9,6 +12,7 @@ use super::limits::{PROGRESS_LINES, PROGRESS_TERMINAL};
 pub(super) struct Progress {
     shown: Instant,
     is_terminal: bool,
+    /// Whether a line is on the terminal, which must be erased before the results are printed.
     is_drawn: bool,
 }
 

@@ -2,6 +2,10 @@
 //!
 //! The report is filled as requests are decided. The span of the logs is not known in advance, so
 //! timelines start with intervals of a second, which are merged whenever there would be too many.
+//!
+//! A *replay* runs access logs through rules, to show what they would have denied. A *client* is
+//! one counter of a rule, and its *peak* is the smallest limit that would have admitted all its
+//! requests. The modules `text` and `html` render the same data.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -64,7 +68,8 @@ pub(super) struct Interval {
     pub(super) denied: u64,
 }
 
-/// The lengths of intervals. Each divides the next, and longer ones double.
+/// The lengths of intervals, in seconds. Each divides the next, so that intervals can be merged
+/// without splitting any. Beyond a day, the length doubles.
 const INTERVALS_S: [u64; 9] = [1, 5, 15, 60, 300, 900, 3_600, 21_600, 86_400];
 
 impl Report {
@@ -121,6 +126,8 @@ impl RuleReport {
         self.extend_timeline(interval, interval_s);
     }
 
+    /// Adds `later` to the last interval if it falls within that, and otherwise starts a new
+    /// interval at a multiple of `interval_s`.
     fn extend_timeline(&mut self, later: Interval, interval_s: u64) {
         match self.timeline.last_mut() {
             Some(last) if later.start.0 < last.start.0 + interval_s => {

@@ -1,4 +1,7 @@
 //! Formats log text, numbers and times for reports.
+//!
+//! The terminal and HTML reports of `gabiond replay` share these. Clients choose much of the text
+//! in an access log, so such text passes through `printable` before it is shown.
 
 use gabion::sampling::text::is_unprintable;
 

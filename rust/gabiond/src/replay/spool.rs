@@ -1,4 +1,11 @@
 //! Records in an unnamed temporary file, for data that grows with the logs.
+//!
+//! `gabiond replay` reads access logs that may not fit in memory. It appends to a `Spool`, and
+//! later reads it from the start, as often as it needs. The system removes the file when it is
+//! closed.
+//!
+//! A record is stored as its `N` numbers, the length of its bytes, and those bytes. Only this
+//! process reads the file, so numbers are in native byte order.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
@@ -17,7 +24,8 @@ pub(super) fn failed(error: io::Error) -> String {
     format!("cannot use a temporary file in {directory}: {error}; set TMPDIR to another directory")
 }
 
-/// The one of [`Spool::partitions`] that holds a key.
+/// The index of the file among [`Spool::partitions`] that holds a key. A key is a hash, so its
+/// first byte spreads keys evenly.
 pub(super) fn partition(key: Key) -> usize {
     usize::from(key.to_bytes()[0]) % PARTITIONS
 }

@@ -1,8 +1,11 @@
-//! Finds the smallest token bucket that spares a share of the clients.
+//! Finds the smallest token bucket that spares a share of the clients, for
+//! `gabiond replay --suggest`. A client is *spared* if none of its logged requests would have been
+//! denied.
 //!
-//! Any rate will do with a large enough burst. So the burst is the smallest that suffices at the
-//! lowest rate that refills it in [`SUGGESTED_BURST_S`], and the rate is the lowest that suffices
-//! with this burst. Neither can then be lowered without raising the other.
+//! Any rate will do with a large enough burst, so the search needs a second condition: the rate
+//! must refill the burst within [`SUGGESTED_BURST_S`]. It first finds the lowest rate whose
+//! necessary burst meets that condition, and keeps that burst. It then lowers the rate as far as
+//! this burst allows. Neither can then be lowered without raising the other.
 //!
 //! Candidate rates are numbered by *steps*, and searched by bisection. Each trial reads all
 //! arrivals again, and runs a bucket without a limit for every client. The most that such a bucket
@@ -35,7 +38,8 @@ pub(super) struct Suggestion {
     yaml: String,
 }
 
-/// The hits per minute of each candidate: `1r/m` to `59r/m`, then whole hits per second.
+/// The hits per minute of each candidate. Steps 1 to 59 are `1r/m` to `59r/m`. Step 60 is `1r/s`,
+/// step 61 is `2r/s`, and so on.
 fn hits_per_minute(step: u64) -> u64 {
     match step {
         ..60 => step,
@@ -131,7 +135,8 @@ impl Arrivals {
             }
         }
         let clients: u64 = clients_by_peak.values().sum();
-        // The margin absorbs the rounding of a decimal share.
+        // Clients are added from the lowest peak upwards, until enough are spared. The margin
+        // absorbs the floating-point error of a share such as 99.9%.
         let wanted = clients as f64 * self.spare_percent / 100.0 - 1e-6;
         let mut spared = 0;
         for (peak, count) in clients_by_peak {
@@ -174,7 +179,8 @@ impl Arrivals {
         }
     }
 
-    /// Completes `rule`, and keeps its rate if that is `given`, or else its burst if it has one.
+    /// Fills in the rate and the burst of `rule`. If the user has `given` a rate, only the burst is
+    /// searched for. If `rule` has a burst already, only the rate is.
     pub(super) fn suggest(
         mut self,
         rule: &mut OneRule<'_>,

@@ -5,6 +5,10 @@
 //!
 //! A *scrub* is the sweep that frees expired rows. Rows store their time in a few bits that wrap,
 //! so a table must be scrubbed regularly even when it has room.
+//!
+//! `gabiond replay` needs this because a live table has a fixed size and evicts keys when it is
+//! full, which would make the results inexact. It calls `prepare` before each decision. A *row* is
+//! one key's entry, a *charge* adds hits to one row, and an *epoch* is one time bucket of a window.
 
 use std::sync::Arc;
 
@@ -28,6 +32,10 @@ pub(super) struct GrowingTable {
 
 /// How often rows must be scrubbed so that their clock cannot wrap: that of a window's epochs, or
 /// of a token bucket's ticks.
+///
+/// A row keeps 22 bits of an epoch number, or 46 bits of a bucket's time. It must be scrubbed
+/// within a quarter of the time that those take to wrap. This uses an eighth: 2^19 epochs, or 2^43
+/// ticks.
 // spec: adm-22
 fn scrub_period_ns(plan: &Plan) -> u64 {
     let epochs_ns = plan
@@ -85,7 +93,8 @@ impl GrowingTable {
         self.counters.stats().live
     }
 
-    /// The capacity in rows of the longest kind.
+    /// How many rows the table can hold. Rules differ in the size of their rows, so this takes the
+    /// rule with the largest.
     fn rows(&self) -> u64 {
         let rules = (0..=RuleIdx::MAX).zip(&self.specs);
         let counting = rules.filter(|(_, spec)| spec.cardinality.is_none());

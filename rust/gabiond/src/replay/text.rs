@@ -1,4 +1,9 @@
-//! The report for a terminal, and the sentences that the page shares with it.
+//! Renders the report of `gabiond replay` for a terminal. The HTML page uses the same sentences and
+//! table cells.
+//!
+//! The report says what rules would have denied in access logs. It has a summary, then each rule
+//! with its most denied clients, and last any suggested limit. A client's *peak* is the smallest
+//! limit or burst that would have admitted all its requests.
 
 use std::cmp::Reverse;
 
@@ -78,6 +83,8 @@ impl Report {
         let requests = share(rule.denied, rule.requests, "request");
         let clients = share(rule.clients_denied, rule.clients, "client");
         let mut lines = vec![format!("Denied {requests} and {clients}")];
+        // `min_by_key` with `Reverse` takes the earliest of equal intervals; `max_by_key` would
+        // take the latest.
         let worst = rule
             .timeline
             .iter()

@@ -10,6 +10,9 @@
 //! 2. A parser fills the slots from one line.
 //! 3. [`Attributes::pack`] extracts each attribute, such as the path of a request line, and appends
 //!    it to the *record*, which later stages read with [`unpack`].
+//!
+//! This is how `gabiond replay` applies the same rules to the access logs of many servers. The
+//! option `--bind ATTRIBUTE=FIELD` replaces the guesses below.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -142,7 +145,7 @@ fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<Candid
     match (binding, kind_of(name)) {
         (Some((_, field)), Some(kind)) => {
             let (_, part) = kind.fields[0];
-            // Only the last address of a forwarded header is not the client's to choose.
+            // A client can forge all addresses of a forwarded header except the last.
             if matches!(part, Part::Address) && is_forwarded(field) {
                 return each_of(FORWARDED, Part::LastHop).collect();
             }
@@ -169,8 +172,11 @@ fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<Candid
     }
 }
 
-/// The nginx variable for an attribute: the field that it is bound to if that is one, and no
-/// forwarded header. Otherwise the usual one, if there is any.
+/// The nginx variable that holds an attribute, for a suggested configuration.
+///
+/// An address from a forwarded header is `$remote_addr`, which nginx's realip module sets. A field
+/// whose name looks like an nginx variable is used as it is. Anything else gets the attribute's
+/// usual variable if it has one, and otherwise the field's name.
 pub(in crate::replay) fn nginx_variable(name: &str, bindings: &[(String, String)]) -> String {
     const PREFIXES: &str = "http_ arg_ cookie_ ssl_ remote_ request_ server_ upstream_ realip_";
     let best = candidates(name, bindings)[0];
@@ -207,6 +213,7 @@ struct Source {
 }
 
 impl Source {
+    /// Finds the candidate's slot, which is its field's position among `sorted_fields`.
     fn new(candidate: &Candidate<'_>, sorted_fields: &[Vec<u8>]) -> Self {
         let slot = sorted_fields
             .partition_point(|field| field.iter().copied().lt(significant(candidate.field)));

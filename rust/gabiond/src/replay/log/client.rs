@@ -2,12 +2,18 @@
 //!
 //! Caddy logs it as `request.client_ip`. Traefik logs the `X-Forwarded-For` of a trusted peer, as
 //! `ClientHost` or at the start of the common format.
+//!
+//! The *peer* is the address that connected to the proxy. Behind a load balancer that is the
+//! balancer, so `gabiond replay` would count all clients as one. The parser therefore calls
+//! `LoggedClient::apply` on each line, before the attributes are extracted. A line's fields are in
+//! an array, and a *slot* is the index of one field.
 
 use std::net::IpAddr;
 
 use super::attributes::{Attributes, last_hop, significant};
 
-/// The fields that [`LoggedClient`] reads and writes. No log has the last.
+/// The fields that [`LoggedClient`] reads and writes. No log has `logged_hops`: it receives the
+/// forwarded addresses that Traefik has logged.
 pub(super) const FIELDS: [&str; 6] = [
     "remote_addr",
     "request.client_ip",

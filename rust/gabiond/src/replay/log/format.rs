@@ -4,6 +4,10 @@
 //! brace, or follows the columns of an earlier W3C header. Otherwise its first words select one of
 //! the templates below, which are written as nginx's `log_format`. The last resort is Caddy's
 //! console format.
+//!
+//! `gabiond replay` calls `Parser::parse` for each line. Splitting fills an array with one *slot*
+//! for each field that the rules may need. The attributes that the rules read are then packed into
+//! a *record*, which is all that later stages keep of the line.
 
 use std::net::IpAddr;
 
@@ -62,7 +66,8 @@ impl Columns {
                 fields[*slot] = value;
             }
         }
-        // Further values mean that the first ones are a wrapper.
+        // A line with more values than columns probably has a prefix, such as a container
+        // runtime's. It fails here, so that the caller can remove the prefix and try again.
         values.next().is_none().then_some(())
     }
 }
@@ -92,6 +97,7 @@ fn starts_with_client(line: &[u8]) -> bool {
     let mut words = words(line);
     let client = words.next().unwrap_or_default();
     match words.next() {
+        // The common format's second field, the identity, is nearly always a dash.
         Some(b"-") => true,
         // Traefik logs a whole X-Forwarded-For, which a client can start with any word.
         Some(next) if client.ends_with(b",") && !client.contains(&b'"') => {
@@ -225,7 +231,8 @@ impl Parser {
         columns: Option<&Columns>,
         record: &mut Vec<u8>,
     ) -> Option<(u64, &'static str)> {
-        // Lines that end in a bare carriage return would otherwise be taken for one.
+        // Lines that are separated by bare carriage returns arrive as one line, of which only the
+        // first request would be read. Such text is rejected instead.
         if line.is_empty() || memchr::memchr(b'\r', line).is_some() {
             return None;
         }

@@ -1,4 +1,9 @@
 //! Splits a line of JSON into fields. A nested field's name starts with its parent's.
+//!
+//! `gabiond replay` uses this for access logs with one object per line. `fields` is an array with a
+//! *slot* for each field that the rules may need, and other keys are ignored. Names are compared
+//! without case and punctuation, so `{"request": {"remote_ip": ...}}` fills the slot of
+//! `request.remote_ip`. Values are slices of the line, and are unescaped later.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +23,8 @@ pub(super) fn split<'l>(
 ) -> Option<()> {
     let object: Object = serde_json::from_str(line).ok()?;
     let logger = object.get("logger").map_or("", |name| name.get());
+    // A wrapper, such as Docker's, holds the real line in one of its fields. The caller unwraps it
+    // and tries again.
     if is_json_wrapper(|key| object.contains_key(key)) || repeats_requests(logger.trim_matches('"'))
     {
         return None;
@@ -65,7 +72,8 @@ fn fill<'l>(
     }
 }
 
-/// A value without its quotes. Caddy lists the lines of a header, of which a proxy's is the last.
+/// A value without its quotes. Caddy logs a header as a list of its lines. The last is taken, since
+/// that is the one that a proxy has added.
 fn text(mut value: &str) -> &[u8] {
     if value.starts_with("[\"") {
         let list: Vec<&RawValue> = serde_json::from_str(value).unwrap_or_default();

@@ -3,6 +3,9 @@
 //!
 //! A *wrapper* is what a container runtime, journald or syslog puts around a program's line.
 //! Wrappers can be nested, and a runtime splits a long line into pieces that must be joined again.
+//!
+//! `gabiond replay` keeps one `Lines` for each open access log. It removes the wrappers, and has
+//! the `Parser` pack the request's attributes into a *record*.
 
 use super::format::{Columns, Parser};
 use super::wrapper;
@@ -106,6 +109,7 @@ impl Lines {
         };
         if inner.is_partial || !pieces.is_empty() {
             pieces.extend_from_slice(&inner.text);
+            // One byte beyond the limit is enough to mark the line as oversize below.
             pieces.truncate(LINE_BYTES + 1);
             if inner.is_partial {
                 return Line::Nothing;
@@ -115,6 +119,7 @@ impl Lines {
         if inner.text.len() > LINE_BYTES {
             return Line::Oversize;
         }
+        // The text may have another wrapper, such as a timestamp inside a pod's name.
         match self.wrapped(parser, &inner.text, record, depth - 1) {
             Line::Unrecognised => self.plain(parser, &inner.text, record),
             found => found,

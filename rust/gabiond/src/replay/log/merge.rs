@@ -1,8 +1,16 @@
-//! Merges logs by time.
+//! Merges the access logs of `gabiond replay` into one sequence of requests in time order.
 //!
-//! A few logs are read side by side, and a request waits until every log has passed its second by
-//! the reordering allowance. Many are read one by one and sorted in a temporary file, since each
-//! open log takes a file descriptor and a decompressor.
+//! A rate limiter needs a clock that never goes back, but logs overlap, and their lines are not
+//! quite in order. Each line is parsed into a time and a *record* of the attributes that the rules
+//! read. Requests then wait in `Pending`, grouped by second, and each second is sorted when it is
+//! passed on.
+//!
+//! A few logs are read side by side. A second is passed on once every log has gone beyond it by the
+//! allowance of `--reorder`. With an allowance of 60 s and the slowest log at 12:05:00, all seconds
+//! before 12:04:00 are ready. A line for such a second that comes later is skipped as late.
+//!
+//! Many logs are read one by one and sorted in a temporary file, since each open log takes a file
+//! descriptor and a decompressor.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -78,7 +86,8 @@ struct Open {
     log: usize,
     source: Source,
     lines: Lines,
-    /// The earliest time of its last batch, so that one line from the future does not move it.
+    /// How far the log has been read: the earliest time in its last batch of lines, less
+    /// `disorder_ns`. Taking the earliest keeps one line with a wrong, future time from moving it.
     reached_ns: u64,
     /// How far out of order its lines may be, beyond `--reorder`.
     disorder_ns: u64,
@@ -290,7 +299,8 @@ impl Logs {
         if let Some(ns) = earliest_ns {
             open.reached_ns = ns.saturating_sub(open.disorder_ns);
         }
-        // Among several logs, one may hold only a program's messages.
+        // A log of an unknown format fails early. But among several logs, one may hold only a
+        // program's messages, so it fails only if most of its lines resemble requests.
         let should_have_requests = self.paths.len() == 1 || open.lookalikes * 2 > open.source.line;
         if should_have_requests && open.source.line >= UNRECOGNISED_LINES {
             return file.unknown_format().map_or(Ok(()), Err);
@@ -330,6 +340,7 @@ impl Logs {
                     continue;
                 }
                 let count = of_log.len() as u64;
+                // Four requests, for example, get offsets of 0, 250, 500 and 750 ms.
                 for (request, position) in of_log.iter_mut().zip(0..) {
                     request.time_ns += position * SECOND_NS / count;
                 }

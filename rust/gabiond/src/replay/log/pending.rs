@@ -4,6 +4,10 @@
 //! The file is an external merge sort. Whenever memory fills up, its seconds are appended in order
 //! as one *run*, with a *block* for each second. A heap of the runs' next blocks then yields the
 //! seconds in order. Requests within a second are sorted later, by the caller.
+//!
+//! `gabiond replay` needs this to merge access logs that may not fit in memory. A request's
+//! *record* is its packed attributes, which are opaque here. The file never outlives the process,
+//! so its numbers are in native byte order.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -3,6 +3,9 @@
 //! A limit that is chosen from part of the traffic may be too low. So the report warns, and
 //! `--suggest` refuses, if more than [`DROPPED_PERCENT`] of the requests were lost. Lines that are
 //! clearly no requests, such as nginx's error log, do not count.
+//!
+//! `gabiond replay` calls `Skipped::add` for each line of an access log that it cannot use, and
+//! prints the notes in its report.
 
 use std::collections::BTreeMap;
 
@@ -98,8 +101,8 @@ impl Skipped {
         })
     }
 
-    /// Says how many requests were skipped and what to do, if they are a real share. `read` is the
-    /// number of the others.
+    /// Says how many requests were skipped and what to do, if they exceed `DROPPED_PERCENT`. `read`
+    /// is the number of requests that were not skipped.
     pub(in crate::replay) fn lost_requests(&self, read: u64) -> Option<String> {
         let lost = real_share(self.requests, read, "request")?;
         let remedy = if self.by_cause.contains_key(&Cause::Late) {
@@ -113,7 +116,8 @@ impl Skipped {
         Some(format!("{lost} were skipped; {remedy}"))
     }
 
-    /// Says how many lines that may be requests were skipped, if they are a real share.
+    /// As `lost_requests`, but counts every skipped line outside nginx's error logs. A request in
+    /// an unknown format need not resemble one, so this casts doubt on a suggested limit.
     pub(in crate::replay) fn lost_lines(&self, read: u64) -> Option<String> {
         let lines: u64 = self.by_cause.values().map(|tally| tally.lines).sum();
         let lost = real_share(lines.saturating_sub(self.errors), read, "line")?;

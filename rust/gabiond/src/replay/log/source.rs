@@ -1,4 +1,9 @@
 //! One log: a file or standard input, plain, gzip or zstd, read as lines of bounded length.
+//!
+//! This is the first stage of `gabiond replay`. `expand` turns the command line's paths into a list
+//! of access logs, and a `Source` reads one of them. Compression is recognised by the first bytes
+//! rather than the file's name, so it also works in a pipe. A read error ends the log but not the
+//! replay, and is kept for the report.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -123,6 +128,7 @@ impl Source {
             .take(4)
             .read_to_end(&mut magic)
             .map_err(failed)?;
+        // A pipe cannot seek, so the bytes that were examined are put back in front.
         let input = Cursor::new(magic.clone()).chain(input);
         let input: Box<dyn Read> = match magic[..] {
             [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(input)),

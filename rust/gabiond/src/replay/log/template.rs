@@ -3,6 +3,10 @@
 //! A format is variables with literal text between them, as in `$remote_addr [$time_local]`. Each
 //! variable's value runs up to the next occurrence of the text that follows it. There is no
 //! backtracking.
+//!
+//! `gabiond replay` uses templates for `--log-format` and for its built-in text formats. `split`
+//! stores the values that the rules may need in an array, in which a *slot* is the index of one
+//! field.
 
 use std::sync::LazyLock;
 
@@ -29,7 +33,9 @@ struct Variable {
     after: Vec<u8>,
     /// How often that text occurs inside a value, as the spaces of an unquoted request line do.
     inside: usize,
-    /// Whether it ends at the first quote, since other text than the next variable may follow.
+    /// Whether the value ends at the first unescaped quote. This is set for quoted values in a
+    /// format with optional variables, where a line may continue with other text than the next
+    /// variable.
     ends_at_quote: bool,
 }
 
@@ -70,6 +76,7 @@ impl Template {
                 slot: attributes.slot(&Vec::from_iter(significant(name))),
                 after: after.into(),
                 ends_at_quote: optional > 0 && after == "\" \"",
+                // `01/Mar/2026:12:00:08 +0000` has one space, and `GET / HTTP/1.1` has two.
                 inside: match (name, after) {
                     ("time_local", " ") => 1,
                     ("request", " ") => 2,
@@ -97,6 +104,7 @@ impl Template {
             [] => line,
             prefix => line.strip_prefix(prefix)?,
         };
+        // `later` is the number of variables that follow this one.
         for (variable, later) in self.variables.iter().zip((0..self.variables.len()).rev()) {
             let after = &variable.after[..];
             let end = variable.end_in(rest, later == 0);
@@ -134,7 +142,8 @@ fn is_inside_value(separator: &[u8], before: &[u8]) -> bool {
     }
 }
 
-/// The format string of a `log_format` directive, of its quoted strings, or the text itself.
+/// The format that `--log-format` gives. The option may be a whole `log_format` directive or only
+/// its quoted strings, which are then joined. Any other text is the format itself.
 pub(super) fn format_string(text: &str) -> Result<String, regex::Error> {
     let string = r#"'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*""#;
     let directive = r"^\s*log_format\s+\S+\s+(escape=\w+\s+)?";

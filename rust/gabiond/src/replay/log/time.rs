@@ -1,4 +1,7 @@
 //! Parses timestamps: the Common Log Format's, ISO 8601, Go's, and Unix time.
+//!
+//! `gabiond replay` decides each request at the time that its access log gives. Logs do not say
+//! which format they use, so it is recognised from the text.
 
 use jiff::tz::Offset;
 use jiff::{Timestamp, civil};
@@ -60,6 +63,9 @@ fn common_log_time(text: &str) -> Option<Timestamp> {
 }
 
 /// Seconds, milliseconds, microseconds or nanoseconds, told apart by the number of digits.
+///
+/// `missing_digits` is how many digits the number lacks to be in nanoseconds. They come from the
+/// fraction, padded with zeros: `1772366408.25` lacks nine, and gives 1772366408250000000.
 fn unix(text: &str) -> Option<u64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let missing_digits = match whole.len() {

@@ -1,4 +1,8 @@
 //! Takes off what container runtimes, journald and syslog put around a program's line.
+//!
+//! Access logs often reach `gabiond replay` through such a *wrapper*, which adds a prefix or puts
+//! the line inside a JSON object. `inner` removes one wrapper. The caller, `lines`, repeats that
+//! for nested wrappers, and joins the pieces of a line that a runtime has split.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -6,8 +10,9 @@ use std::sync::LazyLock;
 use regex::bytes::Regex;
 use serde_json::Value;
 
-/// Docker divides lines into pieces of 16 KiB. Shorter text without a line feed comes from a log
-/// shipper that removed it.
+/// Docker divides long lines into pieces of 16 KiB, and only the last piece ends in a line feed.
+/// Shorter text without a line feed is no piece, but comes from a log shipper that removed the line
+/// feed.
 const DOCKER_PIECE_BYTES: usize = 16_000;
 /// The keys that hold the line in Docker's json-file, journald's JSON and Google Cloud Logging.
 const JSON_KEYS: [&str; 3] = ["log", "MESSAGE", "textPayload"];
@@ -81,7 +86,8 @@ pub(super) fn is_json_wrapper(has: impl Fn(&str) -> bool) -> bool {
 }
 
 fn in_json(line: &[u8]) -> Option<Inner<'static>> {
-    // Most objects are requests, which would be parsed twice.
+    // Most objects are requests and no wrappers. A search of the raw text first saves parsing those
+    // twice.
     if !is_json_wrapper(|key| memchr::memmem::find(line, key.as_bytes()).is_some()) {
         return None;
     }

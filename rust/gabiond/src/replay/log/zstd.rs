@@ -1,4 +1,8 @@
 //! Decompresses a zstd stream of any number of frames, and verifies their checksums.
+//!
+//! `gabiond replay` reads compressed access logs through this adapter. ruzstd's decoder handles one
+//! frame at a time, but a file can have several, as after `cat` or from pzstd. If the data is
+//! damaged or cut off, the text before the damage is still returned, and only then the error.
 
 use std::io::{self, BufRead, ErrorKind, Read};
 
@@ -37,14 +41,16 @@ impl<R: BufRead> Zstd<R> {
             .is_err()
         {
             self.is_damaged = true;
-            // The decoder holds back megabytes of text until its frame ends.
+            // The decoder holds back megabytes of text until its frame ends. Feeding it an
+            // artificial end makes it release that text.
             let _ = self
                 .frame
                 .decode_blocks(&END_OF_FRAME[..], BlockDecodingStrategy::UptoBlocks(1));
         }
     }
 
-    /// Returns whether the input has another frame.
+    /// Verifies the checksum of the frame that has ended, and starts the next frame or skips a
+    /// skippable one. Returns false at the end of the input.
     fn start_frame(&mut self) -> io::Result<bool> {
         let written = self.frame.get_checksum_from_data();
         if written.is_some() && written != self.frame.get_calculated_checksum() {
