@@ -1,9 +1,13 @@
-//! Formats cells, and prints rows in aligned columns.
+//! Formats values and aligned tables for the commands that print to a terminal.
+//!
+//! Cells can hold a client's text, such as a key, so unprintable characters become `?` and cannot
+//! control the terminal.
 
 use gabion::sampling::text::is_unprintable;
 use jiff::Timestamp;
 
-/// Cells are never shortened, so that they can be pasted.
+/// Renders a header and rows, with each column as wide as its widest cell. Cells are never
+/// shortened, so that they can be pasted into another command.
 pub(super) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
     let header = header.map(str::to_owned);
     let all = std::iter::once(&header).chain(rows);
@@ -21,6 +25,7 @@ pub(super) fn table_of_used_columns<const N: usize>(
     mut header: [&str; N],
     rows: &[[String; N]],
 ) -> String {
+    // Without its name, an unused column has a width of 0, and `line` leaves it out.
     for (column, name) in header.iter_mut().enumerate() {
         if rows.iter().all(|row| row[column].is_empty()) {
             *name = "";

@@ -3,6 +3,10 @@
 //! The two commands take the same arguments, and a `Kind` holds what differs. The subject is either
 //! a *client*, which is an address or a network under all rules, or one key of one rule. The member
 //! that is called spreads the command to the cluster.
+//!
+//! A ban denies all of the subject's requests for a time, and an exemption frees them from limits.
+//! This module only builds the admin API's query, asks for a confirmation if the member wants one,
+//! and formats the reply.
 
 use std::fmt::Write as _;
 
@@ -96,9 +100,12 @@ impl Manual {
         query.with("confirm", [is_confirmed])
     }
 
-    /// Bans or exempts an address or a network. The member refuses a risky command, such as a ban
-    /// of a very wide network or of a proxy, until it is confirmed. The person at the terminal is
-    /// then asked, and the command is sent again.
+    /// Bans or exempts an address or a network, which the first argument names if no key follows
+    /// it.
+    ///
+    /// The member refuses a risky command, such as a ban of a very wide network or of a proxy,
+    /// until it is confirmed. The person at the terminal is then asked, and the command is sent
+    /// again.
     fn command_for_client(&self, kind: &Kind, usage: &str) -> Result<ManualChange, String> {
         let client = self.rule.as_deref().unwrap_or_default().parse::<Network>();
         let client = client.map_err(|error| format!("{error}; a rule needs a key\n{usage}"))?;
@@ -116,6 +123,8 @@ impl Manual {
         if error.contains("` is not known") {
             return Err("this member runs an earlier release, which knows only keys".to_owned());
         }
+        // A refusal that a confirmation can overcome ends in this hint. The text after its HTTP
+        // status says what the risk is.
         let Some(doubt) = error.strip_suffix(CONFIRM_HINT) else {
             return Err(error);
         };

@@ -1,4 +1,9 @@
-//! `gabiond import`: converts the reference service's files to native rules.
+//! `gabiond import`: converts the rule files of envoyproxy/ratelimit, the *reference service*, to
+//! Gabion's own YAML.
+//!
+//! gabiond can serve those files as they are. An operator converts them in order to use options
+//! that only Gabion's format has. The command reads the directory with the same code as the server,
+//! and changes no file.
 
 use std::path::PathBuf;
 

@@ -18,9 +18,9 @@ use super::Member;
 use super::client::Query;
 use super::columns::{duration, or_dash, table};
 
-/// How often a listing is tried while its lookup or its period changes under it.
+/// How many times a listing is read if its lookup or its period changes between pages.
 const ATTEMPTS: usize = 3;
-/// How long an export waits for counts that are on their way.
+/// How long an export waits for a member that is still copying counts from its peers.
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -60,7 +60,7 @@ pub(super) struct Report {
     pub(super) text: String,
     /// For standard error: what the text may lack.
     pub(super) warnings: Vec<String>,
-    /// Whether it is an export that must not be taken for whole.
+    /// Whether this is an export that may lack counts.
     pub(super) is_incomplete: bool,
 }
 
@@ -76,7 +76,8 @@ struct Output {
     has_mixed_periods: bool,
 }
 
-/// Whether waiting may make a page complete. What is on its way can close other gaps too.
+/// Whether the member is still catching up, so that waiting may make the page complete. The counts
+/// that it receives can close the page's other gaps too.
 fn is_pending(page: &UsagePage) -> bool {
     let mut reasons = page.missing.iter().map(|gap| gap.reason);
     reasons.any(|reason| reason == GapReason::CatchingUp)
@@ -135,6 +136,8 @@ impl Usage {
         table(header, &output.rows)
     }
 
+    /// Reads the page that starts at `offset`. An export repeats the read until the member has
+    /// caught up or `deadline` has passed.
     fn read_page(&self, offset: u64, deadline: Instant) -> Result<(UsagePage, Value), String> {
         loop {
             let query = Query::new(Route::Usage)
@@ -177,6 +180,8 @@ impl Usage {
         Ok(Some(output))
     }
 
+    /// One row of the table. If the key is counted under another key's counter, the last cell names
+    /// both.
     fn cells(&self, row: KeyUsage) -> [String; 7] {
         let is_past = self.previous || row.state.as_deref() == Some("removed");
         let verb = if is_past { "counted as" } else { "shares" };

@@ -1,4 +1,10 @@
 //! The settings `response_headers` and `dynamic_metadata`.
+//!
+//! They choose what a rate-limit response carries besides its verdict: headers for the client, such
+//! as `X-RateLimit-Remaining`, and metadata for Envoy's access log. `When` says whether that
+//! happens always, never or only on a denial. A header *family* is one convention for the names and
+//! values of those headers. Errors are reported to the `MapReader`, and reading continues with
+//! defaults.
 
 use gabion::admit::headers::Families;
 use gabion::config::{FAMILIES, When, response_headers, unknown};
@@ -42,6 +48,8 @@ pub(super) fn answers(map: &mut MapReader<'_, '_>) -> Answers {
     answers
 }
 
+/// Reads `dynamic_metadata`: at most one of `denied`, `always` and `off`, and optionally
+/// `reference`.
 fn metadata(map: &mut MapReader<'_, '_>, answers: &mut Answers) {
     const KEY: &str = "dynamic_metadata";
     let mut when = None;

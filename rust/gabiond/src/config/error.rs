@@ -1,4 +1,7 @@
 //! Errors from loading a configuration.
+//!
+//! The start, `gabiond check` and a reload all show these to the operator, so each message names
+//! the file and, where it can, says what to do.
 
 use std::io;
 

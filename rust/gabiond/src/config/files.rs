@@ -1,4 +1,7 @@
 //! Reads the files that a configuration refers to, with a size limit.
+//!
+//! The reading itself is in `gabion::files`, and this module turns its errors into `ConfigError`.
+//! The limit keeps a wrong path, such as that of a log, from filling memory.
 
 use std::path::Path;
 
@@ -24,9 +27,11 @@ pub(crate) fn read_bounded(path: &Path, most: u64) -> Result<Vec<u8>, ConfigErro
     })
 }
 
-/// For a registry's TOML file, the YAML of a configuration that only names it in `rules_file`.
+/// If `path` is a TOML file of rules, the YAML of a configuration that only names that file in
+/// `rules_file`. This lets an operator give such a file in place of a configuration.
 pub(super) fn toml_as_yaml(path: &Path) -> Option<String> {
     let is_toml = path.extension()?.eq_ignore_ascii_case("toml");
     let name = path.file_name()?.to_str()?;
+    // In single-quoted YAML, a quote is escaped by doubling it.
     is_toml.then(|| format!("rules_file: '{}'\n", name.replace('\'', "''")))
 }

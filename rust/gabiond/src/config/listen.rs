@@ -1,4 +1,8 @@
-//! Listen addresses and the sections `server`, `tls`, `admin_tls` and `json_tls`.
+//! Reads the listen addresses, and the sections `server`, `tls`, `admin_tls` and `json_tls`.
+//!
+//! Nothing is bound here. Each function takes a `MapReader`, a cursor on one YAML mapping, and
+//! reports an invalid value to it with `problem`. It then continues with a default, so that the
+//! operator sees all errors at once. `finish` reports the keys that nothing has read.
 //!
 //! Certificate files are loaded and checked as part of validation.
 
@@ -27,7 +31,8 @@ pub enum Bind {
 }
 
 impl Bind {
-    /// Stands for `off` in [`Config::envoy_bind`](super::Config::envoy_bind), which is no `Option`.
+    /// Stands for `off` in [`Config::envoy_bind`](super::Config::envoy_bind). That field is
+    /// released, and so cannot become an `Option`. No real socket has an empty path.
     pub(super) fn off() -> Self {
         Bind::Unix(PathBuf::new())
     }
@@ -125,6 +130,8 @@ pub(super) fn check_distinct(map: &MapReader<'_, '_>, binds: &[(&str, Option<&Bi
     }
 }
 
+/// Whether two listeners would need the same address. Port 0 never conflicts, since the kernel then
+/// chooses a free port.
 fn overlap(a: &Bind, b: &Bind) -> bool {
     let (Some(a), Some(b)) = (a.tcp(), b.tcp()) else {
         return a == b;
@@ -132,7 +139,8 @@ fn overlap(a: &Bind, b: &Bind) -> bool {
     a.port() != 0 && a.port() == b.port() && (a == b || covers(a, b) || covers(b, a))
 }
 
-/// Whether `any` is a wildcard address that includes `one`.
+/// Whether `any` is a wildcard address that includes `one`. The IPv6 wildcard also includes IPv4,
+/// since gabiond binds it for both.
 fn covers(any: SocketAddr, one: SocketAddr) -> bool {
     any.ip().is_unspecified() && (any.is_ipv6() || one.is_ipv4())
 }
@@ -205,6 +213,7 @@ pub(super) fn server(map: &mut MapReader<'_, '_>) -> Server {
     server
 }
 
+/// Reads the timeouts and intervals of `server`.
 fn times(map: &mut MapReader<'_, '_>, server: &mut Server) {
     server.keepalive_interval =
         time_or_off(map, "keepalive_interval").unwrap_or(server.keepalive_interval);

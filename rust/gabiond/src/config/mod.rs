@@ -2,6 +2,12 @@
 //!
 //! A configuration is accepted or rejected as a whole. All errors are reported together, each with
 //! its location, and a number that is out of range is an error rather than truncated.
+//!
+//! Loading has three steps: the file is parsed into a YAML tree, `env` inserts the variables into
+//! that tree, and `read` converts the tree to typed settings. The start, `gabiond check` and every
+//! reload all do this. A `FullConfig` is a `Config` together with further settings, such as the
+//! state file, in which counters survive a restart. They are separate because `Config` is released
+//! with public fields, and so cannot gain any.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,10 @@
-//! The sections `log`, `observe` and `traces`.
+//! Reads the sections `log`, `observe` and `traces`, which say what gabiond reveals about its
+//! decisions.
+//!
+//! `log` has the line format and the rate of denial lines. `observe` has the sampling rate, the
+//! bounds on metric series, and the `Disclosure`: whether the values of keys are shown, masked if
+//! they look like credentials, or hashed. `traces` names an OpenTelemetry collector. An invalid
+//! value is reported to the `MapReader`, and reading continues, so that all errors appear at once.
 
 use gabion::rule::policy::MapReader;
 use gabion_observe::masking::Disclosure;
@@ -74,6 +80,7 @@ fn traces(map: &mut MapReader<'_, '_>) -> Option<Traces> {
     })
 }
 
+/// Whether a URL is `http://HOST:PORT`, without credentials or a path.
 fn is_plain_http(url: &str) -> bool {
     let authority = url.strip_prefix("http://").unwrap_or_default();
     let (host, port) = authority.rsplit_once(':').unwrap_or_default();

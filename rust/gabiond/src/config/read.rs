@@ -1,6 +1,12 @@
 //! Converts the parsed YAML into typed settings, section by section.
 //!
 //! Errors are collected in `Problems` and reading continues, so that all are reported at once.
+//!
+//! `config` is the entry point, and runs after environment variables have been inserted into the
+//! tree. Shared sections, such as `gossip`, are read by `gabion::config`. *Notices* are messages
+//! for the operator that do not reject the configuration, and those that start with `WARNING` mean
+//! that a limit may not be enforced. The section `reference` names a directory of rules in the
+//! format of envoyproxy/ratelimit.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -151,6 +157,7 @@ fn policy(
     let (mut policy, mut watched) = gabion::config::policy(map, base, problems);
     let reference = reference::section(map, xds, problems);
     if let Some(mut found) = reference {
+        // These rules are named after the values that they match, which can be credentials.
         if disclosure != Disclosure::Shown {
             mask_generated_names(&mut found.policy);
         }
@@ -177,6 +184,7 @@ fn policy(
     (policy, watched)
 }
 
+/// What to do about a configuration without rules, depending on where they should have come from.
 fn no_rules_remedy(has_reference: bool, has_xds: bool) -> String {
     if has_xds {
         "the xDS server has sent none for CONFIG_GRPC_XDS_NODE_ID so far".to_owned()

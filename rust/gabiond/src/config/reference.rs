@@ -2,6 +2,9 @@
 //!
 //! Each file is read once, even if several links point to it, and skipped files get a notice.
 //! `gabion::rule::reference` parses their contents.
+//!
+//! This lets gabiond serve the rules of that service unchanged. The directory is read again at each
+//! reload. If an xDS server supplies the rules, its resources take the place of the files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -131,7 +134,8 @@ pub(super) fn section(
     }
 }
 
-/// Gives every rule `pace: exact`. Only the enforced rules then ask the owners of their keys.
+/// Gives every rule `pace: exact`, under which a request asks the one member that owns its key.
+/// Rules that are not enforced still decide locally.
 fn make_exact(policy: &mut Policy) {
     for rule in &policy.rules {
         let mut extensions = policy.attributes.extensions(rule).clone();

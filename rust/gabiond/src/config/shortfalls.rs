@@ -1,5 +1,8 @@
 //! Warns where gabiond does less than a policy says. These are not errors, since the nginx and
 //! Envoy modules may share the policy and can honour it.
+//!
+//! `warnings` runs on the compiled rules whenever a configuration is loaded, and its results join
+//! the configuration's notices.
 
 use std::collections::BTreeMap;
 
@@ -33,9 +36,10 @@ fn ignored_delays(table: &RuleTable) -> Vec<String> {
 
 /// Warns of a domain whose reserving rules have too many different prices.
 ///
-/// The message that reports a request's real cost has one common cost, and at most
-/// `Transfer::PARTS_MAX` exceptions. The largest group of rules with one price can use the common
-/// cost, so only the other rules count against that bound.
+/// A rule with `reserve` holds an estimate while a request runs, and is charged the real cost
+/// afterwards. Its *price* is the formula for that cost. The message between members that reports
+/// the cost has one common cost, and at most `Transfer::PARTS_MAX` exceptions. The largest group of
+/// rules with one price can use the common cost, so only the other rules count against that bound.
 fn unreported_costs(table: &RuleTable) -> Vec<String> {
     let mut domains = BTreeMap::<&str, BTreeMap<Option<String>, Vec<&Rule>>>::new();
     for (index, rule) in (0..).zip(table.rules()) {
@@ -49,6 +53,7 @@ fn unreported_costs(table: &RuleTable) -> Vec<String> {
     let mut warnings = Vec::new();
     for (domain, by_price) in domains {
         let mut groups = Vec::from_iter(by_price.into_values());
+        // Removes the largest group. The warning names the first rule that finds no room.
         groups.sort_by_key(Vec::len);
         groups.pop();
         if let Some(rule) = groups.concat().get(Transfer::PARTS_MAX) {

@@ -1,4 +1,8 @@
 //! The settings that take effect only at start-up, so that a reload can report changes to them.
+//!
+//! A running gabiond cannot move its listeners or change its threads, for example. It records these
+//! settings at the start, and compares each reloaded configuration with that record. The reload
+//! still applies, but warns that the settings which differ need a restart.
 
 use std::fmt::Debug;
 
@@ -8,7 +12,8 @@ use crate::config::{Config, Runtime, StateSettings};
 
 /// Records each such setting as its debug text, which is enough to compare two configurations.
 pub(crate) fn startup_settings(config: &Config, state: &StateSettings) -> StartupSettings {
-    // A standalone member's `Config::gossip` only serves its state file, and was not configured.
+    // A member without a cluster still has a `Config::gossip` if it has a state file, since the
+    // gossip thread saves that file. The operator did not configure it, so it is ignored.
     let gossip = if state.standalone {
         None
     } else {

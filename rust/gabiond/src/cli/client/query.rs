@@ -2,13 +2,17 @@
 //!
 //! A counter's key can be a credential, such as an API key, and proxies log URLs. The client
 //! therefore sends a *private* query in a header.
+//!
+//! The commands of `gabiond` that talk to a running process each build a `Query`, and pass it to
+//! that HTTP client.
 
 use gabion_admin::adapter::Route;
 use gabion_observe::masking::has_unmasked_credential;
 
 use super::escaped;
 
-/// The parameters that take a key. Only the member knows whether a short one is a credential.
+/// The parameters that take a counter's key. The client cannot tell whether a short key is a
+/// credential, so it treats all keys as private.
 const KEY_PARAMETERS: [&str; 3] = ["descriptor", "entry", "key"];
 
 /// The path and query of a request.
@@ -17,7 +21,8 @@ pub(in crate::cli) struct Query {
     /// Percent-encoded, without the question mark.
     pub(super) parameters: String,
     has_key: bool,
-    /// Whether any value looks like a credential, as a rule's name or a reason can too.
+    /// Whether any value looks like a credential. A rule's name or the reason for a ban can contain
+    /// one too.
     pub(super) has_credential: bool,
 }
 

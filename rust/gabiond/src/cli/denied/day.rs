@@ -3,6 +3,9 @@
 //! The first has *spells*, each a period in which one rule denied, delayed or banned one key. The
 //! second has events, such as reloads and manual bans. The third has *gaps*, which name the members
 //! whose history is incomplete, and why.
+//!
+//! The `denied` command fetches the history, a `Past`, from a running member's admin API, and calls
+//! `text` unless JSON was asked for.
 
 use std::fmt::Write as _;
 

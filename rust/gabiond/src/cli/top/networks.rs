@@ -1,5 +1,9 @@
 //! The part of `gabiond top` that lists the busiest networks, each with its ban or the command that
 //! bans it.
+//!
+//! Members estimate the requests of each client network from samples. `top` fetches the cluster's
+//! merged list and its bans from the admin API, and calls `part` for each screen. A member may
+//! contribute no samples, as when it does not answer, so such members are named below the table.
 
 use std::fmt::Write as _;
 
@@ -10,11 +14,12 @@ use crate::cli::columns::{duration, table};
 
 const SHOWN: usize = 5;
 
-/// The longest of the bans that cover a whole network.
+/// Of the bans that cover all of `network`, the one with the most time left.
 fn ban_of<'b>(network: &str, banned: &'b [ListedClient]) -> Option<&'b ListedClient> {
     let network = network.parse::<Network>().ok()?;
     let covering = banned.iter().filter(|ban| {
         let wider = ban.client.parse::<Network>();
+        // Of two networks that overlap, the one with the shorter prefix contains the other.
         wider.is_ok_and(|wider| wider.overlaps(network) && wider.length() <= network.length())
     });
     covering.max_by_key(|ban| ban.left_s)
