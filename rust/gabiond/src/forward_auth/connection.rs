@@ -1,7 +1,12 @@
 //! Serves the HTTP/1 connections of the forward-auth port.
 //!
+//! A proxy such as Traefik or Caddy calls this port with the headers of each client request, and
+//! asks whether to forward it. This module runs hyper on each connection (a `Visitor`), and passes
+//! each call without its body to `Endpoint::answer`.
+//!
 //! A proxy that fails open admits a request whose call breaks off. A client must not be able to
-//! cause that, so large heads are accepted, and the rejection of a larger one is delivered.
+//! cause that by sending huge headers. So the limits on headers are high, and a call that still
+//! exceeds them gets a complete error response rather than a reset connection.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -46,6 +51,7 @@ async fn connection(
     let endpoint = &*endpoint;
     let open_calls = &visitor.calls();
     let service = hyper::service::service_fn(|call: hyper::Request<_>| async move {
+        // The connection must not be closed as idle while the call waits in a queue.
         let _open = open_calls.open();
         Ok::<_, Infallible>(endpoint.answer(peer, call.map(drop)).await)
     });

@@ -47,10 +47,12 @@ impl Endpoint {
     /// Answers one call. A `peer` on a Unix socket has no address; the file's mode admits it.
     async fn answer(&self, peer: Option<SocketAddr>, call: Request<()>) -> Response {
         let headers = call.headers();
-        // A client could choose this path, but its call would then have a forwarded address.
+        // A client could make the proxy call this path, in order to get a 200. The proxy would then
+        // add `X-Forwarded-For`, so only a call without that header is a health check.
         if call.uri().path() == "/healthcheck" && !headers.contains_key(request::FORWARDED_FOR) {
             return json::health_of(&self.member);
         }
+        // The settings are read for each call, since a reload can change them.
         let Some(settings) = self.member.engine().policy().settings.forward_auth.clone() else {
             let why = "a reload removed forward_auth; restore it, or restart to close the port";
             return self.refuse(

@@ -1,4 +1,9 @@
 //! Translates the forwarded headers of a call into the request that Envoy would send.
+//!
+//! With forward auth, a proxy describes its client's request in `X-Forwarded-*` headers.
+//! `translate` turns those into *attributes*, named values such as the client's address, the method
+//! and the path. It groups the attributes into *descriptors*, the lists of key-value entries that
+//! rules match. The same rules can therefore serve Envoy and these proxies.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -95,6 +100,8 @@ fn standard(headers: &HeaderMap) -> Result<[(Bytes, Bytes); 6], &'static str> {
         .iter()
         .map(HeaderValue::as_bytes);
     let hops = Vec::from_iter(lines).join(&b',');
+    // The proxy appends the address that connected to it. For `a, b, c`, the peer is `c`, and
+    // `a, b` is the unverified rest.
     let mut hops = hops.rsplitn(2, |byte| *byte == b',');
     let peer = hops.next().and_then(address);
     let peer = peer.ok_or("the proxy must end X-Forwarded-For with its client's address")?;

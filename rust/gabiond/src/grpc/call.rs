@@ -82,6 +82,9 @@ impl Call {
     }
 
     /// Advances the call as far as it can go. An error means that the stream is gone.
+    ///
+    /// The loop runs at most twice: a call that the service parks is polled at once, so that its
+    /// waker is registered.
     fn answer(
         &mut self,
         server: &Server,
@@ -105,11 +108,13 @@ impl Call {
                 },
                 Err(unread) => break self.refuse(server, client, unread),
             }
-            // A parked call must not hold the connection's window.
+            // A parked call returns its share of the flow-control window, or waiting calls could
+            // block the connection's other calls.
             let window = self.body.flow_control();
             window.release_capacity(window.used_capacity())?;
         };
-        // A slot whose id does not reach the caller would stay in use until its expiry.
+        // A response can carry the id of a concurrency slot, which the caller releases later. If
+        // the id does not reach the caller, the slot would stay in use until its expiry.
         let slot = result.as_ref().ok().and_then(lease_of);
         let sent = self.reply(result);
         if let Some(id) = slot {
@@ -148,7 +153,8 @@ impl Call {
             let size = data.len();
             let is_first = self.received.is_empty();
             self.append(data, limit);
-            // For a message in one frame, h2 does this when the stream is dropped.
+            // Lets the client send more. A message that came in one frame skips this, since h2
+            // returns its capacity when the stream is dropped.
             if !is_first || self.complete_length().is_none() {
                 self.body.flow_control().release_capacity(size)?;
             }
@@ -161,13 +167,14 @@ impl Call {
         Some(self.received.get(1..PREFIX_BYTES)?.get_u32() as usize)
     }
 
+    /// The length of the message, once all of it has arrived.
     fn complete_length(&self) -> Option<usize> {
         self.length()
             .filter(|&length| length <= self.received.len() - PREFIX_BYTES)
     }
 
-    /// Copies only a message that spans frames. Discards what follows the first message, and the
-    /// rest of one that is too large.
+    /// Adds a frame's data to the message. Only a message that spans frames is copied. What follows
+    /// the first message is discarded, and so is the rest of a message that is too large.
     fn append(&mut self, data: Bytes, limit: usize) {
         if self.received.is_empty() {
             self.received = data;
@@ -208,6 +215,7 @@ impl Call {
             _ => return Err(Unread::UnknownEncoding),
         };
         let mut plain = Vec::new();
+        // One byte beyond the limit is enough to show that the message is too large.
         match decoder.take(limit as u64 + 1).read_to_end(&mut plain) {
             Ok(length) if length > limit => Err(Unread::TooLarge(length)),
             Ok(_) => Ok(plain.into()),

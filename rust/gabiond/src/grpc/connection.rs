@@ -3,6 +3,11 @@
 //! Each poll is one *round*: it accepts the calls that have arrived, answers them as a batch, and
 //! then polls the timers and the calls that are still waiting. The next poll flushes all responses
 //! together.
+//!
+//! The gRPC server runs `serve` in one task for each accepted socket. `ShouldRateLimit` is answered
+//! in this task, which saves a task and a write for each call. Other methods, such as health
+//! checks, go to tonic through `bridge`. The `Meter` bounds the bytes that one round reads, and
+//! `repoll_fn` starts the next round without a trip through the scheduler.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,7 +46,8 @@ struct Connection<'s> {
     meter: &'s Meter,
     /// The calls of this round. It is a field only to reuse its allocation.
     batch: Vec<Call>,
-    /// Timers, and calls that wait for the client or for owners.
+    /// Timers, and the calls that wait for the rest of their message, in a queue, or for another
+    /// member.
     events: FuturesUnordered<BoxFuture<'s, Event>>,
     /// Set by each call and cleared by the keepalive timer.
     active: &'s AtomicBool,
@@ -121,6 +127,7 @@ impl Connection<'_> {
                 Event::CallEnded => {}
                 Event::Drain => {
                     self.http2.graceful_shutdown();
+                    // The GOAWAY is only written by the next poll.
                     cx.waker().wake_by_ref();
                 }
                 Event::Close => return Poll::Ready(Ok(())),

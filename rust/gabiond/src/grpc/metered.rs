@@ -3,6 +3,13 @@
 //! h2 reads until the socket is empty and keeps every call that it finds, including cancelled
 //! ones, which count against no stream limit. Pausing the reads bounds that memory without
 //! refusing anything: the rest of a backlog waits in the kernel.
+//!
+//! The connection's task works in rounds: it reads calls, answers them all, and resets the `Meter`.
+//! A paused read registers no waker, so that reset also wakes the task.
+//!
+//! `Metered` is the socket that h2 reads, so it also passes on the streams that the client has
+//! reset. If a response on such a stream handed out a concurrency slot, `SentLeases` takes the slot
+//! back.
 
 use std::io;
 use std::pin::Pin;
@@ -58,6 +65,7 @@ impl AsyncRead for Metered<'_> {
         meter
             .bytes
             .store(used + buf.filled().len() - start, Relaxed);
+        // The socket finds these resets in the bytes that were just read.
         for stream in socket.cancelled() {
             sent_leases.cancel(stream);
         }

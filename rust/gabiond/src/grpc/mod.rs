@@ -3,6 +3,10 @@
 //! One task serves each connection. It answers all calls that one read delivered and sends the
 //! responses in one write. Only a call that waits, for its client or for the owner of an exact key,
 //! gets a future. Health checks and reflection are passed to tonic.
+//!
+//! This is the port that Envoy calls. `Server::run` accepts connections from a `Gate`, a listener
+//! with a connection limit, TLS and timeouts. `connection` drives each connection, and `call`
+//! decodes each call and has the `Service` decide it.
 
 mod bridge;
 mod call;
@@ -41,6 +45,7 @@ pub(crate) struct Server {
 struct Client {
     peer: String,
     events: Arc<Events>,
+    /// The concurrency slots that responses have handed out, in case their calls are cancelled.
     sent_leases: SentLeases,
 }
 
@@ -77,6 +82,7 @@ impl Server {
         };
         match connection::serve(&self, &client, socket).await {
             Ok(()) => {}
+            // h2 itself closed the connection for a protocol error, so open calls got no verdict.
             Err(error) if error.is_library() => client.failed(Failure::ConnectionError, &error),
             Err(error) => tracing::debug!(
                 event = "grpc_connection_failed",

@@ -2,6 +2,9 @@
 //!
 //! h2 wakes the connection's task whenever a response is queued. When a running task is woken,
 //! tokio requeues it and unparks another worker, which costs more than the decision did.
+//!
+//! `repoll_fn` therefore polls with a waker of its own. During a poll that waker only sets a flag,
+//! and the poll is repeated if the flag is set. Between polls it wakes the real task as usual.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ const MAX_POLLS: usize = 4;
 #[derive(Default)]
 struct Signal {
     woken: AtomicBool,
-    /// Empty during a poll.
+    /// The task's real waker. It is empty during a poll, so that a wake-up then only sets `woken`.
     task: AtomicWaker,
 }
 
@@ -42,6 +45,7 @@ pub(super) async fn repoll_fn<T>(mut poll: impl FnMut(&mut Context<'_>) -> Poll<
                 return result;
             }
         }
+        // There is still work to do, but other tasks get their turn first.
         cx.waker().wake_by_ref();
         Poll::Pending
     })

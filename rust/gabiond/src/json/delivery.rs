@@ -29,7 +29,8 @@ use tokio::time::Sleep;
 use crate::net::Visitor;
 use crate::service::Service;
 
-/// The longest round trip to a caller.
+/// How long to wait for a TCP reset, which is the longest round trip to a caller that is allowed
+/// for.
 const RESET_WAIT: Duration = Duration::from_secs(1);
 /// How long a call may still take once its caller has stopped sending. Then it is cancelled.
 const ANSWER_WAIT: Duration = Duration::from_millis(100);
@@ -144,6 +145,8 @@ impl AsyncRead for Delivery {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.visitor).poll_read(cx, buf))?;
+        // A read of no bytes is the end of the input. If a call is still unanswered, that end is
+        // held back for `ANSWER_WAIT`, since the caller may only have closed its sending half.
         if buf.filled().len() > before {
             self.owes_answer = true;
         } else if self.owes_answer {

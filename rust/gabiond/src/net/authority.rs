@@ -8,6 +8,9 @@
 //!
 //! Two state machines follow the input. [`AuthorityMask`] divides it into frames and finds their
 //! header blocks. [`Fields`] walks the HPACK fields in those blocks.
+//!
+//! A connection passes every read through `AuthorityMask::apply` before h2 sees it. The mask reads
+//! each frame header anyway, so it also notes the streams that the client resets.
 
 const PREFACE_BYTES: usize = 24;
 const HEADER_BYTES: usize = 9;
@@ -91,6 +94,7 @@ impl AuthorityMask {
 
     /// Divides the payload once the frame header is complete.
     fn start_frame(&mut self) {
+        // A frame header has a 24-bit length, a type, flags and a stream id.
         let [a, b, c, kind, flags, stream @ .., pad_length] = self.header;
         let is_padded = kind == HEADERS && flags & PADDED != 0;
         let has_priority = kind == HEADERS && flags & PRIORITY != 0;
@@ -151,7 +155,8 @@ struct Fields {
     is_authority: bool,
     /// Whether the current field is added to the dynamic table.
     is_inserted: bool,
-    /// Which entries of the dynamic table are authorities, newest first. It holds at most 128.
+    /// Which entries of HPACK's dynamic table are authorities, with the newest in bit 0. An entry
+    /// takes at least 32 bytes of the table's 4,096, so there are at most 128.
     dynamic: u128,
 }
 
@@ -183,6 +188,8 @@ impl Fields {
             self.shift = (byte >= 0x80).then_some(shift.wrapping_add(7));
             return;
         }
+        // The high bits of a field's first byte give its kind: `1` is indexed, `01` a literal that
+        // is inserted into the table, `001` a size update, and `000` another literal.
         let mask = match (self.part, byte) {
             (Part::Name | Part::Value, _) | (_, 0x80..) => 0x7f, // a length or an indexed field
             (_, 0x20..=0x3f) => 0x1f,                            // a table size update
@@ -251,6 +258,9 @@ impl Fields {
 /// The name must not decode to more bytes than the original, or h2 would evict table entries that
 /// the client still uses. No character of a host name has a longer code than `~`, 1111111111101.
 /// An `a`, 00011, follows where the padding would exceed seven bits.
+///
+/// For example, 2 bytes hold one `~` and 3 bits of padding. 3 bytes hold one `~` and 11 spare bits,
+/// which become an `a` and 6 bits of padding.
 fn huffman_filler(at: usize, length: usize) -> u8 {
     let bits = length.saturating_mul(8);
     let spare = bits % 13;

@@ -1,4 +1,8 @@
 //! Counts and logs the gRPC calls that get no verdict. Envoy admits their requests by default.
+//!
+//! Such a failure lets a request escape its limit without any error that the client sees, so each
+//! one is counted for the metrics. Each kind also has its own throttled warning, which says what to
+//! change. The gRPC server and the sockets record failures here.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,10 +11,14 @@ use gabion::runtime::Throttle;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Failure {
+    /// The server reset the stream because the call violated HTTP/2.
     ProtocolError,
+    /// The server refused the stream because the connection had too many open calls.
     Refused,
+    /// The client reset the stream before the verdict.
     Cancelled,
-    /// Counted once for all the calls on the connection.
+    /// The server closed the connection for an HTTP/2 error. This is counted once for all the calls
+    /// on the connection.
     ConnectionError,
     /// Answered with `INTERNAL`.
     Malformed,

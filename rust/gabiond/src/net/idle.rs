@@ -33,7 +33,11 @@ impl Drop for OpenCall<'_> {
     }
 }
 
-/// The read timeout: first the handshake timeout, then between one and two idle limits.
+/// The read timeout of one connection, which is checked whenever a read is pending.
+///
+/// The first period is the handshake timeout (`first_word`), and each later one is the idle limit.
+/// The timer is only renewed at the end of a period, so a connection is closed after between one
+/// and two idle limits of silence.
 pub(super) struct ReadTimeout {
     limit: Option<Duration>,
     /// Whether data arrived since the timer was set. The flag saves resetting the timer on each

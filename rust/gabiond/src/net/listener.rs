@@ -2,6 +2,10 @@
 //!
 //! A stale Unix socket file is replaced, and a live one is an error. The file is removed when its
 //! guard is dropped. Files that are not sockets are never touched.
+//!
+//! `Gate`, in the parent module, adds the connection limit, TLS and timeouts. `Listener` and
+//! `Socket` let it treat both kinds of socket alike. A socket file is *stale* if nobody listens on
+//! it, as after a crash.
 
 use std::io;
 use std::net::Ipv6Addr;

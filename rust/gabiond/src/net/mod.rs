@@ -6,6 +6,10 @@
 //! A [`Gate`] is a listener, a [`Visitor`] is one of its connections, and a [`View`] reads its
 //! statistics. On HTTP/2 connections the visitor also inspects the bytes that pass: `authority`
 //! rewrites the input, and `resets` finds failed calls in the output.
+//!
+//! Every port of gabiond is a gate. The limit and the timeouts keep clients that connect and then
+//! do nothing from using up its file descriptors. A visitor implements `AsyncRead` and
+//! `AsyncWrite`, so h2, hyper and axum all get these protections without knowing of them.
 
 use std::future::Future;
 use std::io;
@@ -140,6 +144,7 @@ pub struct Gate {
     bound: Bind,
     file: Option<SocketFile>,
     bounds: Bounds,
+    /// One permit for each connection that may be open.
     slots: Arc<Semaphore>,
     full_warning: Throttle,
     tls: Option<Arc<Source>>,
@@ -366,6 +371,7 @@ impl Visitor {
             return None;
         };
         let socket = socket2::SockRef::from(stream);
+        // A peek that returns no bytes means that the client's input has ended.
         match socket.peek(&mut [std::mem::MaybeUninit::uninit()]) {
             Ok(0) => TcpStream::from_std(socket.try_clone().ok()?.into()).ok(),
             _ => None,

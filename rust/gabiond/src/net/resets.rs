@@ -1,7 +1,12 @@
 //! Finds the HTTP/2 streams that the server resets.
 //!
-//! h2 resets a malformed request before any service sees it and has no callback for that, while
-//! Envoy fails open. The resets are therefore read from the frame headers that the server writes.
+//! h2 resets a malformed request before any service sees it, and has no callback for that. Envoy
+//! then admits the request by default, so the limit would fail unnoticed. Each gRPC connection
+//! therefore passes the bytes that it writes through a `FrameScanner`, and counts and logs the
+//! resets that mean a `Failure`.
+//!
+//! A frame has a header of 9 bytes, which starts with a 24-bit payload length and the type. The
+//! scanner skips every payload except that of a reset, which is a 32-bit error code.
 
 use super::Failure;
 
@@ -26,8 +31,10 @@ pub(super) fn failure(code: u32) -> Option<Failure> {
 /// Finds RST_STREAM frames in the output of one connection, however the writes split it.
 #[derive(Debug, Default)]
 pub(super) struct FrameScanner {
+    /// The start of the current frame, of which `filled` bytes have been seen.
     frame: [u8; RST_STREAM_BYTES],
     filled: usize,
+    /// The bytes to skip before the next frame starts.
     payload_left: usize,
 }
 

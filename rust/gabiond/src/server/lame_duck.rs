@@ -3,6 +3,10 @@
 //! Envoy polls the health service. If the port closed at once, Envoy would keep choosing this
 //! member until its next poll, and each of those requests would fail open. Calls that wait in a
 //! queue need the port too, since the slots that they wait for are released through it.
+//!
+//! The server calls `wait` after SIGTERM, once the health status has changed, and closes its ports
+//! when that returns. Nothing tells a server that Envoy has moved away, so this is inferred from a
+//! health check followed by a period without calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +19,8 @@ use crate::engine::Engine;
 use crate::net::View;
 use crate::tally::Tally;
 
-/// Upper bound on the time without calls that shows that traffic has moved away.
+/// Traffic counts as gone after a fifth of `drain_timeout` without calls, or after this time if
+/// that is shorter.
 const MAX_QUIET: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -1,4 +1,9 @@
 //! Reports the member's state to gRPC health checks and systemd, in step with `/readyz`.
+//!
+//! The *member* is this process's rate limiter. It is starting until it has its rules and its
+//! peers' counts, then ready, and finally draining. Only a ready member should get traffic. The
+//! server runs `follow` while it serves, and calls `update` itself at the start and when the drain
+//! begins.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -51,7 +56,8 @@ impl<'m> Readiness<'m> {
     /// Reports every change. A ready member reverts to starting when its first rules start gossip.
     pub(super) async fn follow(&mut self) -> Infallible {
         loop {
-            // The state is polled, and most often while callers are waiting for it to change.
+            // The state is polled. A starting member is polled most often, since callers are
+            // waiting for it. A ready one without gossip can still revert, so it comes next.
             let pause_ms = match self.reported {
                 Some(State::Ready) if self.member.has_gossip() => 1_000,
                 Some(State::Ready) => 250,

@@ -1,4 +1,8 @@
 //! Outgoing connections, with or without TLS: to an xDS server or a trace collector.
+//!
+//! gabiond gets rules from an xDS server, and sends spans to a collector. Both are configured by
+//! environment variables with different names, so a `Remote` holds the names of its variables, and
+//! errors can quote them. The URI's scheme decides whether TLS is used.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,7 +45,8 @@ impl Remote {
         let connector = self
             .connector(super::GRPC)?
             .map_request(move |_: Uri| uri.clone());
-        // tonic would add its own TLS to an `https` endpoint; the connector ignores this URI.
+        // tonic would add its own TLS to an `https` endpoint. It therefore gets this placeholder,
+        // and the connector above replaces that with the real URI.
         let mut endpoint = Endpoint::from_static("http://unused.invalid");
         if let Some(timeout) = call_timeout {
             endpoint = endpoint.timeout(timeout);
@@ -77,6 +82,7 @@ impl Remote {
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?;
         let mut roots = RootCertStore::empty();
+        // The connector needs a TLS configuration even for plain HTTP, but never uses it.
         if self.uri.scheme_str() != Some("https") {
             return Ok(builder.with_root_certificates(roots).with_no_client_auth());
         }
@@ -133,6 +139,8 @@ pub(crate) fn parse_url(text: &str, tls: bool) -> Option<Uri> {
     };
     let uri: Uri = format!("{scheme}{text}").parse().ok()?;
     let host = uri.host().filter(|host| !host.is_empty())?;
+    // `Uri` accepts a port that is no number, and then reports none. So without a port, the
+    // authority must be only the host.
     let port_is_valid = uri.port().is_some() || uri.authority()? == host;
     (port_is_valid && matches!(uri.scheme_str()?, "http" | "https")).then_some(uri)
 }
