@@ -8,6 +8,11 @@
 //! statistics are named after the path, as `domain.key_value.key`, where each part is a level's
 //! *composite key*. Most names follow from the configuration, and are looked up once. A name that
 //! includes values from the request is *dynamic*, and the number of those is bounded.
+//!
+//! The engine calls `Reference::adapt` after it has built the native response. A *limit override*
+//! is a limit that a descriptor states for itself. In that service's *shadow mode* a limit is
+//! counted but not enforced, and in its *quota mode* one exceeded limit does not by itself deny the
+//! request.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -50,8 +55,8 @@ struct Outcome {
     hits: u64,
     is_refund: bool,
     limit: u32,
-    /// The counter as it would be had the descriptors been charged one by one, as that service
-    /// does.
+    /// The counter as the reference service would have seen it. That service charges the
+    /// descriptors one by one, while gabiond decides them together.
     found: InOrder,
 }
 
@@ -74,7 +79,8 @@ pub(crate) struct Reference {
     pub(crate) mode: ReferenceMode,
     /// One for each rule and unit of limit overrides; `None` for a native rule.
     limits: Vec<Option<Limit>>,
-    /// The configured domains, unless there are native rules, which leave the set open.
+    /// The configured domains. It is `None` if there are native rules too, and every domain then
+    /// counts as known.
     domains: Option<BTreeSet<Box<[u8]>>>,
 }
 
@@ -256,6 +262,8 @@ impl Limit {
         now_ns: u64,
     ) {
         let Some(plan) = &self.plan else {
+            // The service reports 0 for a descriptor without a limit, and the maximum for an
+            // unlimited one.
             status.limit_remaining = if self.rule.entry.no_limit {
                 0
             } else {
@@ -287,6 +295,7 @@ impl Limit {
             limit.requests_per_unit = 0;
             status.limit_remaining = 0;
         }
+        // The service always reports the time to the end of the current window.
         if plan.is_fixed_window() {
             let seconds = plan.epoch_rest_ns(now_ns).div_ceil(1_000_000_000);
             status.duration_until_reset.get_or_insert_default().seconds =
@@ -378,6 +387,9 @@ fn replace_dots(policy: Active<'_>, level: &mut [u8]) {
 }
 
 /// The name of a statistic that depends on the request. A limit override has no rule.
+///
+/// For example, a rule for any `user` in the domain `edge` counts under `edge.user`. With
+/// `detailed_metric`, a request of Ann's counts under `edge.user_ann`.
 fn stat_name(
     policy: Active<'_>,
     rule: Option<&Rule>,

@@ -11,7 +11,8 @@ use std::time::Duration;
 use crate::environment;
 pub(super) use crate::environment::invalid as error;
 
-/// How the names of the reference service's variables start.
+/// How the names of envoyproxy/ratelimit's variables start, separated by spaces. Only those
+/// variables are reported as unused, since an environment has many unrelated ones.
 const KNOWN: &str = "BACKEND_TYPE CACHE_KEY_PREFIX CONFIG_GRPC_XDS_ DEBUG_HOST DEBUG_PORT \
     DOG_STATSD_ EXPIRATION_JITTER_ EXTRA_TAGS FORCE_START_ GOSTATS_ LIMIT_ LOCAL_CACHE_ \
     MEMCACHE_ PROMETHEUS_ REDIS_ RUNTIME_ STATS STOP_CACHE_KEY_ TRACING_ USE_DOG_STATSD \
@@ -31,7 +32,7 @@ impl Env {
         )
     }
 
-    /// Whether any of `names` is set.
+    /// Whether any of `names` is set. This does not count as reading them.
     pub(super) fn has(&self, names: &[&str]) -> bool {
         names.iter().any(|name| environment::text(name).is_some())
     }

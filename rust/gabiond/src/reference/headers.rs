@@ -1,6 +1,10 @@
-//! The headers that the reference service's `LIMIT_*` variables turn on.
+//! The headers that the `LIMIT_*` variables of envoyproxy/ratelimit, the *reference service*, turn
+//! on.
 //!
-//! They are derived from the finished statuses of a response, as envoyproxy/ratelimit derives them.
+//! gabiond adds them when it replaces that service, so that clients see the same headers as before.
+//! A response has one *status* for each descriptor of the request. The headers are derived from the
+//! finished statuses, as that service derives them. `Process` holds the settings from the
+//! variables.
 
 use bytes::Bytes;
 
@@ -24,7 +28,8 @@ pub(super) fn add(process: &Process, denying: Option<usize>, response: &mut Rate
     }
 }
 
-/// Describes the limit that denies, or else the first one with the least remaining.
+/// Describes the limit that denies, or else the first one with the least remaining. `names` are
+/// those of the limit, remaining and reset headers, in that order.
 fn describe(
     names: &[Bytes],
     denying: Option<usize>,
@@ -74,7 +79,8 @@ fn per_unit(statuses: &[DescriptorStatus], headers: &mut Vec<HeaderValue>) {
     }
 }
 
-/// The first status with the least remaining, among those that have a limit.
+/// The first status with the least remaining, among those that have a limit. An unlimited
+/// descriptor has `u32::MAX` remaining.
 fn nearest<'s>(all: impl Iterator<Item = &'s DescriptorStatus>) -> Option<&'s DescriptorStatus> {
     let limited = all.filter(|s| s.current_limit.is_some() && s.limit_remaining < u32::MAX);
     limited.min_by_key(|status| status.limit_remaining)

@@ -39,7 +39,8 @@ impl Exporters {
         let Some(process) = member.engine().process else {
             return Self::default();
         };
-        // Notices are logged at the info level, which that service's default hides.
+        // Notices are logged at the info level, which that service's default level hides. They are
+        // then repeated as warnings, so that the operator still sees them.
         if !tracing::enabled!(tracing::Level::INFO) {
             for note in &process.notes {
                 tracing::warn!(target: TARGET, event = "config_notice", "{note}");
@@ -94,6 +95,7 @@ impl Exporters {
     }
 }
 
+/// The debug port's page at `path`; `None` if there is no such page.
 fn debug_page(member: &Member, stats: Option<&Stats>, path: &str) -> Option<String> {
     match path {
         "/" => Some(INDEX.to_owned()),

@@ -53,7 +53,8 @@ impl Mapping {
     }
 }
 
-/// Writes `$1` as `${1}`, so that the text after it is not taken for a group's name.
+/// Writes `$1` as `${1}`. The regex crate would otherwise read `$1_total` as a group named
+/// `1_total`.
 fn braced(template: &str) -> String {
     static GROUP: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(r"\$([0-9]+)").expect("a valid pattern"));
@@ -66,7 +67,8 @@ fn expand(groups: &Captures<'_>, template: &str) -> String {
     text
 }
 
-/// The name and labels of a statistic, and the first mapping that matches it.
+/// Maps a statistic by the first mapping that matches it, and returns the new name, the labels and
+/// that mapping. A statistic that none matches keeps its name.
 pub(super) fn map<'m>(
     mappings: &'m [Mapping],
     name: &str,
@@ -88,7 +90,8 @@ pub(super) fn map<'m>(
     (name.to_owned(), Labels::new(), None)
 }
 
-/// The mappings that give the reference service's default metrics.
+/// The mappings that give envoyproxy/ratelimit's default metrics. `time_scale` multiplies response
+/// times, which are recorded in milliseconds.
 pub(super) fn defaults(time_scale: f64) -> Vec<Mapping> {
     let limit = concat!(
         r"^ratelimit\.service\.rate_limit\.([^.]*)\.([^.]*)(?:\.([^.]*).*)?",

@@ -1,5 +1,10 @@
 //! Compatibility with envoyproxy/ratelimit, the reference service: its environment variables,
 //! responses, debug port and statistics. Its file format is in `gabion::rule::reference`.
+//!
+//! With these, gabiond can replace that service without changes to a deployment or its dashboards.
+//! `process` reads the variables at the start, through `env`. For each decision, `answer` and
+//! `headers` rewrite the native response, and count it in `stats`. `http` exports those statistics
+//! through `prometheus` and `statsd`, which rename them with `mapper`.
 
 mod answer;
 mod env;

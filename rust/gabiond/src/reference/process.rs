@@ -1,9 +1,14 @@
-//! What the reference service's environment variables mean for this process.
+//! What the environment variables of envoyproxy/ratelimit, the *reference service*, mean for this
+//! process.
 //!
 //! gabiond can replace envoyproxy/ratelimit in a deployment that configures it through the
 //! environment. A variable that has a native counterpart is translated into a *derived* `GABION_*`
 //! variable, and so is validated like any setting. The rest, such as header names and statistics,
 //! become fields of [`Process`].
+//!
+//! The variables are read once, and only if the program is called as `ratelimit` or with
+//! `--reference-env`. `Process::apply` adds the derived variables whenever the configuration is
+//! loaded.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -57,7 +62,8 @@ struct Derived {
     source: &'static str,
 }
 
-/// The arguments without effect, if the program was called as `ratelimit`.
+/// `Some` if the program was called as `ratelimit`, with the command-line arguments that it
+/// ignores.
 pub(crate) type Alias = Option<Vec<String>>;
 
 impl Process {
@@ -88,7 +94,8 @@ impl Process {
         Ok(Box::leak(Box::new(process)))
     }
 
-    /// Go listens on both IP versions when it is given 0.0.0.0.
+    /// The address to bind. Go listens on both IP versions when it is given 0.0.0.0, so gabiond
+    /// does the same when it is called as `ratelimit`.
     pub(super) fn dual_stack(&self, address: SocketAddr) -> SocketAddr {
         if address.ip().is_unspecified() && self.exact {
             return (Ipv6Addr::UNSPECIFIED, address.port()).into();
@@ -122,6 +129,8 @@ impl Process {
         });
     }
 
+    /// Derives where the rules are and how they are read. With an xDS server, `delegate` marks the
+    /// variables that the xDS client reads, so that they are not reported as unused.
     fn read_rules(&mut self, env: &mut Env) -> Result<(), String> {
         let mut directory = PathBuf::from(DEFAULT_ROOT);
         if self.options.xds.is_some() {
@@ -277,7 +286,8 @@ impl Process {
         Ok(())
     }
 
-    /// Turns the admin API off if its default port is taken: the service would have started.
+    /// Turns the admin API off if its default port is taken. The reference service has no such
+    /// port, so a deployment that works with that service must not fail to start because of it.
     fn yield_admin_port(&mut self, env: &Env, admin: SocketAddr) {
         if env.has(&["GABION_ADMIN_BIND"]) {
             return;

@@ -1,4 +1,5 @@
-//! The reference service's Prometheus page.
+//! The Prometheus page of envoyproxy/ratelimit, the *reference service*, which gabiond serves when
+//! it replaces that service. Existing dashboards then keep working.
 //!
 //! It uses the classic text format: OpenMetrics would add `_total` to the names of its counters.
 //!
@@ -47,6 +48,7 @@ impl Prometheus {
                     .map_err(|errors| error(MAPPER, crate::config::lines(&errors)))?
             }
             None if env.flag("PROMETHEUS_RESPONSE_TIME_AS_MILLISECONDS")? => mapper::defaults(1.0),
+            // Response times are recorded in milliseconds, and shown in seconds by default.
             None => mapper::defaults(0.001),
         };
         Ok(Some(Self {
@@ -56,6 +58,7 @@ impl Prometheus {
         }))
     }
 
+    /// Renders all counters in `totals`, and then the histogram of response times.
     pub(super) fn page(&self, stats: &Stats, totals: Totals) -> String {
         let mut families = BTreeMap::<String, BTreeMap<String, f64>>::new();
         for (name, count) in totals {

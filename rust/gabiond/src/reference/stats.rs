@@ -1,4 +1,5 @@
-//! The reference service's statistics, under its dotted names.
+//! The statistics of envoyproxy/ratelimit, the *reference service*, under its dotted names. gabiond
+//! keeps them when it replaces that service, so that existing dashboards keep working.
 //!
 //! Each limit has a [`Series`] of counters, such as `ratelimit.service.rate_limit.NAME.over_limit`.
 //! They only grow. The debug port, the Prometheus page and the statsd client all read them through
@@ -53,10 +54,12 @@ pub(super) struct Series {
 pub(crate) struct Stats {
     /// The share of a limit above which hits count as near it.
     near_ratio: f32,
-    /// A limit keeps its own series, so decisions come here only for names with values in them.
+    /// All series by name. Each limit caches its own series, so a decision usually takes this lock
+    /// only for a name that contains values from the request.
     series: RwLock<HashMap<Arc<[u8]>, Arc<Series>>>,
     /// How many series have been requested for names from requests.
     dynamic: AtomicUsize,
+    /// The requests that were admitted only because the service-wide `SHADOW_MODE` is on.
     pub(super) global_shadow_mode: Count,
     /// gRPC calls by their duration in whole milliseconds, which is the service's resolution.
     response_ms: Box<[Count]>,

@@ -1,4 +1,5 @@
-//! Sends the reference service's statistics to statsd or DogStatsD.
+//! Sends the statistics of envoyproxy/ratelimit, the *reference service*, to statsd or DogStatsD,
+//! when gabiond replaces that service.
 //!
 //! A blocking task wakes at each interval, and sends how much each counter has grown since the last
 //! flush. Response times are kept as a histogram, from which a bounded number of timer lines is
@@ -82,7 +83,8 @@ impl Statsd {
         let mut failing = false;
         while running {
             running = stop.recv_timeout(self.interval) == Err(RecvTimeoutError::Timeout);
-            // Counts accumulate while there is no connection.
+            // `lines` marks counts as sent, and is only called with a connection. Counts therefore
+            // accumulate while the server is unreachable.
             let open = socket
                 .take()
                 .filter(is_open)

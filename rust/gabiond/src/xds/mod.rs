@@ -1,10 +1,15 @@
 //! Rules from an xDS management server, over state-of-the-world ADS.
 //!
-//! The resources stand in for the reference directory, and each update is an ordinary reload:
-//! it applies whole or not at all, and keeps the counters. Its outcome is the ACK or NACK.
+//! xDS is the protocol by which Envoy's control planes push configuration, and ADS is its
+//! aggregated gRPC stream. *State of the world* means that every response has all resources.
+//! envoyproxy/ratelimit can get its rules this way, and so can a gabiond that replaces it.
 //!
-//! The subscription is one gRPC stream, on which every response has all resources. After a failure
-//! it reconnects with a backoff, and the active rules stay meanwhile.
+//! The resources stand in for that service's directory of rule files, and each update is an
+//! ordinary reload: it applies whole or not at all, and keeps the counters. The client answers each
+//! update with a request that repeats its nonce. That request is an ACK if it has the new version,
+//! and a NACK if it has the old version and an error.
+//!
+//! After a failure the client reconnects with a backoff, and the active rules stay meanwhile.
 
 mod protocol;
 mod settings;
@@ -29,7 +34,8 @@ use crate::reload::Reloads;
 use protocol::{DiscoveryRequest, DiscoveryResponse, ErrorDetail, METHOD, TYPE_URL};
 use settings::Settings;
 
-/// go-control-plane answers a NACK by resending the same resources at once.
+/// go-control-plane answers a NACK by resending the same resources at once. This pause keeps that
+/// exchange from becoming a busy loop.
 const REPEATED_NACK_DELAY: Duration = Duration::from_millis(200);
 
 /// A management server, and where its resources go.
@@ -144,7 +150,8 @@ impl Client<'_> {
     /// reload.
     async fn apply(&mut self, files: Result<Files, String>) -> Result<(), String> {
         let update = files.clone().ok();
-        // A reload that has succeeded since may have changed the settings that caused the error.
+        // If a reload has succeeded since the rejection, it may have changed the settings that
+        // caused the error, so the update is tried again.
         let still_failing = self.member.reloads().last_refusal.is_some();
         if let Some((rejected, error)) = &self.rejected
             && still_failing

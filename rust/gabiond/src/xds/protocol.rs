@@ -2,6 +2,11 @@
 //!
 //! A configuration serializes to the file format of envoyproxy/ratelimit, so files and xDS
 //! resources go through the same validation.
+//!
+//! Over xDS, a management server pushes rules to gabiond as `RateLimitConfig` resources. The
+//! structs are written out here with the field numbers of the upstream protobuf files, and prost
+//! skips the fields that they lack. `DiscoveryResponse::files` serializes each resource as JSON,
+//! which is also valid YAML.
 
 use std::fmt::Write as _;
 
@@ -156,7 +161,8 @@ fn json(kind: Option<Kind>) -> Value {
 }
 
 impl DiscoveryResponse {
-    /// One file per resource, sorted, since a server may send them in any order.
+    /// Converts each resource to a rule file. The files are sorted, so that the same resources in
+    /// another order give the same configuration.
     pub(super) fn files(&self) -> Result<Vec<SourceFile>, String> {
         if !["", TYPE_URL].contains(&self.type_url.as_str()) {
             return Err(format!(

@@ -1,4 +1,9 @@
 //! The xDS client's settings, from the environment variables of envoyproxy/ratelimit.
+//!
+//! The client subscribes to a management server that pushes rules. gabiond uses that service's
+//! variables so that it can replace the service in an existing deployment. They are read once, at
+//! the start, and say where the server is, how this process identifies itself (`node`), and how
+//! soon it reconnects.
 
 use std::time::Duration;
 
@@ -71,6 +76,8 @@ impl Settings {
     }
 }
 
+/// Parses the server's address. It is written as a gRPC target, so it may start with `unix:`,
+/// `dns:///` or `passthrough:///`, and `:18000` means localhost.
 fn server(url: &str) -> Result<Server, String> {
     let tls = boolean("CONFIG_GRPC_XDS_SERVER_USE_TLS")?.unwrap_or(false);
     if url.starts_with("unix:") && !tls {
