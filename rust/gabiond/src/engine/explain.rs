@@ -1,7 +1,10 @@
-//! Explains a protobuf request. Nothing is charged or counted.
+//! Explains how a protobuf request would be decided now: which rules apply, and what their counters
+//! say. Nothing is charged or counted.
 //!
-//! The explanation itself is built by code that all adapters share. `Preview` lets that code select
-//! rules, read counters and build a response as a real call to gabiond would.
+//! The admin API and `gabiond explain` use this, so that an operator can test rules without
+//! spending quota. The explanation itself is built by code that gabiond shares with the nginx and
+//! Envoy modules. `Preview` lets that code select rules, read counters and build a response as a
+//! real call to gabiond would.
 
 use gabion::pipeline::{Batch, Descriptor, Summary};
 use gabion::rule::{Rule, RuleIdx, RuleTable, Scan};
@@ -15,10 +18,12 @@ use super::report::attributes_of;
 use super::returns::released_by;
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};
 
-/// Returns the over-admission bound of the rule at an index, or null if it is unknown.
+/// Returns, for the rule at an index, how many hits the cluster may admit beyond its limit, or null
+/// if that is unknown.
 pub type BoundOf<'a> = dyn Fn(usize, &Rule) -> Value + 'a;
 
-/// A request that costs `hits`. The protocol can express 0 hits only per descriptor.
+/// A request that costs `hits`. A `hits_addend` of 0 on the request means 1, so a cost of 0 is
+/// stated on each descriptor instead.
 pub(crate) fn request_costing(
     domain: &str,
     descriptors: Vec<RateLimitDescriptor>,
@@ -46,13 +51,15 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
 }
 
 impl Engine {
-    /// Whether a descriptor matches any rule, or has a limit override.
+    /// Whether a descriptor matches any rule, or has a *limit override*, a limit of its own. The
+    /// JSON port asks this before it leaves out an entry whose value is null.
     pub(crate) fn fits_rule(&self, domain: &[u8], descriptor: &RateLimitDescriptor) -> bool {
         let policy = self.policy();
         if descriptor.limit.is_some() && policy.settings.overrides {
             return true;
         }
-        // A release must name the same keys as the call that took its slot.
+        // A descriptor that releases a concurrency slot has extra entries, such as the slot's id.
+        // Without those, it must name the same keys as the call that took the slot.
         let entries = match released_by(descriptor) {
             Some(_) => attributes_of(descriptor),
             None => keys_and_values(descriptor).into_vec(),
@@ -81,6 +88,8 @@ impl Previewed for Preview<'_> {
     }
 
     fn select(&self, batch: &mut Batch, skip: Skip<'_>) {
+        // `silent` discards warnings, which an explanation must not count. `Scan::All` tries every
+        // rule, and not only those that the index finds.
         let Engine { silent, core, .. } = self.engine;
         self.call
             .gather(silent, &core.clock, batch, Scan::All, skip);

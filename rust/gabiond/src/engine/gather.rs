@@ -3,6 +3,12 @@
 //! A [`Call`] selects the rules of each descriptor. The pipeline keeps only a hashed key and the
 //! descriptor's position in each check, so it comes back through [`Store`] and [`Host`] when it
 //! needs counters or a descriptor's text, as for a ban or a queue.
+//!
+//! This is the first step of the engine's decision. A *descriptor* is a list of key-value entries,
+//! and selection yields a *check* for each counter that the request must pass. `Store` gives the
+//! pipeline the counters and bans. `Host` serves the requests that wait, for example with the
+//! *tenant* by which a queue takes turns. Whatever is too large to select is skipped, and reported
+//! through `Warnings::fail_open`.
 
 use gabion::driver::ClusterClock;
 use gabion::pipeline::bans::Ban;
@@ -107,8 +113,8 @@ impl Host for Call<'_> {
 }
 
 impl<'c> Call<'c> {
-    /// The reference service's way of deciding, if its rules are served, and the number of
-    /// descriptors.
+    /// How envoyproxy/ratelimit, the *reference service*, would decide, if its rules are served.
+    /// The second value is the number of descriptors.
     #[inline]
     pub(super) fn mode(self) -> (Option<&'c ReferenceMode>, usize) {
         let reference = self.policy.reference.as_ref();
@@ -133,7 +139,8 @@ impl<'c> Call<'c> {
         self,
     ) -> impl Iterator<Item = SmallVec<[Entry<'c>; ENTRIES_MAX]>> + Clone {
         let count = match self.port {
-            // The others are parts of the first, and may lack the forwarded header.
+            // The first descriptor has all attributes. The others only repeat some of them, and may
+            // lack the forwarded header.
             Port::ForwardAuth => 1,
             Port::Grpc | Port::Json => usize::MAX,
         };
@@ -226,6 +233,7 @@ impl<'c> Call<'c> {
         let policy = self.policy;
         let domain = &*self.request.domain;
         let wanted = descriptor.limit.as_ref()?;
+        // The reference service limits nothing in a domain that it has no rules for.
         let is_known = policy.reference.as_ref().is_none_or(|r| r.knows(domain));
         let unit = match overrides::unit_of(wanted) {
             Some(unit) if policy.settings.overrides && is_known => unit,
@@ -242,6 +250,8 @@ impl<'c> Call<'c> {
         };
         let rule = overrides::index(policy.rules().rules().len(), unit);
         let table = (policy.ruleset.counters.as_deref()?, rule);
+        // Release 0.2 hashes an override's key differently. `keys` reads the table to choose
+        // between the two forms, so that counts survive a rolling upgrade.
         let (key, _) = call.keys(&policy.ruleset.hasher, table, clock.now_ns());
         Some(Applies {
             rule,

@@ -8,6 +8,10 @@
 //! An exact rule that is charged after the response keeps its grant meanwhile. The call that
 //! reports the response carries no id, so its request is recognised by its descriptors without
 //! `status`.
+//!
+//! To *park* a call is to hand it back undecided, so that the service can wait and then repeat it.
+//! A *slot* is what a request holds while it runs, as under a concurrency limit. The *batch* holds
+//! the request's checks, one for each counter.
 
 use std::mem::replace;
 
@@ -27,7 +31,8 @@ use crate::observe::Watch;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
 
 /// The statuses that Envoy reports for a request that it denied, or whose client left. Such a
-/// request may hold no grant, and its report would then end that of another.
+/// request may hold no grant. Reports carry no id, so its report would then end the grant of
+/// another request with the same key.
 const MAYBE_NOT_ADMITTED: [&[u8]; 2] = [b"429", b"0"];
 
 /// Warns if a call timed out within nine tenths of its queue's timeout, which means that the
@@ -83,6 +88,7 @@ impl Engine {
         watch: &mut Watch,
         now_ns: u64,
     ) {
+        // A forward-auth proxy never says when a request ends. Other callers do, in a later call.
         let end = match self.port {
             Port::ForwardAuth => End::Unseen,
             Port::Grpc | Port::Json => End::Reported,
@@ -120,6 +126,7 @@ impl Engine {
         if call.policy.holds_grants {
             self.report_response(call, batch, decided);
         }
+        // The request still holds something, so the response gets an id with which to release it.
         if !open.flight.is_over() {
             let held = std::mem::take(&mut open.flight).into();
             self.lease(call.policy, batch, held, response);
@@ -131,6 +138,7 @@ impl Engine {
         let Some(request) = &admitted(call.request) else {
             return;
         };
+        // Selecting the rules of the original request again shows which counters granted it.
         let mut before = Batch::default();
         self.gather_silently(Call { request, ..call }, &mut before);
         for (counter, how) in reports(&before, batch, &call, decided) {

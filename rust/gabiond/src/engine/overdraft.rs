@@ -1,10 +1,18 @@
 //! Budgets that are checked before a request and charged after its response.
 //!
-//! Envoy ignores the verdict of the second call, so its cost has to be recorded even when it
-//! crosses the limit. Native rules opt in with `overdraft`. Reference configurations have no such
-//! setting and the protocol does not mark the second call, so the pattern is recognised: the call
-//! states a cost, or the rule has been checked with 0 hits. A rule that has had a refund also
-//! records denied requests, since Envoy refunds those too.
+//! A budget of tokens or bytes takes two calls. The first has 0 hits, and only asks whether
+//! anything is left. The second states the real cost. Envoy ignores the verdict of the second call,
+//! so its cost has to be recorded even when it crosses the limit, which is called an *overdraft*.
+//! Otherwise a budget with 10 tokens left would deny, and forget, every cost above 10, and never
+//! run out.
+//!
+//! Native rules opt in with `overdraft`. Rules from the files of envoyproxy/ratelimit
+//! (`Setting::Reference`) have no such setting, and the protocol does not mark the second call.
+//! `assign` therefore recognises the pattern before a decision: the call states a cost, or the rule
+//! has been checked with 0 hits. A rule that has had a refund also records denied requests, since
+//! Envoy refunds those too.
+//!
+//! The engine calls `observe` after a decision, for each *check* of one counter.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -24,8 +32,10 @@ pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, checks: &mut [
         return;
     }
     let mut descriptors = request.descriptors.iter();
+    // Envoy's calls have a `hits_addend` of 1 by default, so only more than that states a cost.
     let has_cost = request.hits_addend > 1 || descriptors.any(|d| d.hits_addend.is_some());
     for check in checks.iter_mut().filter(|check| !check.refund) {
+        // An index beyond the rules belongs to a limit that the request stated for itself.
         let setting = match policy.rules().rule(check.rule) {
             Some(_) => policy.rules().extensions(check.rule).overdraft,
             None => policy.override_overdraft,

@@ -59,8 +59,8 @@ fn has_upstream(descriptor: &RateLimitDescriptor) -> Option<bool> {
     value_of(descriptor, "upstream").map(|name| !matches!(name, b"" | b"-"))
 }
 
-/// Whether the request failed or was refused before any upstream received it. Such a request pays
-/// no estimate.
+/// Whether the request failed or was refused before any upstream received it. Such a request has
+/// used nothing, so it is not charged its estimate.
 fn is_unserved(descriptor: &RateLimitDescriptor) -> bool {
     // Envoy writes status 0 if there was no response.
     let is_refused = |code: u16| code == 0 || code >= UNSERVED_STATUS_MIN;
@@ -89,6 +89,10 @@ pub(super) fn attributes_of(descriptor: &RateLimitDescriptor) -> Vec<Entry<'_>> 
 }
 
 /// The report of the `descriptors` of a call that name one slot.
+///
+/// The engine calls this for each slot that a call releases. A *slot* stands for everything that
+/// one admitted request holds. The costs are listed under the numbers by which members name a
+/// rule's counters or one key.
 pub(super) fn of(
     rules: &impl Rules,
     call: &RateLimitRequest,
@@ -211,7 +215,8 @@ fn add_prices(
 ) {
     let table = rules.table();
     let entries = Vec::from_iter(descriptors.iter().copied().flat_map(attributes_of));
-    // Callers release a request that never began like this, and it is free.
+    // A release with no attributes and a cost of 0 is how callers end a request that never began.
+    // Such a request is free, whatever the prices are.
     if entries.is_empty() && common == Some(0) {
         return;
     }
@@ -241,8 +246,9 @@ fn add_prices(
             }
         }
     });
-    // If the attributes fit one rule, a rule that lacks its own may not apply to the request. It is
-    // then reported only if the attribute was sent and is invalid.
+    // `lacking` has the rules whose price missed an attribute. If another rule got a complete cost,
+    // those rules may simply not apply to this request. They are then reported only if the
+    // attribute was sent, which means that its value is invalid.
     let fits_any = costs
         .values()
         .any(|cost| matches!(cost, Amount::Exactly(_)));

@@ -7,6 +7,9 @@
 //!
 //! A *refund* is a descriptor with `is_negative_hits`. It is cut to what this member sees as used,
 //! so it first waits briefly for gossip to bring hits that a peer may have admitted.
+//!
+//! The engine calls `lease` after it has admitted a request. The service calls `take_back` before
+//! it decides a call for which `gives_back` is true.
 // spec: slt-9, bud-5
 
 use std::collections::BTreeMap;
@@ -96,7 +99,9 @@ impl Engine {
         request: &RateLimitRequest,
         deadline: Option<Instant>,
     ) -> u32 {
-        // Envoy names a slot twice, since it omits a descriptor whose cost is missing.
+        // Several descriptors can name one slot, and they form one release. Envoy is configured to
+        // name a slot both with and without a cost, since it omits a descriptor whose cost is
+        // missing.
         let mut by_slot = BTreeMap::<_, Vec<_>>::new();
         for descriptor in request.descriptors.iter().take(DESCRIPTORS_MAX as usize) {
             if let Some(id) = released_by(descriptor) {
@@ -113,6 +118,7 @@ impl Engine {
         }
         let mut unknown = 0;
         for was_known in join_all(releases).await {
+            // Only a definite answer counts. `None` means that the outcome is not known.
             if was_known == Some(false) {
                 unknown += 1;
             }

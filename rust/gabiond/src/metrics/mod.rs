@@ -1,6 +1,9 @@
 //! The metric families that only gabiond has.
 //!
 //! They follow the shared metrics on the admin port's `/metrics` page.
+//!
+//! The admin port calls `write` at each scrape. Nothing is stored here: every value is read from
+//! the running member or from the system, and the `Page` formats it.
 
 mod ports;
 mod process;

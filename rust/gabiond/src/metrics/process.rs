@@ -11,6 +11,7 @@ use gabion::metrics::Page;
 pub(super) fn write(page: &mut Page<'_, '_>, started: SystemTime) -> fmt::Result {
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
     page.cpu_seconds(cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9)?;
+    // The file starts with the virtual size and the resident size, both in pages.
     let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let mut pages = pages.split(' ').map_while(|word| word.parse::<u64>().ok());
     let page_bytes = rustix::param::page_size() as u64;

@@ -1,7 +1,12 @@
 //! Per-value metrics, for rules with `metric_values`.
 //!
-//! Series with equal labels are merged. There are at most `observe.value_series` of them, plus one
-//! per rule for its remaining values.
+//! That option names keys of a rule, such as `plan`, whose values each get their own series of
+//! verdict counts. Decisions count them in `observe::values`, and this module writes them to
+//! `/metrics` at each scrape.
+//!
+//! Clients can choose values, so the number of series is bounded. There are at most
+//! `observe.value_series`, plus one per rule, labelled `OTHERS`, for its remaining values. Series
+//! with equal labels are merged.
 
 use std::collections::BTreeMap;
 use std::fmt;

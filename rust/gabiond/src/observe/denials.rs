@@ -1,4 +1,8 @@
 //! The denial log's queue. Requests throttle and queue lines, and a background task writes them.
+//!
+//! A decision must not wait for standard error, so it only pushes its line onto a bounded,
+//! lock-free queue. Each rule has a `Gate`, a throttle that passes a few lines per second and
+//! counts the others. A line that finds the queue full is dropped and counted too.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -50,6 +54,7 @@ impl Denials {
 
     /// Writes what is queued.
     pub(super) fn write(&self) {
+        // The bound makes this return even while requests keep refilling the queue.
         for _ in 0..DENIALS_QUEUED {
             let Some((line, suppressed)) = self.queue.pop() else {
                 break;

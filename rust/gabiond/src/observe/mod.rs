@@ -56,7 +56,7 @@ pub struct Seen<'a> {
     pub identity: &'a CounterIdentity,
     /// The key of the counter.
     pub key: Key,
-    /// The counter's reset generation.
+    /// The counter's reset generation, a number that each reset by an operator raises.
     pub era: u32,
     /// The entries that form the key: the whole descriptor, or those that the rule selects.
     pub entries: &'a [(&'a [u8], &'a [u8])],
@@ -144,6 +144,7 @@ impl Observer {
         if watch.looks()
             && let Some(keys) = &self.samples.keys
         {
+            // Each sample stands for `every` decisions, which is its weight.
             let sample = KeySample {
                 identity: seen.identity,
                 key: seen.key,

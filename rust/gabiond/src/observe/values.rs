@@ -5,6 +5,12 @@
 //!
 //! The table uses linear probing, and a slot is claimed once and never freed. A reload builds a new
 //! table, which shares the counters of unchanged rules with the old one.
+//!
+//! `metric_values` names keys of a rule, such as `plan`, whose values each get their own metric
+//! series. The engine calls `Values::add` for each verdict of such a rule, and a scrape reads
+//! `Values::counts`. Clients can choose values, which is why the table has a fixed size. A
+//! `RuleTally` is one set of verdict counters. Each rule also has its own, which survives reloads,
+//! so its address identifies the rule.
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +46,8 @@ struct Slot {
     cell: Arc<Cell>,
 }
 
+/// The counters of one set of values. The tables before and after a reload share a cell, so that no
+/// count is lost.
 #[derive(Debug, Default)]
 struct Cell {
     /// Set only by the thread that claimed the slot, so setting it never blocks.
@@ -157,9 +165,10 @@ impl Values {
         self
     }
 
+    /// The indices of the slots in which `tag` may be, in the order of searching.
     fn probe(&self, tag: u64) -> impl Iterator<Item = usize> + use<> {
         let mask = self.slots.len() - 1;
-        // The lowest bit of a tag is always set.
+        // The lowest bit of a tag is always set, so it would make every start odd.
         let start = (tag >> 1) as usize;
         (0..PROBES).map(move |step| start.wrapping_add(step) & mask)
     }
@@ -204,6 +213,8 @@ impl Values {
             let slot = self.slots.get(index)?;
             let mut found = slot.tag.load(Ordering::Acquire);
             if found == 0 {
+                // One unit of the budget is taken first, and given back if another thread wins the
+                // slot.
                 let relaxed = Ordering::Relaxed; // the budget synchronises nothing
                 self.left
                     .fetch_update(relaxed, relaxed, |left| left.checked_sub(1))

@@ -3,6 +3,10 @@
 //! Reloads run one at a time on their own thread, so requests never wait for file I/O. A new
 //! configuration applies completely or not at all. Invalid content is reported once, unless a
 //! reload is requested explicitly.
+//!
+//! The thread waits for a request from SIGHUP, the admin API or the xDS client, and polls the files
+//! whenever that wait times out. It reads the configuration through an `Origin`, has the `Member`
+//! switch to it, and logs what changed.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak, mpsc};
@@ -44,7 +48,8 @@ impl Origin {
         Self::full(watched, Box::new(move || load().map(FullConfig::from)))
     }
 
-    /// Adds the state file to the configuration that was loaded last.
+    /// Rejoins a `Config` from `load` with the settings that it has no fields for, such as the
+    /// state file.
     pub(crate) fn complete(&self, config: Config) -> FullConfig {
         let state = self.state.clone();
         FullConfig { config, state }
@@ -67,8 +72,9 @@ impl Origin {
         let FullConfig { mut config, state } = (self.load)()?;
         let xds = self.process.and_then(|p| p.options.xds.as_ref());
         if xds.is_some_and(|xds| xds.files.load().is_none()) {
-            // No counters until the first update: the state file and catch-up start with them,
-            // and would skip the counts of rules that are not known yet.
+            // No rules have come from the xDS server yet. Without counters for the limits that
+            // requests bring, there are no counters at all. That delays reading the state file and
+            // copying the peers' counts, which would both skip the counts of unknown rules.
             config.storage.override_cardinality = Some(0);
         }
         self.state = state;
@@ -113,7 +119,9 @@ impl Reloader {
                     let before = cpu_time();
                     let is_due = self.origin.watch.is_due();
                     let spent = cpu_time().saturating_sub(before);
-                    // Polling many files takes time, so the pause grows with it.
+                    // Polling many files takes time, so the pause grows with it. A poll that took
+                    // 100 ms is followed by 2 s, which keeps polling to about a twentieth of a
+                    // core.
                     pause = self.origin.watch.pause().max(spent * WATCH_TIME_PART);
                     if is_due {
                         self.reload("a watched file changed", false);
@@ -134,6 +142,7 @@ impl Reloader {
             return None;
         }
         let member = self.member.upgrade()?;
+        // The end of a reload is reported as readiness, which must not precede the real start.
         let notify = systemd::has_started();
         if notify {
             systemd::reloading();
@@ -175,7 +184,8 @@ impl Reloader {
     }
 }
 
-/// The processor time of this thread. Unlike elapsed time, it does not grow during a pause.
+/// The processor time of this thread. Unlike elapsed time, it does not grow while the thread is not
+/// running.
 fn cpu_time() -> std::time::Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     time.try_into().unwrap_or_default()

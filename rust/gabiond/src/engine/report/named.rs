@@ -13,6 +13,12 @@
 //! Ann's key gets two entries because her descriptors may be two items, or two descriptions of one.
 //! Only the member that has the slot knows how many items have reserved. A total's name includes
 //! its number of items, so that member finds only the total that fits.
+//!
+//! Some background: a rule with `reserve` holds an estimate while a request runs. A later call, the
+//! *release*, states the real cost. One request can be a *batch* of several *items*, whose
+//! reservations share one *slot*. The parent module puts the costs from here into a `Report` for
+//! the member that has the slot. `Amount::Exactly` replaces an estimate, and `Amount::AtLeast` is a
+//! lower bound. A rule's *price* is a formula that computes the cost from the release's attributes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +53,8 @@ impl<'d> Named<'d> {
         let mut named = Named(BTreeMap::new());
         for descriptor in descriptors {
             let entries = attributes_of(descriptor);
-            // Nothing is learnt from a descriptor without attributes, or from a lone one without
-            // hits.
+            // A descriptor without attributes names no key. If the only descriptor states no hits,
+            // there is no cost to assign to its keys.
             if entries.is_empty() || descriptors.len() == 1 && hits_of(descriptor).is_none() {
                 continue;
             }

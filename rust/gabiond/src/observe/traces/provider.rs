@@ -1,6 +1,10 @@
 //! Builds the tracer provider from `traces`, the `OTEL_*` variables and the `TRACING_*` variables
 //! of envoyproxy/ratelimit. The SDK itself reads the variables for headers, batching, span limits
 //! and the sampler.
+//!
+//! `traces` is the section of gabiond's configuration. gabiond can replace envoyproxy/ratelimit, so
+//! it honours that service's variables too. The provider is built once, at the start, and exports
+//! spans to an OpenTelemetry collector over OTLP, with either gRPC or HTTP.
 
 use std::time::Duration;
 
@@ -117,6 +121,8 @@ fn collector_in_env() -> Result<(String, bool), String> {
     let name = otlp("ENDPOINT");
     let tls = boolean(&otlp("INSECURE"))? != Some(true);
     let uri = parsed(&name, "an http or https URL", |url| parse_url(url, tls))?;
+    // Without a protocol variable, the protocol is guessed. envoyproxy/ratelimit defaults to HTTP,
+    // and only an HTTP collector has port 4318 or a path.
     let looks_like_http = boolean("TRACING_ENABLED")? == Some(true)
         || uri
             .as_ref()
