@@ -4,6 +4,9 @@
 //! their request after a timeout, so a timeout that is shorter than the queue's switches the limit
 //! off. The HTTP server drops the future of a call whose caller has left, and a guard in that
 //! future notices the drop.
+//!
+//! The service creates the guard, an `Abandonment`, when an HTTP call has to wait, and disarms the
+//! guard when the call has its answer.
 
 use std::time::{Duration, Instant};
 

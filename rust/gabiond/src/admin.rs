@@ -1,6 +1,10 @@
-//! The admin port. The pages and commands are in `gabion::admin`, which all adapters share. This
-//! module routes every request there, and implements `Adapter` to add what only gabiond has: its
-//! metrics, its fields of `/snapshot`, the explanation of a protobuf request, and reloads.
+//! The admin port, on which operators read status and metrics and send commands, such as a reset.
+//!
+//! The pages and commands are in `gabion::admin`, which gabiond shares with the nginx and Envoy
+//! modules. This module routes every request there, with the caller's address and the conditions of
+//! access. The shared code calls back through the `Adapter` trait for what only gabiond has: its
+//! metrics, its fields of `/snapshot`, the explanation of a protobuf request, and reloads. A
+//! `Member` is this process's running rate limiter.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -96,6 +100,7 @@ impl Adapter for Member {
     }
 
     async fn reload(self: &Arc<Self>) -> Result<String, Response> {
+        // The reload thread is started after the member, so the handle can still be missing.
         let Some(reloader) = self.reloader() else {
             return Err(Response::error(503, "gabiond is still starting; try again"));
         };

@@ -4,6 +4,11 @@
 //! one status for each descriptor, in request order, which describes that descriptor's tightest
 //! finding. Headers describe one enforced rule for the whole request, and a denial carries that
 //! rule's custom body. Dynamic metadata also reports what dry runs would have denied.
+//!
+//! The engine calls `Policy::respond` as the last step of each decision. A *descriptor* is one list
+//! of key-value entries in the request. A *dry run* is a rule that counts but never denies, and
+//! `Said` is one rule's verdict. `Policy::shown` holds the response fields that were precomputed
+//! for each rule, so that a response only has to clone them.
 
 use std::convert::Infallible;
 
@@ -37,6 +42,7 @@ impl Policy {
             Some(found) if self.settings.answers.headers.holds(denied) => self.headers(found),
             _ => Vec::new(),
         };
+        // Only the rule that denied the request supplies a custom body and headers.
         let deciding = match summary.enforced {
             Some(found) if denied => self.shown.get(usize::from(found.charge.rule)),
             _ => None,
@@ -64,7 +70,9 @@ impl Policy {
         }
     }
 
-    /// The status of a descriptor, from its tightest finding if any rule applied.
+    /// The status of a descriptor, from its tightest finding if any rule applied. The tightest
+    /// finding is the one that constrains the client most, such as a denial or the least remaining
+    /// quota.
     fn status(&self, found: Option<Finding<'_>>) -> DescriptorStatus {
         let Some(found) = found else {
             return DescriptorStatus {
@@ -136,6 +144,7 @@ impl Policy {
             return None;
         }
         let would_deny = summary.would_deny;
+        // A short refund asked to give back more hits than could be given back.
         let refunds = summary.findings().filter(|found| found.is_short_refund());
         let refunds = refunds.count() as u64;
         let is_notable = summary.denied || would_deny.is_some() || refunds > 0;
@@ -196,6 +205,8 @@ impl Policy {
         }
     }
 
+    /// The name of the finding's rule, or of its limit override: a limit that the request stated
+    /// for itself.
     fn name_of(&self, found: &Finding<'_>) -> &str {
         let shown = self.shown.get(usize::from(found.charge.rule));
         shown.map_or("", |shown| shown.text.name.as_str())

@@ -1,7 +1,11 @@
 //! Estimates from a configuration alone how many hits a cluster may admit beyond a rule's limit.
 //!
-//! `gabiond explain` prints this when it reads a file, since no running member can report the live
-//! bound.
+//! Each member decides locally, and learns of the other members' hits later, by gossip. Hits that
+//! are still unknown can therefore let the cluster exceed a limit, and the *bound* is the most that
+//! it can exceed it by.
+//!
+//! `gabiond explain` prints this estimate when it reads a file, since no running member can report
+//! the live bound.
 
 use gabion::node::bound_at_rest_hits;
 use gabion::rule::{Pace, Rule};
@@ -12,6 +16,10 @@ use serde_json::{Value, json};
 /// While all members are connected and idle (*at rest*), each peer holds back only its share of the
 /// rule's error budget, or one hit if that is more. At worst no peer is reachable, and each admits
 /// the whole limit: three members with a limit of 100 can then exceed it by 200.
+///
+/// The *error budget* is the fraction of the limit that members may delay in order to batch their
+/// updates. With 10 members, a limit of 100,000 and a budget of 1%, each of the 9 peers holds back
+/// 100 hits, so the bound at rest is 900.
 // spec: bnd-2, bnd-3, bnd-10
 pub(crate) fn from_config(rule: &Rule, members: u64) -> Value {
     let limit = match rule.pace {

@@ -2,6 +2,9 @@
 //!
 //! tonic reserves 8 KiB per call in each direction. This codec starts with 1 KiB and grows as
 //! needed, so that thousands of open calls use little memory.
+//!
+//! The generated tonic client and server in `protocol` use this codec. gabiond's own gRPC port does
+//! not: the module `grpc` frames its messages itself.
 
 use std::marker::PhantomData;
 

@@ -1,5 +1,8 @@
 //! The trait through which [`crate::codec::SmallCodec`] encodes the protocol's two messages into a
 //! growable buffer.
+//!
+//! prost's `Message::encode` first computes the message's length, in order to check that the buffer
+//! has room. A buffer that grows needs no such check, so both implementations call `encode_raw`.
 
 use bytes::BufMut;
 use prost::Message as _;

@@ -12,6 +12,14 @@
 //! A denied request charges only rules with overdraft. Whatever cannot be decided is admitted,
 //! counted and logged. A decision takes no lock, allocates only for an unusually large request, and
 //! waits only while a reload moves counters.
+//!
+//! `Service` calls the engine for every valid call. These terms recur below:
+//!
+//! A *slot* is what an admitted request holds while it is in flight, as under a concurrency limit.
+//! Under an *exact* rule, one member of the cluster owns each key, and a request needs a *grant* of
+//! quota from that owner. *Overdraft* records a cost even when it exceeds the limit. A *limit
+//! override* is a limit that a descriptor states for itself. The *reference service* is
+//! envoyproxy/ratelimit, whose configuration and responses gabiond can imitate.
 
 use std::sync::Arc;
 
@@ -68,11 +76,13 @@ impl Port {
 /// Everything a decision needs, shared by all connections.
 #[derive(Debug)]
 pub struct Engine {
+    /// The active policy, the clock and the counts that all ports share.
     core: Arc<runtime::Engine<Policy>>,
     observer: Arc<Observer>,
     /// Discards the warnings of a selection that must not be counted, such as a resumed request's.
     silent: Warnings,
-    /// A copy of every policy's `process`, readable without loading the active policy.
+    /// The settings from the reference service's environment variables, if those are in use. Every
+    /// policy has the same value, and this copy is readable without loading the active policy.
     pub(crate) process: Option<&'static Process>,
     port: Port,
 }
@@ -115,7 +125,9 @@ fn warn_if_unexpanded(descriptor: &RateLimitDescriptor) {
     }
 }
 
-/// Warns of a word in `status`, such as an account's, in a domain where no rule counts responses.
+/// Warns of an entry named `status` that holds a word, such as an account's status, in a domain
+/// where no rule counts responses. Rules with `match: request` take that entry for the report of an
+/// HTTP response, and so do not limit the request.
 fn warn_if_stray_status(call: Call<'_>, descriptor: &RateLimitDescriptor) {
     static THROTTLE: Throttle = Throttle::new();
     let mut statuses = descriptor
@@ -198,6 +210,8 @@ impl Engine {
         &self.core.warnings.tally
     }
 
+    /// Counts `count` things that could not be limited for this `cause`, and logs a throttled
+    /// warning.
     pub(crate) fn fail_open(&self, cause: Cause, count: u64) {
         self.core.warnings.fail_open(cause, count);
     }
@@ -215,7 +229,8 @@ impl Engine {
         request: &RateLimitRequest,
         mut open: Option<&mut Open>,
     ) -> RateLimitResponse {
-        // A resumed request keeps its first sampling decision.
+        // `watch` says whether this decision is sampled for latency and key statistics. A resumed
+        // request keeps its first sampling decision.
         let mut watch = match &open {
             Some(open) if open.flight.is_resumed() => Watch::new(open.is_sampled),
             _ => self.observer.begin(),
@@ -476,7 +491,8 @@ impl Engine {
         call.policy.ruleset.notify(finding, now_ns, Some(name));
     }
 
-    /// Reports a finding to the observer, for logs and key samples.
+    /// Reports a finding to the observer, for logs and key samples. A denial, real or dry-run, is
+    /// also recorded for the list of denied keys.
     fn show(&self, call: Call<'_>, watch: &Watch, finding: Finding<'_>, now_ns: u64) {
         let policy = call.policy;
         let request = call.request;
@@ -492,6 +508,7 @@ impl Engine {
         };
         let verdict = &finding.charge.verdict;
         let mut reading = verdict.reading;
+        // A rule that denies everything is reported with a limit of 0, as in responses.
         if check.mode == Mode::DenyAll {
             reading.limit = 0;
         }

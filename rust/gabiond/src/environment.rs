@@ -1,4 +1,9 @@
 //! Typed access to environment variables that other projects define. An empty one counts as unset.
+//!
+//! These are the variables of envoyproxy/ratelimit, which gabiond can replace, and of
+//! OpenTelemetry. envoyproxy/ratelimit is written in Go, so booleans and durations accept Go's
+//! spellings. Every error is a message that names the variable. gabiond's own `GABION_*` settings
+//! are read in `config::env` instead.
 
 use std::fmt::Display;
 use std::time::Duration;

@@ -1,5 +1,9 @@
 //! Holds what the admin API needs in order to authorise a request: how exposed its listener is, and
 //! the token. The listener is fixed at the start, while a reload can replace the token.
+//!
+//! The admin port passes both to `gabion::admin` with each request, and that shared code decides
+//! what the caller may do. The token is behind an `ArcSwapOption`, so that a request can read it
+//! without a lock while the reload thread replaces it.
 
 use std::sync::Arc;
 

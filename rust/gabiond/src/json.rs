@@ -5,6 +5,10 @@
 //!
 //! A call is converted to the protobuf request and decided by the same service as a gRPC call.
 //! `request` reads the body, and `delivery` takes back a slot whose answer does not arrive.
+//!
+//! The port is for programs that call the rate limiter without gRPC. A *slot* is what an admitted
+//! request holds while it runs, as under a concurrency limit. The answer carries the slot's id, its
+//! *lease*, with which the caller releases the slot later.
 
 mod connection;
 mod delivery;
@@ -134,6 +138,7 @@ async fn read(call: Request, engine: &Engine) -> Result<RateLimitRequest, Unread
             response: unread.into_response(),
         }
     })?;
+    // The reader asks the rules whether an entry whose value is null may be left out.
     let request = request::read(&body, |domain, descriptor| {
         engine.fits_rule(domain, descriptor)
     });
@@ -164,6 +169,8 @@ async fn decide(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer, call: Reque
     // The connection must not be closed as idle while the call waits.
     let _open = peer.as_ref().map(|peer| peer.calls.open());
     match service.decide_async(request, span).await {
+        // An answer that hands out a slot is followed until it is written, so that the slot can be
+        // taken back if the caller has left.
         Ok(answer) => http_response(&answer).map(|body| match (&peer, lease_of(&answer)) {
             (Some(peer), Some(id)) => peer.unsent.track(id, body, service),
             _ => body,

@@ -4,6 +4,15 @@
 //! The crate holds the configuration file, the gRPC service and the HTTP servers, on top of
 //! [`gabion::runtime`]. A request is answered OVER_LIMIT only on a measured overflow, or when it
 //! exceeds `max_descriptor_bytes`. Any other problem is answered OK, and counted by cause.
+//!
+//! Start with `cli`, which loads a `config` and calls `server`. The server binds the ports, and
+//! starts a `member`: this process's part of the cluster, with its counters and gossip. A call then
+//! arrives through `grpc`, `json` or `forward_auth`. `service` validates it and does any waiting,
+//! `engine` decides it by the active `policy`, and `answer` builds the response.
+//!
+//! `reload` replaces the policy while calls continue. `reference` and `xds` imitate
+//! envoyproxy/ratelimit, so that gabiond can replace that service. `replay` is an offline tool,
+//! which runs access logs through rules.
 #![forbid(unsafe_code)]
 
 mod abandonment;

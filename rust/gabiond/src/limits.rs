@@ -1,4 +1,8 @@
 //! Every bound and tunable of gabiond, with its unit in its name.
+//!
+//! These are not rate limits, but sizes, counts and timeouts. Most names that end in `_DEFAULT`,
+//! `_MIN` or `_MAX` give the default and the range of a setting, which the module `config` applies.
+//! A constant that has been released stays public even when nothing uses it any more.
 
 use std::time::Duration;
 
@@ -98,7 +102,8 @@ pub const KEY_BYTES_DEFAULT: u64 = DESCRIPTOR_BYTES_MAX;
 /// (Descriptor, rule) pairs of one request that fit on the stack. More move to the heap.
 pub const CHARGES_MAX: usize = 64;
 
-/// Unused: by default, only the table limits the counters of overrides. Kept for compatibility.
+/// Unused, and kept for compatibility. By default, only the table's size bounds the counters of
+/// limit overrides, the limits that requests state for themselves.
 pub const OVERRIDES_DEFAULT: u32 = 16_384;
 /// Maximum `storage.override_cardinality`.
 pub const OVERRIDES_MAX: u64 = 1 << 28;
@@ -123,7 +128,8 @@ pub const RULE_BYTES: u64 = 4 << 10;
 pub const DRAIN_DEFAULT: Duration = Duration::from_secs(5);
 /// Maximum `drain_timeout`.
 pub const DRAIN_MAX: Duration = Duration::from_secs(600);
-/// How long readiness waits for peers that do not answer. Catch-up itself may take longer.
+/// How long readiness waits for peers that do not answer. Copying the counts of the peers that do
+/// answer may take longer.
 pub const READY_AT_LATEST: Duration =
     Duration::from_nanos(gabion::driver::limits::CONNECT_TIMEOUT_NS);
 
@@ -194,10 +200,13 @@ pub const CHANGES_LOGGED: usize = 200;
 pub const SWITCH_PATIENCE: Duration = gabion::runtime::SWITCH_PATIENCE;
 /// How long a reload waits for the gossip thread to pause and release the table.
 pub const GOSSIP_REST: Duration = gabion::runtime::GOSSIP_PAUSE;
-/// Default `expiry` of a rule. It is Envoy's default `stream_idle_timeout`.
+/// Default `expiry` of a rule: how long a slot that is never released stays in use. It is Envoy's
+/// default `stream_idle_timeout`.
 pub(crate) const SLOT_EXPIRY_NS: u64 = 300_000_000_000;
-/// The waits of a refund for hits that a peer may have admitted. They add up to twice the default
+/// The successive pauses of a refund, while it waits for gossip to bring the hits that it gives
+/// back, which a peer may have admitted. They add up to twice the default
 /// `gossip.heartbeat_interval`.
 pub(crate) const REFUND_WAITS_MS: [u64; 10] = [2, 8, 30, 60, 100, 100, 100, 100, 200, 300];
-/// The latest slots of a connection that are taken back if their calls are cancelled.
+/// How many of the concurrency slots that a gRPC connection has handed out are remembered, so that
+/// they can be taken back if their calls are cancelled.
 pub(crate) const REVOCABLE_SLOTS: usize = 1_024;

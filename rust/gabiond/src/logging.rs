@@ -2,6 +2,10 @@
 //!
 //! Each call site may log a few lines per window. The rest are counted, and its next line reports
 //! the count. Write errors are ignored.
+//!
+//! `start` installs a `tracing` layer that writes each event to standard error as one line of text,
+//! logfmt or JSON. Throttling keeps a fault that recurs with every request from flooding the log.
+//! Fields can hold a client's text, so every format quotes and escapes them.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -32,7 +36,8 @@ pub fn start(filter: &str, format: LogFormat) -> Result<(), String> {
     start_as(filter, format, false)
 }
 
-/// As [`start`]. With `reference_names`, JSON lines have the reference service's field names.
+/// As [`start`]. With `reference_names`, JSON lines have the field names of envoyproxy/ratelimit,
+/// the *reference service*, which gabiond can replace.
 pub(crate) fn start_as(
     filter: &str,
     format: LogFormat,
@@ -73,8 +78,9 @@ struct Lines {
 
 impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
-        // Denials are throttled at their source. Decisions must be complete, and so must events,
-        // apart from failures that a caller can repeat.
+        // Some lines skip the throttle. Denials and reloads are limited at their source. The
+        // decision log must be complete, and so must the log of events such as bans, apart from its
+        // errors, which a caller can repeat.
         let (target, level) = (event.metadata().target(), *event.metadata().level());
         let is_exempt = [DENIALS_TARGET, DECISIONS_TARGET, RELOAD_TARGET].contains(&target)
             || target == events::TARGET && level != tracing::Level::ERROR;
@@ -125,6 +131,8 @@ impl Fields {
     fn put(&mut self, field: &Field, value: Value) {
         match (field.name(), value) {
             ("message", Value::String(text)) => self.message = text,
+            // A rule can name its own log fields, but `tracing` needs field names at compile time.
+            // They therefore arrive together in this one field.
             (CUSTOM_FIELDS, Value::String(pairs)) => {
                 // The value is a JSON array of name-value pairs.
                 let pairs = serde_json::from_str::<Vec<(String, String)>>(&pairs);
@@ -282,6 +290,7 @@ fn json(
 #[derive(Default)]
 struct Throttle {
     sites: HashMap<Identifier, Window>,
+    /// The window that further call sites share, once `sites` has `LOG_KINDS` entries.
     others: Window,
 }
 

@@ -1,4 +1,8 @@
 //! The estimate of peak memory use that `check` and `/snapshot` report.
+//!
+//! An operator can size a container's memory limit from it. It is computed from the configuration
+//! alone, as a sum of upper bounds and allowances, so it does not change with the traffic. The
+//! *table* is the fixed block of memory that holds all counters.
 
 use std::fmt;
 
@@ -15,6 +19,7 @@ use crate::limits::{PROCESS_BYTES, RULE_BYTES};
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Memory {
     table_bytes: u64,
+    /// What replication to other members needs in addition to the table.
     gossip_bytes: u64,
     /// An allowance for the program, its connections and its rules, and the bounds of denied keys,
     /// slots, events and the history.
@@ -33,7 +38,9 @@ impl Memory {
         rules: &[SubSpec],
         gossip: Option<&Tunables>,
     ) -> Self {
+        // The list of denied keys takes `denied_bytes`, and `shared_bytes` more with gossip.
         let (denied_bytes, shared_bytes) = gabion::denied::memory_bound(table);
+        // The gossip thread's bound includes the table, which is subtracted again below.
         let counters_bytes = gossip.map_or(table_bytes, |tunables| {
             gabion::driver::memory_bound(table_bytes, rules, tunables) + shared_bytes
         });

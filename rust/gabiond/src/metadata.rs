@@ -1,6 +1,12 @@
 //! Builds a response's dynamic metadata, for Envoy's access log and later filters.
 //!
-//! `docs/reference/responses.md` lists the fields.
+//! Dynamic metadata is a JSON-like protobuf `Struct` in the response. The module `answer` chooses
+//! what to report, such as the deciding rule and its remaining quota, and adds it with the
+//! `Metadata` builder. `docs/reference/responses.md` lists the fields.
+//!
+//! gabiond can also replace envoyproxy/ratelimit, the *reference service*. The fields in camel case
+//! are that service's. Its rules can have `metadata` of their own, which `from_json`, `merge` and
+//! `finish_reference` bring into the response.
 
 use gabion::admit::headers::Shown;
 use gabion::admit::retry_after_seconds;
@@ -63,8 +69,9 @@ pub(crate) fn merge(all: &mut Struct, more: &Struct) {
     }
 }
 
-/// Adds the `metadata` of the reference rules that the request `passed`. `exact` says that the
-/// process was called as `ratelimit`, and then only that service's fields are kept.
+/// Adds `passed`, the merged `metadata` of the reference rules whose limits the request did not
+/// exceed. `exact` says that the program was called as `ratelimit`. Only that service's fields are
+/// then kept.
 pub(crate) fn finish_reference(all: &mut Struct, passed: Struct, exact: bool) {
     if exact && all.fields.contains_key("descriptors") {
         let shared = ["domain", "descriptors", "hitsAddend"];
@@ -85,7 +92,8 @@ pub(crate) fn retry_after_ms(all: &Struct) -> Option<f64> {
     }
 }
 
-/// As much of `text` as `budget` has bytes left for, which it spends.
+/// Returns as much of `text` as fits in `budget` bytes, and subtracts that from `budget`. Text that
+/// was cut ends in `...`.
 fn echo(text: &[u8], budget: &mut usize) -> String {
     let kept = text.len().min(*budget);
     *budget -= kept;
@@ -139,6 +147,7 @@ impl Metadata {
                     limit.requests_per_unit,
                     limit.unit().as_str_name()
                 );
+                // Protobuf's text format leaves out a field that is 0.
                 one.text("limit", text.trim_start_matches("requests_per_unit:0 "));
             }
             if let Some(hits) = descriptor.hits_addend {
@@ -175,11 +184,14 @@ impl Metadata {
         self.number("reset", shown.reset_s());
         if let Some(ns) = shown.denied_for_ns {
             self.number("retry_after", retry_after_seconds(ns));
-            // No wait helps a cost above the limit.
+            // A cost above the limit never fits, however long the client waits, so it gets no exact
+            // wait.
             if limit == 0 || hits <= limit {
                 self.number(RETRY_AFTER_MS, ns.div_ceil(1_000_000).max(1));
             }
         }
+        // The request was denied by this member's share of the limit, although the cluster has not
+        // reached the limit.
         if shown.is_on_share() {
             self.put("on_share", Kind::BoolValue(true));
         }

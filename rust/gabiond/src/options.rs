@@ -3,6 +3,9 @@
 //! These have no counterpart in gabiond's configuration file: rules from an xDS server, a required
 //! name in client certificates, a grace period for old connections, and whether readiness needs
 //! rules. Variables that do have a counterpart are translated in `reference::process`.
+//!
+//! gabiond can replace that program, the *reference service*, in an existing deployment. xDS is the
+//! protocol by which a management server pushes rules. The options are read once, at the start.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +21,9 @@ use crate::environment::{self, boolean, duration, host_name, parsed};
 /// The default of the reference service's `RUNTIME_ROOT`, below which its rules are.
 pub(crate) const DEFAULT_ROOT: &str = "/srv/runtime_data/current";
 
-/// The variable or directory, if any, that suggests rules meant for the reference service.
+/// The variable or directory, if any, that suggests rules meant for the reference service. A
+/// gabiond without rules names it in its warning, since the operator may have expected those rules
+/// to be read.
 pub(crate) fn source_variable() -> Option<&'static str> {
     if environment::text("CONFIG_TYPE").is_some_and(|kind| kind == "GRPC_XDS_SOTW") {
         return Some("CONFIG_TYPE");
@@ -35,6 +40,7 @@ pub(crate) fn source_variable() -> Option<&'static str> {
     Path::new(DEFAULT_ROOT).is_dir().then_some(DEFAULT_ROOT)
 }
 
+/// The options of this process. The default is that of a gabiond that ignores these variables.
 #[derive(Debug, Default)]
 pub(crate) struct Options {
     /// Set if the rules come from an xDS server.

@@ -1,8 +1,13 @@
 //! The library's control commands, which reset counters and set flags, under the names of release
 //! 0.1.
 //!
-//! That release called a command an *order*. [`Known`] is the registry of reset generations and
-//! flag overrides.
+//! That release called a command an *order*, and its public names must stay. The functions only
+//! forward to the shared `Controller`. With a `driver`, the handle of the gossip thread, a command
+//! is also passed to the other members, and `Reach` says how far it applies.
+//!
+//! [`Known`] is the registry of what commands have changed. A reset raises a *reset generation*,
+//! which makes the earlier counts obsolete. A *flag* is a named switch on which rules can depend,
+//! and a `Share` is the percentage of keys for which it is on.
 
 use gabion::admin::commands::Controller;
 use gabion::driver::DriverHandle;

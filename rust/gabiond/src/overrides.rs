@@ -1,10 +1,13 @@
 //! The counters of limit overrides: limits that a request specifies in its descriptors.
 //!
-//! Each unit of time has one sub-table after those of the rules, in the same order on every member.
+//! Envoy can send a limit such as 100 per minute with a descriptor, in place of the configured
+//! rules. Such a limit has no rule, so its counters are laid out here, at the start and at each
+//! reload. The counter table has a *sub-table* for each rule. After those comes one for each unit
+//! of time, in the same order on every member, which holds fixed windows for all overrides of that
+//! unit.
 //!
-//! An override has no rule, so its counters are laid out here. Three layers each need a description
-//! of them: the table that decisions charge, the *pump* that moves counts between the table and
-//! gossip, and gossip itself.
+//! Three layers each need a description of these counters: the table that decisions charge, the
+//! *pump* that moves counts between the table and gossip, and gossip itself.
 
 use gabion::admit::Plan;
 use gabion::node::LimiterSpec;
@@ -19,7 +22,8 @@ use crate::storage::Storage;
 /// The number of sub-tables that limit overrides add after those of the rules.
 pub const UNITS: usize = OverrideUnit::ALL.len();
 
-/// The [`cardinality`] of units that share the table like rules without one.
+/// The [`cardinality`] that means no cap: a unit may then have as many keys as the table has room
+/// for.
 const UNCAPPED: u32 = u32::MAX;
 
 /// The most keys per unit; 0 disables limit overrides. By default only the table limits them.
@@ -27,7 +31,9 @@ pub fn cardinality(storage: &Storage) -> u32 {
     storage.override_cardinality.unwrap_or(UNCAPPED)
 }
 
-/// Limit overrides are exact if all the reference rules are, unless a global mode relaxes them.
+/// Whether overrides are *exact*, which means that each request asks the member that owns its key.
+/// They are if there are rules from envoyproxy/ratelimit's files and all of those are exact, unless
+/// that service's global shadow or quota mode is on.
 pub(crate) fn are_exact(rules: &RuleTable) -> bool {
     let all = (0..=RuleIdx::MAX).take(rules.rules().len());
     let exactness = all.map(|index| rules.extensions(index)).filter_map(|rule| {
@@ -50,7 +56,8 @@ pub(crate) fn plan(unit: OverrideUnit, limit: u32, calendar: bool) -> Plan {
 pub(crate) fn append(mut specs: TableSpecs, keys: u32, calendar: bool) -> TableSpecs {
     for unit in OverrideUnit::ALL {
         let identity = unit.identity();
-        // The limit is known only to each request. See `table_specs` and `pump_specs`.
+        // Only each request knows its limit, so these are placeholders. `table_specs` and
+        // `pump_specs` give the reason for each.
         let [table, pump] = [OPEN_LIMIT, 1].map(|limit| SubSpec {
             identity,
             plan: plan(unit, limit, calendar),
@@ -76,7 +83,8 @@ pub fn table_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
     append(TableSpecs::default(), keys, false).table.into_iter()
 }
 
-/// The sub-tables, for the pump. Their limit is 1, so that every remote count claims a row.
+/// The sub-tables, for the pump. Their limit is 1, so that even a single hit from a peer is stored
+/// in the table: the real limit may be that low.
 pub fn pump_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
     append(TableSpecs::default(), keys, false).pump.into_iter()
 }

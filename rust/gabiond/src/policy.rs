@@ -4,6 +4,11 @@
 //! runtime's rule set, and adds precomputed response fields, statistics, and flags that let a
 //! decision skip features which no rule uses. Its arrays have an element for each rule, followed by
 //! one for each time unit of *limit overrides*, the limits that a request can state for itself.
+//!
+//! The engine decides each request under one policy. This module also implements the traits through
+//! which the shared pipeline and runtime read it. The *reference service* is envoyproxy/ratelimit,
+//! whose rules and responses gabiond can imitate. Under an *exact* rule, one member owns each key,
+//! and a request needs a *grant* of quota from that owner.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,7 +45,8 @@ pub struct PolicyParts {
     pub answers: Answers,
     /// The declared flags.
     pub flags: Vec<FlagSpec>,
-    /// The reset generations and flag overrides.
+    /// What operators' commands have changed: the generation of each reset, and the overrides of
+    /// flags.
     pub orders: Arc<Registry>,
     /// The most sets of values that get metric series of their own.
     pub value_series: usize,
@@ -69,17 +75,21 @@ pub struct Policy {
     pub(crate) tallies: Box<[Arc<RuleTally>]>,
     /// For rules whose metrics have a series for each value.
     pub(crate) values: Option<Values>,
-    /// Whether any rule is a quota, which response metadata reports.
+    /// Whether any rule is in the reference service's `quota_mode`, which response metadata
+    /// reports.
     pub(crate) any_quota: bool,
     /// Whether any rule records the hits of denied requests.
     pub(crate) any_overdraft: bool,
-    /// Limit overrides follow the reference service when its configuration is served.
+    /// Whether limit overrides record the hits of denied requests. They do so as the reference
+    /// service does, if any rule comes from its configuration.
     pub(crate) override_overdraft: Overdraft,
     /// Set if responses must look like those of envoyproxy/ratelimit.
     pub(crate) reference: Option<Reference>,
-    /// Whether a request may have to wait for other members, or may hold slots.
+    /// Whether a request may have to wait (*park*) for other members, or may hold slots, as under a
+    /// concurrency limit.
     pub(crate) may_park: bool,
-    /// Whether an exact rule is charged after the response.
+    /// Whether any exact rule is charged after the response. A request then keeps its grant until
+    /// the response is reported.
     pub(crate) holds_grants: bool,
     /// Whether limit overrides ask the owners of their keys, as exact rules do.
     exact_overrides: bool,
@@ -166,6 +176,7 @@ impl Policy {
         let table = &*ruleset.rules;
         let rules = table.rules();
         let mut tallies = ruleset.inherit(before.map(|before| (&before.ruleset, &*before.tallies)));
+        // The statistics of limit overrides follow those of the rules, and always carry over.
         match before {
             Some(old) => tallies.extend_from_slice(&old.tallies[old.rules().rules().len()..]),
             None => tallies.extend(OverrideUnit::ALL.map(|_| Arc::default())),
@@ -205,7 +216,8 @@ impl Policy {
         &self.ruleset.rules
     }
 
-    /// The wire name of a rule's or a limit override's counters, if their owners are asked.
+    /// The number by which members name the counters of a rule or a limit override; `None` unless
+    /// those counters are exact.
     pub(crate) fn exact_name(&self, index: RuleIdx) -> Option<u64> {
         let Some(unit) = usize::from(index).checked_sub(self.rules().rules().len()) else {
             return self.rules().exact_name(index);
@@ -216,6 +228,7 @@ impl Policy {
         Some(OverrideUnit::ALL.get(unit)?.identity().short())
     }
 
+    /// The parts of this policy that the reference service's responses need.
     pub(crate) fn active(&self) -> Active<'_> {
         Active {
             rules: self.rules(),

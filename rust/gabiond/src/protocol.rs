@@ -1,5 +1,10 @@
 //! The protocol types, under short names. `generated/` is made from `proto/` by
 //! `tests/it/generated.rs`, so that a build needs no protobuf compiler.
+//!
+//! The protocol is Envoy's rate-limit service, version 3. A request has a domain and *descriptors*,
+//! each a list of key-value entries, and the response has a verdict for each descriptor.
+//! `FILE_DESCRIPTORS` and `envoy_descriptors` use the word in protobuf's other sense, for the
+//! schema that gRPC reflection and the JSON mapping need.
 
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
 mod generated {

@@ -11,7 +11,9 @@ use tokio::sync::oneshot;
 pub type Outcome = Result<String, String>;
 
 pub(crate) struct ReloadRequest {
+    /// What asked for the reload, such as `SIGHUP`, for the log.
     pub(crate) why: &'static str,
+    /// Where the outcome goes; `None` if nobody waits for it.
     pub(crate) answer: Option<oneshot::Sender<Outcome>>,
 }
 

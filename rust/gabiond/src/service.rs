@@ -5,6 +5,11 @@
 //! the two kinds that it cannot: a *parked* request, which waits in a queue or for the owner of an
 //! exact key and is then decided again, and a request that releases a slot or refunds hits. Only
 //! those get a future. It also traces and times each call.
+//!
+//! The gRPC port enters through `Service::call`, and the two HTTP ports through
+//! `Service::decide_async`. A *slot* is what an admitted request holds while it runs, as under a
+//! concurrency limit. An *exact* key is counted by one member, its owner, which *grants* quota to
+//! the other members' requests.
 
 use std::future::Future;
 use std::mem::take;
@@ -30,7 +35,8 @@ use crate::{observe, reference};
 /// The response to a parked request. Dropping it returns the request's grants.
 pub(crate) type Waiting = BoxFuture<'static, RateLimitResponse>;
 
-/// What measures a call until it is answered.
+/// What measures a call until it is answered: its trace span, and the timer for
+/// envoyproxy/ratelimit's response times. The timer records when it is dropped.
 struct Timing {
     span: Option<observe::Call>,
     timer: Option<reference::Call>,
@@ -105,8 +111,9 @@ impl Service {
         answer
     }
 
-    /// Decides a request that has a release or a refund. That must take effect even if the caller
-    /// leaves.
+    /// Decides a request that releases a slot or refunds hits. The release or refund must take
+    /// effect even if the caller leaves, so this runs in a task of its own. The metadata field
+    /// `slots_unknown` counts the releases that changed nothing.
     #[cold]
     fn take_back(
         &self,
@@ -141,11 +148,13 @@ impl Service {
             .boxed()
     }
 
-    /// See [`Engine::revoke`].
+    /// Takes back a slot whose id never reached the caller. See [`Engine::revoke`].
     pub(crate) fn revoke(&self, id: LeaseId) {
         self.engine.revoke(id);
     }
 
+    /// Rejects a request without a domain or descriptors. That counts as failing open, since Envoy
+    /// admits a request whose call has failed.
     #[inline]
     fn validate(&self, request: &RateLimitRequest) -> Result<(), &'static str> {
         if request.domain.is_empty() {
@@ -171,7 +180,8 @@ impl Service {
         uniform(Code::Ok, descriptors)
     }
 
-    /// Decides and traces one gRPC call, or takes its request and parks it.
+    /// Decides and traces one gRPC call. `Continue` has the result, if it is known at once. `Break`
+    /// has a future to await instead, and `request` has then been moved into that future.
     pub(crate) fn call(
         &self,
         metadata: &MetadataMap,
@@ -235,7 +245,8 @@ impl Service {
         if !has_overdraft {
             return decision.boxed();
         }
-        // The cost may have been incurred already, so it is charged even if the caller leaves.
+        // A rule with overdraft records a cost whatever the verdict, since the work may be done
+        // already. The decision must therefore finish even if the caller leaves.
         self.detach(descriptors, decision)
     }
 

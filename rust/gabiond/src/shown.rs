@@ -1,5 +1,10 @@
 //! How a rule is described in a response: `name`, `requests_per_unit`, `unit`, headers and the
 //! denial body. Windows and token buckets are translated into the protocol's units.
+//!
+//! Envoy's protocol can state a limit only as a whole number per second, minute, hour or longer
+//! unit, while a rule can have any window or rate. A policy builds one `Shown` for each rule when
+//! it is loaded, and responses clone its fields. A *limit override* is a limit that a request
+//! states for itself, and *tiers* give one rule different limits for different clients.
 
 use bytes::Bytes;
 use gabion::admit::headers::RuleText;
@@ -43,10 +48,14 @@ pub(crate) struct Body {
 }
 
 impl Shown {
-    /// A window of exactly one unit reports its limit, since `limit_remaining` counts down from it.
-    /// Other rules report their rate in the configured unit, or in the shortest longer one that
-    /// makes it a whole number. If that is below the limit (or burst), they report the limit
-    /// without a unit. So does a concurrency rule. A rule that denies everything reports 0.
+    /// Chooses the number and the unit that responses report for a rule.
+    ///
+    /// A window of exactly one unit reports its limit, since `limit_remaining` counts down from it:
+    /// `10r/s` over a window of one minute is 600 per minute. Other rules report their rate, as
+    /// `rate_per_unit` gives it. If that number is below the limit or burst, more could remain than
+    /// the reported limit, so they report the limit without a unit: `50r/s` with a burst of 100 is
+    /// reported as 100. A concurrency rule also reports its limit without a unit. A rule that
+    /// denies everything reports 0.
     pub(crate) fn new(rule: &Rule) -> Self {
         let limit = rule.limit_in_hits(rule.algorithm.limit(), rule.unit());
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
@@ -124,6 +133,7 @@ fn shared(text: &str) -> Bytes {
     bytes
 }
 
+/// The protocol's unit that is exactly as long as this window, if there is one.
 fn unit_of(window_ns: u64) -> Option<Unit> {
     UNITS
         .iter()
@@ -132,6 +142,8 @@ fn unit_of(window_ns: u64) -> Option<Unit> {
         .map(|(unit, _)| *unit)
 }
 
+/// A rate in its configured unit, or in the shortest longer unit that makes it a whole number:
+/// `0.5r/s` is 30 per minute. It is 0 without a unit if there is no such unit.
 fn rate_per_unit(rate: Rate) -> (u32, Unit) {
     let written_ns = rate.unit_ns();
     for (unit, unit_ns) in UNITS

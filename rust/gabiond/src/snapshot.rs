@@ -1,4 +1,8 @@
 //! The `/snapshot` page, and gabiond's own fields in it.
+//!
+//! The page is the admin port's JSON status of this process. The shared `gabion::status` builds
+//! most of it, from a `View` of the running member. gabiond adds its bound addresses, the
+//! statistics of each listening port, and its memory estimate.
 
 use gabion::runtime::View;
 use serde_json::{Value, json};
@@ -21,6 +25,8 @@ pub(crate) fn own_fields(member: &Member) -> Value {
     })
 }
 
+/// One entry of `ports`: the port's name, with its connection counts and the state of its
+/// certificates.
 fn port_json((name, view): &(&'static str, net::View)) -> (String, Value) {
     let mut port = Value::from_iter(view.events().counts());
     port["open"] = json!(view.open());

@@ -1,4 +1,9 @@
 //! Checks that a configuration fits its table, and lays out its counters.
+//!
+//! All counters live in one *table* of a fixed size, `storage.table_bytes`. A *spec* describes one
+//! set of counters in it, and `TableSpecs` has those descriptions for the table, for gossip, and
+//! for the *pump* that moves counts between the two. There is a set for each rule. There is also a
+//! set for each time unit of *limit overrides*, the limits that requests state for themselves.
 
 use gabion::rule::RuleTable;
 use gabion::specs::TableSpecs;
@@ -24,6 +29,7 @@ impl Prepared {
     /// `storage.override_cardinality` is set, limit overrides are left out of a table that is too
     /// small for them.
     pub(crate) fn new(mut config: Config, process: Option<&Process>) -> Result<Self, TableError> {
+        // Only envoyproxy/ratelimit's environment can make an override's month a calendar month.
         let calendar = process.is_some_and(|process| process.calendar_months);
         let gossip = config.gossip.as_ref();
         let storage = &config.storage;
@@ -70,8 +76,11 @@ pub(crate) fn table_bytes(storage: &Storage) -> usize {
     usize::try_from(storage.table_bytes).unwrap_or(usize::MAX)
 }
 
-/// Gives `gossip.target_err_bps` to the rules without an error budget of their own, and the
-/// member's ordinal to strict ones.
+/// Applies the member's settings to its rules.
+///
+/// A rule without an *error budget* of its own, the part of its limit that members may delay in
+/// order to batch updates, gets `gossip.target_err_bps`. A rule with `pace: strict` divides its
+/// limit among the members, and gets `place`, this member's ordinal, which selects its share.
 fn with_member_settings(
     rules: RuleTable,
     gossip: Option<&Gossip>,

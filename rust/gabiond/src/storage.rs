@@ -1,4 +1,8 @@
 //! The settings of the `storage` section.
+//!
+//! `config` reads them. The first two size the table, the fixed block of memory that holds all
+//! counters. The engine applies the others to each request, whose *descriptors* are lists of
+//! key-value entries. A *limit override* is a limit that a descriptor states for itself.
 
 /// The table's size and the request size limits.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,9 @@
 //! gabiond's state for each rule: its [`gabion::stats`] counters and its log throttles.
+//!
+//! Decisions update a `RuleTally` through shared references, and the metrics and status pages read
+//! it. A reload hands it on to the rule with the same domain and name. These are statistics only:
+//! the counters that limit requests are in the table. `Said` is a rule's verdict: allowed, denied,
+//! or denied only in a dry run.
 
 use std::sync::atomic::AtomicBool;
 
@@ -14,9 +19,11 @@ use gabion::stats::{Counter, RuleStats};
 pub struct RuleTally {
     pub(crate) stats: RuleStats,
     gate: Gate,
-    /// Whether a request has checked this rule with 0 hits.
+    /// Whether a request has checked this rule with 0 hits. A caller that does so usually reports
+    /// the cost in a later call.
     pub(crate) checked: AtomicBool,
-    /// Throttles the warning that this rule needs `overdraft`.
+    /// Throttles the warning that this rule needs `overdraft`, the option that records such a later
+    /// cost even when it exceeds the limit.
     pub(crate) overdraft_warning: Throttle,
 }
 
