@@ -1,10 +1,15 @@
-//! The embeddable rate limiter: a handle to a [`crate::runtime::Runtime`].
+//! `Limiter`, the rate limiter that a Rust program embeds. It is a handle to a
+//! [`crate::runtime::Runtime`], which owns the counters and the gossip thread.
 //!
-//! This file has the synchronous checks, and `admission` those that can wait. Every check borrows
-//! its thread's worker (`workers`), describes the request to the pipeline (`request`), runs it
-//! (`run`, or `sole` for a single rule) and returns a `decision`. `builder`, `settings` and
-//! `policy` load a configuration, `inner` holds the shared state, and `proxy` adapts all this for
-//! Envoy.
+//! A caller describes a request by *attributes*, which are names with values, such as
+//! `("user", "ann")`. One list of them is a *descriptor*, as in Envoy's rate-limit API. The
+//! policy's rules choose the attributes to count by, and a *hit* is one unit of cost.
+//!
+//! This file has the synchronous checks, and `admission` has the checks that can wait. Every check
+//! borrows its thread's buffers (`workers`), describes the request to the rule-matching pipeline
+//! (`request`), runs it (`run`, or `sole` for a single rule) and returns a `decision`. `builder`,
+//! `settings` and `policy` load a configuration, `inner` holds the shared state, and `proxy` adapts
+//! all this for Envoy.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -129,6 +134,7 @@ impl Limiter {
             &*entries(attributes),
         ]
         .concat();
+        // Without `pairs`, this is a charge for a response, and is not counted as another request.
         let attributes = Attributes {
             domain: None,
             all: All::Listed(all),

@@ -1,8 +1,15 @@
-//! The asynchronous checks, which can wait for other members and hold something afterwards.
+//! The asynchronous checks of a `Limiter`, which can wait before their decision and hold something
+//! after it.
 //!
-//! Such a check is decided in a loop: if the request is parked, in a queue or for the owner of an
-//! exact key, it waits and is decided again. The resulting [`Admission`] has the decision, and a
-//! [`Guard`] with the slots and reservations that the request holds until it ends.
+//! They serve the rules that a synchronous check cannot enforce. Under an exact limit, a request
+//! asks the cluster member that *owns* its key for quota. Under a queue it waits for its turn. Once
+//! admitted, it may hold a *slot* of a concurrency limit, or a *reservation*, which is an estimate
+//! that counts against a rate until the real cost is known.
+//!
+//! Such a check is decided in a loop: while the request is *parked*, it waits and is decided again.
+//! Its state between attempts is an `OpenRequest`, which most requests never need. The resulting
+//! [`Admission`] has the decision, and a [`Guard`] with the slots and reservations that the request
+//! holds until it ends.
 
 mod guard;
 
@@ -34,7 +41,8 @@ pub struct Admission<'l> {
 }
 
 impl<'l> Admission<'l> {
-    /// `copy_request` is called only if a rule needs the request at its end.
+    /// Pairs a final decision with whatever its request holds in `open`. `copy_request` is called
+    /// only if a rule needs the request's attributes again at its end.
     #[inline(always)]
     pub(crate) fn new(
         limiter: &Limiter,
@@ -114,7 +122,8 @@ impl<'l> Admission<'l> {
         self.delayed_by.or(self.decision.delayed_by())
     }
 
-    /// Whether the request is allowed at once, holds nothing, and gives a log nothing to tell.
+    /// Whether the request is allowed at once, holds nothing, and has nothing to log, such as a
+    /// denial by a dry run.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -13,8 +13,8 @@ pub(super) fn of_rule(amounts: Amounts<'_>, rule: &str) -> Option<u64> {
     found.map(|(_, hits)| *hits)
 }
 
-/// Warns of a name that no rule has, since a misspelt name would silently leave its rule at 1 hit a
-/// request.
+/// Warns of a name that no rule has. A misspelt name would otherwise be ignored silently, and its
+/// rule would not be charged the amount that the program meant.
 pub(super) fn warn_of_unknown(amounts: Amounts<'_>, rules: &RuleTable, domain: &str) {
     static THROTTLE: Throttle = Throttle::new();
     let mut names = amounts.iter().map(|(name, _)| *name);

@@ -1,9 +1,12 @@
 //! One descriptor of a request, as the limiter passes it to rule selection.
 //!
-//! There are two kinds of rules. A rule with `match: request` picks what it needs from all
-//! attributes. Any other rule applies only if its keys are exactly the descriptor's pairs.
-//! [`Attributes`] has the input of each kind. A program lists its attributes, whereas a proxy's are
-//! read on demand through a [`Frame`].
+//! An *attribute* is a name with a value, such as `user=ann`, and a *descriptor* is a list of such
+//! pairs. There are two kinds of rules. A rule with `match: request` picks what it needs from all
+//! attributes of the request. Any other rule applies only if its keys are exactly those of the
+//! descriptor. [`Attributes`] has the input of each kind.
+//!
+//! A program that embeds the limiter lists its attributes in advance. A proxy's attributes each
+//! cost a call into the proxy, so they are read on demand through a [`Frame`].
 
 use std::net::IpAddr;
 
@@ -24,6 +27,7 @@ pub(crate) struct Attributes<'r> {
     pub(crate) pairs: Option<&'r [Entry<'r>]>,
 }
 
+/// All attributes of a request: a program's list, or a proxy's view that reads them on demand.
 #[derive(Clone, Copy)]
 pub(crate) enum All<'r> {
     Listed(&'r [Entry<'r>]),
@@ -36,13 +40,16 @@ pub(crate) trait Frame {
     /// All attributes that have a value, whether or not a rule has asked for them.
     fn entries(&self) -> &[Entry<'_>];
 
-    /// The key of a rule with `match: request`. It is empty if the request lacks it.
+    /// The attributes that a rule with `match: request` counts by. The result is empty if the
+    /// request lacks them.
     fn key(&self, rule: RuleIdx) -> KeyEntries<'_>;
 
-    /// The client's address. spec: ban-18
+    /// The client's address, which bans of networks are compared with. spec: ban-18
     fn client(&self) -> Option<IpAddr>;
 
-    /// Compares a sampled client with the addresses that proxies have forwarded. spec: ban-21
+    /// Compares a sampled client with the addresses that proxies have forwarded. That shows whether
+    /// the supposed client is itself a proxy, so that an operator can be warned before banning it.
+    /// spec: ban-21
     fn compare_forwarded(&self, caller: &mut Caller);
 }
 

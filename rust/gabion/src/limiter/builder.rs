@@ -1,4 +1,8 @@
 //! Collects a limiter's settings and starts it.
+//!
+//! `Builder` is how a program configures a `Limiter` beyond a single rate. Its setters only store
+//! values. `build` parses the policy, starts the runtime with its counter table and any gossip
+//! thread, and then starts the thread that watches the policy's file, if that was asked for.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,7 +29,8 @@ pub struct Builder {
     state_file: Option<StateFile>,
     samples_keys: bool,
     disclosure: Disclosure,
-    /// The policy's file as it was before it was read.
+    /// The state of the policy's file from before it was read, so that an edit in between still
+    /// causes a reload.
     watch: Option<Watch>,
     follows_file: bool,
 }
@@ -48,6 +53,7 @@ impl Builder {
 
     /// Starts from the policy of [`Limiter::per_key`]: the rule `default` in the domain `app`.
     pub fn per_key(rate: &str) -> Self {
+        // A JSON string is also a YAML string, so this quotes the caller's text.
         let rate = serde_json::Value::from(rate);
         let rule = format!("name: default, domain: app, descriptors: [{{key: key}}], rate: {rate}");
         Self::new(Source {
@@ -144,6 +150,9 @@ impl Builder {
         }
         let cluster = &mut self.settings.cluster;
         let shared_hasher = cluster.as_ref().map(Cluster::hasher);
+        // The gossip thread also writes the state file. So a limiter without a cluster gets a
+        // placeholder, whose address is never bound. The hasher was taken before this, so such a
+        // limiter still uses a secret of its own.
         if self.state_file.is_some() {
             cluster.get_or_insert_with(|| Cluster::new(STANDALONE));
         }

@@ -1,13 +1,15 @@
 //! Monotonic time from the CPU's counter, which is faster to read than the system clock.
 //!
-//! The counter only measures the time since a recent reading of the system clock. So its errors do
-//! not add up, and a counter that jumps, as after a suspend, causes a new reading at once.
+//! Every decision needs the time, so each thread of a limiter has a `Stopwatch`. The stopwatch
+//! reads the system clock at most once a millisecond, and in between adds the time that the counter
+//! has measured since that reading. So the counter's errors do not add up, and a counter that
+//! jumps, as after a suspend, causes a new reading at once.
 
 use std::hint::cold_path;
 
 use gabion_driver::monotonic_ns;
 
-/// How long a reading of the system clock is built on. This also bounds the error.
+/// For how long one reading of the system clock is used. This also bounds the error.
 const READING_LIFE_NS: u64 = 1_000_000;
 
 /// Reads the system clock instead on a CPU without a steady counter.
@@ -20,7 +22,7 @@ pub(super) struct Stopwatch {
 }
 
 impl Default for Stopwatch {
-    /// Any counter is behind this one, so the first use reads the system clock.
+    /// Starts with more ticks than any counter has, so the first use reads the system clock.
     fn default() -> Self {
         Stopwatch {
             ticks: u64::MAX,
@@ -40,7 +42,8 @@ impl Stopwatch {
 
     #[inline(always)]
     fn read(&mut self, counter: &CpuCounter, system_ns: impl FnOnce() -> u64) -> u64 {
-        // The counter is read first. If the thread is then preempted, the reading is already old.
+        // The counter is read before the system clock. If the thread is preempted between the two,
+        // the stored ticks are old, so the reading only expires sooner.
         let ticks = counter.raw();
         let elapsed_ns = counter.delta_as_nanos(self.ticks, ticks);
         if ticks >= self.ticks && elapsed_ns < READING_LIFE_NS {

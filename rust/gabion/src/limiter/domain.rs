@@ -1,8 +1,12 @@
 //! The attributes and the compiled rules of one domain of a proxy.
 //!
-//! Names are resolved to indices when the policy loads, so that a request looks up none. The rule
-//! table numbers the raw attributes of all domains, and calls those numbers *source slots*. Each
-//! domain has a shorter list, with only the attributes that its rules read.
+//! A *domain* is a named group of rules, and the proxy names one for each request. An *attribute*
+//! is a named value of the request, such as `path`, and is *raw* if it comes straight from the
+//! proxy. A `Domain` is built when the policy loads, and tells the request path what to read.
+//!
+//! Names are resolved to indices here, so that a request looks up none. The rule table numbers the
+//! raw attributes of all domains, and calls those numbers *source slots*. Each domain has a shorter
+//! list, with only the attributes that its rules read, and `by_slot` maps from one to the other.
 
 use std::sync::Arc;
 
@@ -14,13 +18,14 @@ use crate::http_request::{Field, Needs};
 #[cfg_attr(not(feature = "exact"), allow(dead_code))]
 pub(super) struct Domain {
     pub(super) name: Box<str>,
-    /// `None` if all its rules are disabled.
+    /// The domain's rules, compiled for matching. `None` if all of them are disabled.
     pub(super) program: Option<Arc<Program>>,
     pub(super) attributes: Box<[Attribute]>,
     /// For each of the table's source slots: the index of its attribute, if the domain has it.
     pub(super) by_slot: Box<[Option<u16>]>,
-    /// The keys of each whole descriptor, as indices of `attributes`.
+    /// The lists of keys that the rules without `match: request` match, as indices of `attributes`.
     pub(super) descriptors: Vec<Vec<usize>>,
+    /// Whether any rule has `match: request`, and so picks single attributes.
     pub(super) has_request_rules: bool,
 }
 

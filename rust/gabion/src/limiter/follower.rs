@@ -2,6 +2,10 @@
 //!
 //! The thread waits for a [`ReloadRequest`], and polls the files whenever that wait times out. It
 //! holds the limiter weakly, so that it does not keep the limiter alive.
+//!
+//! A reload blocks while it reads files and moves counters, which is why it has a thread.
+//! `Builder::watch` and the Envoy module start it. Only a proxy sends requests, each with a new
+//! *loader*: the function that reads the configuration, now and whenever its files change.
 
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -38,6 +42,8 @@ fn run(inner: &Weak<Inner>, mut watch: Watch, requests: &mpsc::Receiver<ReloadRe
         let Some(inner) = inner.upgrade() else {
             return;
         };
+        // A reload may have changed which files the policy has. `active` is the active policy's
+        // loader.
         let (watched, active) = inner.origin();
         watch.set_paths(&watched);
         let mut has_changed = false;

@@ -1,8 +1,13 @@
-//! The state that all clones of a limiter share.
+//! The state that all clones of a `Limiter` share.
 //!
-//! [`Inner`] owns the runtime and the per-thread workers. It is the entry point of every decision,
-//! serializes reloads, and implements [`Adapter`], through which the admin API explains requests
-//! and reloads the policy.
+//! [`Inner`] owns the runtime (the active policy, the counters and gossip) and the *workers*, which
+//! are per-thread buffers that cache the policy. It has three jobs:
+//!
+//! - It is the entry point of every decision, which borrows the thread's worker for one `Turn`.
+//! - It runs reloads, one at a time. Each reads the configuration through a *loader* function,
+//!   switches the runtime to it, and reports the result as an event.
+//! - It implements [`Adapter`], through which the admin API explains requests and reloads the
+//!   policy.
 
 use std::hint::cold_path;
 use std::path::PathBuf;
@@ -40,9 +45,10 @@ pub(crate) struct Inner {
     pub(super) reporter: Reporter,
     /// Locked for the whole of a reload.
     config: Mutex<Config>,
-    /// The policy that [`Instance`] describes, which lends it out for the life of the limiter.
+    /// The policy that the limiter's [`Instance`] implementation describes. That trait returns
+    /// references to the rules, so this policy is kept for the life of the limiter.
     pub(super) lent: OnceLock<Arc<Policy>>,
-    /// Set if its files are watched.
+    /// The channel to the thread that reloads. It is set if the policy's files are watched.
     pub(super) follower: OnceLock<mpsc::Sender<ReloadRequest>>,
 }
 
@@ -63,6 +69,7 @@ pub(super) struct ReloadRequest {
 /// The advice that ends the warning about requests that could not be counted.
 fn remedy(cause: Cause) -> Option<&'static str> {
     match cause {
+        // `Doorkeeper` is a key's first request in a full table, so the advice is the same.
         Cause::TableFull | Cause::Doorkeeper => {
             Some("raise the rule's cardinality if it has one, or Builder::memory")
         }
@@ -163,7 +170,8 @@ impl Inner {
         decision
     }
 
-    /// Waits for the rulings on a check's claims.
+    /// Suspends a parked request until its delay or its wait in a queue is over, or the members
+    /// that own its exact keys have answered.
     #[cfg(feature = "exact")]
     pub(crate) async fn wait(&self, open: &mut OpenRequest) {
         open.flight.wait(&self.runtime.engine().owners, None).await;
@@ -180,11 +188,12 @@ impl Inner {
         Some(Instant::now())
     }
 
-    /// Makes the tally of requests current.
+    /// Adds the requests that the workers have counted to the shared totals, which metrics read.
     pub(crate) fn flush(&self) {
         self.workers.flush(&self.runtime.engine().warnings.tally);
     }
 
+    /// Gives the workers the active policy.
     fn open_workers(&self) {
         self.workers.set(Some(&self.runtime.engine().policy()));
     }

@@ -1,7 +1,10 @@
-//! Gives the program a limiter's metrics and status.
+//! Gives a program that embeds a `Limiter` its metrics and status, without the admin API's HTTP
+//! service.
 //!
-//! Workers count requests separately, so each reader first flushes their counts into the shared
-//! tally.
+//! `Limiter::metrics` renders the Prometheus text. `Instance` is the trait from which the crate
+//! `gabion-admin` builds its pages, and is implemented here so that those builders accept a
+//! limiter. Each thread counts its requests separately, so a reader first flushes those counts into
+//! the shared totals.
 
 use gabion_admin::instance::{Instance, RuleState, Summary};
 use gabion_admin::metrics::Format;
@@ -21,6 +24,7 @@ impl Limiter {
         scrape.render(Format::Prometheus)
     }
 
+    /// The policy that was active at the first call. It is kept for the life of the limiter.
     fn lent(&self) -> &Policy {
         self.0.lent.get_or_init(|| self.0.runtime.engine().policy())
     }

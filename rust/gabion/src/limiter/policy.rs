@@ -1,7 +1,14 @@
-//! One configuration of a limiter, prepared for the request path.
+//! One configuration of a `Limiter`, prepared for the request path.
 //!
-//! A [`Policy`] never changes, and a reload builds another. Two things outlive it: each rule's
-//! statistics, so that metrics never fall, and the [`Labels`], which decisions borrow.
+//! A [`Policy`] wraps the runtime's `Ruleset` (the rules and their counters) with what the limiter
+//! precomputes from it, so that requests need not. A policy never changes, and a reload builds
+//! another. Two things outlive it:
+//!
+//! - Each rule's statistics, so that metrics never fall. To avoid contention, each *worker* (the
+//!   buffers of one thread) adds to its own copy, and readers sum the copies. A worker's index is
+//!   its *seat*.
+//! - The [`Labels`], which have the name and the response texts of each rule. Decisions borrow
+//!   them, and a caller may keep a decision across a reload.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -22,7 +29,7 @@ pub(super) const WORKERS: usize = 64;
 /// The most rules in a policy whose workers have statistics of their own. It bounds their memory.
 const OWN_STATS_RULES_MAX: usize = 64;
 
-/// A policy as it was read.
+/// A policy that has been compiled, but is not yet bound to counters.
 pub(super) struct Rules {
     pub(super) table: Arc<RuleTable>,
     pub(super) flags: Vec<FlagSpec>,

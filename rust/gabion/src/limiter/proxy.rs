@@ -1,10 +1,13 @@
 //! A limiter inside a proxy that has its own threads and event loop, such as Envoy.
 //!
-//! The proxy names a domain for each request, and supplies the attributes that its rules read.
+//! The proxy names a *domain* (a group of rules) for each request, and supplies the *attributes*
+//! (named values, such as `path`) that those rules read. The limiter is called a member because it
+//! is one member of the cluster that shares counts.
 //!
-//! It reads a [`Config`], starts a [`Member`], and calls [`Member::attempt`] for each request. That
-//! never blocks: a request that needs other members comes back [`Parked`], and the proxy awaits
-//! [`Member::wait`] off its worker and then tries again. Reloads run on a separate thread too.
+//! The proxy reads a [`Config`], starts a [`Member`], and calls [`Member::attempt`] for each
+//! request. That never blocks: a request that needs an answer from other members, as under an exact
+//! limit, comes back [`Parked`]. The proxy then awaits [`Member::wait`] off its worker thread, and
+//! tries again. Reloads run on a separate thread too.
 
 mod attempt;
 mod config;
@@ -47,6 +50,7 @@ pub type Source = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
 #[derive(Clone)]
 pub struct Member {
     limiter: Limiter,
+    /// The settings that the member started with, to which each reload is compared.
     started: Arc<Mutex<Started>>,
 }
 
@@ -91,6 +95,7 @@ pub enum Attempt<'m> {
     UnknownDomain,
 }
 
+/// The advice that ends the warning about requests that could not be counted.
 fn remedy(cause: Cause) -> Option<&'static str> {
     match cause {
         Cause::TableFull | Cause::Doorkeeper => {
@@ -125,7 +130,8 @@ impl Member {
             state_file: config.state_file.clone(),
             has_predecessor,
             remedy: Some(remedy),
-            // A start runs on the proxy's main thread.
+            // A start runs on the proxy's main thread, so it waits only briefly for the policy's
+            // lookup lists to load.
             lookup_patience: Some(PROXY_PATIENCE),
             ..Options::default()
         };
@@ -175,13 +181,15 @@ impl Member {
         self.attempt_by_name(&request, parked, &value)
     }
 
-    /// One copy of the request path serves the closures of all callers.
+    /// Takes `value` as `dyn`, so that the large request path is compiled once, and not again for
+    /// each caller's closure.
     fn attempt_by_name<'v>(
         &self,
         request: &Request<'_>,
         parked: Option<Parked>,
         value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
     ) -> Attempt<'_> {
+        // `UnknownDomain` serves as the placeholder for a new request.
         let mut attempt = parked.map_or(Attempt::UnknownDomain, Attempt::Parked);
         let read = |name: &str, _| value(name);
         self.attempt_in(&mut attempt, (request, None), read, &|_| {});

@@ -1,10 +1,13 @@
-//! One request of a limiter, as the pipeline sees it.
+//! One request of a `Limiter`, as the pipeline sees it.
 //!
-//! The pipeline works on *checks*, one for each rule that applies, and returns a *finding* for
-//! each: the check with its verdict. It does not keep the request's values. [`Request`] implements
-//! the traits through which the pipeline asks for them, such as for the client's address. It also
-//! records findings in the samples, the history and the denial log, and answers the admin API's
-//! `explain`. `run` has the decision itself.
+//! The pipeline is the crate that matches rules and charges counters for every kind of host. It
+//! works on *checks*, one for each rule that applies, and returns a *finding* for each: the check
+//! with its verdict. A check has only the hash of its key, and not the request's values.
+//!
+//! [`Request`] keeps those values, as *descriptors* (lists of `key=value` pairs). It implements the
+//! traits `Store` and `Host`, through which the pipeline asks for the counters and for facts such
+//! as the client's address. It also records findings for operators, in the samples, the history and
+//! the denial log, and answers the admin API's `explain`. The module `run` has the decision itself.
 
 use std::time::Instant;
 
@@ -57,7 +60,8 @@ pub(super) struct Request<'r> {
     pub(super) hits: u64,
     /// When its decision began, if its time and keys are recorded for the admin API.
     pub(super) sampled_at: Option<Instant>,
-    /// Set for a proxy's request. Otherwise the descriptors tell who the client is.
+    /// For a proxy's request, the view that reads its attributes and knows its client's address.
+    /// Otherwise that address is looked for in the descriptors.
     pub(super) frame: Option<&'r dyn Frame>,
 }
 
@@ -249,7 +253,8 @@ impl Request<'_> {
         });
     }
 
-    /// Tells `caller` every address that bans would go by, and the forwarded addresses.
+    /// Fills in `caller` with every address that a ban would be compared with, and with the
+    /// addresses that proxies have forwarded.
     fn describe(&self, checks: &[Check], caller: &mut Caller) {
         let rules = &self.policy.ruleset.rules;
         for check in checks {
@@ -309,6 +314,7 @@ impl Store for Request<'_> {
         self.policy.ruleset.counters.as_deref()
     }
 
+    /// The key under which release 0.1 counts the check. It is needed only during an upgrade.
     fn legacy_key(&self, check: &Check) -> Option<Key> {
         self.descriptor(check)?
             .legacy_key(&self.policy.ruleset, check.rule)
@@ -355,6 +361,7 @@ impl Host for Request<'_> {
         self.policy.ruleset.note_wait(check, tenant, waited_ns);
     }
 
+    /// The party that the request counts as in a fair queue, by the rule's `fair_by`.
     fn tenant(&self, check: &Check) -> Tenant {
         match self.descriptor(check) {
             Some(descriptor) => descriptor.tenant(&self.policy.ruleset, check.rule),

@@ -1,12 +1,20 @@
-//! Decides a request, on a fast path if it can.
+//! Decides a `Limiter`'s request, on a fast path if it can.
+//!
+//! Every check of the library or a proxy comes here with a `Turn`, which is its thread's use of a
+//! set of buffers. One buffer is the `Batch`, with a *check* for each rule that applies. A
+//! *finding* is a check with its verdict.
 //!
 //! [`Batch::run`] selects the rules and, if they only count, charges them. That part is inlined,
 //! and most requests end there. The others continue out of line in [`Request::finish`]:
 //!
-//! - A request that was charged, but denied or not counted, only needs its findings reported.
-//! - A *rare* request is not charged yet, because it needs more than a count, such as a slot, a
-//!   price, a delay or an owner's grant. It goes through the life cycle, which may *park* it. Its
-//!   caller then waits and decides it again, with its state kept in an [`OpenRequest`].
+//! - A request that the table has denied, or could not count, only needs its findings reported.
+//! - A *rare* request is not charged yet, because it needs more than a count, such as a concurrency
+//!   slot, a cost for each rule, a delay, or quota from the member that owns an exact key. It goes
+//!   through the *life cycle*, the state machine in `Flight`, which may *park* it. Its caller then
+//!   waits and decides it again, with its state kept in an [`OpenRequest`].
+//!
+//! Hits are also recorded in a `HitWeight`, which says how much of a key's remaining quota they
+//! took. That decides whether the gossip thread is woken to tell the peers at once.
 
 mod delayed;
 
@@ -46,11 +54,13 @@ pub(crate) struct AsyncContext<'s> {
     pub(crate) prices: Option<Prices<'s>>,
 }
 
-/// Gives the hits of the rule with a name, or its estimate if it reserves. With `None` the rule
-/// has the request's hits or estimate.
+/// Takes a rule's name and whether the rule reserves, and gives the request's hits under that rule,
+/// or its estimate if the rule reserves. With `None`, the rule uses the hits or the estimate of the
+/// whole request.
 pub(crate) type Prices<'p> = &'p dyn Fn(&str, bool) -> Option<u64>;
 
-/// Adds the checks of a request. A closure cannot name the type of its selector.
+/// Adds the checks of a request. This is a trait because the selector's type is generic, which a
+/// closure's parameter cannot be.
 pub(super) trait Select {
     /// Whether the rules that a descriptor skips are counted.
     fn counts_skipped(&self, descriptor: usize) -> bool;
@@ -64,7 +74,8 @@ struct EachDescriptor<'e, S> {
     engine: &'e Engine<Policy>,
     reporter: &'e Reporter,
     one: &'e S,
-    /// A request that resumes after a wait has been reported already.
+    /// False for a request that resumes after a wait. Its skipped rules and unmatched descriptors
+    /// were reported in the first attempt, and must not count twice.
     is_first: bool,
     /// Keeps the request off the fast path, because it has state from an earlier attempt or prices
     /// for single rules.
@@ -355,7 +366,9 @@ impl Request<'_> {
         }
         let charged = batch.charge(self, now_ns);
         let (mut decision, decided) = self.report(turn, reporter, charged, weight);
-        // A reload may have removed the rules that a resumed request has claims for.
+        // The life cycle needs the verdict if the request may hold something, or is charged for its
+        // response. A resumed request needs it in any case, since a reload may have removed the
+        // rules for which it has asked owners.
         if let Some(open) = open
             && (may_wait || !is_first || decision.charges_response())
         {
@@ -396,7 +409,7 @@ impl Request<'_> {
         (decision, Decided::of(&summary, now_ns))
     }
 
-    /// Gives each check the hits or the estimate of its own rule.
+    /// Gives each check the hits or the estimate that the caller has set for its rule.
     #[cold]
     fn price(&self, batch: &mut Batch, estimate: Estimate, prices: Prices<'_>) {
         let rules = self.policy.ruleset.rules.rules();
@@ -433,6 +446,7 @@ impl Request<'_> {
         if self.policy.ruleset.rules.any_delays() || open.delayed.is_some() {
             self.put_delay_first(batch, open, estimate, now_ns);
         }
+        // `End::Seen` says that the caller will see the response, and end the request itself.
         let terms = (End::Seen, estimate);
         open.flight
             .begin(&engine.owners, batch, self, terms, now_ns);
@@ -482,6 +496,8 @@ impl Request<'_> {
             }
             let index = usize::from(check.rule);
             let rule = &rules.rules()[index].name;
+            // Under `paced`, each of n members may take only `remaining / 2n` hits at a time. That
+            // share rounds down to 0 if the limit is below 2n.
             let limit = check.limit.unwrap_or(self.policy.plans[index].limit());
             if rules.rules()[index].pace != Pace::Paced {
                 if reporter.local_checks.pass(now_ns) {

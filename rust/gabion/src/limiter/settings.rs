@@ -1,5 +1,9 @@
-//! Reads a policy, and turns it into the rules and the [`Setup`] that a runtime starts or reloads
-//! with.
+//! Reads a `Limiter`'s policy, and turns it into the compiled rules and the [`Setup`] that its
+//! runtime starts or reloads with.
+//!
+//! A `Source` is the policy's text. `Settings::read` parses it and chooses the domain (the group of
+//! rules) that checks use. `Settings::prepare` compiles the rules and sizes gossip for them. A
+//! proxy parses its own policy, and calls only `prepare`.
 //!
 //! The builder's [`Settings`] stay for the life of the limiter, and are applied to each policy
 //! again. Nothing here changes the running limiter, so an invalid policy leaves it as it was.
@@ -68,13 +72,15 @@ impl Source {
 pub(super) struct Settings {
     pub(super) domain: Option<String>,
     pub(super) memory: usize,
+    /// This member's index in the cluster, which selects its share of a rule with `pace: strict`.
     pub(super) ordinal: Option<u32>,
     pub(super) exact_timeout: Timeout,
-    /// Its peers are taken by the first setup.
+    /// The first `Setup` takes its sources of peers, and the gossip thread then keeps them.
     pub(super) cluster: Option<Cluster>,
     /// The files of the last valid policy.
     pub(super) watched: Vec<PathBuf>,
-    /// Why the policy that is being loaded has an earlier text in place of a file.
+    /// Set during a proxy's reload if a rule file was invalid and keeps its last good text. It has
+    /// the error, with which the reload is reported as refused.
     pub(super) refused_part: Option<String>,
 }
 
@@ -108,11 +114,14 @@ impl Settings {
             *pace = pace.at(self.ordinal);
         }
         let table = RuleTable::with_attributes(policy.rules, &policy.attributes);
+        // Token buckets get keys that do not depend on their rate or burst, so that their counts
+        // survive a change of either.
         let table = table.map_err(invalid)?.with_replayed_buckets();
         let specs = TableSpecs::of(&table);
         let mut cluster = self.cluster.as_mut().map(Cluster::take_peers);
         if let Some(Cluster { tunables, .. }) = &mut cluster {
-            // A `max_cells` at its default counts as unset, and is derived from the table's size.
+            // `max_cells` bounds the counts that gossip tracks. At its default it counts as unset,
+            // and is derived from the table's size.
             let cells = Some(tunables.max_cells).filter(|n| *n != Tunables::default().max_cells);
             size_tunables(tunables, self.memory as u64, &specs.pump, cells);
         }

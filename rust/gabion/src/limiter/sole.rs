@@ -1,8 +1,13 @@
-//! The fastest path of a synchronous check: one attribute, in a domain with only one rule.
+//! The fastest path of a synchronous check: one attribute, under a policy whose domain has only one
+//! rule (the *sole* rule).
 //!
-//! That is the case for `Limiter::per_key`. Selection then comes down to hashing the value, and no
-//! list of checks is needed. If the attribute is not the rule's key, the check takes the general
-//! path. A request that is denied or sampled continues in `Request::finish`, like any other.
+//! That is the case for `Limiter::per_key`. Selecting rules then comes down to hashing the
+//! attribute's value, and no list of checks is needed. If the attribute is not the rule's key, the
+//! check takes the general path, `decide_listed`.
+//!
+//! The result is a `Progress`. `Admitted` ends the check here. `Charged` means that the table
+//! denied the request or could not count it, and `Selected` that nothing is charged yet, as for a
+//! request that is sampled for statistics. Both continue in `Request::finish`, like any other.
 
 use std::time::Instant;
 
@@ -22,7 +27,8 @@ use crate::pipeline::run::{Charged, Progress, Sole};
 use crate::pipeline::{Check, Entry, Rules as _, Store};
 use crate::runtime::{Counters, Ruleset};
 
-/// As much of a [`Request`] as the admission under a sole rule needs.
+/// A small stand-in for a [`Request`]. It gives the pipeline only the counters and the client's
+/// address, which is all that admission under a sole rule needs.
 struct OneEntry<'e> {
     ruleset: &'e Ruleset,
     entry: Entry<'e>,
@@ -77,7 +83,8 @@ impl Inner {
         )
     }
 
-    /// `None` if the policy has no table.
+    /// Hashes the value and tries to charge the rule. `is_rare` leaves the charge to the slow path.
+    /// Returns `None` if the general path must decide, as when the policy has no counter table.
     #[inline(always)]
     fn run_sole(
         &self,
@@ -114,7 +121,7 @@ impl Inner {
         })
     }
 
-    /// Continues with such a request, which its sole rule has not admitted at once.
+    /// Continues on the slow path with a request that its sole rule has not admitted at once.
     #[cold]
     #[inline(never)]
     fn finish_one(

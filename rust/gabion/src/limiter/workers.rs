@@ -1,9 +1,14 @@
-//! Gives each thread what it needs for a decision: the policy, a batch, and statistics of its own.
+//! Gives each thread what it needs for a decision: the policy, a buffer for the request's matching
+//! rules (a `Batch`), and statistics of its own.
 //!
 //! A decision thus writes no memory that other threads use, apart from its counters. A [`Worker`]
-//! holds those buffers. It lives in one of [`WORKERS`] *seats*, which a thread picks by its number
-//! and locks for one decision, a [`Turn`]. If the seat is busy, or a reload has closed it, the
-//! thread allocates a spare worker instead of waiting.
+//! is that set of buffers, and not a thread. It lives in one of [`WORKERS`] array elements, called
+//! *seats*. A thread picks a seat by its own number, and locks it for one decision, which is a
+//! [`Turn`].
+//!
+//! Each seat caches the active policy. A reload therefore *closes* all seats, which waits for their
+//! running decisions, and opens them again with the new policy. If a thread finds its seat closed,
+//! or busy with another thread, it allocates a spare worker instead of waiting.
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -20,7 +25,8 @@ use crate::runtime::{Engine, Entered};
 use crate::stats::{Counter, RuleStats, Tally};
 
 thread_local! {
-    /// 0 until the thread's first check. A constant start makes it a plain load.
+    /// The thread's number, which is 0 until its first check. The constant initializer makes
+    /// reading it a plain load.
     static THREAD: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -126,7 +132,8 @@ impl OwnStats {
     }
 }
 
-/// The time is kept in whole seconds, so a worker writes the shared one once in a second.
+/// Records when a rule last matched. The time is kept in whole seconds, so a worker writes to the
+/// shared statistics only once in a second.
 #[inline(always)]
 fn note_match(of_worker: &RuleStats, policy: &Policy, rule: RuleIdx, now_ns: u64) {
     if of_worker.last_match_s() != Some(now_ns / 1_000_000_000) {
@@ -136,8 +143,9 @@ fn note_match(of_worker: &RuleStats, policy: &Policy, rule: RuleIdx, now_ns: u64
     }
 }
 
-/// A worker for one decision. The engine knows of it, so that a reload can wait for its end. It is
-/// boxed, since every decision would have to probe the pages that it takes on the stack.
+/// A worker for one decision, outside the seats. `entered` registers the decision with the engine,
+/// so that a reload can wait for its end. A spare is boxed because it is large: on the stack, every
+/// decision would have to probe its pages.
 struct Spare {
     entered: Entered<Policy>,
     worker: Worker,
@@ -212,7 +220,7 @@ impl Workers {
             _ => Spare::set_up(&mut spare, engine),
         };
         let decided = decide(&mut turn);
-        // Dropping `None` would be a call.
+        // The explicit test saves the common case a call to the drop code of `None`.
         if let Some(spare) = spare {
             cold_path();
             drop(spare);

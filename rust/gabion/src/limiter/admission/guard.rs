@@ -1,8 +1,13 @@
-//! Keeps what an admitted request holds, and charges for it when it ends.
+//! Keeps what an admitted request holds, and charges for the request when it ends.
 //!
-//! A request ends in two steps. `respond` gives its status to the rules with `charge: {after:
-//! response}`. `end` then charges each reservation its real cost and frees the slots. Dropping a
-//! [`Guard`] takes both steps, so no request can leak a slot.
+//! An asynchronous check can leave a request with *slots* of concurrency limits, and with
+//! *reservations*, which are estimates that count against a rate until the real cost is known. A
+//! rule may also charge the request only for certain statuses, as for failed logins.
+//!
+//! A request ends in two steps. `respond` gives its status to the rules with
+//! `charge: {after: response}`. `end` then charges each reservation its real cost and frees the
+//! slots. Dropping a [`Guard`] takes both steps, so no request can leak a slot. A reload may come
+//! in between, so each step runs under the policy that is active at that time.
 
 use gabion_pipeline::prices::late_cost;
 use gabion_rule::price::{Kind, Price};

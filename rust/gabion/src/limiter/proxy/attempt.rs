@@ -1,9 +1,15 @@
 //! Decides a proxy's request, with a fast path for the common case.
 //!
-//! The fast path is the first attempt of a request in a domain whose rules all have `match:
-//! request`. It is inlined into the proxy's hook, keeps its attributes on the stack, and ends as
-//! soon as every rule has admitted the request. Anything else continues in `Member::finish`, out of
-//! line: denials, samples, waits, and rules that match whole descriptors.
+//! The proxy calls `Member::attempt_in` for each request. That finds the request's *domain* (its
+//! group of rules), and sets up `Values`, which reads the request's attributes from the proxy on
+//! demand. A request that must wait comes back parked, and the proxy makes another attempt later.
+//!
+//! The fast path is the first attempt of a request in a domain whose rules all have
+//! `match: request`, and so pick single attributes. It is inlined into the proxy's hook, keeps its
+//! attributes on the stack, and ends as soon as every rule has admitted the request. Anything else
+//! continues in `Member::finish`, out of line: denials, sampled requests, waits, and rules that
+//! match whole descriptors (lists of `key=value` pairs). The split keeps the common case small,
+//! because a proxy evicts the limiter's code from the CPU's caches between requests.
 //!
 //! The lifetimes nest. `'v` is that of the proxy's values, `'r` that of the values and copies that
 //! this request has read, and `'x` that of the resolver of derived attributes.
@@ -53,7 +59,8 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> SelectOne for Values<'_, 'x, '_, 'r, R> {
     }
 }
 
-/// As much of a request as its plain admission needs.
+/// Gives the pipeline the counters and the client's address, which is all that the fast path needs.
+/// The slow path uses a full `request::Request`.
 impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Store for Values<'_, 'x, '_, 'r, R> {
     type Mem = RawMem;
 
@@ -211,7 +218,8 @@ impl Member {
             (Progress::Admitted(decision), None) if sampled_at.is_none() => {
                 Self::count(turn, &decision);
                 let admission = Admission::new(self, decision, &mut None, OwnedRequest::default);
-                // The earlier value holds nothing, and dropping it would be a call.
+                // The earlier value is the placeholder, which owns nothing. Forgetting it saves the
+                // call that would drop it.
                 std::mem::forget(std::mem::replace(attempt, Attempt::Decided(admission)));
             }
             so_far => self.finish(turn, values, (terms, sampled_at), Some(so_far), attempt),
@@ -226,7 +234,8 @@ impl Member {
         tally.requests(!decision.is_allowed()).add(1);
     }
 
-    /// Continues with a request after what has happened `so_far`, or decides it from its start.
+    /// The slow path. It continues from the fast path's result `so_far`, or decides the request
+    /// from its start if there is none.
     #[cold]
     #[inline(never)]
     fn finish<'m, 'x, 'r: 'x, 'v: 'r>(
@@ -247,6 +256,8 @@ impl Member {
             estimate: request.estimate.map_or(Estimate::Hits, Estimate::All),
             prices,
         };
+        // This repeats if the request's rules with `delay` were decided first, and its other rules
+        // can follow without a wait.
         let decision = loop {
             let decision = match so_far.take() {
                 Some((progress, unusual)) => {

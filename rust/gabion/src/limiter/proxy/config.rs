@@ -1,9 +1,13 @@
-//! A proxy's configuration, in the keys of gabiond's configuration file.
+//! Reads and validates the configuration of a limiter inside a proxy. It has the keys of gabiond's
+//! configuration file.
 //!
-//! It has two parts, which can be read separately: the member's settings, such as gossip and
-//! storage, and the policy. A proxy with several filters reads each filter's policy once, and joins
-//! them under one set of settings. Reading validates that the rules fit the table, but allocates no
-//! table. `load` turns the result into what the runtime starts or reloads with.
+//! The configuration has two parts, which can be read separately: the settings of the cluster
+//! member, such as gossip and storage, and the policy, which has the rules. Several filters of a
+//! proxy can share one member. The proxy then reads each filter's policy once, and joins them under
+//! one set of settings (see `joining`).
+//!
+//! Reading validates that the rules fit the counter table, but allocates no table, so it does not
+//! affect a running member. `load` turns the result into what the runtime starts or reloads with.
 
 mod joining;
 
@@ -33,15 +37,19 @@ const NO_RULES: &str = "there are no rules, so every request is admitted";
 /// A validated policy, with the settings of the member that enforces it.
 pub struct Config {
     policy: Policy,
+    /// For each domain (group of rules), the attributes that must be read from a request.
     needs: Arc<BTreeMap<String, Needs>>,
     footprint: Footprint,
     pub(super) gossip: Option<Gossip>,
     pub(super) state_file: Option<StateFile>,
+    /// Whether the values in keys are masked, shown or hashed in logs and pages.
     pub(super) disclosure: Disclosure,
+    /// Why a part of this configuration was refused, if it was. See `Config::refuse_part`.
     pub(super) refused_part: Option<String>,
     table_bytes: u64,
     tuning: Tuning,
     exact_timeout: Timeout,
+    /// The member's index in the cluster, which rules with `pace: strict` need.
     ordinal: Option<u32>,
     /// What the operator should know.
     pub notices: Vec<String>,
@@ -49,7 +57,8 @@ pub struct Config {
     pub watched: Vec<PathBuf>,
 }
 
-/// What a running member cannot change, and its sources of peers.
+/// What a reload compares its configuration with: the settings that a running member cannot change,
+/// and its current sources of peers.
 pub(crate) struct Started {
     fixed: StartupSettings,
     discovery: Option<Discovery>,
@@ -169,6 +178,7 @@ impl Config {
         }
     }
 
+    /// Compiles the policy, and checks that its counters fit the table's size.
     fn check(&self) -> Result<Loaded, Error> {
         let (rules, setup) = self
             .settings()
@@ -227,6 +237,7 @@ impl Config {
         let (mut rules, mut setup) = settings.prepare(self.policy, String::new())?;
         rules.needs = self.needs;
         setup.notices = self.notices;
+        // The gossip thread goes on with its sources of peers, unless their settings have changed.
         if started.discovery.is_some() && setup.cluster.is_some() {
             setup.keep_peers = started.discovery == next.discovery;
             started.discovery = next.discovery;
@@ -257,7 +268,8 @@ impl Config {
         ours == other
     }
 
-    /// The raw attributes that a rule's price needs before a request is admitted.
+    /// The request's own attributes from which a rule computes a cost or an estimate, before the
+    /// request is admitted.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -270,7 +282,8 @@ impl Config {
             .collect()
     }
 
-    /// Has its reload reported as refused, although the rest of it applies.
+    /// Has the reload be reported as refused, although this configuration applies. The proxy uses
+    /// that if one rule file is invalid and keeps its last good rules, while other changes apply.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -278,7 +291,8 @@ impl Config {
         self.refused_part = Some(why);
     }
 
-    /// The share of a member that this configuration needs, as computed when it was read.
+    /// What this configuration uses of the resources that all policies of a member share. It was
+    /// computed when the policy was read.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -286,7 +300,8 @@ impl Config {
         &self.footprint
     }
 
-    /// Names the raw attributes that its proxy supplies. No other policy derives those for it.
+    /// Names the attributes that this policy's filter reads from the request itself. When policies
+    /// are joined, another policy's derived attribute of the same name does not replace them.
     ///
     /// Unstable.
     #[doc(hidden)]

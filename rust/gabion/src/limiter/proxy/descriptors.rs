@@ -1,8 +1,12 @@
 //! Assembles descriptors from a proxy's attributes, for the rules without `match: request`.
 //!
-//! Such a rule matches a whole descriptor, as Envoy would send it to gabiond. A proxy has only
-//! single attributes, so one descriptor is built for each set of keys that the domain's rules use.
-//! One more descriptor stands for the request as a whole, for the rules with `match: request`.
+//! Such a rule matches a whole *descriptor*: a list of `key=value` pairs, as Envoy would send it to
+//! a rate-limit service. Inside a proxy there are only single attributes, such as `host`. So one
+//! descriptor is built for each set of keys that the rules of the request's domain use, and is left
+//! out if the request lacks any of its values.
+//!
+//! One more descriptor stands for the request as a whole, for the rules with `match: request`. All
+//! descriptors are then decided together. This is the slow path of `Member::attempt`.
 
 use std::time::Instant;
 
@@ -21,7 +25,8 @@ use crate::limiter::workers::Turn;
 use crate::pipeline::{Descriptor, Entry, Matched, Selector};
 use crate::runtime::Ruleset;
 
-/// Selects for whole descriptors, and leaves the request as a whole to `of_request`.
+/// Selects the rules for each assembled descriptor. The descriptor that stands for the whole
+/// request is passed to `of_request` instead.
 struct WithDescriptors<'d, S> {
     of_request: &'d S,
     program: Option<&'d Program>,
@@ -70,7 +75,8 @@ impl Member {
             }
         }
         let mut descriptors = SmallVec::<[Attributes<'_>; 9]>::new();
-        // Without descriptors, it is the request as a whole that matches nothing.
+        // With no descriptor at all, the whole request is added anyway, so that it is reported as
+        // matching no rule.
         if domain.has_request_rules || ends.is_empty() {
             descriptors.push(as_a_whole(domain, values));
         }

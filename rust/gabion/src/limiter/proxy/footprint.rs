@@ -1,8 +1,14 @@
-//! Tells whether many configurations can share a member, without reading them again.
+//! Tells whether the policies of several filters of a proxy can share one limiter (a *member*),
+//! without reading or compiling them again.
 //!
-//! All domains of a member share its counter table, its flags, and its limited number of
-//! attributes. A [`Footprint`] summarizes what one configuration uses of those. A *raw* attribute
-//! comes from the request, and a *derived* one is computed by the policy, for example by a lookup.
+//! The Envoy module asks that when a filter's configuration is added or changed. All domains
+//! (groups of rules) of a member share its counter table, its flags, and its limited number of
+//! attributes. A [`Footprint`] summarizes what one policy uses of those. `fits_with` checks the
+//! capacities, `disagreement` finds conflicting declarations, and the other methods show whether a
+//! change to one policy affects another.
+//!
+//! A *raw* attribute comes from the request, and a *derived* attribute is computed by a policy, for
+//! example by a lookup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,12 +65,14 @@ impl Footprint {
         self.attributes.is_derived(name)
     }
 
-    /// Whether it would read an attribute if another policy derived it.
+    /// Whether this policy would use another policy's derived attribute of this name. It would if
+    /// it reads the name as a raw attribute, and its own filter does not supply that.
     pub fn takes_from_others(&self, name: &str) -> bool {
         !self.supplied.contains(name) && self.sources.iter().any(|source| source == name.as_bytes())
     }
 
-    /// Whether it reads a raw attribute that `other` neither reads nor is supplied.
+    /// Whether this policy reads a raw attribute that `other` does not read, and that the filter of
+    /// `other` does not supply. That filter then could not serve this policy.
     pub fn needs_more_than(&self, other: &Footprint) -> bool {
         let mut added = self
             .sources
@@ -120,7 +128,8 @@ impl Footprint {
         format!("{kind} {name} is declared differently for {one} and for {other}")
     }
 
-    /// Whether it leaves room for the domains of `older` that it lacks.
+    /// Whether one member has room for this policy together with the `older` policies. A domain
+    /// that several have counts once, with the counters of the first.
     pub fn fits_with<'f>(&'f self, older: impl Iterator<Item = &'f Footprint>) -> bool {
         let mut domains = BTreeSet::new();
         let mut counters = Vec::new();

@@ -1,10 +1,13 @@
-//! Reads each attribute of a proxy's request when it is first needed, and keeps it for the rest of
-//! the decision.
+//! Reads each attribute (a named value, such as `path`) of a proxy's request when a rule first
+//! needs it, and keeps it for the rest of the decision.
 //!
-//! Each read is a call into the proxy, so [`Inputs`] caches the raw attributes on the stack.
-//! [`Values`] adds the derived attributes, and finds the client's address for bans and samples.
+//! Each read is a call into the proxy, so [`Inputs`] caches these *raw* attributes on the stack.
+//! [`Values`] adds the *derived* attributes, which the policy computes from raw attributes. It
+//! implements `Frame`, through which the rest of the limiter gets the request's values, and the
+//! client's address for bans and samples. `Member::attempt_in` builds both for each attempt.
+//!
 //! Values borrow from the proxy for `'v` where they can, and are otherwise kept in [`Copies`] for
-//! `'r`.
+//! `'r`. `'x` is the lifetime of the resolver of derived attributes.
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
@@ -23,7 +26,8 @@ use crate::pipeline::Entry;
 use crate::pipeline::caller::Caller;
 use crate::pipeline::clients::{ADDRESS_NAMES, is_forwarded};
 
-/// Gives an attribute by its name, and by its field if every request has it.
+/// The proxy's callback that reads an attribute by its name. For a standard attribute it also gets
+/// the `Field`, so that it need not compare names.
 pub trait Read<'v>: Fn(&str, Option<Field>) -> Option<Cow<'v, [u8]>> {}
 
 impl<'v, F: Fn(&str, Option<Field>) -> Option<Cow<'v, [u8]>>> Read<'v> for F {}
@@ -52,7 +56,8 @@ pub(super) struct Inputs<'k, 'r, R> {
 }
 
 impl<'r, 'v: 'r, R: Read<'v>> Inputs<'_, 'r, R> {
-    /// Out of line, so that a value which is known costs no saved registers.
+    /// Reads an attribute from the proxy, and caches it. This is out of line, so that the caller
+    /// saves no registers when the value is cached already.
     #[inline(never)]
     fn read_first(&self, index: usize) -> Found<'r> {
         let attribute = &self.domain.attributes[index];
@@ -70,6 +75,7 @@ impl<'r, 'v: 'r, R: Read<'v>> Inputs<'_, 'r, R> {
         known.found()
     }
 
+    /// Stores an owned value, so that it can be borrowed for the rest of the request.
     #[cold]
     fn keep(&self, index: usize, value: Vec<u8>) -> &'r [u8] {
         let cells = || self.known.iter().map(|_| OnceCell::new()).collect();

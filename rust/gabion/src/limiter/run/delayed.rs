@@ -1,8 +1,13 @@
-//! Delays a request before it queues or takes a slot, so that it holds no slot while it sleeps.
+//! Delays a request before it queues or takes a concurrency slot, so that it holds no slot while it
+//! sleeps.
 //!
-//! A delay follows from charging a token bucket, so the request is decided twice. The first
-//! decision covers only its rules with `delay`. After the delay, the second covers the other rules.
-//! The first charge stays even if the second decision denies. spec: que-14
+//! A rule with `delay` slows requests down to its rate instead of denying them. The length of the
+//! delay is known only once the rule's token bucket has been charged, so such a request is decided
+//! twice. The first decision covers only its rules with `delay`. After the delay, the second covers
+//! the other rules. The first charge stays even if the second decision denies. spec: que-14
+//!
+//! Each attempt selects all rules into a batch, with one *check* for each. `put_delay_first` then
+//! removes the checks of the other decision, and `Delayed::follow` advances the stage afterwards.
 
 use gabion_pipeline::lifecycle::{Estimate, First, delay_first};
 use gabion_rule::Key;
@@ -15,7 +20,8 @@ use crate::pipeline::Batch;
 
 /// A request whose rules with `delay` are decided first.
 pub(super) struct Delayed {
-    /// Their counters. A reload may give the rules other indexes.
+    /// The counter keys of those rules. Indexes would not do, since a reload during the delay may
+    /// change them.
     keys: Vec<Key>,
     stage: Stage,
 }
@@ -62,7 +68,8 @@ impl Request<'_> {
 }
 
 impl Delayed {
-    /// Follows a decision. After the first, the request goes on. The second describes both.
+    /// Advances the stage after a decision. If the first decision admits, the request goes on to
+    /// its other rules. The second decision is amended to describe both.
     pub(super) fn follow(&mut self, decision: &mut Decision<'_>, flight: &mut Flight) {
         self.stage = match self.stage {
             Stage::Undecided if decision.is_allowed() => {

@@ -1,7 +1,11 @@
-//! Joins the policies of a proxy's filters into the configuration of one member.
+//! Joins the policies of a proxy's filters into the configuration of one cluster member.
 //!
-//! The policies come in order of precedence, and the first that has a domain or a flag defines it.
-//! Derived attributes are joined per domain, so that each domain reads its own policy's
+//! Several filters can share a member, and so one counter table and one gossip socket, while each
+//! brings its own policy. A policy has rules in named groups (*domains*), *flags* that operators
+//! switch at run time, and *derived attributes*, which it computes from a request's own values.
+//!
+//! The policies come in order of precedence, and the first policy that has a domain or a flag
+//! defines it. Derived attributes are joined per domain, so that each domain reads its own policy's
 //! declarations. A domain can also use an attribute that only another policy derives, unless its
 //! filter supplies that attribute itself.
 
@@ -24,7 +28,7 @@ struct Joined {
 impl Config {
     /// Adds policies to the result of [`Config::read_settings`]. Each domain has the rules, flags
     /// and derived attributes of the first policy that has it. Each policy comes with the names of
-    /// the attributes that no other derives for it.
+    /// the attributes that its filter supplies, which no other policy may derive for it.
     ///
     /// # Errors
     /// The rules or the attributes do not fit in one member.
@@ -61,6 +65,7 @@ impl Config {
     }
 }
 
+/// Joins the derived attributes of all policies, and assigns each domain to its first policy.
 fn attributes_of(all: &[(&Config, BTreeSet<String>)]) -> Result<Attributes, String> {
     let mut taken = BTreeSet::new();
     let mut parts = Vec::new();
@@ -106,7 +111,9 @@ impl Joined {
         }
     }
 
-    /// A domain also needs the inputs of what other policies derive for it.
+    /// Records the attributes that must be read from a request for a new domain. If another policy
+    /// derives one of them, the inputs of that derivation must be read too, and the operator gets a
+    /// notice. `declared` has the attributes that the domain's own policy derives.
     fn add_needs(&mut self, domain: &str, domain_needs: &Needs, declared: &Attributes) {
         let attributes = &self.policy.attributes;
         let mut needs = domain_needs.clone();
