@@ -1,9 +1,11 @@
 //! Compares two rule tables: which rules are added, removed or changed, and whether a changed rule
 //! keeps its counts.
 //!
-//! A reload logs the result. Rules are paired by domain and name. A changed rule keeps its counts
-//! if its counter identity is the same, or if it is a token bucket with the same *lineage*, a name
-//! that does not depend on the rate or the burst.
+//! A reload logs the result, and `gabiond check` can show it in advance, so that an operator learns
+//! when an edit resets counts. Rules are paired by domain and name. A changed rule keeps its counts
+//! if its *counter identity* is the same. That is a hash of the settings that define what is
+//! counted, such as the keys and the window, but not the limit. A token bucket also keeps its
+//! counts if it has the same *lineage*, an id that does not depend on its rate or burst.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -119,7 +121,8 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
     found
 }
 
-/// The end of a reload's summary, which names the rules that start over. Empty if none does.
+/// The end of a reload's summary, which names the rules whose counts are reset. It is empty if
+/// there are none.
 pub fn losses(changes: &[Change]) -> String {
     let restarted = changes
         .iter()

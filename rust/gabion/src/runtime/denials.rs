@@ -1,8 +1,11 @@
 //! Writes the log lines for denials, and for all decisions at the level `debug`.
 //!
-//! A [`VerdictLine`] copies what a line needs into fixed buffers, without allocating, so that
-//! another thread can write it. Credentials in keys and fields are masked. Callers throttle denial
-//! lines per rule.
+//! A request builds a [`VerdictLine`] for one rule's verdict. That copies what the line needs into
+//! fixed buffers, without allocating, so that another thread can write it. A rule's `log` option
+//! can add its own message and fields, which are the `OwnWords`.
+//!
+//! Values that look like credentials are masked, in keys and in fields. Callers throttle the denial
+//! lines of each rule, and each line says how many were suppressed before it.
 
 use std::fmt::{self, Write as _};
 
@@ -85,8 +88,10 @@ pub struct VerdictLine {
     is_masked: bool,
     message: ArrayString<MAX_LOG_MESSAGE_BYTES>,
     fields: Fields,
+    /// The verdict: allowed, denied, or denied only by a dry run.
     said: Said,
     hits: u64,
+    /// The counter's usage and limit.
     reading: Reading,
     wait_ns: u64,
 }
@@ -115,7 +120,8 @@ impl VerdictLine {
         }
     }
 
-    /// Names its counter by id if its key is masked, so that commands accept that text.
+    /// Appends the counter's id to a masked key, so that an operator can still pass the logged text
+    /// to commands such as a reset.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -128,7 +134,8 @@ impl VerdictLine {
         self
     }
 
-    /// Writes it to the denial log, with the result of [`super::Gate::pass`].
+    /// Writes the line to the denial log. `suppressed` is the number of lines that the throttle has
+    /// dropped, as [`super::Gate::pass`] returns it.
     pub fn log_denial(&self, suppressed: u64) {
         let (event, message) = match (self.said, self.message.as_str()) {
             (Said::Denied, "") => ("denied", "denied".to_owned()),
@@ -146,6 +153,7 @@ impl VerdictLine {
             used = self.reading.used,
             limit = self.reading.limit,
             reset_s = gabion_admit::retry_after_seconds(self.wait_ns.max(1)),
+            // Set if this member's share of the limit is used up, and not the whole limit.
             on_share = self.reading.is_share_used_up().then_some(true),
             suppressed,
             event = self.event(event),
@@ -174,8 +182,9 @@ impl VerdictLine {
         );
     }
 
-    /// A rule's own `event` field wins. The name comes last in these lines, because a rule's
-    /// fields must directly follow the message.
+    /// The value of the field `event`, or `None` if the rule's `log` option defines a field of that
+    /// name. `event` comes last in these lines, because a rule's own fields must directly follow
+    /// the message.
     fn event(&self, name: &'static str) -> Option<&'static str> {
         let is_taken = self.fields.iter().any(|(field, _)| field == "event");
         (!is_taken).then_some(name)

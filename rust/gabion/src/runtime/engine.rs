@@ -1,7 +1,13 @@
 //! Holds the active policy, and switches to the next without a lock in decisions.
 //!
-//! When counters move to a new table, the last decision under the old policy ends before the first
-//! under the new one begins. If it takes too long, the overlap is counted.
+//! A decision loads the policy from an `ArcSwap`, and keeps the guard until it ends. A reload calls
+//! `Engine::replace`. If the new policy keeps the counter table, that is a plain swap, and
+//! decisions under both policies may overlap.
+//!
+//! If the counters move to a new table, a late hit in the old table could be lost. The new policy
+//! is then installed *closed*, so new decisions wait while the reload waits for the old decisions
+//! to end. Both waits are bounded, so that a stalled thread cannot block requests. A wait that
+//! times out is counted as `Cause::ReloadRace`.
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -32,14 +38,16 @@ pub struct Engine<P> {
     pub clock: Arc<ClusterClock>,
     /// Counts requests, and reports those that were not counted.
     pub warnings: Warnings,
-    /// Answers for the keys of exact rules.
+    /// Asks the members that own the keys of exact rules for quota.
     pub owners: Owners,
     #[cfg(feature = "exact")]
     pub(crate) leases: crate::in_flight::leases::Leases,
+    /// Wakes the gossip thread. It is set once that thread has started.
     pub(super) waker: OnceLock<Arc<HitWaker>>,
 }
 
-/// Only decisions hold this, so its reference count shows when the last of them has ended.
+/// A policy as decisions hold it. Apart from the engine, only decisions hold this, so its reference
+/// count shows when the last of them has ended.
 #[derive(Debug)]
 struct Active<P> {
     policy: Arc<P>,
@@ -78,7 +86,9 @@ impl<P> Engine<P> {
         Arc::clone(&self.active.load().policy)
     }
 
-    /// Runs one decision under one policy, then wakes gossip if its hits are urgent.
+    /// Runs one decision under one policy. The decision adds its hits to the `HitWeight`, and
+    /// gossip is woken afterwards if they took enough of a key's quota that peers must learn of
+    /// them soon.
     #[inline(always)]
     pub fn decide<T>(&self, decide: impl FnOnce(&P, &mut HitWeight) -> T) -> T {
         let entered = self.enter();

@@ -1,5 +1,9 @@
 //! Charges and frees what an admitted request holds, when it responds or ends.
 //!
+//! A `Flight` is the state of such a request: its concurrency slots, its *reservations* (estimates
+//! that count against a rate until the real cost is known), and any charge that depends on its
+//! response. The library's `Guard` and gabiond's leases call these methods to advance it.
+//!
 //! A reload may have happened since the request was admitted, so each such step runs like a
 //! decision, under the policy that is active now. Its charges are counted in the rule's statistics,
 //! and can wake gossip.
@@ -29,6 +33,8 @@ impl<P: Policy> Engine<P> {
             // Most requests only free a slot, and reading the clock would double that work.
             let charges = flight.life.awaits_status() || flight.life.awaits_cost();
             let now_ns = if charges { self.clock.now_ns() } else { 0 };
+            // Called for each rule that the step charges. The request is admitted already, so
+            // `false` says that it was not denied.
             let record = &mut |finding: Finding<'_>| {
                 let stats = policy.stats(finding.check.rule.into());
                 finding.count(false, |counter, n| {
@@ -45,6 +51,7 @@ impl<P: Policy> Engine<P> {
                 }
             };
             step(&mut flight.life, policy, &mut Charging { now_ns, record });
+            // Tells the members that granted quota for exact keys how it was used.
             flight.send_endings(policy.ruleset().slots());
         });
     }

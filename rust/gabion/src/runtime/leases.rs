@@ -1,9 +1,12 @@
 //! Issues, ends and expires the leases of an engine.
 //!
-//! A lease keeps a request's slots and reservations under an id, for a caller in another process.
-//! That caller may send its release to any member, so a release that finds no lease here is passed
-//! on through the driver. A lease that holds nothing but can still take a cost is a *record*.
-//! spec: slt-9
+//! A *lease* keeps a running request's concurrency slots and reserved quota under an id, for a
+//! caller in another process, such as gabiond's clients. The caller ends the lease with a
+//! *release*, which can report the request's real cost. It may send that to any member of the
+//! cluster, so a release that finds no lease here is passed on through the gossip thread.
+//!
+//! If no release comes, the lease expires and frees its slots. A lease that holds nothing but can
+//! still take a cost is a *record*. spec: slt-9
 
 use std::time::Duration;
 
@@ -48,14 +51,15 @@ impl<P: Policy> Engine<P> {
         self.end_here(id.lease, &Report::costing(cost))
     }
 
-    /// Ends a lease at whichever member has it, and returns whether one has confirmed that in time.
-    /// Reports a lease that none has.
+    /// Ends a lease at whichever member has it, and returns whether that member has confirmed it in
+    /// time. If no member has the lease, that is counted and logged.
     pub async fn end_lease(&self, id: Option<LeaseId>, cost: Option<u64>) -> bool {
         self.release_lease(id, Report::costing(cost), None).await == Some(true)
     }
 
-    /// Ends a lease at whichever member has it, and returns whether one had. `None` if that is not
-    /// known within `patience` or the exact timeout; the release is still delivered. spec: slt-11
+    /// Ends a lease at whichever member has it, and returns whether any member had it. Returns
+    /// `None` if that is not known within `patience` or the exact timeout. The release is then
+    /// still delivered. spec: slt-11
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -85,6 +89,7 @@ impl<P: Policy> Engine<P> {
         Some(false)
     }
 
+    /// Ends a lease if this member has it, and returns whether it had.
     pub(super) fn end_here(&self, lease: u64, report: &Report) -> bool {
         let Some(entry) = self.leases.shard(lease).remove(lease) else {
             return false;
@@ -94,13 +99,15 @@ impl<P: Policy> Engine<P> {
         true
     }
 
+    /// Frees the slots of the leases that have expired. The gossip thread calls it.
     pub(super) fn expire_leases(&self, mono_ns: u64) {
         let policy = self.policy();
         let slots = policy.ruleset().slots();
         for mut shard in self.leases.shards() {
             shard.expire(mono_ns, |_, entry| {
                 let mut flight = entry.request.into_flight();
-                // Its release may never find this member, so it is charged its estimate now.
+                // This lease came from a member that stopped, and some peer sends releases only to
+                // that member. The release may never arrive, so the estimate is charged now.
                 if entry.custody == Custody::Unreachable {
                     self.settle(&mut flight, &Report::default());
                     return None;

@@ -1,12 +1,17 @@
-//! Gives the gossip driver access to an engine's leases, which hold the slots and reservations of
-//! gabiond's callers.
+//! Gives the gossip thread (the *driver*) access to an engine's leases.
+//!
+//! A *lease* keeps the concurrency slots and reserved quota of a request that a caller of gabiond
+//! is running. The caller ends it with a *release*, which it may send to any member. The driver
+//! lives in a lower crate, so it reaches the leases through the two traits that `Lessor`
+//! implements.
 //!
 //! The driver ends a lease when a peer forwards its release. It also moves the leases of a member
 //! that stops, so that their requests stay counted: `pack` turns them into transfers, the driver
 //! offers those to peers, which `adopt` them, and `unpack` frees them here. Leases that no peer
 //! takes are saved beside the state file, or else charged their estimates. spec: slt-12
 //!
-//! Expiries are monotonic times within a member, and cluster times in a transfer.
+//! Expiries are monotonic times within a member. Monotonic clocks differ between hosts, so a
+//! transfer has its expiry in cluster time.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -25,8 +30,8 @@ use crate::in_flight::leases::Leased;
 use crate::in_flight::saved;
 use crate::pipeline::Store as _;
 
-/// The least time between two searches for saved leases that unknown releases cause. A predecessor
-/// may save its leases after this process has started.
+/// The least time between two searches for files of saved leases. A release for an unknown lease
+/// causes such a search, because the process that this process replaces may save its leases late.
 const LOOK_NS: u64 = 250_000_000;
 
 pub(super) struct Lessor<P> {
@@ -68,7 +73,7 @@ impl<P: Policy> Lessor<P> {
         }
     }
 
-    /// Returns whether there was room for the lease.
+    /// Adds a transferred lease to this member's leases. Returns whether there was room for it.
     fn take_over(&self, transfer: &Transfer) -> bool {
         let Some(engine) = self.engine.upgrade() else {
             return false;
@@ -80,6 +85,7 @@ impl<P: Policy> Lessor<P> {
         let now_ns = engine.clock.now_ns();
         let (adopted, claims) = Lease::adopt(transfer, engine.policy().ruleset(), now_ns);
         let mut flight = Flight::of(adopted.request);
+        // The request has quota from the owners of exact keys, which this member now holds for it.
         if !claims.is_empty() {
             flight.permit = Some(engine.owners.hold(claims).into());
         }
@@ -126,6 +132,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let Some(engine) = self.engine.upgrade() else {
             return false;
         };
+        // A lease is refused if none of its rules counts at this member.
         !Lease::is_foreign(transfer, engine.policy().ruleset()) && self.take_over(transfer)
     }
 
@@ -186,6 +193,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let Some(engine) = self.engine.upgrade() else {
             return;
         };
+        // Whether a peer or a file has the leases now, and so will take their costs.
         let is_kept = match fate {
             Fate::Moved => true,
             Fate::Stranded => self.save(transfers.iter().cloned().map(Parcel::Offer)),
@@ -201,10 +209,11 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
             };
             let mut flight = entry.request.into_flight();
             let held = flight.life.held();
+            // A record is a lease that holds nothing, and only waits for a late cost.
             if !entry.is_record {
                 requests += 1;
-                // Nobody will take its cost, so it is charged its estimates. If a peer may have it,
-                // that could count twice.
+                // Nobody will take its cost, so it is charged its estimates. That is skipped if a
+                // peer may have the lease, because the request could then count twice.
                 if !is_kept && fate != Fate::Uncertain {
                     engine.settle(&mut flight, &Report::default());
                 } else if transfer.parts.len() < held {

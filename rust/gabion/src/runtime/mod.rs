@@ -1,7 +1,13 @@
 //! The life cycle of a limiter in one process: start-up, readiness, reload, shutdown and warnings.
 //!
+//! A `Runtime` is one *member* of a cluster. It owns the counter table, the clock, and the
+//! *driver*, which is the thread that gossips counts and writes the state file. The library's
+//! `Limiter` and gabiond are built on it, and are called its *adapters*.
+//!
 //! An adapter describes its rules in a [`Setup`], keeps what it derives from them in a [`Policy`],
-//! and decides through the [`Engine`]. A gossip error never stops decisions.
+//! and decides through the [`Engine`]. A gossip error never stops decisions. This file has the
+//! runtime's state, its readiness and its shutdown, and the modules `start` and `reload` have the
+//! rest.
 
 mod admin;
 mod changes;
@@ -72,6 +78,8 @@ pub struct Runtime<P> {
     engine: Arc<Engine<P>>,
     /// Fixed for the life of the process, since another secret would restart every counter.
     hasher: KeyHasher,
+    /// The counter resets and flag overrides that operators have commanded, and the member's
+    /// events.
     registry: Arc<Registry>,
     driver: ArcSwapOption<DriverHandle>,
     /// Answers peers' surveys of the busiest keys. It is kept for a driver that starts later.
@@ -84,7 +92,9 @@ pub struct Runtime<P> {
     /// The state file, beside which leases are saved.
     #[cfg(feature = "exact")]
     state_path: Option<std::path::PathBuf>,
+    /// Whether the process that this process replaces was still running at the start.
     has_predecessor: bool,
+    /// How long a start or a reload waits for the lists of the policy's lookups to load.
     lookup_patience: Duration,
     /// See [`Options::hides_values`].
     hides_values: bool,
@@ -101,16 +111,19 @@ pub struct Runtime<P> {
 /// What the table and the driver were last given.
 #[derive(Default)]
 struct Installed {
-    /// The configured rules, then the retained ones.
+    /// The counters of the configured rules, followed by those of the retained rules.
     specs: TableSpecs,
+    /// The removed rules whose counts are kept for a while, in case the rules return.
     retained: Retained,
     table_bytes: usize,
     link: Option<Link>,
+    /// Keeps the lists of the policy's lookups current.
     followers: Followers,
 }
 
 /// A running driver, and those of its settings that a reload can change.
 struct Link {
+    /// Hands the driver a new table and new rules at a reload.
     replacer: Replacer<Counters>,
     keys: Option<KeyRing>,
     tunables: Tunables,
@@ -137,7 +150,7 @@ impl<P: Policy> Runtime<P> {
         self.driver()
     }
 
-    /// Has this member answer surveys from these samples.
+    /// Has this member answer from these samples when a peer asks for its busiest keys.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -197,7 +210,7 @@ impl<P: Policy> Runtime<P> {
             None => reloads.done += 1,
             Some(_) => reloads.refused += 1,
         }
-        // Readers without the token see it.
+        // The reason can quote the configuration, and readers without the admin token see it.
         reloads.last_refusal = refusal.as_deref().map(masked_message);
     }
 
@@ -235,6 +248,7 @@ impl<P: Policy> Runtime<P> {
         left
     }
 
+    /// Ends the waits of queued requests and stops the driver. Returns whether it stopped in time.
     fn leave(&self, timeout: Duration) -> bool {
         let Some(driver) = self.driver() else {
             return true;

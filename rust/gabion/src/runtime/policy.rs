@@ -1,9 +1,12 @@
 //! The configuration that a reload replaces.
 //!
-//! A policy never changes, so each request is decided by one configuration. Every adapter has its
-//! own [`Policy`] type around a [`Ruleset`], which binds the rules to the [`Resources`] that the
-//! runtime keeps over reloads. The ruleset implements the traits through which the pipeline reads
-//! rules and counters, and records denials and `notify` thresholds.
+//! A policy never changes, so each request is decided by one configuration. Every *adapter* (the
+//! library's `Limiter`, or gabiond) has its own [`Policy`] type around a [`Ruleset`]. The ruleset
+//! binds the rules to the [`Resources`] that the runtime keeps over reloads, such as the counters.
+//!
+//! The pipeline, which matches and charges rules, is in a lower crate and knows only traits. The
+//! ruleset implements them: `Rules` for the rules, `Store` for the counters, and `Host` for
+//! requests that wait. It also records denials and `notify` thresholds for operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,7 +57,7 @@ pub trait Policy: Send + Sync + 'static {
         &[]
     }
 
-    /// The wire names of the limiters whose owners are asked.
+    /// The gossip ids of the counters for which a request must ask the member that owns its key.
     fn exact_names(&self) -> BTreeSet<u64> {
         crate::exact::names(&self.ruleset().rules)
     }
@@ -70,7 +73,8 @@ pub struct Resources {
     pub hasher: KeyHasher,
     /// `None` if there is nothing to count.
     pub counters: Option<Arc<Counters>>,
-    /// The reset generations and flag overrides.
+    /// What operators have commanded: flag overrides, and *reset generations*. A rule's generation
+    /// is hashed into its keys, so raising it resets all of the rule's counters.
     pub registry: Arc<Registry>,
     /// The slots in use.
     pub slot_memory: Arc<SlotMemory>,
@@ -94,6 +98,7 @@ pub struct Ruleset {
     pub slot_memory: Arc<SlotMemory>,
     /// The denied and banned keys.
     pub denied_keys: Option<Arc<DeniedKeys>>,
+    /// The registry's reset generations and flag overrides, indexed for these rules.
     switches: Arc<Switches>,
     pub(crate) events: Arc<Events>,
 }
@@ -123,8 +128,8 @@ impl Ruleset {
         Self::new(Arc::clone(&self.rules), self.flags.clone(), resources)
     }
 
-    /// State for each rule, such as its statistics. A rule that has the domain and name of one in
-    /// `before` shares its state, so that counters in metrics never fall.
+    /// Makes the state for each rule, such as its statistics. A rule that has the domain and name
+    /// of a rule in `before` shares that rule's state, so that counters in metrics never fall.
     pub fn inherit<T: Default>(&self, before: Option<(&Ruleset, &[Arc<T>])>) -> Vec<Arc<T>> {
         let mut kept = BTreeMap::new();
         if let Some((before, states)) = before {
@@ -132,7 +137,7 @@ impl Ruleset {
                 kept.insert((&rule.domain, &rule.name), state);
             }
         }
-        // Each is taken once, so two rules of one name are counted apart.
+        // Each old state is taken only once, so two rules of the same name are counted apart.
         let mut states = Vec::with_capacity(self.rules.rules().len());
         for rule in self.rules.rules() {
             let state = kept.remove(&(&rule.domain, &rule.name));
@@ -203,11 +208,13 @@ impl Rules for Ruleset {
 impl Store for Ruleset {
     type Mem = RawMem;
 
+    /// Only nginx has several tables (zones), so the zone is ignored.
     #[inline]
     fn counters(&self, _zone: u16) -> Option<&Counters> {
         self.counters.as_deref()
     }
 
+    /// The key of release 0.1 is computed from a request's values, which a ruleset does not have.
     fn legacy_key(&self, _check: &Check) -> Option<Key> {
         None
     }

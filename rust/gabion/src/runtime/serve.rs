@@ -1,8 +1,13 @@
-//! Routes HTTP requests to the admin API of a runtime.
+//! Routes HTTP requests to the admin API of a runtime, for gabiond's admin port and the library's
+//! `AdminService`.
 //!
-//! The pages are in `gabion-admin`. This file decides who the reader is, handles reloads, asks
-//! peers where a page needs their data, and moves slow work off the serving threads. Probes are
-//! answered directly.
+//! The pages are in `gabion-admin`. This file decides who the reader is, and so how much of each
+//! key a page may show. It also handles reloads, asks peers where a page needs their data (a
+//! *survey*), and moves slow work off the serving threads. Health and readiness probes are answered
+//! directly, so that they never wait behind such work.
+//!
+//! Pages are rendered from a `View`, which pins one policy and its counter table. A view is dropped
+//! before any long wait, so that it does not keep a replaced table in memory.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -38,6 +43,7 @@ pub fn serve_checked<A: Adapter>(
     }
     // HTTP/2 has no `Host` header.
     let host = request.host.as_deref().or(head.uri.host());
+    // Under a public host name, a reader without the token sees keys only by their ids.
     let is_own_host =
         host.is_none_or(is_private_host) || head.headers.contains_key(OWN_HOST_HEADER);
     let reader = match access.refusal(&request) {
@@ -90,7 +96,8 @@ async fn respond<A: Adapter>(adapter: Arc<A>, request: Request, reader: Reader) 
     }
 }
 
-/// A command scans the denied keys, which would hold up the requests of a serving thread.
+/// Carries out a command on a blocking thread. A command scans the table of denied keys, which
+/// would hold up the other requests of a serving thread.
 async fn write<A: Adapter>(adapter: Arc<A>, view: View<Arc<A>>, request: Request) -> Response {
     let command = async move {
         let runtime = adapter.runtime();
@@ -104,6 +111,7 @@ async fn write<A: Adapter>(adapter: Arc<A>, view: View<Arc<A>>, request: Request
     done.unwrap_or_else(|error| error)
 }
 
+/// Renders a page, after asking the peers if the page covers the whole cluster.
 async fn read<A: Adapter>(
     adapter: Arc<A>,
     mut view: View<Arc<A>>,
@@ -119,6 +127,6 @@ async fn read<A: Adapter>(
         view = View::of(adapter);
         survey = taken.unwrap_or_else(|| unanswered(&view));
     }
-    // The cost of a page grows with the rules.
+    // Rendering takes longer the more rules there are, so it also runs on a blocking thread.
     blocking(move || admin::read_surveyed(&view, &request, &survey, reader)).await
 }

@@ -1,8 +1,11 @@
 //! Counts and logs what a limiter fails to count. Each kind of line is throttled.
 //!
-//! Gabion fails open: a request that cannot be counted is admitted. So that this is never silent,
-//! each [`Cause`] has a metric and a warning, which ends with the adapter's advice. Evicted keys
-//! and requests that match no rule are reported here too.
+//! Gabion fails open: a request that cannot be counted, as when the counter table is full, is
+//! admitted. So that this is never silent, each [`Cause`] has a metric and a warning. The warning
+//! ends with advice from the *adapter* (the library, gabiond or a proxy), because each names its
+//! settings differently. Evicted keys and requests that match no rule are reported here too.
+//!
+//! Decisions call these methods, so each first makes a cheap test, and logs out of line.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,7 +40,7 @@ pub struct Warnings {
     unmatched: Seen,
     /// The table's statistics at the last report of evictions.
     reported: Mutex<TableStats>,
-    /// Their evicted rows, to be read without the lock.
+    /// A copy of `evicted_rows` in `reported`, which every decision can read without the lock.
     reported_rows: AtomicU64,
 }
 
@@ -67,7 +70,8 @@ impl Warnings {
         }
     }
 
-    /// Reports what selection found for a descriptor. Returns whether it simply matched no rule.
+    /// Counts what was unusual when rules were selected for a descriptor (a request's list of
+    /// `key=value` pairs). Returns true if the descriptor was valid, but matched no rule.
     #[inline]
     pub fn report_match(&self, matched: Matched) -> bool {
         if let Some(peer) = matched.untrusted_peer {
@@ -153,7 +157,8 @@ impl Warnings {
     }
 }
 
-/// Counts that a request lacked a rule's key, and warns if all have.
+/// Counts that a rule was skipped because a request lacked its key. Warns once if that has happened
+/// `UNMATCHED_MIN` times and the rule has never matched, since its key is then probably misspelt.
 pub fn note_absent(policy: &impl Policy, index: RuleIdx) {
     let Some(stats) = policy.stats(index.into()) else {
         return;
