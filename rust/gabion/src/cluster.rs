@@ -1,7 +1,12 @@
 //! Starts a cluster member: peer discovery and the gossip driver.
 //!
-//! A [`Cluster`] is what the operator configures, and a [`Host`] is what the process supplies. The
-//! driver is the thread that replicates the counter table and keeps the state file.
+//! Each *member* (one process with a limiter, or one nginx) decides requests from its own counter
+//! table. The *driver* is the thread that exchanges the counts in that table with the other members
+//! over UDP, and that saves them in the state file.
+//!
+//! A [`Cluster`] is what the operator configures, and a [`Host`] is what the process supplies.
+//! `Cluster::start` combines the two into the driver's configuration. The runtime calls it when a
+//! limiter starts, and nginx calls it in the worker that runs gossip.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -31,7 +36,8 @@ pub fn default_id() -> ClusterId {
     ClusterId::parse("gabion").unwrap_or_else(|_| ClusterId::from_hash(0))
 }
 
-/// The hasher of counter keys that a cluster's members share.
+/// The hasher that turns a request's values into counter keys. All members of a cluster must use
+/// the same hasher, or their counts for one client would not add up.
 pub fn hasher(id: &ClusterId, secret: Option<[u8; 16]>) -> KeyHasher {
     match secret {
         Some(secret) => KeyHasher::new(secret),
@@ -39,7 +45,8 @@ pub fn hasher(id: &ClusterId, secret: Option<[u8; 16]>) -> KeyHasher {
     }
 }
 
-/// A member's key secret: its cluster's, or else the one in its state file, or else `random`.
+/// Chooses a member's key secret: its cluster's, or else the secret in its state file, or else
+/// `random`. Saved counts can be found only under the secret that hashed their keys.
 pub fn key_secret(
     shared: Option<KeyHasher>,
     file: Option<&StateFile>,
@@ -120,15 +127,16 @@ pub struct Cluster {
 pub struct Host {
     /// The node id, unless [`Cluster::node_id_seed`] is set.
     pub node: u64,
-    /// Identifies the table's memory.
+    /// Identifies this run of the member to its peers. It lasts as long as the table's memory.
     pub incarnation: u64,
-    /// Rises with each driver of that memory.
+    /// Rises whenever another driver takes over the same table.
     pub session: u32,
     /// The clock that decisions read.
     pub clock: Arc<ClusterClock>,
     /// Receives each change of the clock's offset, in nanoseconds.
     pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
-    /// The resets and flags known so far, and the receiver of new ones.
+    /// The operators' commands (counter resets and flag changes) that are known so far, and the
+    /// callback that receives new commands.
     pub control: StandingOrders,
     /// Where counts are saved.
     pub persistence: Option<Persistence>,
@@ -187,7 +195,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns a copy that takes the sources of peers from this one, since those cannot be cloned.
+    /// Returns a copy of these settings. The sources of peers cannot be cloned, so they move to the
+    /// copy.
     pub(crate) fn take_peers(&mut self) -> Self {
         Self {
             id: self.id.clone(),
@@ -260,7 +269,9 @@ impl Cluster {
         self.take_over(table, specs, host, false)
     }
 
-    /// As [`Cluster::start_and_load`]. A predecessor is first asked to save its counts.
+    /// As [`Cluster::start_and_load`]. With `has_predecessor`, the process that this process
+    /// replaces is still running. It has newer counts than the file, so it is first asked to save
+    /// them.
     pub(crate) fn take_over<T: Counters + Send + Sync + 'static>(
         self,
         table: Arc<T>,

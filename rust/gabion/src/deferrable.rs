@@ -1,7 +1,9 @@
-//! Chooses the rules whose updates may wait beyond the heartbeat under heavy load.
+//! Chooses the rules whose count updates gossip may postpone under heavy load.
 //!
-//! A member that holds an update back sends more hits in it, and so fewer packets. That is safe
-//! only for a rule that does nothing but count. spec: rep-27
+//! A member normally sends each changed count to its peers within one *heartbeat*, the regular
+//! interval of gossip. If it holds an update back, more hits share that update, and it sends fewer
+//! packets. That is safe only for a rule that does nothing but count. The runtime gives the gossip
+//! thread this set after each start and reload. spec: rep-27
 
 use std::collections::BTreeSet;
 
@@ -10,7 +12,8 @@ use gabion_observe::history::rule_id;
 use gabion_rule::own_limits::is_deferred;
 use gabion_rule::{Pace, RuleIdx, RuleTable, notify};
 
-/// The digests of the deferrable rules.
+/// The digests of the deferrable rules. A *digest* is the hash of a rule's settings, by which
+/// gossip knows the rule.
 ///
 /// Exact limits, pacing, reservations, limits per key, `notify` and usage exports all expect a hit
 /// to have reached every member after a heartbeat, so rules with any of those are left out.
@@ -19,6 +22,8 @@ pub fn deferrable(rules: &RuleTable) -> BTreeSet<u64> {
     let mut may_wait = BTreeSet::new();
     let mut may_not_wait = BTreeSet::new();
     for (index, rule) in (0..=RuleIdx::MAX).zip(rules.rules()) {
+        // A rule has a meter unless it only counts hits. `is_deferred` is unrelated to deferred
+        // updates: it finds rules whose limit is worked out for each request.
         let only_counts = rule.pace == Pace::Fast
             && rules.exact_name(index).is_none()
             && rules.meter(index).is_none()

@@ -1,17 +1,24 @@
-//! Lets an adapter enforce exact limits, by asking the member that owns each key.
+//! Lets an adapter (the library, gabiond or a proxy's module) enforce exact limits, by asking the
+//! member that owns each key.
 //!
-//! A request makes a *claim* for each such key and is *parked* until the gossip driver returns a
-//! *ruling* on each: a grant, a denial, or a *lapse*, which means that no owner answered and the
-//! local counts decide. [`Owners`] is the member's connection to the driver, and a [`Permit`] holds
-//! one request's rulings until it reports how each grant was used. The life cycle in
-//! [`crate::pipeline`] has the steps of such a decision.
+//! Under the default `pace: fast`, each member of a cluster decides from counts that gossip brings
+//! with a delay, so together they can exceed a limit. Under `pace: exact`, one member, the key's
+//! *owner*, grants that key's quota to all the others.
+//!
+//! A request makes a *claim* for each such key, and is *parked* (suspended) until the gossip
+//! thread, called the *driver*, returns a *ruling* on each claim. A ruling is a grant, a denial, or
+//! a *lapse*, which means that no owner answered and the local counts decide. The request later
+//! *ends* each claim, by saying whether it charged the granted hits, so that the owner can give
+//! unused quota to others. [`Owners`] is the member's connection to the driver, and a [`Permit`]
+//! holds one request's rulings until its claims have ended. The life cycle in [`crate::pipeline`]
+//! has the steps of such a decision.
 //!
 //! An enforced rule asks owners if it has `pace: exact` or `paced`, or is a rate with a queue,
 //! wherever the adapter can wait. Its counters, digest and replication remain those of `fast` or
 //! `paced`, so members that do not ask still share the counts. These do not ask:
 //!
 //! - The library's synchronous check, which cannot wait. It decides `exact` as `fast`, keeps to its
-//!   share under `paced`, and logs a warning.
+//!   member's share of the limit under `paced`, and logs a warning.
 //! - A dry run.
 //! - A member without a cluster, whose own table is exact already, unless a rule has a queue or is
 //!   charged after the response.
@@ -43,7 +50,7 @@ use crate::pipeline::{Batch, Store, Summary};
 #[cfg(feature = "exact")]
 pub use parked::{acquire, with_margin};
 
-/// The wire names of the exact rules.
+/// The ids under which gossip knows the counters of the rules that ask owners.
 pub fn names(rules: &RuleTable) -> BTreeSet<u64> {
     let all = (0..=RuleIdx::MAX).take(rules.rules().len());
     all.filter_map(|rule| rules.exact_name(rule)).collect()
@@ -74,15 +81,16 @@ pub fn describe(lapse: Lapse) -> &'static str {
     }
 }
 
-/// A member's access to the owners. It outlives reloads.
+/// A member's access to the owners of exact keys, through its driver. It outlives reloads.
 #[derive(Default)]
 pub struct Owners {
+    /// The channel to the driver. The first `configure` sets it.
     link: OnceLock<ExactLink>,
     is_asking: AtomicBool,
     timeout: ArcSwap<Timeout>,
     #[cfg(feature = "exact")]
     parked: Arc<parked::Parked>,
-    /// By [`Waited::index`].
+    /// How many waits have ended in each way, by [`Waited::index`].
     waited: [AtomicU64; Waited::ALL.len()],
     throttle: Throttle,
     /// Whether the adapter logs lapses itself.
@@ -104,8 +112,9 @@ impl Owners {
         }
     }
 
-    /// Sets the exact limiters, the shared slots and the timeout. Every call must pass the same
-    /// driver's link.
+    /// Tells the driver which rules ask owners (`names`), which table has the concurrency slots
+    /// that peers must learn of, and the timeout. It is called after each start and reload, and
+    /// every call must pass the same driver's link.
     pub fn configure(
         &self,
         link: ExactLink,
@@ -142,7 +151,8 @@ impl Owners {
         Vec::new()
     }
 
-    /// Reports the response to a request that any member admitted under [`Hold::Report`].
+    /// Reports the response to a request whose grant is held under [`Hold::Report`], which means
+    /// until some member learns of that response. Any member may have admitted the request.
     pub fn report(&self, counter: Counter, how: Ending) {
         if let Some(link) = self.link.get().filter(|link| !link.is_overloaded()) {
             link.send(Command::Report(counter, how));
@@ -197,6 +207,7 @@ pub struct Permit {
     rulings: Vec<(Claim, Ruling)>,
     /// Whether each claim has yet to be ended.
     open: Vec<bool>,
+    /// The number by which the driver knows the request.
     ticket: u64,
     /// `None` if the driver does not know the request.
     link: Option<ExactLink>,
@@ -208,15 +219,15 @@ impl Permit {
         &self.rulings
     }
 
-    /// Ends the claim with this index, unless it has ended.
+    /// Tells the driver what became of the claim with this index, unless that claim has ended.
     pub fn end(&mut self, index: usize, how: Ending) {
         if self.open.get(index) != Some(&true) {
             return;
         }
         self.open[index] = false;
         if let Some(link) = &self.link {
-            // While more than half of the limit is left, no request waits for this charge, so the
-            // driver need not be woken for it.
+            // While more than half of the limit is left, no request waits for this charge. The
+            // driver then need not be woken, and takes the command at its next poll.
             let has_room = matches!(self.rulings.get(index),
                 Some((_, Ruling::Granted(before))) if before.remaining / 2 > before.limit / 4);
             let may_wait = has_room && matches!(how, Ending::Charged(_));
@@ -238,7 +249,7 @@ impl Permit {
         ended.attempt
     }
 
-    /// Ends the claims that the request's decision at `now_ns` settles.
+    /// Ends the claims whose use is known once the request has been decided, at `now_ns`.
     pub fn settle(&mut self, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) {
         for (index, how) in Vec::from_iter(endings(&self.rulings, names, summary, now_ns)) {
             self.end(index, how);

@@ -1,8 +1,12 @@
-//! Describes an HTTP request and its outcome to the rules, for every adapter but nginx, which has
-//! its variables.
+//! Describes an HTTP request and its outcome to the rules, for the tower layer, the Envoy module
+//! and gabiond. nginx does not need this, because its rules read nginx's variables.
 //!
-//! Counter keys are hashed from these values, so all adapters derive them here. A request has the
-//! standard attributes in [`Field`], and its outcome is an HTTP status, also for a gRPC call.
+//! Rules see a request as named values, called *attributes*. [`Field`] lists the standard
+//! attributes, such as `host` and `path`. Counter keys are hashed from their values, so the
+//! normalization of each value is defined here, in one place.
+//!
+//! Some rules charge a request only if its response has a certain status, as for failed logins.
+//! `outcome` gives that status, and maps the result of a gRPC call to an HTTP status.
 
 mod needs;
 mod path;
@@ -41,7 +45,7 @@ pub const CLIENT_CLOSED: u16 = 499;
 // defines: slt-13
 pub const UNSERVED_STATUS_MIN: u16 = 300;
 
-/// The HTTP status that corresponds to each gRPC status code.
+/// The HTTP status that corresponds to each gRPC status code, indexed by that code.
 const OF_GRPC: [u16; 17] = [
     200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401,
 ];
@@ -63,7 +67,8 @@ pub enum Field {
     Path,
 }
 
-/// Who routes the request. A path's spellings are one value exactly if they reach one handler.
+/// What routes the request to its handler. That decides how a path is normalized: two spellings
+/// must give the same value exactly if they reach the same handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Router {
     /// Envoy, which has normalized the path as far as it is configured to.

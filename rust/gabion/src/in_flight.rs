@@ -1,9 +1,16 @@
-//! What the running requests of one process hold, until the runtime charges and frees it.
+//! Keeps what the running requests of one process hold, until the runtime charges and frees it.
+//!
+//! A plain rate limit is finished with a request once it has admitted it. Other limits must
+//! remember the request until it ends:
 //!
 //! - A *slot* is one unit of a `concurrency` limit, in the table of [`SlotMemory`].
 //! - A *reservation* holds an estimate against a rate until the real cost is known.
-//! - A *grant* is the consent of an exact key's owner, which may last until the response.
+//! - A *grant* is quota from the member that owns the key of an exact limit. It may last until the
+//!   response.
 //! - A *lease* keeps all of those under an id, for a caller in another process.
+//!
+//! `Flight` tracks these for one request. `Held` wraps a `Flight` for adapters, which pass it back
+//! to the engine when the request ends.
 
 pub(crate) mod flight;
 #[cfg(feature = "exact")]
@@ -29,7 +36,8 @@ pub use leases::LeaseId;
 
 /// The least memory for slots, which has rows for 170,000 keys.
 const BYTES_MIN: usize = 4 << 20;
-/// A larger counter table gets this fraction of its size in addition.
+/// With a larger counter table, the slots get the table's size divided by this, in addition to the
+/// table. A table of 256 MiB thus has 16 MiB of slots.
 const TABLE_FRACTION: usize = 16;
 
 /// The slot table of a process. It is allocated for the first rule that needs it, and then kept.
@@ -101,7 +109,7 @@ impl Held {
         }
     }
 
-    /// See [`Held::keep`].
+    /// The grants that [`Held::keep`] has stored, if any.
     pub fn permit(&mut self) -> Option<&mut Permit> {
         self.0.permit.as_deref_mut()
     }

@@ -1,8 +1,13 @@
-//! A `tower` middleware that rate-limits HTTP requests.
+//! A `tower` middleware that rate-limits HTTP requests with a `Limiter`.
 //!
-//! The layer decides a request in `call`. It answers a denial itself, and otherwise calls the inner
-//! service and returns a future that first waits for any queue, owner or delay. `request` has those
-//! steps, and `body` ties the request's slots to the response body.
+//! The layer decides a request in `call`. It answers a denial itself. Otherwise it calls the inner
+//! service, and returns a future that waits before it polls the service's future, if a rule
+//! requires that. A request can wait in a rule's queue, for a rule's `delay`, or for the cluster
+//! member that grants the quota of an exact limit. After a queue or a grant, the request is decided
+//! again and may still be denied.
+//!
+//! The module `request` has those steps, and `body` keeps the request's concurrency slots taken
+//! until the response body is dropped.
 
 mod admin;
 mod attributes;
@@ -189,6 +194,8 @@ where
             Ok(passed) => passed,
             Err(denial) => return Box::pin(ready(Ok(denial.map(Out::denied)))),
         };
+        // The future cannot borrow the service, so the call is made now, even for a request that
+        // must wait. Only the polling of its response is held back.
         let response = self.inner.call(Request::from_parts(parts, body));
         Box::pin(async move {
             let mut admitted = match passed {

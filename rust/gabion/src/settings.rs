@@ -1,5 +1,12 @@
-//! The cluster settings of every adapter: names, ranges and effects. A setting is `section.key` in
-//! YAML and `gabion_section_key` in nginx.
+//! Defines the numeric cluster settings once, with their names, ranges and effects, so that they
+//! mean the same in every configuration format.
+//!
+//! A setting is `section.key` in the YAML of gabiond and the Envoy module, and `gabion_section_key`
+//! in nginx. Each of those readers goes through `SETTINGS`, parses a value by its `Syntax`, checks
+//! its range, and calls `Setting::apply` to store it in a `Tuning`. Some settings have no effect,
+//! and are accepted so that older configurations still load.
+//!
+//! `Missing` has the warnings about advisable settings that a configuration lacks.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -27,9 +34,11 @@ pub enum Syntax {
 pub struct Tuning {
     /// Protocol settings.
     pub tunables: Tunables,
-    /// The error budget of rules that name none, in parts per million.
+    /// The default error budget of rules, in parts per million. A smaller budget makes gossip send
+    /// a changed count sooner, so that the cluster exceeds a limit by less.
     pub error_budget_ppm: Option<u32>,
-    /// The replication budget; by default it follows from the table's size.
+    /// The most counts (one key in one time bucket) that gossip tracks. By default it follows from
+    /// the table's size.
     pub max_cells: Option<u32>,
     /// The most Kubernetes endpoints that become peers.
     pub peers_max: Option<usize>,
@@ -101,6 +110,7 @@ pub const SETTINGS: &[Setting] = &[
         "gossip.target_err_bps",
         Syntax::Number,
         1..=10_000,
+        // One basis point is 100 parts per million.
         Effect::Set(|to, bps| to.error_budget_ppm = u32::try_from(bps * 100).ok()),
     ),
     setting(

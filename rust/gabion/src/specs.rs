@@ -1,8 +1,14 @@
 //! Translates rules into the specifications of the counter table and of replication.
 //!
-//! A rule is described three times: to the table, which counts; to the pump, which moves counts
-//! between the table and gossip; and to the gossip protocol, which calls a rule's counters a
-//! *limiter*. An *epoch* is one time bucket of a rule's counts.
+//! The lower crates know nothing of policies, so a start or a reload describes each rule to them
+//! three times:
+//!
+//! - To the table, which counts. A `SubSpec` describes the rule's part of the table, and its `plan`
+//!   has the rule's arithmetic.
+//! - To the *pump*, which moves counts between the table and gossip.
+//! - To the gossip protocol, which calls a rule's counters a *limiter*.
+//!
+//! An *epoch* is one time bucket of a rule's counts, and a *row* is one key's entry in the table.
 
 mod retained;
 
@@ -20,7 +26,8 @@ pub use retained::{Retained, counter_name};
 pub struct TableSpecs {
     /// For the table.
     pub table: Vec<SubSpec>,
-    /// For the pump, which goes by the smallest limit that a key can have.
+    /// For the pump. A rule with tiers has its smallest limit here, because the limit decides when
+    /// an update is urgent.
     pub pump: Vec<SubSpec>,
     /// For the gossip protocol.
     pub limiters: Vec<LimiterSpec>,
@@ -28,8 +35,11 @@ pub struct TableSpecs {
     pub names: Vec<String>,
 }
 
-/// The longest wait in the queue of a dry run, if a hit accrues in it. A token bucket keeps the
-/// hits that would be waiting as debt. spec: que-7
+/// The queue's timeout, if the rule is a dry run with a queue and its rate yields at least one hit
+/// in that time.
+///
+/// A dry run makes no request wait. To report what its queue would do, its token bucket keeps the
+/// hits that would be waiting as debt, for up to this long. spec: que-7
 fn dry_run_backlog_ns(rule: &Rule, extensions: &Extensions) -> Option<u64> {
     let timeout_ns = Queue::of(extensions)?.timeout_ns;
     let accrues = rule.rate.limit_over(timeout_ns) > 0;
@@ -43,7 +53,8 @@ impl TableSpecs {
         Self::of_subset(rules, all, Mode::counts)
     }
 
-    /// The rules in `order`. A rule gets rows only if its mode `needs_rows`.
+    /// Describes the rules in `order`. If `needs_rows` is false for a rule's mode, the rule keeps
+    /// its index in the table, but gets room for only one key.
     pub fn of_subset(
         rules: &RuleTable,
         order: impl Iterator<Item = RuleIdx>,
@@ -81,14 +92,16 @@ impl TableSpecs {
     pub fn keep_local(&mut self, at: usize) {
         self.pump[at].identity = gabion_pump::LOCAL;
         let limiter = &mut self.limiters[at];
-        // Under another name, peers that share a rule of the same identity cannot add to it.
+        // `short` is the id of the counters in gossip. Inverting it gives another id, so peers that
+        // share a rule of the same identity cannot add to these counters.
         limiter.short = !limiter.short;
         limiter.digest = LimiterSpec::UNLISTED;
         limiter.limit = 0;
     }
 
-    /// Replicates the token bucket at index `at` as precisely as callers need that lower its burst
-    /// to `burst`. Call it once. spec: bkt-11
+    /// Shortens the epochs of the token bucket at index `at`, for callers that lower its burst to
+    /// `burst`, as an nginx location can. Peers learn the time of a hit only by its epoch, so a
+    /// smaller burst needs finer epochs. Call it once. spec: bkt-11
     pub fn set_least_burst(&mut self, at: usize, burst: u32) {
         let Some(&plan) = self.pump[at].plan.as_bucket() else {
             return;

@@ -3,6 +3,10 @@
 //!
 //! The keys `static` and `dns` are read alike: an IP address is used as it is, and a host name is
 //! resolved periodically.
+//!
+//! A member's *peers* are the other members of its cluster, with which it exchanges counts. There
+//! are two steps. `discovery` only parses, when gabiond or the Envoy module reads its
+//! configuration. `peers` later builds the sources that the gossip thread will query.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -57,14 +61,15 @@ impl Discovery {
         })
     }
 
-    /// How many peers to expect before discovery has answered.
+    /// How many peers to expect before discovery has answered: one for each address and name.
     #[doc(hidden)]
     pub fn members_hint(&self) -> u32 {
         u32::try_from(self.addresses.len() + self.names().count()).unwrap_or(u32::MAX)
     }
 }
 
-/// `None` when the section is absent.
+/// Reads the section `discovery`, and reports any errors to `map`. Returns `None` if the section is
+/// absent.
 pub fn discovery(map: &mut MapReader<'_, '_>, peers_max: Option<usize>) -> Option<Discovery> {
     let mut map = map.map("discovery")?;
     let mut found = Discovery::default();
@@ -143,7 +148,7 @@ where
     }
 }
 
-/// Parses a list whose items may themselves be separated by commas. Invalid words are reported and
+/// Parses a list whose items may themselves be separated by commas. Invalid items are reported and
 /// left out.
 fn words<T, E: Display>(
     map: &mut MapReader<'_, '_>,
@@ -176,6 +181,7 @@ pub(super) fn peers(config: Discovery, bind: SocketAddr) -> Peers {
     }
 }
 
+/// Builds the source that finds peers in Kubernetes.
 #[cfg(feature = "kubernetes")]
 fn pods(config: Kubernetes, bind: SocketAddr, self_addr: Option<SocketAddr>) -> KubernetesPeers {
     let place = Place::here().with_kubeconfig();

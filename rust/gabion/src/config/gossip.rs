@@ -1,8 +1,13 @@
-//! Reads the YAML section `gossip`: the address, the cluster id, the key files and the numeric
-//! [`SETTINGS`], which nginx also has.
+//! Reads the YAML section `gossip`, which makes gabiond or the Envoy module a member of a cluster
+//! that shares its counts over UDP.
 //!
-//! Errors go to the reader. Settings that are valid but unwise produce notices, which the adapter
-//! logs as warnings.
+//! The section has the address, the cluster id, the key files and the numeric [`SETTINGS`], which
+//! nginx also has. The result is a `Gossip`, which later becomes the `Cluster` that starts the
+//! gossip thread.
+//!
+//! Errors are recorded in the `MapReader` and reading continues, so that all of them are reported
+//! at once. Settings that are valid but unwise produce *notices*, which the caller logs as
+//! warnings.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -37,7 +42,8 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// The library's settings. Without `with_peers` they have no source of peers.
+    /// Converts these settings to the form that starts gossip. Without `with_peers`, the result has
+    /// no source of peers.
     #[doc(hidden)]
     pub fn into_cluster(self, with_peers: bool) -> Cluster {
         Cluster {
@@ -64,6 +70,8 @@ pub fn gossip(
     watched: &mut Vec<PathBuf>,
 ) -> Option<Gossip> {
     let Some(mut map) = map.map("gossip") else {
+        // Sources of peers are useless without gossip. Kubernetes is left out of this test, so its
+        // settings alone are no error.
         let has_sources = discovery.is_some_and(|found| {
             Discovery {
                 kubernetes: None,
@@ -84,6 +92,7 @@ pub fn gossip(
             "this key is required; write the UDP address, such as 0.0.0.0:7946",
         );
     }
+    // A missing or invalid address has been reported. The placeholder lets reading continue.
     let bind = address(&mut map, "bind").unwrap_or(STANDALONE);
     let cluster = cluster(&mut map);
     for key in ["auth_key_file", "key_secret_file"] {
@@ -149,7 +158,8 @@ fn cluster(map: &mut MapReader<'_, '_>) -> Option<ClusterId> {
     }
 }
 
-/// Reads the settings of one section that nginx also has.
+/// Reads the numeric settings of one section, which are shared with nginx. `section` is the prefix
+/// of their paths, such as `gossip.`.
 pub fn tuning(map: &mut MapReader<'_, '_>, section: &str, notices: &mut Vec<String>) -> Tuning {
     let mut tuning = Tuning::default();
     for setting in SETTINGS {

@@ -1,5 +1,9 @@
 //! Reads the setting `response_headers`: a list of words that says which responses get rate-limit
 //! headers, and which families of headers they get. `[always, all]` is an example.
+//!
+//! A *family* is one convention for such headers, such as `X-RateLimit-*` or `Retry-After`. By
+//! default only denials get headers, and they get those two families. gabiond and the Envoy module
+//! call `response_headers` when they read their configuration.
 
 use gabion_admit::headers::Families;
 use gabion_rule::on_off::is_off;
@@ -32,7 +36,7 @@ impl When {
         }
     }
 
-    /// Whether a response with this verdict is included.
+    /// Whether a response with this verdict gets the headers.
     pub fn holds(self, denied: bool) -> bool {
         match self {
             When::Denied => denied,

@@ -1,5 +1,11 @@
-//! The settings of a member that gabiond and the Envoy module read alike: its storage, and which
-//! settings only a restart changes.
+//! Reads the storage settings of gabiond and the Envoy module, and detects changed settings that
+//! need a restart.
+//!
+//! `Storage` has the size of the counter table, and the file in which counts are saved.
+//!
+//! A reload cannot apply some settings, such as the gossip address. A running process keeps the
+//! `StartupSettings` that it started with. At each reload it compares them with those of the new
+//! configuration, so that it can tell the operator which changes are waiting for a restart.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::path::Path;
@@ -16,7 +22,7 @@ pub struct Storage {
     pub table_bytes: u64,
     /// Where counts are saved.
     pub state_file: Option<StateFile>,
-    /// The capacities of gossip.
+    /// The limits on gossip's memory that this section sets, such as `max_cells`.
     pub tuning: Tuning,
 }
 
@@ -66,7 +72,7 @@ impl StartupSettings {
             .with("discovery.self_addr", self_addr)
     }
 
-    /// Adds one. Its value is not kept, so it can be a secret.
+    /// Adds a setting. Only a hash of its value is kept, so the value can be a secret.
     #[must_use]
     pub fn with(mut self, name: &'static str, value: impl Hash) -> Self {
         let mut hash = DefaultHasher::new();
@@ -75,7 +81,8 @@ impl StartupSettings {
         self
     }
 
-    /// The names of the settings that differ.
+    /// The names of the settings that differ. Both lists must have been built in the same order,
+    /// since they are compared by position.
     pub fn differences(&self, other: &Self) -> Vec<&'static str> {
         let pairs = self.0.iter().zip(&other.0);
         let changed = pairs.filter(|(was, is)| was != is);

@@ -1,6 +1,12 @@
 //! Reads the YAML settings that gabiond and the Envoy module share.
 //!
-//! Errors are collected by the reader and reading continues, so that all are reported at once.
+//! Each of those programs walks its own configuration, and calls these functions for the common
+//! parts, so that a setting means the same in both. The submodules read whole sections, and this
+//! file reads single values.
+//!
+//! Every function takes a `MapReader`, which is a cursor over one YAML mapping. An invalid value is
+//! recorded there with its position and reading continues, so that all errors are reported at once.
+//! A result of `None` can thus mean absent or invalid.
 
 mod discovery;
 mod gossip;
@@ -69,7 +75,10 @@ pub fn file_of<T>(
     }
 }
 
-/// Reads `exact_timeout_min` and `exact_timeout_max`. The default of either yields to the other.
+/// Reads `exact_timeout_min` and `exact_timeout_max`, which bound how long a request under
+/// `pace: exact` waits for the member that owns its key. Returns `None` if neither is set.
+///
+/// If only one bound is set, it overrides a default of the other that conflicts with it.
 pub fn exact_timeout(map: &mut MapReader<'_, '_>, default_min_ns: u64) -> Option<Timeout> {
     let [min_ns, max_ns] = ["exact_timeout_min", "exact_timeout_max"]
         .map(|key| map.duration_ns(key, 1_000_000..=Timeout::LONGEST_NS));
@@ -112,12 +121,14 @@ pub fn state_file(
     Some(file)
 }
 
-/// Reads `member_place` from the section `runtime`.
+/// Reads `member_place` from the section `runtime`. That is the member's *ordinal*: its index, from
+/// 0, among the members of the cluster.
 pub fn ordinal(runtime: &mut MapReader<'_, '_>) -> Option<u32> {
     u32::try_from(runtime.u64_in("member_place", 0..=65_534)?).ok()
 }
 
-/// A strict rule splits its limit among members, so each member needs an ordinal.
+/// Reports a rule with `pace: strict` if there is no ordinal. Such a rule splits its limit into
+/// fixed shares, and the ordinal says which share belongs to this member.
 pub fn check_ordinal(rules: &[Rule], ordinal: Option<u32>, map: &MapReader<'_, '_>) {
     let strict = rules.iter().find(|rule| rule.pace.members().is_some());
     if let Some(rule) = strict

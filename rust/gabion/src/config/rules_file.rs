@@ -1,7 +1,13 @@
-//! The setting `rules_file`: policy files, in the format of nginx's `gabion_rules_file`.
+//! Reads the policy of gabiond or the Envoy module: the rules in the configuration itself, and the
+//! rules in the files that `rules_file` lists.
 //!
-//! The files are merged, and a flag or attribute that several declare must be the same in each.
-//! Every file is watched for changes, even one that is currently unreadable.
+//! The files have the format of nginx's `gabion_rules_file`, and are merged into one policy.
+//! Besides rules, a file can declare *flags* (switches that an operator sets at run time) and
+//! *attributes* (values derived from a request). If several files declare the same flag or
+//! attribute, the declarations must be equal.
+//!
+//! Every listed path is returned for watching, even if it is unreadable now, so that repairing the
+//! file causes a reload.
 
 use std::path::{Path, PathBuf};
 
@@ -65,7 +71,8 @@ pub(crate) fn policy_with(
     (all, paths)
 }
 
-/// A member sends its events to one receiver, so two policies must not name different ones.
+/// Reports two policies that name different receivers. A *receiver* is the webhook to which events
+/// are posted, and a member has only one.
 fn check_receivers(map: &MapReader<'_, '_>, one: &Policy, other: &Policy) {
     let receivers = [one, other].map(|policy| Receiver::of(&policy.attributes));
     if matches!(receivers, [Some(one), Some(other)] if one != other) {

@@ -1,8 +1,13 @@
-//! Suspends a request until the gossip driver has the rulings on its claims.
+//! Suspends (*parks*) a request until other members have answered it.
+//!
+//! Under an exact limit, a request makes a *claim* for quota to the member that owns its key, and
+//! the answer is a *ruling*. The gossip thread (the *driver*) talks to the owners. This file turns
+//! that exchange into a future, for which `acquire` is the entry point.
 //!
 //! The request registers under a *ticket*, a number that is unique in this process, and sends the
 //! driver an instruction with that ticket. The driver's thread stores the rulings under the ticket
-//! and wakes the task. If no answer comes, the claims lapse and are decided from local counts.
+//! and wakes the task. If no answer comes, the claims *lapse*, which means that the request is
+//! decided from local counts.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,8 +1,10 @@
-//! Works out which attributes an adapter must read from a request for a set of rules.
+//! Works out which attributes (named values, such as `path`) a proxy must read from a request for a
+//! set of rules. It runs when a policy loads, so that a request reads nothing else.
 //!
-//! A rule with `match: request` picks single attributes. Any other rule matches a whole descriptor,
-//! which the adapter must assemble from the attributes that have the names of its keys. `status` is
-//! left out, because only the response has it.
+//! A rule with `match: request` picks single attributes. Any other rule matches a whole
+//! *descriptor*, which is a list of `key=value` pairs as in Envoy's rate-limit API. The proxy must
+//! assemble that list from the attributes that have the names of the rule's keys. `status` is left
+//! out, because only the response has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +13,7 @@ use gabion_rule::{Matching, Rule, RuleTable};
 /// The attributes and descriptors of the rules in one table.
 #[derive(Clone, Debug)]
 pub struct Needs {
-    /// Their names, without `status`.
+    /// The names of the attributes to read, without `status`.
     pub attributes: Vec<String>,
     /// The keys of each of the [`descriptors`], as indices of `attributes`.
     pub descriptors: Vec<Vec<usize>>,
@@ -43,7 +45,7 @@ impl Needs {
         }
     }
 
-    /// Adds an attribute, unless it has it.
+    /// Adds an attribute, unless it is listed already or is `status`.
     pub fn add(&mut self, name: &str) {
         if name != "status" {
             intern(&mut self.attributes, name.as_bytes());
@@ -61,8 +63,10 @@ fn intern(attributes: &mut Vec<String>, name: &[u8]) -> usize {
     attributes.len() - 1
 }
 
-/// The keys of each descriptor for the rules without `match: request`. One descriptor serves all
-/// rules with the same keys, and only a path cares about their order.
+/// The keys of each descriptor that the rules without `match: request` need.
+///
+/// One descriptor serves all rules with the same set of keys. Only a rule with `match: path`
+/// depends on the order of the keys, so its order wins.
 pub fn descriptors<'r>(rules: impl Iterator<Item = &'r Rule>) -> Vec<Vec<Vec<u8>>> {
     let mut found = BTreeMap::new();
     for rule in rules.filter(|rule| rule.matching != Matching::Request) {

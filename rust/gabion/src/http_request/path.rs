@@ -5,12 +5,14 @@ use std::borrow::Cow;
 
 use gabion_rule::normal_form;
 
-/// See [`normal_form::path`].
+/// Normalizes a path as nginx does, for a server whose router is unknown. See
+/// [`normal_form::path`].
 pub fn normalized(target: &[u8]) -> Cow<'_, [u8]> {
     normal_form::path(target).into()
 }
 
-/// Decodes percent-escapes. Delimiters stay encoded, because routers do not split on them.
+/// Decodes percent-escapes, as Rust's routers do. An escaped `/`, `?` or `#` stays escaped, in
+/// upper case, because routers do not split on it. So `/%61%2fb` becomes `/a%2Fb`.
 pub(super) fn decoded(mut path: &[u8]) -> Cow<'_, [u8]> {
     if !path.contains(&b'%') {
         return path.into();

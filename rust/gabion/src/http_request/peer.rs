@@ -1,4 +1,8 @@
 //! Finds the address of a request's connection, wherever its server has put it.
+//!
+//! The `http` crate has no field for that address, so each server stores it in the request's
+//! extensions under a type of its own. The tower layer uses the address as a key to count by. An
+//! IPv4-mapped IPv6 address is turned into plain IPv4, so that a client has only one key.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,9 +1,13 @@
-//! Connects one request's life cycle to the gossip driver of its process.
+//! Connects one request's life cycle to the gossip thread (the *driver*) of its process.
 //!
-//! The pipeline's [`Lifecycle`] does no I/O: it returns *claims* for the owners of exact keys, and
-//! later *endings*, which say how each grant was used. A [`Flight`] sends both to the driver. Its
-//! caller runs `begin`, and while the request is parked, `wait` and `begin` again. It then decides
-//! the batch and calls `conclude`.
+//! A request has a life cycle if it must wait before its decision, or holds something afterwards,
+//! such as a concurrency slot. The pipeline's [`Lifecycle`] is that state machine, and does no I/O.
+//! It returns *claims*, which ask the member that owns an exact key for quota, and later *endings*,
+//! which say how each granted claim was used. A [`Flight`] sends both to the driver.
+//!
+//! The caller selects the request's rules into a `Batch` and runs `begin`. While the request is
+//! *parked*, which means that it must wait, the caller awaits `wait`, selects again and repeats
+//! `begin`. It then decides the batch and calls `conclude`.
 
 use std::time::Duration;
 
@@ -21,7 +25,7 @@ pub struct Flight {
     claims: Vec<Claim>,
     /// A delay that must pass before its other rules are decided.
     delay: Option<Duration>,
-    /// The rulings of its last wait.
+    /// The owners' answers (*rulings*) from its last wait.
     pub(crate) permit: Option<Box<Permit>>,
     has_waited: bool,
 }
@@ -64,8 +68,8 @@ impl Flight {
         }
     }
 
-    /// Has a request whose rules with `delay` are concluded go on to its other rules. It is parked
-    /// for any `delay` first. spec: que-14
+    /// Moves the request on to its other rules, after its rules with `delay` have admitted it. If
+    /// there is a `delay`, the request is first parked for that time. spec: que-14
     pub(crate) fn go_on(&mut self, delay: Option<Duration>) {
         self.life.go_on();
         self.permit = None;
@@ -73,7 +77,7 @@ impl Flight {
         self.has_waited = true;
     }
 
-    /// Whether it must [wait](Flight::wait), and then be selected again.
+    /// Whether the request must [wait](Flight::wait), and then have its rules selected again.
     #[inline]
     pub fn is_parked(&self) -> bool {
         !self.claims.is_empty() || self.delay.is_some()
@@ -135,6 +139,8 @@ impl Flight {
             return;
         };
         for ended in self.life.endings() {
+            // An *attempt* is a slot that counts the request until its response. The driver
+            // normally frees it. If the driver did not take it, it is freed here.
             let unsent = permit.end_attempt(ended);
             if let (Some(attempt), Some(table)) = (unsent, slots) {
                 table.release(attempt);

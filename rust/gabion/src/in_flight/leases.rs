@@ -1,8 +1,11 @@
-//! Stores leases, which give an id and an expiry to what a request holds.
+//! Stores leases, which give an id and an expiry to the concurrency slots and reserved quota that a
+//! running request holds.
 //!
-//! gabiond's caller is another process, which passes the id back to release the request's slots and
-//! report its cost. The expiry frees the slots if the caller never does. The store is sharded by
-//! lease number, so that requests seldom share a lock. spec: slt-9
+//! gabiond's caller is another process, so it cannot keep a guard. It gets a lease id instead, and
+//! passes that back in a *release*, which frees the request's slots and reports its cost. The
+//! expiry frees the slots if the caller never does. This file has only the storage and the
+//! statistics, and `runtime::leases` issues and ends leases. The store is sharded by lease number,
+//! so that requests seldom share a lock. spec: slt-9
 
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
@@ -21,7 +24,7 @@ use super::flight::Flight;
 
 /// The most open leases of a member. Further requests are admitted, and hold nothing.
 const LEASES_MAX: usize = 1 << 20;
-/// The most leases that hold nothing but still take a cost.
+/// The most *records*: leases that hold nothing any more, but whose cost can still be reported.
 const RECORDS_MAX: usize = 1 << 17;
 const SHARDS: usize = 16;
 
@@ -54,8 +57,9 @@ impl fmt::Display for LeaseId {
     }
 }
 
-/// A [`Flight`] between its decision and its release. A member can have a million, so the common
-/// case, a [`Single`] without grants, is stored compactly.
+/// The state of a request ([`Flight`]) between its decision and its release. A member can have a
+/// million, so the common case is stored compactly. That is a [`Single`], which waits for the
+/// report on only one rule, with no grant from a key's owner.
 pub(crate) enum Leased {
     Single(Single),
     Whole(Box<Flight>),
@@ -90,10 +94,11 @@ impl Leased {
 /// The leases of a member. Their times are monotonic.
 pub(crate) struct Leases {
     shards: [Mutex<LeaseBook<Leased>>; SHARDS],
-    /// Keyed at random, so that one id does not reveal the next.
+    /// Hashes `serial` into lease numbers. It is keyed at random, so that one id does not reveal
+    /// the next.
     numbers: RandomState,
     serial: AtomicU64,
-    /// By [`LEASE_RESULTS`].
+    /// The count and the log throttle of each way to end, in the order of [`LEASE_RESULTS`].
     ended: [(AtomicU64, Throttle); LEASE_RESULTS.len()],
     /// The sum of the costs in releases that found no lease.
     missed_cost: AtomicU64,

@@ -1,9 +1,14 @@
-//! Saves the leases and releases that no peer takes when a member stops, so that the next process
+//! Saves the leases and releases that no peer takes when gabiond stops, so that the next process
 //! can still free their slots and charge their costs.
 //!
-//! A file is named after the state file, with `.leases-` and 16 hexadecimal digits appended. It
-//! holds the line `gabion leases 1`, and then parcels in their wire encoding. Whoever removes the
-//! file owns its leases, so they are taken once even while two processes overlap. spec: state-11
+//! A *lease* stands for the concurrency slots and reserved quota of a running request, and a
+//! *release* is the caller's message that ends a lease. Members pass both to each other in gossip
+//! messages called *parcels*, and this file stores the same parcels on disk.
+//!
+//! A file is named after the state file, with `.leases-` and 16 random hexadecimal digits appended.
+//! It holds the line `gabion leases 1`, and then parcels in their wire encoding. The process that
+//! removes the file owns its leases, so they are taken once even while two processes overlap.
+//! spec: state-11
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -31,6 +36,7 @@ pub(crate) fn write(state_file: &Path, parcels: &[Parcel]) -> bool {
     true
 }
 
+/// Writes under the name `unfinished` and then renames, so that no reader sees half a file.
 fn write_through(unfinished: &Path, path: &Path, parcels: &[Parcel]) -> io::Result<()> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend(parcels.iter().flat_map(Parcel::encode));

@@ -1,4 +1,8 @@
 //! A limiter's admin API as a `tower` service.
+//!
+//! A program that embeds a `Limiter` mounts this service in its own HTTP server, to give operators
+//! the same pages and commands as gabiond. This file only holds the access settings.
+//! `serve_checked` checks each request against them and routes it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -78,6 +82,8 @@ impl<B> Service<http::Request<B>> for AdminService {
         let inner = Arc::clone(&self.limiter.0);
         let response = serve_checked(Arc::clone(&inner), &head, &access);
         Box::pin(async move {
+            // Threads count their requests separately. Add those counts up before a page reads
+            // them.
             inner.flush();
             Ok(response.await)
         })

@@ -1,9 +1,14 @@
-//! Ties a request's [`Guard`] to its response body, so that its slots stay taken while the body
-//! streams, and a gRPC status in the trailers reaches the rules.
+//! Keeps a request's [`Guard`] alive inside its response body, for the tower layer.
 //!
-//! Each body type also needs a way to carry the text of a denial. Rust allows no blanket
-//! implementation beside those for other crates' types, so a marker type keeps them apart. The
-//! compiler infers it.
+//! The guard holds the request's concurrency slots, and frees them when it is dropped. Inside the
+//! body, it keeps the slots taken while the body streams. It can also see a gRPC status in the
+//! trailers, which rules that charge by status need.
+//!
+//! The layer must also build a body of the same type for the text of a denial. Any type with
+//! `From<String>` can do that, and the others are listed at the end of this file. Rust rejects a
+//! blanket implementation beside implementations for other crates' types, since they might come to
+//! overlap. So the trait has a marker parameter, `FromString` or `Listed`, which the compiler
+//! infers.
 
 use std::any::Any;
 
@@ -37,7 +42,7 @@ pub trait ResponseBody<Marker> {
 #[derive(Clone, Debug)]
 pub enum FromString {}
 
-/// Marks the other bodies.
+/// Marks the bodies that this file lists one by one.
 #[derive(Clone, Debug)]
 pub enum Listed {}
 

@@ -1,7 +1,8 @@
-//! Puts rate-limit headers into a response.
+//! Puts rate-limit headers, such as `X-RateLimit-Remaining`, into a response of the tower layer.
 //!
-//! The values are formatted when the request is decided, and kept in one buffer until the inner
-//! service has responded, since a decision borrows its limiter.
+//! A `Decision` borrows its limiter, so it cannot move into the future that awaits the inner
+//! service. The header values are therefore formatted when the request is decided, and kept in one
+//! buffer until there is a response.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -34,7 +35,7 @@ impl HeaderList {
     /// Replaces any headers of the same names. All values share one allocation.
     pub(super) fn insert_into(&self, headers: &mut HeaderMap) {
         let text = Bytes::copy_from_slice(&self.text);
-        // A map that cannot grow has no room for them either way.
+        // The error is ignored: a map that cannot grow has no room for the headers either way.
         let _ = headers.try_reserve(self.ends.len());
         let mut start = 0;
         for &(name, end) in &self.ends {
@@ -48,14 +49,16 @@ impl HeaderList {
     }
 }
 
-/// Names and values were validated with the policy.
+/// Inserts a header, and skips it if it is invalid. Names and values from a policy were validated
+/// when the policy was read.
 pub(super) fn insert(headers: &mut HeaderMap, name: &str, value: &[u8]) {
     if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value)) {
         headers.insert(name, value);
     }
 }
 
-/// The headers of an admitted request. Parsing one of their names would allocate.
+/// Returns a constant for each header name that an admitted request can get, because parsing the
+/// name would allocate.
 fn usual_name(name: &str) -> Option<HeaderName> {
     Some(match name {
         "X-RateLimit-Limit" => const { HeaderName::from_static("x-ratelimit-limit") },

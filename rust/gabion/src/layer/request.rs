@@ -1,8 +1,13 @@
 //! Takes one request through the tower layer: its decision, any wait, and its response.
 //!
-//! [`Settings::check`] denies the request, admits it, or *parks* it because it must wait in a queue
-//! or for the owner of an exact key. A parked request keeps a copy of its attributes, and is
-//! decided again after each wait. [`Admitted::finish`] then completes the response.
+//! [`Settings::check`] denies the request, admits it, or *parks* it. A request is parked if it must
+//! wait in a queue, or for the cluster member that owns its key under an exact limit. A parked
+//! request keeps a copy of its attributes (the named values that rules read), and is decided again
+//! after each wait.
+//!
+//! An admitted request has a `Guard`, which holds its concurrency slots and any charge that is
+//! still due. [`Admitted::finish`] gives the guard the response's status, adds the rate-limit
+//! headers, and moves the guard into the response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +47,7 @@ pub(super) struct Parked {
     /// The attributes that the program has given.
     given: Vec<(Vec<u8>, Vec<u8>)>,
     parts: Parts,
+    /// The state that the limiter keeps between attempts to decide the request.
     open: Option<OpenRequest>,
 }
 
@@ -62,8 +68,8 @@ pub struct QueueTime(pub Duration);
 /// The response to a denied request.
 type Denial = Box<Response<String>>;
 
-/// What the headers of a response show, or `None` for a denial. Of stacked layers, the tightest
-/// sets the headers.
+/// A response extension with the remaining hits that the response's headers show, or `None` for a
+/// denial. If layers are stacked, it lets the layer with the fewest remaining hits set the headers.
 #[derive(Clone)]
 struct Remaining(Option<u32>);
 
@@ -72,7 +78,9 @@ struct Remaining(Option<u32>);
 struct Guards(Vec<Arc<Guard>>);
 
 impl Settings {
-    /// `given` are the attributes from the program. Only they make up the whole descriptor.
+    /// Decides a new request. `given` are the attributes from the program. Rules that match a whole
+    /// list of keys see only those, and rules with `match: request` also see the standard
+    /// attributes.
     pub(super) fn check(&self, given: &[Entry<'_>], parts: &Parts) -> Result<Passed, Denial> {
         let mut open = None;
         if let Some(admission) = self.decide(given, parts, &mut open) {
@@ -86,7 +94,7 @@ impl Settings {
         })))
     }
 
-    /// `None` if the request is parked in `open`.
+    /// Makes one attempt to decide the request. Returns `None` if the request is parked in `open`.
     fn decide(
         &self,
         given: &[Entry<'_>],
@@ -133,6 +141,7 @@ impl Settings {
         }))
     }
 
+    /// Turns a final decision into the state of an admitted request, or the response to a denial.
     fn admit(&self, admission: Admission<'_>, parts: &Parts) -> Result<Admitted, Denial> {
         let headers = HeaderList::of(&admission, self.families);
         let queue_time = admission.queue_time().map(QueueTime);

@@ -1,8 +1,12 @@
 //! Keeps the counters of removed rules in the table, so that a rule that returns goes on from its
 //! counts. spec: ret-1
 //!
-//! A retained rule follows the configured ones in the table. It is not enforced or charged, but is
-//! still replicated and saved. The first reload after its retention has ended frees its rows.
+//! Otherwise a reload that drops a rule by mistake would give every client a new quota. Each reload
+//! calls `Retained::carry_over`, which appends the removed rules to the new table's specifications.
+//!
+//! A retained rule follows the configured rules in the table. It is not enforced or charged, but is
+//! still replicated and saved. It is retained for a day, or until its hits have expired if that is
+//! sooner. The first reload after that frees its memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +18,8 @@ use gabion_table::limits::RULES_MAX;
 
 use super::TableSpecs;
 
-/// The name of a rule's counters. That of a token bucket does not depend on its rate or burst.
+/// The id by which a rule's counters are recognised across reloads. For a token bucket it is the
+/// *lineage*, which does not depend on the rate or the burst.
 pub fn counter_name(spec: &SubSpec) -> u64 {
     spec.plan.lineage().unwrap_or_else(|| spec.identity.short())
 }
