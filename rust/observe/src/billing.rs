@@ -1,7 +1,9 @@
-//! Records who was a customer, so that a usage export can list those who have left. spec: use-7
+//! Records who was a customer, so that a usage export can list the customers who have left.
+//! spec: use-7
 //!
-//! A lookup's list maps keys, such as API keys, to values, such as plans. A rule is *billed* if it
-//! counts by those keys over a time that can be invoiced.
+//! A *usage export* is the admin API's report of each customer's hits, for invoices. It finds the
+//! customers in a *lookup*: a list in the policy that maps keys, such as API keys, to values, such
+//! as plans. A rule is *billed* if it counts by those keys over a time that can be invoiced.
 //!
 //! A counter has only a hash of its key. An export finds the counters of the present list by
 //! hashing each entry, but it cannot turn a hash into a customer who has left. So a request under a
@@ -11,6 +13,10 @@
 //!
 //! Callers without an entry and customers without a call write nothing, so neither a flood nor a
 //! large list takes memory here.
+//!
+//! This file has `start`, which hooks the naming into a policy's rules when the policy loads. It
+//! also has the hook for a *sweep*, which looks in the counters for customers that were counted
+//! without a name.
 
 pub(super) mod coverage;
 mod departures;
@@ -74,13 +80,14 @@ impl Names {
     }
 }
 
-/// Has the requests of a policy's billed rules name their customers. A thread starts each new
-/// round, until the result is dropped. Returns `None` if no rule is billed.
+/// Makes the requests under a policy's billed rules record their customers' names. A thread starts
+/// each new round, until the returned sender is dropped. Returns `None` if no rule is billed.
 pub fn start(rules: &RuleTable, names: &Arc<Names>) -> Option<mpsc::Sender<()>> {
     let lookups = Vec::from_iter(Tracked::all(rules).map(Arc::new));
     let sizes = lookups
         .iter()
         .map(|lookup| lookup.entries().map_or(0, |all| all.count()));
+    // Marks remember the keys that were named in this round, so the largest list sizes them.
     let marks = Marks::new(sizes.max()?.try_into().unwrap_or(usize::MAX));
     let mut namers = BTreeMap::<RuleIdx, Vec<(&str, Namer)>>::new();
     for lookup in &lookups {

@@ -1,18 +1,23 @@
-//! Agrees with the peers and the state file on the time since which each billed rule has been
-//! counted, so that a usage export can say that it lacks a part of a period. spec: use-9
+//! Works out since when each billed rule has been counted, so that a usage export (a report of each
+//! customer's hits, for invoices) can say that it lacks a part of a period. spec: use-9
 //!
-//! Each rule has up to three replicated registers, each with a pair of numbers. The greater pair
-//! wins, so a time is inverted (`!`) where the earliest must win.
+//! A rule that is added or changed on the 10th has no counts for the first nine days of the month.
+//! No single member knows those times for the whole cluster, so they are kept in *registers*: small
+//! records that the gossip node replicates and saves in the state file. The gossip thread calls
+//! `Registers::run` to merge in what this member knows.
 //!
-//! - Its *start* has the inverted second since which it is counted, and 1 if a state file had
+//! Each rule has up to three registers, each with a pair of numbers. The greater pair wins a merge,
+//! so a time is inverted (`!`) where the earliest must win.
+//!
+//! - The *start* has the inverted second since which the rule is counted, and 1 if a state file had
 //!   failed to load then.
-//! - Its *interruption* exists once another rule has replaced it at some member. It has the start
-//!   of that successor, and the inverted second at which a member with the old rule first saw that.
-//!   The old rule lacks hits between the two.
-//! - Its *overlap* has the last second at which a member still had the replaced rule. The successor
+//! - The *interruption* exists once another rule has replaced this rule at some member. It has the
+//!   start of that successor, and the inverted second at which a member with the old rule first saw
+//!   that. The old rule lacks hits between the two.
+//! - The *overlap* has the last second at which a member still had the replaced rule. The successor
 //!   lacks that member's hits until then.
 //!
-//! The results are copied to [`RuleNotes`], where every worker can read them.
+//! The results are copied to [`RuleNotes`], where the process that serves an export can read them.
 
 use std::collections::BTreeSet;
 
@@ -23,19 +28,21 @@ use super::store::unix_ms;
 use super::tracked::Tracked;
 use crate::history::{Origin, RuleNotes};
 
-/// Notes that the billed rules of a policy are counted from now on, unless they were before.
+/// Notes that the billed rules of a policy are counted from now on, unless an earlier time is
+/// known.
 pub(crate) fn begin(rules: &RuleTable, notes: &RuleNotes) {
     for rule in Tracked::all(rules).flat_map(|tracked| tracked.rules) {
         notes.extend_coverage(rule, unix_ms() / 1_000);
     }
 }
 
-/// What the start register has in place of a lookup's name. It tells by which attribute the rule
-/// counts.
+/// The value for the field `lookup` of a start register. It is a hash of the name of the attribute
+/// that the rule counts by, so that `gone` can tell which rules counted the same customers.
 fn name_of(tracked: &Tracked) -> u64 {
     flag_name(&format!("counted by {}", tracked.from))
 }
 
+/// The id of a rule's start register. The ids of its other two registers each invert one half.
 fn start_id(rule: u64) -> Key {
     Key::new(rule >> 32, rule)
 }
@@ -51,9 +58,11 @@ fn overlap_id(start: Key) -> Key {
 
 /// The registers of a policy's rules, for one exchange with the node.
 pub(super) struct Registers<'a> {
+    /// The lookups (lists of customers), each with the ids of the rules that bill its keys.
     pub(super) lookups: &'a [Tracked],
     pub(super) notes: &'a RuleNotes,
     pub(super) pairs: Pairs<'a>,
+    /// Whether this member's state file failed to load.
     pub(super) has_lost_state: bool,
 }
 
@@ -83,8 +92,9 @@ impl Registers<'_> {
         self.pairs.raise(tracked.kept_s, INTERRUPTED, id, pair)
     }
 
-    /// The start registers of rules that the policy no longer has, each with its time. A rule whose
-    /// attribute has gone too may have counted the keys of any lookup.
+    /// The start registers of rules that the policy no longer has, each with its time. Rules that
+    /// counted by the attribute of another lookup are left out. A rule whose attribute has gone too
+    /// is included, since it may have counted the keys of any lookup.
     fn gone(&self, tracked: &Tracked) -> Vec<(Key, u64)> {
         let rules = self.lookups.iter().flat_map(|lookup| &lookup.rules);
         let present = BTreeSet::from_iter(rules.copied().map(start_id));
@@ -97,6 +107,7 @@ impl Registers<'_> {
             .node
             .former_keys()
             .filter(|register| {
+                // A `left_s` above 0 marks the register of a key that has left a list.
                 register.left_s == 0
                     && !unrelated.contains(&register.lookup)
                     && !present.contains(&register.id)

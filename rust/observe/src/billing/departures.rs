@@ -1,11 +1,16 @@
-//! Translates between names and the *departures* of release 0.4. That keeps usage exports right in
-//! a rolling upgrade and after a rollback. spec: use-12
+//! Translates between this release's record of former customers and that of release 0.4. That keeps
+//! usage exports (reports of each customer's hits) right in a rolling upgrade and after a rollback.
+//! spec: use-12
 //!
-//! This release records a *name* for each customer that it counts. Release 0.4 instead records a
-//! departure, in a replicated register, when a key leaves a list. So this module reads each
-//! departure as a name, and writes a departure for each named entry that the list lacks. A
-//! register's text is the encrypted entry, unless its writer withholds that because it may be a
-//! credential.
+//! Customers are the entries of a *lookup*, which is a list of keys with values. Counters have only
+//! hashes, so an export needs a record of the entries that have left the list. This release records
+//! a *name* (the entry and a time) for each customer that it counts. Release 0.4 instead records a
+//! *departure* when a key leaves a list, in a *register*, which is a small record that gossip
+//! replicates.
+//!
+//! The gossip thread calls `exchange`, which reads each departure as a name, and writes a departure
+//! for each named entry that the list lacks. A register's text is the encrypted entry, unless its
+//! writer *withholds* the text because it may be a credential.
 
 use std::collections::BTreeSet;
 
@@ -21,14 +26,17 @@ use super::store::{Id, Names, Text};
 use super::tracked::Tracked;
 use crate::seal::{decrypt, encrypt};
 
+/// Separates the hashes that identify departures from counter keys.
 const IDENTITY: CounterIdentity = CounterIdentity(*b"left its lookup ");
-/// The first byte of the text of an entry that has come back. No key in a register is that long.
+/// The first byte of the text of an entry that has come back to its list. An untagged text starts
+/// with the length of its key, and no key in a register is that long.
 const RETURNED: u8 = 253;
-/// The same for each kind of register: a departure that was seen, a return, and two of departures
-/// that were assumed.
+/// The first byte, or *tag*, of each kind of register that release 0.4 writes: none for a departure
+/// that it saw, one for a return, and two for departures that it assumed.
 const TAGS: [Option<u8>; 4] = [None, Some(RETURNED), Some(254), Some(255)];
-/// Stands for a withheld text, where release 0.4 writes none. That release cannot open it either,
-/// and this one can tell that a name has the same information.
+/// What this release writes for a withheld text, where release 0.4 leaves the text empty. Release
+/// 0.4 can decrypt neither. The difference tells this release that the register only repeats a
+/// name, and so need not be read.
 const WITHHELD: [u8; 1] = [0];
 /// A new customer's name can reach the gossip thread this much sooner than the list that has it.
 const LIST_LAG_S: u64 = 5;
@@ -44,7 +52,7 @@ pub struct Departure {
 }
 
 impl Names {
-    /// Names the entry of a departure, unless it has a name that is as late.
+    /// Records a departure as a name, unless the entry has a name that is at least as recent.
     pub fn import(&self, lookup: &Tracked, departure: &Departure) {
         let Departure { entry, left_s, tag } = departure;
         let text = (&*entry.key, &*entry.value);
@@ -89,11 +97,13 @@ fn open(hasher: &KeyHasher, register: &FormerKey) -> Option<Departure> {
     Some(Departure { entry, left_s, tag })
 }
 
-/// Makes names of the node's departures. Returns the time of the latest that it cannot name, or 0.
+/// Records the node's departures as names. Returns the time of the latest withheld departure whose
+/// entry is unknown here, or 0 if there is none.
 fn read(sealer: &Sealer, lookup: &Tracked, node: &Node) -> u64 {
     let Sealer { names, hasher, .. } = sealer;
     let name = flag_name(&lookup.name);
-    // Any name that no lookup has may be this one's former name.
+    // Registers of the policy's other lookups are skipped. A register under any unknown lookup is
+    // read, since this lookup may have been renamed.
     let others = sealer.lookups.iter().map(|other| flag_name(&other.name));
     let others = Vec::from_iter(others.filter(|other| *other != name).chain([ARRIVALS]));
     let mut withheld = BTreeSet::new();
@@ -126,8 +136,8 @@ fn read(sealer: &Sealer, lookup: &Tracked, node: &Node) -> u64 {
     unnamed.map(|register| register.left_s).fold(0, u64::max)
 }
 
-/// Gives the node a departure for each named entry that the list lacks. Returns how many of those
-/// are from `since_s` or later.
+/// Gives the node a departure for each named entry that the list lacks, and that was in use at
+/// `since_s` or later. Returns the number of those entries, or `None` without a complete list.
 fn write(sealer: &Sealer, lookup: &Tracked, node: &mut Node, since_s: u64) -> Option<usize> {
     let Sealer { names, hasher, .. } = sealer;
     let mut former = names.former_entries(lookup, &*lookup.whole_entries()?).all;

@@ -1,11 +1,20 @@
-//! Connects billing to the gossip node, which replicates and saves it. It runs on the gossip
-//! thread. spec: use-8
+//! Connects billing to the gossip node, which replicates its records and saves them in the state
+//! file. The gossip thread calls it regularly. spec: use-8
 //!
-//! Each call merges the customers' names that peers have sent, and gives the node the names that
-//! have changed here. Less often, a *review* brings the node's registers up to date. Those record
-//! what a usage export may lack: lost names, lapses, the start of each rule, and what release 0.4
-//! needs to know. A review is due when a list or a register has changed, after a sweep or a miss,
-//! at the start of each period, and otherwise once a minute.
+//! Billing lets a *usage export* list each customer's hits. Customers are the entries of a *lookup*
+//! (a list of keys), and a *name* records that an entry was counted, so that the customer can still
+//! be listed after leaving. Each call merges the names that peers have sent, and gives the node the
+//! names that have changed here.
+//!
+//! Less often, a *review* updates the node's *registers*, which are small replicated records. They
+//! say what an export may lack: names that found no memory, times whose hits were not counted or
+//! saved (*lapses*), and the time before each rule's start. They also hold what release 0.4 needs
+//! to know. A review is due:
+//!
+//! - when a list or a register has changed;
+//! - after a *sweep*, which searches the counters for customers without a name;
+//! - after a *miss*, which is a request that found no entry because a list was incomplete;
+//! - at the start of each billing period, and otherwise once a minute.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -29,16 +38,18 @@ use crate::history::{History, SECOND_NS};
 const REVIEW_S: u64 = 60;
 
 struct Exchange {
+    /// The names and the lookups, with the means to encrypt names for peers.
     sealer: Arc<Sealer>,
     history: Arc<History>,
     /// The misses of every list, since a price can come from a list that is not exported.
     misses: Vec<Misses>,
-    /// [`Word::Changes`] when the node was last told of them.
+    /// The value of [`Word::Changes`] when the node was last given the changed names.
     changes: u64,
-    /// The digest of each lookup's entries at the last review, if they were whole.
+    /// The digest of each lookup's entries at the last review, if its list was complete.
     digests: Vec<Option<u64>>,
     /// The node's revision after the last review.
     revision: u64,
+    /// When the next review is due even if nothing changes.
     due_s: u64,
 }
 
@@ -97,7 +108,7 @@ impl Billing for Exchange {
 }
 
 impl Exchange {
-    /// Each lookup that has whole entries, with their digest.
+    /// Each lookup whose list is complete, with the digest of its entries.
     fn loaded(&self) -> impl Iterator<Item = (&Tracked, u64)> {
         let lookups = self.sealer.lookups.iter();
         lookups.filter_map(|lookup| Some((lookup, lookup.whole_entries()?.digest())))
@@ -108,11 +119,16 @@ impl Exchange {
     /// swept.
     fn sweep_if_due(&self, node: &mut Node, now: &Circumstances) -> bool {
         let names = &self.sealer.names;
+        // This is the number of peers whose release writes no names. It is `None` while this member
+        // is still receiving its counts, when a sweep would be too early.
         let Some(earlier_peers) = now.earlier_peers else {
             return false;
         };
         let now_s = now.cluster_ns / SECOND_NS;
         let is_final = earlier_peers == 0;
+        // Both numbers in one word: 2 such peers and 3 loaded lookups give `2 << 32 | 3`. A sweep
+        // is due if that differs from the last sweep's, or if this member has a version of a list
+        // whose customers nobody has named.
         let circumstances = (earlier_peers as u64) << 32 | self.loaded().count() as u64;
         let closes_gap = |(lookup, digest)| {
             is_final && Versions::new(Pairs { node, now_s }, lookup, digest).has_unseen()
@@ -178,7 +194,8 @@ impl Exchange {
         .run();
         self.digests = digests;
         self.revision = node.former_keys_revision();
-        // A member whose rule others have replaced says so in each period. spec: use-9
+        // If peers have replaced a rule that this member still has, the member must record that in
+        // each period. So a review is also due when the next period starts. spec: use-9
         let starts = lookups.iter().map(|lookup| lookup.next_period_s(now_s));
         self.due_s = starts.fold(now_s + REVIEW_S, u64::min);
         Some(known)

@@ -1,10 +1,15 @@
-//! Shares *lapses* with the peers and the state file. A lapse is a time whose hits were not counted
-//! or not saved, so that a usage export of it is incomplete. spec: use-14
+//! Shares *lapses* with the peers and the state file. A lapse is a span of time whose hits were not
+//! counted or not saved. A usage export, which reports each customer's hits for invoices, must say
+//! that it is incomplete for that time. spec: use-14
 //!
-//! There are two causes. A request *misses* if it finds no entry because the member lacks a part of
-//! a list. And hits are *unsaved* if a member could not write its state file before it stopped.
-//! Each lapse is a replicated register with its last and its first second. The greater pair wins,
-//! so a lapse that goes on grows.
+//! There are two causes. A request *misses* if it finds no entry in a lookup (a list of customers)
+//! because the member lacks a part of the list. And hits are *unsaved* if a member could not write
+//! its state file before it stopped.
+//!
+//! Each lapse is a *register*: a small record that the gossip node replicates, here with the pair
+//! of its last and its first second. The greater pair wins a merge, so a lapse that goes on grows.
+//! The gossip thread calls these functions to write the member's own lapses to the registers, and
+//! to copy all lapses to `RuleNotes`, where exports read them.
 
 use std::ops::RangeInclusive;
 
@@ -21,7 +26,7 @@ const VOID: u64 = u64::MAX;
 /// A miss takes up to this long to reach the gossip thread.
 const NOTICE_S: u64 = 2;
 
-/// Copies the lapses of one kind to where every worker reads them.
+/// Copies the lapses of one kind to the memory from which exports read them.
 fn publish(pairs: &Pairs<'_>, lapse: Lapse<'_>, notes: &RuleNotes) {
     let spans = all(pairs, lapse).map(|(until_s, from_s)| from_s..=until_s);
     notes.set_lapses(lapse, spans.collect());
@@ -51,7 +56,7 @@ pub(super) struct Misses {
     lookup: String,
     first_s: Option<u64>,
     last_s: u64,
-    /// The end of the lapse that the node has.
+    /// The last second of the lapse as it was last given to the node.
     shared_s: u64,
 }
 
@@ -68,7 +73,8 @@ impl Misses {
         let Some(age_s) = notes.take_miss(&self.lookup) else {
             return;
         };
-        // Each time that a list was stale is a lapse of its register.
+        // A miss with an age reports a time for which the list was stale. Each such time starts a
+        // new lapse, with a register of its own. Other misses extend the current lapse.
         if age_s > 0 || self.first_s.is_none() {
             self.first_s = Some(now_s.saturating_sub(age_s + NOTICE_S));
             self.shared_s = 0;
@@ -76,7 +82,7 @@ impl Misses {
         self.last_s = now_s;
     }
 
-    /// Whether the exports of a lookup need the node to learn of them now.
+    /// Whether the lapse has grown enough since it was last shared to change a lookup's exports.
     pub(super) fn is_due(&self, tracked: &Tracked) -> bool {
         tracked.is_later(self.last_s, self.shared_s)
     }
@@ -108,7 +114,8 @@ pub(super) fn exchange_unsaved(
         pairs.raise(kept_s, LAPSES, id(until_s), (until_s, *span.start()));
     }
     for (until_s, _) in Vec::from_iter(all(pairs, Lapse::Unsaved)) {
-        // A member that has run since then still has those hits.
+        // This member has run since before the lapse ended, so it still has those hits from gossip,
+        // and the lapse is void.
         if history.started_ns() / SECOND_NS < until_s {
             pairs.raise(kept_s, LAPSES, id(until_s), (until_s, VOID));
         }
@@ -116,7 +123,8 @@ pub(super) fn exchange_unsaved(
     publish(pairs, Lapse::Unsaved, &history.rules);
 }
 
-/// Shares the time at which some member last had no room for a name.
+/// Shares the time at which some member last had no memory to record a customer's name. If that
+/// customer later leaves the list, exports cannot list it.
 pub(super) fn exchange_lost_names(pairs: &mut Pairs<'_>, lookups: &[Tracked], names: &Names) {
     let id = Key::new(flag_name("lost names"), 0);
     let (known_s, _) = pairs.get(id).unwrap_or_default();

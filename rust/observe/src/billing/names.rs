@@ -1,14 +1,18 @@
 //! Decides when a customer's name is written, and tells a usage export what the names say.
 //! spec: use-7
 //!
-//! A *name* is an entry of a lookup (a key and its value) with a time. A request writes it once in
-//! each *round*, which is the rule's period or at least an hour, so the name stands for usage until
-//! the end of that round. A member that sees a named entry leave its list gives the name that time
-//! instead. An export lists the present entries, and then the named entries that the list no longer
-//! has.
+//! A usage export reports the hits of each entry of a *lookup*, which is a list that maps keys,
+//! such as API keys, to values, such as plans. Counters have only hashes, so the export needs a
+//! record of the entries that have left the list.
+//!
+//! That record is the *name*: an entry with a time, which its `Stamp` holds. A request writes it
+//! once in each *round*, which is the rule's period or at least an hour, so the name stands for
+//! usage until the end of that round (`note_count`). A member that sees a named entry leave its
+//! list gives the name that time instead (`note_change`). An export lists the present entries, and
+//! then the named entries that the list no longer has (`former_entries`).
 //!
 //! A peer can *withhold* the text of a name, as for a credential, and send only its hashes. Such a
-//! name is explained by any entry with the same hashes. Otherwise the export reports a gap.
+//! name is explained by any known entry with the same hashes. Otherwise the export reports a gap.
 
 use std::collections::BTreeMap;
 
@@ -19,15 +23,18 @@ use super::tracked::Tracked;
 
 /// A request this close to the end of a round may be charged in the next one.
 pub(super) const EARLY_S: u64 = 1;
-/// A name outlasts its periods by the shortest round.
+/// A name is kept this much longer than exports need its periods. That is the shortest round.
 const SLACK_S: u64 = 3_600;
-/// Members take a new list within this time of each other, so a later one corrects the time.
+/// Members load a new list within this time of each other. Within it, a member that sees an entry
+/// leave later than its peers did moves the time of leaving forward.
 const LAG_S: u64 = 60;
-/// For how long an entry that has left without a name is kept, in case one is on its way.
+/// For how long the text of an entry that has left without a name is kept, in case a peer's name
+/// for it is on its way. Such an entry is stored with a time of 0.
 const UNCOUNTED_KEPT_S: u64 = 600;
 /// How many such entries are kept from one change. A purge of dormant keys must not take memory.
 const UNCOUNTED_MAX: usize = 1_024;
-/// The same before the first sweep, which may find that an earlier release has counted them.
+/// The same before the first *sweep*, which searches the counters for customers without a name. It
+/// may find that an earlier release has counted these entries.
 const UNCOUNTED_MAX_AT_START: usize = 65_536;
 
 /// A key of a lookup with a value that it has had.
@@ -109,14 +116,18 @@ impl Names {
         });
     }
 
-    /// Dates the named entries that `new` lacks, and gives their texts to the names that peers have
-    /// withheld. Call it before the entries change, so that no export finds a key in neither.
-    /// Returns whether any entry has left.
+    /// Handles a new version of a list. Records the time at which named entries have left, and
+    /// supplies their texts to the names that peers have withheld. Returns whether any entry has
+    /// left.
+    ///
+    /// Call it before the list changes. Otherwise an export could find a key neither in the list
+    /// nor among the former entries.
     pub fn note_change(&self, lookup: &Tracked, old: &Snapshot, new: &Snapshot) -> bool {
         if old.digest() == new.digest() || new.is_partial() {
             return false;
         }
-        // A new customer may have called before the list had it, and may never call again.
+        // A new customer may have called before the list had it, and may never call again. So the
+        // counters are searched for the keys that arrive, and for those that leave without a name.
         let arrived = texts(new).filter(|(key, _)| old.get(key).is_none());
         let is_unnamed = |text: &Text<'_>| {
             self.stamp_of(Id::of(lookup.id, *text))
@@ -149,7 +160,8 @@ impl Names {
                 match known.filter(|known| known.time_s > 0) {
                     // It has no name yet, but its text may explain a name that a peer withholds.
                     None => (left <= uncounted_max).then_some(uncounted),
-                    // This member has started with an old copy of the list.
+                    // It left long ago, and this member has only started with an old copy of the
+                    // list.
                     Some(known) if known.has_left && known.time_s + LAG_S < now_s => None,
                     Some(_) => Some(lookup.stamp(now_s, true)),
                 }

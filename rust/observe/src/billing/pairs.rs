@@ -1,9 +1,13 @@
-//! Registers that hold a pair of numbers, which members replicate and save.
+//! Stores billing's shared facts, such as since when a rule is counted, as pairs of numbers that
+//! members replicate and save.
 //!
-//! The gossip node has a log of registers for keys that have left a lookup ([`FormerKey`]). Billing
-//! uses the same log for its other shared facts, such as since when a rule is counted. Such a
-//! register has a `left_s` of 0, and two big-endian numbers as its text. The greater pair wins a
-//! merge, so a time of which the earliest must win is stored inverted.
+//! The gossip node replicates small records, called *registers*, for keys that have left a lookup's
+//! list ([`FormerKey`]). Billing reuses them for its other facts, so those need no message of their
+//! own. Such a register has a `left_s` (time of leaving) of 0, and two big-endian numbers in
+//! `sealed`, where a former key has its encrypted text.
+//!
+//! The greater pair wins a merge, so members agree whatever the order of their updates. A time of
+//! which the earliest must win is therefore stored inverted.
 
 use gabion_node::Node;
 use gabion_rule::Key;
@@ -16,9 +20,10 @@ pub(super) const INTERRUPTED: u64 = u64::from_be_bytes(*b"replaced");
 pub(super) const VERSIONS: u64 = u64::from_be_bytes(*b"versions");
 /// A lookup's new entries, which only release 0.4 writes.
 pub(super) const ARRIVALS: u64 = u64::from_be_bytes(*b"arrivals");
-/// The times whose hits may be missing.
+/// The spans of time whose hits may be missing from the counts.
 pub(super) const LAPSES: u64 = u64::from_be_bytes(*b"a lapse ");
 
+/// Decodes the pair of a register.
 pub(super) fn pair_of(register: &FormerKey) -> Option<(u64, u64)> {
     let (first, rest) = register.sealed.split_first_chunk()?;
     Some((
@@ -38,7 +43,8 @@ impl Pairs<'_> {
         pair_of(self.node.former_key(id)?)
     }
 
-    /// Merges a pair into a register, keeps that for at least `kept_s`, and returns the winner.
+    /// Merges a pair into the register `id`, keeps the register for at least `kept_s` from now, and
+    /// returns the winning pair. `lookup` says what kind of register it is.
     pub(super) fn raise(
         &mut self,
         kept_s: u64,

@@ -1,9 +1,15 @@
-//! Encodes and encrypts the names of customers, for peers and for the state file. spec: wire-103
+//! Encodes and encrypts (*seals*) the names of customers, for peers and for the state file.
+//! spec: wire-103
 //!
-//! A *name* is a key and a value of a lookup, with the time at which that customer was counted.
-//! Names are sent in batches, each encrypted under the counter secret. If that secret is public, a
-//! key that may be a credential is *withheld*: peers get only its hashes. The state file always has
-//! the full text.
+//! A *name* is a key and a value of a lookup (a list of customers), with the time at which that
+//! customer was counted. Members share names so that any of them can export the usage of a customer
+//! who has left the list. The gossip node treats them as opaque bytes: it gets them through
+//! `NameSource`, and what it receives goes to `Sealer::merge`.
+//!
+//! Names are sent in batches, each encrypted under the secret that hashes counter keys. If none is
+//! configured, that secret follows from the cluster id and is thus *public*. A key that may be a
+//! credential is then *withheld*: peers get only its hashes. The state file always has the full
+//! text.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -19,7 +25,8 @@ use crate::seal::{decrypt, encrypt};
 const NONCE_IDENTITY: CounterIdentity = CounterIdentity(*b"names: the nonce");
 /// The nonce and the tag.
 const SEAL_BYTES: usize = 12 + 16;
-/// A name's lookup, its stamp, and the lengths of its key and its value.
+/// The fixed part of an encoded name: its lookup's id, its times, and the lengths of its key and
+/// its value.
 const HEAD_BYTES: usize = 8 + 8 + 2 + 2;
 
 /// A member's names, with the rules for what its peers may learn.
@@ -37,7 +44,8 @@ impl std::fmt::Debug for Sealer {
     }
 }
 
-/// Lengths of 0 say that the hashes of the key and the value follow in their place.
+/// Appends one name. For a withheld name both lengths are 0, and the hashes of the key and the
+/// value follow instead of their bytes.
 fn encode(name: Name<'_>, bytes: &mut Vec<u8>) {
     let (key, value) = name.text.unwrap_or_default();
     bytes.extend(name.id.lookup.to_le_bytes());
@@ -98,8 +106,8 @@ impl Sealer {
         [&nonce.to_bytes()[..], &sealed].concat()
     }
 
-    /// Merges names that any member has sealed. Those under another secret are left out, as its
-    /// counts are.
+    /// Stores a batch of names that any member has sealed. A batch under another secret cannot be
+    /// decrypted and is ignored, like the counts of such a member.
     pub(super) fn merge(&self, sealed: &[u8]) -> Option<()> {
         let (nonce, sealed) = sealed.split_first_chunk()?;
         let plain = decrypt(&self.hasher, Key::from_bytes(*nonce), sealed)?;
@@ -112,8 +120,8 @@ impl Sealer {
 }
 
 impl NameSource for Sealer {
-    /// Encodes as many of the names at `places` as fit in `room` bytes. Also returns how many
-    /// places it has dealt with.
+    /// Seals as many of the names at `places`, which are positions in the store, as fit in `room`
+    /// bytes. Also returns how many places it has dealt with.
     fn for_peers(&self, places: &mut dyn Iterator<Item = u32>, room: usize) -> (Vec<u8>, usize) {
         let room = room - SEAL_BYTES;
         let mut plain = Vec::new();
@@ -121,6 +129,7 @@ impl NameSource for Sealer {
         let mut used = 0;
         for place in places {
             if let Some(mut name) = self.names.at(place, &mut buffer) {
+                // A text that could never fit is withheld too, so that the name is still sent.
                 name.text = name.text.filter(|(key, value)| {
                     let fits = HEAD_BYTES + key.len() + value.len() <= room;
                     fits && !self.withholds(name.id.lookup, key)
@@ -140,6 +149,7 @@ impl NameSource for Sealer {
     fn for_state_file(&self) -> Vec<u8> {
         let mut plain = Vec::new();
         self.names.each(|name| {
+            // A time of 0 marks an entry that is not known to have been counted.
             if name.stamp.time_s > 0 {
                 encode(name, &mut plain);
             }

@@ -1,11 +1,15 @@
-//! Stores the *names* of one member, in words that processes can share. A name says that a
-//! customer, which is a key and a value of a lookup, was counted at some time. A usage export needs
-//! it to list a customer who has left the lookup. spec: use-7
+//! Stores the *names* of one member, in atomic words that nginx's worker processes can share.
 //!
-//! Requests write here, so nothing locks or allocates, and a worker that crashes leaves nothing
-//! stuck. *Records* are appended to an arena, and an index of buckets finds them by their id. A
-//! record's *place* is the index of its first word. Only a record's [`Stamp`], which has its times,
-//! changes, until the record has expired and another name takes its place.
+//! A name says that a customer, which is a key and a value of a lookup (a list in the policy), was
+//! counted at some time. A usage export needs it to list a customer who has left the lookup,
+//! because counters have only hashes. Requests write names, the gossip thread sends those that have
+//! changed, and exports scan them all. spec: use-7
+//!
+//! Since requests write here, nothing locks or allocates, and a worker that crashes leaves nothing
+//! stuck. The memory has three parts: a header of `Word`s, a hash index, and an arena to which
+//! *records* are appended. A record's *place* is the index of its first word. Only a record's
+//! [`Stamp`], which has its times, changes, until the record has expired and another name reuses
+//! it. The stamp is one word, so it also serves as the record's sequence lock.
 //!
 //! Two writers can each add a record for the same name. Readers take the later time of the two, and
 //! the record that is not renewed expires.
@@ -27,10 +31,13 @@ pub const NAMES_BYTES: usize = 127 << 20;
 // A larger block would get huge pages, and its first name would make 4 MiB resident.
 const _: () = assert!(NAMES_BYTES < HUGE_FROM_BYTES);
 
+/// The slots in one bucket of the index.
 const WAYS: usize = 8;
 const BUCKETS: usize = 3 << 16;
-/// A slot of the index has 32 bits of an id's hash, and then the place of its record.
+/// The first word of the index. Each slot there has 32 bits of an id's hash, above the place of its
+/// record.
 const INDEX: usize = 8;
+/// The first word of the records.
 const ARENA: usize = INDEX + BUCKETS * WAYS;
 
 /// A word at the start of the store.
@@ -44,8 +51,9 @@ pub(super) enum Word {
     ClockOffsetMs,
     /// When a name last found no room, at this member or at a peer.
     LostS,
-    /// The circumstances of the last sweep: the number of peers of earlier releases, above that of
-    /// loaded lookups. It is 0 before the first sweep.
+    /// The circumstances of the last *sweep*, which searches the counters for customers without a
+    /// name. The upper half has the number of peers of earlier releases, and the lower half the
+    /// number of loaded lookups. It is 0 before the first sweep.
     Swept,
 }
 
@@ -121,7 +129,11 @@ impl Stamp {
         }
     }
 
-    /// 32 bits for the time, one for `has_left`, 30 for the expiry in minutes, and [`CHANGED`].
+    /// Packs the stamp. From the top, the word has 32 bits for the time, one for `has_left`, 30 for
+    /// the expiry in minutes, and one for [`CHANGED`].
+    ///
+    /// For example, a time of 100 s, without `has_left` and kept until 600 s, is
+    /// `100 << 32 | 10 << 1`. The cap on the minutes keeps any stamp from being `BUSY`.
     pub(super) fn to_word(self) -> u64 {
         let minutes = self.until_s.div_ceil(60).min((1 << 30) - 2);
         self.time_s.min(u32::MAX.into()) << 32 | u64::from(self.has_left) << 31 | minutes << 1
@@ -226,7 +238,7 @@ impl Record<'_> {
             let words = TEXT..TEXT + (key_bytes + value_bytes).div_ceil(8);
             buffer.clear();
             buffer.extend(words.flat_map(|word| self.load(word).to_le_bytes()));
-            // Otherwise the parts may be those of two names.
+            // If the stamp has changed, the copy may mix two names, so it is read again.
             if self.load(STAMP) == word {
                 let text = (&buffer[..key_bytes], &buffer[key_bytes..][..value_bytes]);
                 let text = (key_bytes > 0).then_some(text);
@@ -428,6 +440,7 @@ fn find(memory: &RawMem, id: Id, now_s: u64) -> Option<(Record<'_>, u64)> {
 /// there was space.
 fn insert(memory: &RawMem, name: Name<'_>, now_s: u64) -> bool {
     let hash = name.id.hash();
+    // The index slot: the upper half of the hash, above the place.
     let entry_of = |record: Record<'_>| hash >> 32 << 32 | u64::from(record.place);
     let (key, value) = name.text.unwrap_or_default();
     let words = (key.len() + value.len()).div_ceil(8);

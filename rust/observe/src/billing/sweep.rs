@@ -1,10 +1,10 @@
-//! Sweeps: names the entries of a lookup that have usage, but no name for it.
+//! Finds the customers that have usage but no name, and names them. That search is a *sweep*.
 //!
-//! A request normally records its customer's *name* (the entry and the time), so that a usage
-//! export can list the customer after it has left the list. But an earlier release counts without
-//! names, and so does any member until its list has a customer who has just signed up. A *sweep*
-//! repairs that. It computes the counter key of each given entry, and names the entry if that
-//! counter exists.
+//! Customers are the entries of a *lookup*, a list of keys with values. A request normally records
+//! its customer's *name* (the entry and the time), so that a usage export can list the customer
+//! after it has left the list. But an earlier release counts without names, and so does any member
+//! until its list has a customer who has just signed up. A sweep repairs that. It computes the
+//! counter key of each given entry, and names the entry if that counter exists.
 //!
 //! A member sweeps the keys that arrive in a list or leave it, since a customer may have called
 //! before the list had it. It sweeps all entries when it first has its counts, and again when the
@@ -70,7 +70,8 @@ fn counter_of(rules: &impl Rules, index: RuleIdx, lookup: &Tracked, text: Text<'
 }
 
 impl Sweep<'_> {
-    /// Looks in the counters of a member, whose rules may still be those from before a reload.
+    /// Runs the sweep over a member's counters. The lookup is found again by its id, because the
+    /// member's rules may still be those from before a reload.
     pub fn over(self, member: &(impl Rules + Store)) {
         for lookup in Tracked::all(member.table()).filter(|lookup| lookup.id == self.lookup) {
             for &rule in &lookup.naming_rules {
@@ -89,13 +90,16 @@ impl Sweep<'_> {
         let rule = member.table().rule(index)?;
         let (zone, index_in_zone) = member.locate(index);
         let table = member.counters(zone)?;
-        // All rows of a counter have the first half of its key.
+        // A counter can have several rows in the table, which share the first half of its key
+        // (`a`). So the set of those halves tells which counters exist.
         let mut counted = BTreeSet::new();
         table.each_key(index_in_zone, u64::MAX, |key| _ = counted.insert(key.a));
+        // Returns early if the rule has no counters.
         counted.first()?;
         let now_ns = self.names.now_ms() * 1_000_000;
         let period = periods_of(rule).map(|periods| periods.span_ns(periods.at(now_ns)));
-        // Before it had a value, a key may have had a counter of its own under a `fallback`.
+        // Before the list had a key, its requests had no value for the lookup. A rule with a
+        // `fallback` counted them anyway, under another counter, so the empty value is tried too.
         let parts = &rule.descriptors;
         let has_own_fallback = parts.iter().any(|part| part.fallback.is_some())
             && parts.iter().any(|part| part.key == lookup.from.as_bytes());

@@ -1,10 +1,16 @@
 //! Finds the lookups whose keys are customers, and the rules that bill them. spec: use-7
 //!
-//! A rule is *billed* by a lookup if it counts by the lookup's keys alone, or by what follows from
-//! them, and if it has periods, has a limit by key, or lasts an hour or more. A usage export lists
-//! such rules. Their requests record a *name*, which is the customer's entry and the time, so that
-//! the export can still list a customer who has left. [`Tracked`] has what that needs to know about
-//! one lookup.
+//! A *lookup* is an attribute that a policy derives through a list, such as `plan` from `api_key`.
+//! An attribute *follows* from another if it is that attribute, or is derived from it.
+//!
+//! A rule is *billed* by a lookup if it meets two conditions. Everything that it counts by follows
+//! from the lookup's keys. And it has periods (fixed windows), has a limit by key, or lasts an hour
+//! or more. A usage export, which reports each customer's hits for invoices, lists such rules.
+//! Their requests record a *name*, which is the customer's entry and the time, so that the export
+//! can still list a customer who has left the list.
+//!
+//! [`Tracked`] is computed from the policy, and has what the rest of billing needs to know about
+//! one such lookup.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +24,8 @@ use gabion_table::SubSpec;
 use crate::history::{SECOND_NS, rule_id};
 
 const HOUR_NS: u64 = DAY_NS / 24;
-/// Members notice one thing at slightly different times, and one report of it is enough.
+/// Times that differ by no more than this count as the same. Members notice one thing at slightly
+/// different times, and one report of it is enough.
 const SAME_TIME_S: u64 = 5;
 
 /// A lookup under whose keys some rule counts what may be billed.
@@ -42,9 +49,11 @@ pub struct Tracked {
     rounds: Vec<Periods>,
     /// The [`rule_id`] of each rule that its export lists.
     pub(super) rules: Vec<u64>,
-    /// Those rules, and the ones that another lookup's export lists with its values.
+    /// The rules whose requests record a name in this lookup: those in `rules`, and the rules that
+    /// another lookup's export lists with this lookup's values.
     pub(super) naming_rules: Vec<RuleIdx>,
-    /// Whether one of those counts by its values, so that a new value leaves a counter behind.
+    /// Whether any of the naming rules counts by this lookup's values. A key whose value changes
+    /// then leaves a counter behind, so the old entry counts as having left.
     pub(super) counts_by_value: bool,
 }
 
@@ -96,7 +105,8 @@ fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
         && keys.all(|key| rules.scope(rule).follows(key, from.as_bytes()))
 }
 
-/// Whether a rule is billed by the keys of a lookup from whose values `name` follows.
+/// Whether a rule is billed by a lookup that is earlier in a chain, and from whose values `name`
+/// follows. With `api_key` to `account` to `plan`, the lookup `account` is above `plan`.
 fn is_billed_above(rules: &RuleTable, rule: &Rule, name: &str) -> bool {
     let scope = rules.scope(rule);
     scope
@@ -126,7 +136,9 @@ impl Tracked {
             let has_value = counts_by(rules, rule, &attribute.name);
             if is_billed_by(rules, rule, from) {
                 billed.push(rule_id(rules, index));
-                // Without periods a new value starts a new count, as that of a billing cycle does.
+                // The value matters if the rule counts by it alone, or by it within periods.
+                // Without periods, a new value is meant to start a new count, as when the value is
+                // a billing cycle.
                 counts_by_value |=
                     is_billed_by(rules, rule, &attribute.name) || has_value && has_periods(rule);
             } else if has_value && is_billed_above(rules, rule, from) {
@@ -148,7 +160,8 @@ impl Tracked {
             others: all.filter(|other| *other != id).collect(),
             attribute: attribute.clone(),
             written: OnceLock::new(),
-            // Two periods, which may be months of more than their mean length.
+            // An export covers the current and the previous period. The extra eighth allows for
+            // months that are longer than their mean length.
             kept_s: 2 * period_s + period_s / 8 + 60,
             periods: each_rule().filter_map(periods_of).collect(),
             rounds: each_rule().filter_map(round_of).collect(),
@@ -212,7 +225,8 @@ impl Tracked {
         next_start_s(&self.rounds, time_s)
     }
 
-    /// Whether `time_s` is so much later than `known_s` that it can change an export.
+    /// Whether `time_s` is so much later than `known_s` that it can change an export: by more than
+    /// a few seconds, or in a later period.
     pub(super) fn is_later(&self, time_s: u64, known_s: u64) -> bool {
         time_s > known_s
             && (time_s - known_s > SAME_TIME_S || time_s >= self.next_period_s(known_s))

@@ -1,14 +1,16 @@
 //! Reports the one gap in usage exports that an upgrade from release 0.4 can leave. spec: use-13
 //!
-//! That release counts customers without recording their names. After the upgrade, a *sweep* names
-//! the entries of the list that have usage. But if the list has changed between the last member of
-//! release 0.4 and the first sweep, nobody can name the keys that have left. That version of the
-//! list is then *unseen*, and exports report a gap.
+//! An export lists the hits of the customers in a lookup's list. For customers who have left the
+//! list, it needs the *names* that requests record. Release 0.4 counts without recording names.
+//! After the upgrade, a *sweep* names the entries of the list that have usage. But if the list has
+//! changed between the last member of release 0.4 and the first sweep, nobody can name the keys
+//! that have left. That version of the list is then *unseen*, and exports report a gap.
 //!
-//! Release 0.4 has a replicated register with the digest of a lookup's latest version, and a
-//! register for each unseen version. This release keeps the first of those current, or a member
-//! would report a change that it has not seen after a rollback. It also writes a copy of that
-//! register. If the two differ, release 0.4 has written last.
+//! A version is identified by the digest of its entries. Release 0.4 has a *register* (a pair of
+//! numbers that gossip replicates, of which the greater wins) with the latest version, and a
+//! register for each unseen version. This release keeps the latest version current, because after a
+//! rollback a member would otherwise report a change that it has not seen. It also writes a copy of
+//! that register. If the two differ, release 0.4 has written last.
 
 use gabion_rule::{Key, flag_name};
 
@@ -16,8 +18,10 @@ use super::pairs::{Pairs, VERSIONS, pair_of};
 use super::store::unix_ms;
 use super::tracked::Tracked;
 
-/// The second number in the register of a version. The first is when it was last in use.
+/// The second number in the register of a version whose keys nobody has named. The first number is
+/// when the version was last in use.
 const UNSEEN: u64 = 0;
+/// Replaces `UNSEEN` once a member has swept that version. It is greater, so it wins the merge.
 const COMPARED: u64 = 1;
 /// The register of the latest version has a sequence number and the digest. These lower bits of the
 /// number count changes, and the bits above have the inverted time at which the sequence began.
@@ -49,7 +53,8 @@ impl<'a> Versions<'a> {
         [Key::new(!name, name), Key::new(!name, !name)]
     }
 
-    /// Release 0.4 has a second register for the entries of a version that no peer was told of.
+    /// The two registers that can mark this member's version as unseen. Release 0.4 uses the
+    /// second, with the inverted digest, for the entries of a version that no peer was told of.
     fn own_ids(&self) -> [Key; 2] {
         [self.digest, !self.digest].map(|version| self.id_of(version))
     }
@@ -101,7 +106,8 @@ impl<'a> Versions<'a> {
     /// Makes this member's version the latest.
     pub(super) fn announce(&mut self) {
         let ids = self.latest_ids();
-        // The oldest sequence wins, so a member that has yet to hear its peers overwrites nothing.
+        // A new sequence starts with the inverted time, so the oldest sequence is the greatest and
+        // wins. A member that has yet to hear its peers thus overwrites nothing.
         let first = (!unix_ms() << CHANGE_BITS, self.digest);
         let (number, version) = self.pairs.get(ids[0]).unwrap_or(first);
         let number = number.saturating_add((version != self.digest).into());
