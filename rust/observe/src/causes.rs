@@ -1,10 +1,16 @@
 //! Says in words why a request was not counted, for the log and for the console.
+//!
+//! Gabion fails open: a request that it cannot count is admitted, and the reason is counted as a
+//! `Cause`. A few causes instead stand for calls that were refused as malformed. The texts are kept
+//! here so that the log and the admin console use the same words.
 
 use gabion_pipeline::stats::Cause;
 
-/// What happened to a request, without advice, since that differs between adapters.
+/// What happened to a request. It names no setting for the table's size, since the library, gabiond
+/// and the proxies each append their own advice.
 pub fn describe(cause: Cause) -> &'static str {
     match cause {
+        // `Doorkeeper` is a key's first request in a full table. Its next request is counted.
         Cause::TableFull | Cause::Doorkeeper => {
             "a new key was admitted uncounted because the counter table is full"
         }

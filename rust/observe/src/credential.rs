@@ -1,4 +1,7 @@
-//! Recognises keys that are named or shaped like credentials. spec: ban-15
+//! Recognises rate-limit keys that are named or shaped like credentials. spec: ban-15
+//!
+//! A rule often counts by an API key or a session cookie, so the text of a key, which has the form
+//! `name=value,name=value`, can be a secret. These functions are heuristics over that text.
 //!
 //! Such keys are masked in logs and pages. And if the counter secret follows from the cluster id,
 //! so that anyone could derive it, a member does not send their text to its peers. A false positive
@@ -38,7 +41,8 @@ const NAMES: [&str; 12] = [
 const SCHEMES: [&str; 5] = ["basic ", "bearer ", "digest ", "token ", "apikey "];
 /// Random text of this length is too long to guess.
 const RANDOM_CHARS_MIN: usize = 16;
-/// Envoy's name for a fixed value, and the unit of a language model's budget.
+/// Names that contain one of `NAMES` but are no credentials: Envoy's name for a fixed value, and
+/// the unit of a language model's budget.
 const HARMLESS: [&str; 2] = ["generic_key", "tokens"];
 /// The ends of names that describe a credential or its owner, or only contain `auth`.
 const HARMLESS_ENDS: [&str; 6] = ["_type", "-type", "_user", "-user", "author", "authority"];
@@ -81,7 +85,8 @@ pub fn credential_start(name: &[u8], value: &[u8]) -> Option<usize> {
     }
 }
 
-/// Whether it is an IP address or a network. nginx's recipes call that `$limit_key`.
+/// Whether a value is an IP address or a network. It is never a credential, even under a name such
+/// as `$limit_key`, which nginx's recipes use for it.
 fn is_address(value: &[u8]) -> bool {
     let text = str::from_utf8(value).unwrap_or_default();
     let address = match text.split_once('/') {
@@ -101,8 +106,9 @@ fn has_login(value: &[u8]) -> bool {
     authority.contains(&b'@')
 }
 
-/// Whether it is random Base64, which slashes and percent signs can cut into short words. A path
-/// needs the padding or a plus sign.
+/// Whether a value looks like random Base64. Slashes and percent signs can cut that into words that
+/// are too short for `looks_random`. A value that starts with a slash may be a path, so it counts
+/// only with padding or a plus sign.
 fn is_base64(value: &[u8]) -> bool {
     let is_marked = value.ends_with(b"=") || value.contains(&b'+');
     let has_digit = !value.starts_with(b"/") && value.iter().any(u8::is_ascii_digit);
@@ -114,7 +120,8 @@ fn is_base64(value: &[u8]) -> bool {
         && (is_marked || has_digit)
 }
 
-/// Whether a person may have chosen it.
+/// Whether a credential may be a password. A person chooses that, so it can be guessed, and even a
+/// hash of it must not be shown.
 pub(crate) fn is_password(name: &[u8], value: &[u8]) -> bool {
     let has_password = contains(value, "passw") || contains(value, "basic ") || has_login(value);
     has_password || is_password_name(name)
@@ -172,7 +179,8 @@ fn random_start(value: &[u8]) -> Option<usize> {
     None
 }
 
-/// The start of the last word of a text that was cut short, if a random one could begin like it.
+/// For a text that was truncated with `...`, the start of its last word, if that could be the
+/// beginning of a random word. The rest of the word is gone, so its length proves nothing.
 fn cut_start(value: &[u8]) -> Option<usize> {
     let kept = value.strip_suffix(b"...")?;
     let word = kept.rsplit(|byte| !is_in_word(char::from(*byte))).next()?;
@@ -219,7 +227,7 @@ fn is_readable(name: &[u8]) -> bool {
     has_word
 }
 
-/// Whether it is long, more than words in lower case, and no readable name.
+/// Whether a word is long, has a digit or a capital, and is not a readable name.
 pub(crate) fn looks_random(word: &[u8]) -> bool {
     word.len() >= RANDOM_CHARS_MIN
         && word

@@ -1,7 +1,12 @@
-//! Records a denial: in the table of denied keys, which the admin API lists and peers replicate,
-//! and in the member's history. A denial that starts a ban is also an event.
+//! Records that a rule has denied a request, so that operators can see who is being limited.
 //!
-//! The table stores a key's text encrypted, in the form that peers receive.
+//! The host of the limiter calls `Denial::record` after the decision. The denial goes to the table
+//! of denied keys, which the admin API lists and peers replicate, and to the member's history of
+//! the last day. A rule with `ban` blocks a key for some time once it has denied it. The decision
+//! has already begun such a ban, and this file reports it as an event.
+//!
+//! Counters have only a hash of their key, so the table of denied keys also stores the key's text.
+//! It stores that encrypted, in the form that peers receive.
 
 use gabion_pipeline::bans::BanState;
 use gabion_pipeline::clients::Client;
@@ -20,7 +25,8 @@ use crate::seal::seal;
 /// The `tracing` target under which this module was released, and by which users filter logs.
 const TARGET: &str = "gabion::denied";
 
-/// The most memory that denied keys and bans take: in their table, and to replicate or save them.
+/// The most bytes that denied keys and bans take: first in their table, and second to replicate or
+/// save them.
 pub fn memory_bound(rules: &RuleTable) -> (u64, u64) {
     const MIB: u64 = 1 << 20;
     if rules.any_bans() {
@@ -34,7 +40,8 @@ pub fn memory_bound(rules: &RuleTable) -> (u64, u64) {
 pub struct Denial<'a> {
     /// The rule's verdict.
     pub finding: Finding<'a>,
-    /// The name of its counters, if it is a limit override.
+    /// The id of its counters, if the limit came with the request (a *limit override*) instead of
+    /// from a rule.
     pub override_name: Option<u64>,
     /// Whether peers learn of it.
     pub is_shared: bool,
@@ -73,6 +80,8 @@ impl Denial<'_> {
         let Some(name) = table.counter_name(check.rule).or(self.override_name) else {
             return;
         };
+        // The scope includes the rule's reset generation, so entries from before a reset stay
+        // apart.
         let scope = Scope::new(name, rules.generation(check.rule));
         let seconds = table.extensions(check.rule).ban_seconds.unwrap_or(0);
         keys.record(
@@ -128,8 +137,9 @@ impl Denial<'_> {
             (Kind::Banned, "banned")
         };
         let key = key_name().map(|name| name.shown(check.key, rule));
-        // Members that begin a ban before they learn of each other's do so within moments. With
-        // only the second in the id, their events mostly get the same id. spec: evt-5
+        // Members that begin the same ban before they hear of each other do so within moments. The
+        // event's id has only the whole second, so their events mostly get the same id, and a
+        // receiver can drop the repeats. spec: evt-5
         let second = self.now_ns / 1_000_000_000;
         let event = Event::new(kind, message, self.now_ns, &check.key.to_bytes(), &[second])
             .about(&rule.domain, &rule.name, key.unwrap_or_default())

@@ -1,4 +1,9 @@
-//! A key's id, which names it where its text is masked, cut short or missing.
+//! Formats and parses a key's *id*, which names a counter where the key's text cannot.
+//!
+//! A `Key` is the 96-bit hash of the values that a rule counts by, and its id is that hash in 24
+//! hexadecimal digits. Logs and admin pages normally show the values, as in `user=ann`. If that
+//! text is masked, cut short or unknown, they append `#` and the id, as in `token=***#0123...`. An
+//! operator can paste the result into a command, and `id_in` recovers the key from it.
 
 use std::fmt;
 
@@ -48,7 +53,8 @@ pub fn ends_in_id(text: &[u8], key: Key) -> bool {
     id_in(text).is_some_and(|(_, id)| id == key)
 }
 
-/// Splits a text that ends in `#` and an id.
+/// Splits a text that ends in `#` and an id into the part before the `#`, and the key. That part is
+/// empty for a result of `id_text`.
 pub fn id_in(text: &[u8]) -> Option<(String, Key)> {
     let (rest, digits) = text.split_last_chunk::<24>()?;
     let rest = rest.strip_suffix(b"#")?;
@@ -56,6 +62,7 @@ pub fn id_in(text: &[u8]) -> Option<(String, Key)> {
         return None;
     }
     let number = u128::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?;
+    // The key is the lower 12 of the number's 16 bytes.
     let key = Key::from_bytes(number.to_be_bytes()[4..].try_into().ok()?);
     if rest == NO_TEXT.as_bytes() {
         return Some((String::new(), key));

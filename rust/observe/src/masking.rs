@@ -1,6 +1,11 @@
 //! Replaces values that look like credentials with `***`, for logs, metric labels, events and the
 //! admin API. spec: ban-15
 //!
+//! A rule often counts by an API key or a cookie, so the text of a rate-limit key
+//! (`name=value,name=value`) can be a secret. The module `credential` judges that. This file has a
+//! function for each form in which such a value can appear: a request's entries, a key's stored
+//! text, and prose.
+//!
 //! Keys are stored whole, so that a reader with the admin token can see them. They are masked on
 //! their way out, so it does not matter which member or release has recorded them. A path keeps
 //! what precedes its credential. A masked key ends in `#` and its id, so that an operator can still
@@ -28,8 +33,9 @@ pub use rules::{
 /// What stands for a credential.
 pub const MASK: &str = "***";
 
-/// Eight hexadecimal digits that tell credentials apart, and are the same on every member. Empty
-/// for a `secret` that could be found by trying likely ones against them.
+/// Eight hexadecimal digits that tell credentials apart, and are the same on every member. The
+/// result is empty for a `secret` that may be guessable, such as a password, because anyone could
+/// test guesses against the digits.
 fn fingerprint(name: &[u8], secret: &[u8]) -> ArrayString<8> {
     let mut digits = ArrayString::new();
     if has_random_word(secret) && !is_password(name, secret) {
@@ -149,8 +155,8 @@ pub fn has_unmasked_credential(text: &str) -> bool {
     is_padded || masked_text(text, |_| true).is_some_and(|masked| masked != text)
 }
 
-/// Masks a key's stored text, and appends its id; `None` if it has no credential. `is_secret` if
-/// its only entry is to be judged as if it were named like one.
+/// Masks a key's stored text, and appends its id. Returns `None` if the text has no credential.
+/// With `is_secret`, the key's only entry is judged as if it were named like a credential.
 pub fn masked_key(text: &str, key: Key, rule: Option<&Rule>, is_secret: bool) -> Option<String> {
     let without_id = id_in(text.as_bytes()).filter(|(_, id)| *id == key);
     let text = without_id.as_ref().map_or(text, |(rest, _)| rest);
@@ -215,7 +221,8 @@ pub struct Name {
     pub text: Text,
     /// The setting.
     pub disclosure: Disclosure,
-    /// Whether its only entry holds a credential, although its name does not say so.
+    /// Whether its only entry holds a credential, although the entry's name does not say so. In
+    /// nginx, for example, the value can come from a variable such as `$http_authorization`.
     pub is_secret: bool,
 }
 

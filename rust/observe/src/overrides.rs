@@ -1,8 +1,9 @@
-//! Chooses the counter of a *limit override*: a descriptor that brings its own limit, as Envoy can
-//! send. spec: rule-37
+//! Chooses the counter of a *limit override*: a descriptor (a list of `key=value` pairs) that
+//! brings its own limit, as Envoy can send to gabiond. spec: rule-37
 //!
 //! Release 0.2 hashes the limit into the counter's key, and later releases do not. Members of both
-//! must count on the same key during a rolling upgrade, so each request chooses between the two.
+//! must count on the same key during a rolling upgrade, or each would see only a part of a client's
+//! hits. So each request chooses between the two keys.
 
 use gabion_pipeline::Entry;
 use gabion_rule::{Key, KeyHasher, OverrideUnit, RuleIdx, overrides};
@@ -24,8 +25,11 @@ pub struct Override<'o> {
 }
 
 impl Override<'_> {
-    /// The key to count under, and the other one. Release 0.2 hashes the limit into the key. That
-    /// key is used while it has more hits, and for a new client while such a member runs.
+    /// Returns the key to count under, and then the other key.
+    ///
+    /// The key of release 0.2 is used while it has more hits, so that its count is not lost. It is
+    /// also used for a client without hits while a peer of that release runs, so that both count
+    /// together.
     pub fn keys(
         &self,
         hasher: &KeyHasher,

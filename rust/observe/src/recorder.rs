@@ -1,5 +1,10 @@
-//! Connects the samples of a member to its active rules, which the crate `gabion` holds above
-//! this crate. Recording a denial needs both.
+//! Lets `Samples` record a denial, although the rules and the table of denied keys belong to a
+//! crate above this crate.
+//!
+//! `Samples` has a limiter's settings for observing keys: whether it tracks them, and how their
+//! text is shown. The place to record a denial is `gabion::runtime::Ruleset`, which this crate
+//! cannot import. The trait `DenialRecorder` inverts that dependency, so that the released method
+//! `Samples::record_denial` can still take a ruleset.
 
 use std::ops::Deref;
 
@@ -39,7 +44,8 @@ impl<P: Deref<Target: DenialRecorder>> DenialRecorder for P {
 }
 
 impl Samples {
-    /// Records a denial if keys are tracked or its rule bans them. A limit override has a name.
+    /// Records a denial if keys are tracked, or if its rule bans them. `denial` is the rule's
+    /// verdict, with the id of the counters if the request brought its own limit.
     pub fn record_denial(
         &self,
         ruleset: &impl DenialRecorder,
@@ -50,7 +56,7 @@ impl Samples {
         ruleset.record_denial(self, None, denial, entries, now_ns);
     }
 
-    /// The name of a key in events.
+    /// Formats a key's entries as text, together with the setting that says how to mask it.
     ///
     /// Unstable.
     #[doc(hidden)]

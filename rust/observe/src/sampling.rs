@@ -1,5 +1,11 @@
-//! Samples of decisions: their duration and their keys. Recording never locks or allocates, and
-//! several processes can share the memory.
+//! Samples decisions, for the latency metrics and for the admin API's list of the busiest keys.
+//!
+//! Reading the clock twice and formatting a key would slow every request down, so only one decision
+//! in `every` is measured. A host calls `is_due` before a decision. If that returns true, it
+//! records the duration in `latency`, and each rule's key with `record_key`. A sampled key is
+//! weighted by `every`, so that the counts estimate all requests.
+//!
+//! Recording never locks or allocates, and several processes can share the memory.
 
 pub(crate) mod disclosure;
 mod keys;
@@ -51,7 +57,8 @@ impl Samples {
         self.keys.is_some() && self.formatter.shows_values()
     }
 
-    /// Records the key of a sampled finding, which is made of `entries`.
+    /// Records the key under which one rule has decided a sampled request. `entries` are the names
+    /// and values that make up the key.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -1,10 +1,14 @@
-//! Encrypts (*seals*) the text of a denied key under the counter secret, for peers and for the
-//! state file. spec: ban-9, ban-11
+//! Encrypts (*seals*) the text of a denied key, for peers and for the state file. spec: ban-9,
+//! ban-11
+//!
+//! Gossip otherwise carries only hashes of keys. To list who was denied, members also share the
+//! text, such as `user=ann`, which an eavesdropper must not read. They encrypt it under the
+//! *counter secret*, which all members already have in order to hash keys.
 //!
 //! The cipher is AES-128-GCM-SIV, with a key derived from the secret, and the counter key as the
-//! nonce. A sealed text is the ciphertext followed by the tag. If the secret follows from the
-//! cluster id, anyone could decrypt that. A text that may be a credential then gets the prefix
-//! [`UNSENT`], which keeps it on this member.
+//! nonce. A sealed text is the ciphertext followed by the tag. If no secret is configured, it
+//! follows from the cluster id, and anyone could decrypt the text. A text that may be a credential
+//! then gets the prefix [`UNSENT`], which tells gossip to keep it on this member.
 
 use aes_gcm_siv::aead::AeadInPlace as _;
 use aes_gcm_siv::{Aes128GcmSiv, KeyInit as _};
@@ -23,7 +27,8 @@ const TEXT_BYTES_MAX: usize = SEALED_BYTES_MAX - TAG_BYTES - UNSENT.len();
 
 type Sealed = ArrayVec<u8, SEALED_BYTES_MAX>;
 
-/// The nonce is the counter key. One key can have several texts, which this mode tolerates.
+/// Derives the cipher from the counter secret. One counter key can have several texts, so a nonce
+/// can repeat, which GCM-SIV tolerates.
 fn cipher(hasher: &KeyHasher) -> Option<Aes128GcmSiv> {
     let mut key = [0; 16];
     let derivation = Hkdf::<Sha256>::new(None, secret::bytes(hasher));

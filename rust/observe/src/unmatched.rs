@@ -1,5 +1,9 @@
 //! Reports requests that no rule can match, since a misspelt name switches a limit off.
 //!
+//! A request comes with named values, and a rule applies only if it finds the names that it needs.
+//! If a program sends `usr` for `user`, every request is allowed. The limiter therefore calls
+//! `Seen::report` for each request that matched no rule.
+//!
 //! The report names the nearest rule, and the keys that it needs. A request that only has other
 //! values than a rule selects is normal, and is not reported. Clients can choose names, so the log
 //! is bounded: each set of names is examined once in ten minutes, and at most 32 sets in that time.
@@ -62,6 +66,7 @@ impl Seen {
         stats: StatsOf<'_>,
         total: u64,
     ) {
+        // A proxy's client can simply lack a header, so its first unmatched requests prove nothing.
         if request.sender != Sender::Program && total < UNMATCHED_MIN {
             return;
         }
@@ -74,6 +79,8 @@ impl Seen {
                 }
             }
         }
+        // The hash covers the domain and the names, but no values. Its lowest bit is set, since 0
+        // marks an unused slot.
         let hash = request
             .names()
             .chain(request.attributes())
@@ -185,7 +192,8 @@ impl Unmatched<'_> {
         names
     }
 
-    /// How many names the request lacks for the rule, plus those that the rule cannot ignore.
+    /// How far the request is from matching the rule: the number of names that it lacks. Extra
+    /// names count too if the rule must match the whole list that was sent.
     fn mismatches(&self, table: &RuleTable, rule: &Rule) -> usize {
         let needs = self.needs(table, rule);
         let names = BTreeSet::from_iter(self.names_for(rule));

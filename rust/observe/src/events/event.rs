@@ -1,5 +1,10 @@
 //! One event: its fields, its id, and its forms in the log and in JSON.
 //!
+//! An *event* is something that an operator or a program may act on, such as a ban, a reload, or a
+//! key that has used 80% of its limit. It is logged, and posted as JSON to the policy's webhook,
+//! which is called the *receiver*. Several members can report the same thing, so the id is a hash
+//! of what happened, by which the receiver can drop repeats.
+//!
 //! Each event is logged once, at a level that its host shows by default, and only failures can be
 //! throttled. Credentials in keys are masked, and so are the random words of a posted message.
 // defines: evt-6
@@ -85,7 +90,7 @@ impl Kind {
         }
     }
 
-    /// Whether every member has such an event for itself.
+    /// Whether every member has such an event separately, as when all reload the same file.
     pub(super) fn is_of_each_member(self) -> bool {
         matches!(
             self,
@@ -206,8 +211,10 @@ impl Event {
         }
     }
 
-    /// An event of this moment. A command is given at one member, so its id has the exact time. The
-    /// id of a reload or a lookup is completed when the event is emitted.
+    /// An event of this moment. An operator gives a command to only one member, so the id of its
+    /// event includes the exact time. Members reload at different times but should agree on the id,
+    /// so the id of a reload or a lookup has no time yet, and is completed when the event is
+    /// emitted.
     pub fn now(kind: Kind, message: impl Into<String>, subject: &[u8]) -> Event {
         let time_ns = wall_ns();
         let moment = if kind.is_of_each_member() { 0 } else { time_ns };
@@ -291,7 +298,7 @@ fn as_time<S: Serializer>(ns: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&time_text(*ns))
 }
 
-/// A message can quote a configuration or a list.
+/// Masks and shortens a message, which can quote credentials from a configuration or a list.
 fn as_masked<S: Serializer>(message: &str, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&name::<MESSAGE_BYTES_MAX>(&masked_message(message)))
 }

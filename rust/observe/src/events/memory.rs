@@ -1,11 +1,18 @@
 //! The state that requests consult to report thresholds, and the member's counts of events.
 //!
-//! The state is kept in atomic words, so that nginx's workers can share it and a worker that
-//! crashes cannot leave it locked. Besides the counts, it holds three caches:
+//! A rule with `notify` emits an event when a key reaches a *threshold*, such as 80% of its limit.
+//! Each threshold is reported only once in a *period* (a window of the rule), so a request must
+//! know what its key has reported already.
 //!
-//! - [`MarkCache`] has the highest threshold that each key has reported in its period.
-//! - [`ResetCache`] has the time of each key's last reset, which makes its thresholds new again.
-//! - [`NameCache`] has the texts of keys, for charges that come when their request is gone.
+//! The state is kept in atomic words, so that nginx's workers can share it and a worker that
+//! crashes cannot leave it locked. The constants below are indexes of words. Besides the counts,
+//! the state has three caches:
+//!
+//! - [`MarkCache`] has each key's *mark*: the highest threshold that it has reported in its period.
+//! - [`ResetCache`] has the time at which an operator last reset each key. A reset lets the key
+//!   report its thresholds again.
+//! - [`NameCache`] has the texts of keys. A cost that is charged after the response has only the
+//!   key's hash, but its event needs the text.
 //!
 //! Each cache is set-associative: a key hashes to a bucket of eight entries (ways), and a full
 //! bucket evicts its oldest entry.
@@ -27,7 +34,8 @@ const WAYS: usize = 8;
 // The first block, which every member has. The counts are at its start.
 /// The result of the last post. See [`Memory::set_failure`].
 const FAILURE: usize = 6;
-/// Part of every mark, so that a change forgets them all.
+/// A number that is added to the tag of every mark. Raising it makes all stored marks
+/// unrecognisable, which forgets them without a scan.
 const SALT: usize = 7;
 /// For each worker number, the configuration under which that worker last started.
 const WORKERS: usize = 8;
@@ -140,7 +148,9 @@ impl Memory {
         }
     }
 
-    /// Returns the configuration of the last worker with this number.
+    /// Records that an nginx worker has started under `configuration`, and returns the
+    /// configuration of the previous worker with this number. If the two are equal, that worker has
+    /// crashed.
     pub(super) fn replace_worker(&self, number: usize, configuration: u64) -> Option<u64> {
         if number >= WORKERS_MAX {
             return None;
@@ -148,7 +158,7 @@ impl Memory {
         Some(self.always.swap(WORKERS + number, configuration))
     }
 
-    /// The configuration under which the first worker has started last.
+    /// The configuration under which worker 0 has most recently started.
     pub(super) fn latest_configuration(&self) -> u64 {
         self.always.load(WORKERS)
     }
@@ -288,7 +298,8 @@ impl MarkCache<'_> {
         let is_full = |bucket| (0..WAYS).all(|way| self.memory.load(bucket * WAYS + way) != 0);
         let marks = buckets_of(low, MARK_BUCKETS, is_full).flat_map(|bucket| {
             (0..WAYS).map(move |step| {
-                // Keys start at different ways, so that two do not take turns in a full bucket.
+                // Keys start at different ways, so that two keys do not keep evicting each other
+                // from a full bucket.
                 let index = bucket * WAYS + (bucket_of(high, WAYS) + step) % WAYS;
                 Mark {
                     index,
@@ -308,7 +319,8 @@ impl MarkCache<'_> {
         self.memory.cas(mark.index, mark.found.0, raised.0).is_ok()
     }
 
-    /// Undoes [`MarkCache::raise`]. The word must not become unused, or a search would end there.
+    /// Undoes [`MarkCache::raise`]. It stores at least 1, because a search ends at a bucket with an
+    /// unused word, and would miss the marks that have overflowed from that bucket.
     pub(super) fn restore(&self, mark: Mark) {
         self.memory.swap(mark.index, mark.found.0.max(1));
     }

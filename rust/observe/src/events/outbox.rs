@@ -1,4 +1,8 @@
-//! Holds the events that wait to be posted to the policy's receiver, in bounded memory.
+//! Holds the events, such as bans and reloads, that wait to be posted to the policy's *receiver* (a
+//! webhook), in bounded memory.
+//!
+//! This file is the queue and its retry policy, and does no network I/O. The thread that logs
+//! events calls `push`. The thread that posts loops over `wait`, `take_due` and `finish`.
 //!
 //! Events are posted in order, as JSON arrays, and again with exponential backoff until the
 //! receiver answers 2xx. If a reload changes the receiver, the waiting events go to the new one. If
@@ -47,7 +51,8 @@ struct State {
     /// As JSON, from the oldest.
     waiting: VecDeque<Box<str>>,
     waiting_bytes: usize,
-    /// Those that are being posted.
+    /// A copy of the batch that is being posted, so that a stop can count those events or hand them
+    /// to another process.
     in_flight: Vec<Box<str>>,
     /// How often the size of a body was halved, because this receiver answered 413.
     halvings: u32,
@@ -274,7 +279,8 @@ impl Outbox {
         false
     }
 
-    /// Takes the result of a post. It logs under the lock, so that it cannot after a close.
+    /// Takes the result of a post. It logs while it holds the lock, so that nothing is logged after
+    /// `close` has returned.
     pub(super) fn finish(&self, batch: Batch, result: Result<(), Refusal>, memory: &Memory) {
         let mut state = lock(&self.state);
         if std::mem::take(&mut state.in_flight).is_empty() {

@@ -1,4 +1,8 @@
-//! The thread that posts events to the policy's receiver, with the HTTP client that lookups use.
+//! The thread that posts events, such as bans and reloads, to the policy's *receiver* (a webhook).
+//!
+//! The *outbox* is the queue of events that wait for delivery. This thread is started when a policy
+//! first names a receiver, and runs its own single-threaded tokio runtime, since the host may have
+//! none.
 //!
 //! It takes batches from the outbox, in order, and posts each as a JSON array. Only a 2xx answer
 //! counts as delivered, and the outbox retries anything else. Redirects are not followed. The token
@@ -25,7 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait for the body of an answer, which is read only to keep the connection.
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A connection that lasts while posts follow each other. The next one reads `ca_file` again.
+/// A client and its connection, which last while posts follow each other without a pause. Each new
+/// session reads `ca_file` again.
 struct Session {
     receiver: Receiver,
     target: Target,

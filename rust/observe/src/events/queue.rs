@@ -1,9 +1,14 @@
-//! A bounded queue from requests to the thread that logs.
+//! A bounded queue from requests to the thread that logs events.
+//!
+//! A request must not block on the log, so it leaves what it has to report here, such as a ban or a
+//! reached threshold. Pushing takes no lock. If the queue is full, the entry is refused, and the
+//! caller counts the loss.
 
 use crossbeam_queue::SegQueue;
 
-/// It allocates a block for every few entries, and frees the block when those have been taken. A
-/// preallocated ring would keep the memory for its worst burst resident from the start.
+/// A `SegQueue` with a bound. It allocates a block for every few entries, and frees the block when
+/// those have been taken. A preallocated ring would keep the memory for its worst burst resident
+/// from the start.
 pub(super) struct Queue<T> {
     entries: SegQueue<T>,
     max: usize,

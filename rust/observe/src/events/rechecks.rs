@@ -1,14 +1,18 @@
-//! Reads a key's level again, once the counts of peers have arrived.
+//! Reads a key's usage again, once the counts of peers have arrived, so that no threshold is
+//! missed.
 //!
-//! Requests at several members can reach a threshold together, without any of those members seeing
-//! it. So in a member with gossip, a key's first request in each 2^30 ns (about a second), or under
-//! a new limit, queues a *recheck*. The thread that logs runs the recheck that long and two
-//! heartbeats later, and reports thresholds as a request would. It skips the recheck if a later
-//! request has queued another.
+//! A rule with `notify` emits an event when a key's *level* (its usage as a share of its limit)
+//! reaches a threshold, such as 80%. Requests at several members can reach a threshold together,
+//! without any of those members seeing it, because gossip takes time.
+//!
+//! So in a member with gossip, a key's first request in each 2^30 ns (about a second), or under a
+//! new limit, queues a *recheck*. The thread that logs events runs the recheck that long and two
+//! heartbeats (gossip intervals) later, and reports thresholds as a request would. It skips the
+//! recheck if a later request has queued another.
 //!
 //! Rechecks run early when the member stops, or when 131,072 of them wait. A recheck does nothing
-//! if the period or the rule has changed, or if the rule has limits by key and a list has changed,
-//! since the limit that it has recorded may then be wrong.
+//! if the period or the rule has changed. Nor does it if the rule has limits by key and a lookup's
+//! list has changed, since the limit that the recheck has recorded may then be wrong.
 // defines: evt-10
 
 use std::collections::VecDeque;
@@ -30,7 +34,8 @@ use crate::masking::Name;
 /// When this many rechecks wait, the oldest run early.
 const WAITING_MAX: usize = 1 << 17;
 const RECHECKS_PER_STEP: usize = 256;
-/// A recheck stands for all requests with the same [`LastSeen`], which can come this much later.
+/// The resolution of [`LastSeen`]. One recheck stands for all of a key's requests in this time, so
+/// it must also wait for the last of them.
 const LAST_SEEN_UNIT: Duration = Duration::from_nanos(1 << 30);
 
 /// Calls [`Look::at`] with the active rules, their counters and the cluster's time. The adapter

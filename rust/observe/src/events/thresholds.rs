@@ -1,5 +1,8 @@
 //! Reports the thresholds of rules with `notify`, such as "this key has used 80% of its limit".
 //!
+//! Requests call `Shared::report` after their decision. It turns a newly reached threshold into an
+//! event for the log and the policy's webhook, for example to warn a customer.
+//!
 //! A key's *level* is its charged hits, less refunds, as a share of its own limit, rounded down.
 //! The level is read after each decision and each late charge of a rule that is enforced or a dry
 //! run. It excludes reservations, and the hits of a request that another rule denies. If the limit
@@ -112,7 +115,8 @@ impl Shared {
         reachable.highest()?;
         let period = Period::of(rules.rule(check.rule)?, now_ns)?;
         let last_reset_ms = memory.resets().last_ms(check.key);
-        // Members forget the resets of earlier periods at different times.
+        // Only a reset in this period counts. Members forget the resets of earlier periods at
+        // different times, and would then compute different hashes.
         let was_reset = last_reset_ms >= (period.start_ns / 1_000_000).max(1);
         let reset_ms = if was_reset { last_reset_ms } else { 0 };
         // The hash identifies the mark, and gives the events their ids. Every member computes the

@@ -1,15 +1,16 @@
 //! Notes what sampled requests have shown about their clients' addresses, in order to warn an
 //! operator who bans or exempts a network. spec: ban-21, ban-22
 //!
-//! Such a command can miss its target, as when requests name no client. It can also hit a *proxy*:
-//! an address that counts as the client, although its requests forward other addresses. Each sample
-//! therefore records some facts, which hold for ten minutes. [`History::caveat`] turns them into a
-//! warning.
+//! Such a command can miss its target, as when requests carry no client address. It can also hit a
+//! *proxy*: an address that counts as the client, although its requests forward other addresses. A
+//! ban of a load balancer would block everyone behind it. Each sampled request, described by a
+//! `Caller`, therefore records some facts, which hold for ten minutes. The admin API calls
+//! [`History::caveat`] and its siblings to turn them into warnings.
 //!
-//! A fact is one word of the history's header block. It has the second at which the fact expires,
-//! above a prefix length of 8 bits. So `700 << 8 | 24` means "until second 700, a /24". Since the
-//! time is in the upper bits, raising the word renews the fact. Some facts are followed by an
-//! address in two words.
+//! A fact is one atomic word of the history's header block, and the constants below are the indexes
+//! of those words. A fact has the second at which it expires, above a prefix length of 8 bits. So
+//! `700 << 8 | 24` means "until second 700, a /24". Since the time is in the upper bits, raising
+//! the word renews the fact. Some facts are followed by an address in two words.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Range;
@@ -29,6 +30,7 @@ const NO_ADDRESS: usize = 1;
 /// A request named its client only as a network, whose prefix length the word has.
 const MASKED_IPV4: usize = 2;
 const MASKED_IPV6: usize = 3;
+/// A request's client was a proxy. The next two facts are for private and public clients.
 const PROXY_ADDRESS: usize = 4;
 const PRIVATE_ADDRESS: usize = 5;
 const PUBLIC_ADDRESS: usize = 6;
@@ -47,7 +49,7 @@ const UNENFORCED: usize = 16;
 const IGNORED: usize = UNENFORCED + SLOTS * SLOT_WORDS;
 /// Proxies that were taken as the client.
 const PROXIES: usize = IGNORED + SLOTS * SLOT_WORDS;
-/// The later addresses in a list that bans go by.
+/// *Hops*: the addresses after the first, in a forwarded list that bans are compared with.
 const HOPS: usize = PROXIES + SLOTS * SLOT_WORDS;
 pub(super) const HEADER_WORDS: usize = HOPS + SLOTS * SLOT_WORDS;
 
@@ -158,19 +160,21 @@ impl History {
         all.find(|address| address.overlaps(network))
     }
 
-    /// Starts over with the next sample, since a new configuration may find its clients otherwise.
+    /// Has the next sample clear the facts, since a new configuration may determine the client's
+    /// address differently.
     pub fn forget_addresses(&self) {
         self.header.swap(IS_OUTDATED, 1);
     }
 
-    /// The prefix length in a word that still holds.
+    /// The prefix length in the fact at the word `at`, or `None` if that fact has expired.
     fn recent(&self, at: usize) -> Option<u8> {
         let word = self.header.load(at);
         let [length, ..] = word.to_le_bytes();
         (word >> 8 > gabion_driver::monotonic_ns() / SECOND_NS).then_some(length)
     }
 
-    /// Why commands about clients miss all of the sampled requests, if they do.
+    /// Says why no ban or exemption of a client's address would affect any sampled request, if that
+    /// is so.
     pub fn why_all_are_missed(&self) -> Option<String> {
         let client = self.recent(PRIVATE_ADDRESS).or(self.recent(PUBLIC_ADDRESS));
         if client.is_some() || self.is_outdated() {
@@ -189,7 +193,8 @@ impl History {
 
     /// Says that a network covers a proxy, as a phrase that follows the name of the network.
     pub fn doubt(&self, kind: Kind, network: Network) -> Option<String> {
-        // The exemption of a hop frees none of the clients before it.
+        // A ban of a hop denies all clients behind it, but its exemption frees none of them. So
+        // only a ban searches the hops.
         let tables = match kind {
             Kind::Ban => PROXIES..HEADER_WORDS,
             Kind::Exemption => PROXIES..HOPS,

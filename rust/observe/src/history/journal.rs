@@ -1,4 +1,9 @@
-//! The events of the last day, as JSON in ring buffers.
+//! Keeps the member's events of the last day, such as bans and reloads, for the admin API's
+//! history.
+//!
+//! They are stored as JSON in ring buffers of atomic words, which nginx's workers share. No lock is
+//! taken: a writer clears a slot's number while it writes, and a reader discards a slot whose
+//! number has changed.
 //!
 //! An event is kept until a day after it, or after the end of the ban or exemption that it gives. A
 //! ring holds 256 events, and then overwrites its oldest. There are several rings, so that a flood
@@ -27,6 +32,7 @@ const MESSAGE_BYTES: usize = 160;
 const OWNER: usize = 0;
 /// How many events were ever written to it.
 const WRITTEN: usize = 1;
+/// The time of the latest event that the ring has lost before it expired.
 const LOST_S: usize = 2;
 const HEAD_WORDS: usize = 4;
 

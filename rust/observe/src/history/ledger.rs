@@ -1,4 +1,9 @@
-//! The keys that were denied or slowed down in the last day.
+//! Remembers the keys that were denied or slowed down in the last day, so that an operator can ask
+//! the admin API whether, when and why a client was limited.
+//!
+//! Requests write to the ledger as they are decided. It is an array of atomic words, which nginx's
+//! workers share, and the constants below are offsets into it. A row's *tag* is the word that
+//! identifies its key, rule and result.
 //!
 //! The ledger has a row for each *spell*: a run of requests of one key under one rule, with one
 //! result ([`Kind`]) and at most one banned network, and without a pause of more than an hour. A
@@ -62,7 +67,8 @@ const TEXT: usize = RULE_NAME + NAME_BYTES / 8;
 const NETWORK: usize = TEXT + TEXT_BYTES / 8;
 const BODY_WORDS: usize = NETWORK + NETWORK_BYTES / 8;
 
-/// This bit of a rule's id is cleared in the rows of banned networks.
+/// The lowest bit, which is set in every rule's id. It is cleared in the rows of banned networks,
+/// so that those rows can be evicted first.
 const NOT_OF_NETWORK: u64 = 1;
 
 // The special tags. An unused row has 0, and the tag of a current spell has its highest bit set.
@@ -149,8 +155,8 @@ pub struct Row {
 /// The table of spells.
 pub struct Ledger(pub(super) RawMem);
 
-/// The first word of a row's body. Way 0 of every set comes first, so that few keys touch few
-/// pages.
+/// The first word of a row's body. The first rows (way 0) of all sets are adjacent, then the second
+/// rows, and so on. Sets fill from their first row, so few keys touch few pages.
 fn body(row: usize) -> usize {
     BODIES + (row % WAYS * SETS + row / WAYS) * BODY_WORDS
 }
@@ -177,7 +183,8 @@ impl Ledger {
     ) -> Option<Loss> {
         let key = occasion.key;
         let now_s = occasion.now_ns / SECOND_NS;
-        // Rules can share a counter, and a key can come from several banned networks.
+        // The tag includes the rule and the network, because rules can share a counter, and a key
+        // can come from several banned networks. Its top bit keeps it apart from the special tags.
         let network = deed.network.map_or(0, |network| {
             let key = network.key();
             key.a ^ key.b
@@ -245,6 +252,7 @@ impl Ledger {
             let old_s = self.0.swap(LASTS + row, now_s);
             self.describe(body(row), occasion, deed);
             self.0.swap(row, tag);
+            // Replacing a row is a loss only if its spell had not expired yet.
             let is_early = old != 0 && old_s + DAY_S >= now_s;
             let loss = Loss {
                 rule: old_rule | NOT_OF_NETWORK,

@@ -1,5 +1,9 @@
 //! Finds the busiest networks of clients, so that an operator can see which one to ban.
 //!
+//! This uses the space-saving *sketch* that also finds the busiest keys. It has a fixed number of
+//! entries, and a new network replaces a little-used entry and inherits its count as a possible
+//! error.
+//!
 //! A sampled request to which a rule applies counts once for its client's /24, or /48 in IPv6. The
 //! client is the address that a ban of a network is compared with. The networks have a sketch of
 //! their own ([`KeySketches`]) with 128 entries, whose counts halve every minute. A member that
@@ -34,7 +38,8 @@ pub struct Networks(KeySketches);
 pub struct Ranking {
     /// Those of all clients that have an address.
     pub total: u64,
-    /// A network, its requests, and the most of those that may be others'. Busiest first.
+    /// Each network with its requests, and with the most of those requests that may belong to other
+    /// networks. The busiest comes first.
     pub busiest: Vec<(String, u64, u64)>,
 }
 

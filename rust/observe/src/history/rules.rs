@@ -1,10 +1,13 @@
-//! A few numbers for each rule: its delays, the requests that lacked its key, since when it is
-//! counted, and what the history has forgotten of it.
+//! Keeps a few numbers for each rule, for the admin API's pages: its delays, the requests that
+//! lacked its key, since when it is counted, and when the history last lost one of its denials.
 //!
-//! They are kept in a hash table with linear probing, in memory that processes share. A slot has 16
-//! words, of which the first is the id of its owner. The owner is usually a rule, by its `rule_id`,
-//! but queues and billed lookups have slots too. A slot is claimed by the first write and never
-//! freed. If 32 probes find no slot, the write is dropped, and reads give 0.
+//! Requests and the gossip thread write these numbers, and in nginx another process may read them.
+//! So they are kept in atomic words that processes share, which outlive reloads.
+//!
+//! The words form a hash table with linear probing. A slot has 16 words, of which the first is the
+//! id of its owner. The owner is usually a rule, by its `rule_id`, but queues and lookups (lists of
+//! customers) have slots too. A slot is claimed by the first write and never freed. If 32 probes
+//! find no slot, the write is dropped, and reads give 0.
 
 mod lapses;
 mod presence;
@@ -26,7 +29,9 @@ const OWNER: usize = 0;
 const LOST_S: usize = 1;
 const DELAYS: usize = 2;
 const DELAYED_MS: usize = 3;
+/// The rule's last match, as of the last note of an absent key.
 const LAST_MATCH_S: usize = 4;
+/// The requests that have lacked the rule's key since that match.
 const ABSENT_SINCE: usize = 5;
 /// Inverted, so that the earliest time is the greatest.
 const COUNTED_SINCE_S: usize = 6;
@@ -41,18 +46,19 @@ const SLOT_WORDS: usize = 16;
 /// The latest loss of any rule that has found no slot.
 const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
 
-/// How far back the cluster's counts of a rule reach. spec: use-9
+/// How far back the cluster's counts of a rule reach. A usage export reads it to say whether its
+/// figures cover a whole billing period. spec: use-9
 #[derive(Clone, Copy)]
 pub struct Coverage {
     /// When counting began, in seconds since 1970.
     pub since_s: u64,
     /// Why it began then; `None` until the gossip thread has found out.
     pub origin: Option<Origin>,
-    /// When another rule last took its place at some member; 0 for never.
+    /// When another rule last replaced this rule at some member; 0 for never.
     pub replaced_s: u64,
-    /// When a member with the rule learnt of that.
+    /// When a member that has this rule learnt of that. Hits between the two times are missing.
     pub resumed_s: u64,
-    /// When some member last had a rule that it has replaced; 0 for never.
+    /// When some member last still had the rule that this rule has replaced; 0 for never.
     pub overlap_s: u64,
 }
 
@@ -72,6 +78,7 @@ pub struct RuleNotes(pub(super) RawMem);
 
 /// The first word of each slot that can belong to this id.
 fn probes(rule: u64) -> impl Iterator<Item = usize> {
+    // The lowest bit is set in every rule's id, so it is dropped.
     let first = usize::try_from((rule >> 1) % SLOTS as u64).unwrap_or(0);
     (first..first + PROBES).map(|slot| slot % SLOTS * SLOT_WORDS)
 }
@@ -159,8 +166,8 @@ impl RuleNotes {
         self.set(flag_name(lookup), UNSEEN_S, unseen_s);
     }
 
-    /// When an earlier release last had a version of a lookup whose keys nobody has named; 0 for
-    /// never. spec: use-13
+    /// When an earlier release last used a version of a lookup's list whose customers nobody has
+    /// recorded, so that an export may lack them; 0 for never. spec: use-13
     pub fn unseen_s(&self, lookup: &str) -> u64 {
         self.get(flag_name(lookup), UNSEEN_S)
     }
@@ -177,7 +184,8 @@ impl RuleNotes {
         (self.get(rule, DELAYS), self.get(rule, DELAYED_MS))
     }
 
-    /// Counts a request that has waited in a queue. Returns the new [`RuleNotes::without_tenant`].
+    /// Counts a request that has waited in a fair queue. It has a *tenant* if it has a value for
+    /// the queue's `fair_by`. Returns the new [`RuleNotes::without_tenant`].
     pub(super) fn add_waiter(&self, queue: u64, has_tenant: bool) -> u64 {
         let Some(at) = self.claim(queue) else {
             return 0;

@@ -1,5 +1,8 @@
 //! Notices a queue whose `fair_by` has no value for any request, as when it is misspelt.
 //!
+//! `fair_by` names the attribute by which a rule's queue shares out its turns, and each value of
+//! that attribute is a *tenant*. A *waiter* is a request that has waited in the queue.
+//!
 //! Such a queue serves its waiters in one line, instead of in turns for each tenant. A rule is
 //! reported as not fair if its first ten waiters at this member, or its last hundred, had no value.
 //! The member then logs `queue_not_fair`, and the console warns until a waiter has a value.
@@ -11,12 +14,13 @@ use gabion_rule::{RuleIdx, RuleTable};
 use super::{History, rule_id};
 use crate::sampling::text::fnv1a;
 
-/// Fewer waiters may all be anonymous by chance.
+/// How many waiters in a row must lack a value. Fewer may all be anonymous by chance.
 const WAITERS_MIN: u64 = 10;
 /// The same for a queue whose waiters used to have values.
 const WAITERS_MIN_AFTER_TENANTS: u64 = 100;
 
-/// Differs for each attribute, so that a reload with another one starts over.
+/// The id under which a queue's waiters are counted. It includes the attribute, so that the count
+/// starts over if a reload changes `fair_by`. The lowest bit is set, since 0 marks an unused slot.
 fn queue_id(rules: &RuleTable, rule: RuleIdx, attribute: &str) -> u64 {
     fnv1a(rule_id(rules, rule), attribute.as_bytes()) | 1
 }

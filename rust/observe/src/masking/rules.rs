@@ -4,6 +4,10 @@
 //! A rule's description is formatted elsewhere. This module formats the pieces that hold values
 //! once more, as [`Fragment`]s, finds them in the description, and replaces them with their masked
 //! form.
+//!
+//! Rules are shown in logs, metrics and admin pages, whose readers need not have the admin token.
+//! Besides descriptions, this module masks the reasons that `explain` gives for skipping a rule,
+//! and rule names that were generated from a rule's values.
 
 use std::collections::BTreeSet;
 
@@ -93,7 +97,7 @@ fn fragments(rule: &Rule) -> Vec<Fragment> {
 /// A rule's description, with the credentials among its values masked.
 pub fn masked_rule(rule: &Rule, extensions: &Extensions) -> String {
     let description = extensions.describe(rule);
-    // A name may look like any fragment.
+    // The search skips the rule's name and domain, since a name may look like any fragment.
     let head = format!("{} domain={}", rule.name, rule.domain);
     let (head, mut rest) = description
         .split_at_checked(head.len())
@@ -129,7 +133,9 @@ pub fn masked_clauses(why: &str, rule: &Rule) -> String {
     why
 }
 
-/// A rule's limiter, or its name if [`mask_generated_names`] has masked the same text there.
+/// The text to show for a rule's *limiter*, which is the name of its set of counters. If
+/// [`mask_generated_names`] has masked the rule's name, the limiter still has the credential, so
+/// the masked name is shown instead.
 pub fn masked_limiter(rule: &Rule) -> &str {
     match rule.name.split_once(MASK) {
         Some((start, _)) if rule.limiter.starts_with(start) && !rule.limiter.contains(MASK) => {
@@ -172,7 +178,7 @@ pub fn random_literal(part: &DescriptorPattern) -> Option<&[u8]> {
     let (ValuePattern::Exact(value) | ValuePattern::Prefix(value)) = &part.value else {
         return None;
     };
-    // Envoy Gateway repeats a route's name as its value.
+    // A value that equals its key is no credential: Envoy Gateway uses a route's name for both.
     (*value != part.key && has_random_word(value)).then_some(value)
 }
 

@@ -1,5 +1,8 @@
 //! Finds the busiest keys of each rule in fixed memory, with a space-saving sketch.
 //!
+//! Sampled requests call `record`. The admin API calls `top` for one rule, and `busiest` to answer
+//! a peer that collects the busiest keys of the whole cluster.
+//!
 //! A rule's sketch has 128 slots in sets of 16, and a key's hash chooses its set. A new key
 //! replaces the least used key of its set, and inherits that count as its possible error. So a
 //! heavy key is never missed. For example, a key that replaces a key with 7 hits, and then has 3,
@@ -113,8 +116,8 @@ pub struct TopKeys {
 #[derive(Debug)]
 pub struct KeySketches(Arc<RawMem>);
 
-/// The whole half-lives from `first_ns` to `now_ns`. `first_ns` is stored plus 1, so that 0 can
-/// mean a sketch that has had no sample.
+/// The number of whole half-lives from `first_ns` to `now_ns`. `first_ns` is stored plus 1, so that
+/// 0 can mean a sketch that has had no sample.
 fn halvings(first_ns: u64, now_ns: u64) -> u64 {
     first_ns
         .checked_sub(1)
@@ -152,6 +155,7 @@ impl KeySketches {
 
     /// Counts a sample. `text` is called only for a key that is not held yet.
     pub fn record(&self, sample: &KeySample<'_>, now_ns: u64, text: impl FnOnce() -> Text) {
+        // A sketch's owner is the id of the rule's counters, and 0 means that it has none.
         let sketch = self.claim_sketch(sample.identity.short().max(1), now_ns);
         let Some(at) = sketch.and_then(|sketch| self.claim_slot(sketch, sample, text)) else {
             self.0.fetch_add(DROPPED, 1);
@@ -212,7 +216,8 @@ impl KeySketches {
         None
     }
 
-    /// A slot's hits, which are 0 if they are from another reset generation.
+    /// A slot's hits. They count as 0 if they are from another *reset generation*, a number that
+    /// rises when an operator resets the rule. Such slots are thus evicted first.
     fn hits_in(&self, at: usize, generation: u32) -> u64 {
         if self.0.load(at + GENERATION) == u64::from(generation) {
             self.0.load(at + HITS)
@@ -230,6 +235,7 @@ impl KeySketches {
     ) -> Option<usize> {
         let mem = &*self.0;
         let key = sample.key;
+        // One byte of the key chooses the set. For example, 11 gives slot 11 * 16 % 128 = 48.
         let first = usize::from(key.b.to_le_bytes()[0]) * WAYS % KEYS_PER_RULE;
         let set = slots(sketch, first..first + WAYS).map(|at| (at, mem.load(at + TAG)));
         if let Some((at, _)) = set.clone().find(|(_, tag)| *tag == key.a) {

@@ -1,4 +1,8 @@
-//! How long sampled decisions took, in fixed buckets.
+//! A histogram of how long sampled decisions took, which the metrics export.
+//!
+//! It has one atomic word for each bucket and one for the sum, so that requests record without a
+//! lock, and nginx's workers can share one histogram. If its memory could not be allocated, it
+//! records nothing.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
-//! Chooses the decisions to sample. Each thread skips a random number between samples, so that
-//! periodic traffic does not bias them.
+//! Chooses the decisions whose duration and keys are sampled.
+//!
+//! Each thread counts down to its next sample, so most decisions only decrement a thread-local
+//! number. The distance between samples is random, because a fixed distance could fall in step with
+//! periodic traffic, and always pick the same client.
 
 use std::cell::Cell;
 use std::hint::cold_path;
