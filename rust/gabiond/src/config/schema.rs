@@ -145,6 +145,8 @@ pub(super) fn variable(section: &str, key: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use gabion::rule::policy::{MapReader, Problems, yaml};
+
     use super::*;
     use crate::config::{Config, Variables};
 
@@ -162,6 +164,18 @@ mod tests {
             .unwrap_or_else(|error| error.to_string())
     }
 
+    fn accepted_keys(section: &str) -> Vec<&'static str> {
+        let text = match section {
+            "" => "qqqqqqqq: 1".to_owned(),
+            _ => format!("{section}: {{qqqqqqqq: 1}}"),
+        };
+        let root = yaml::parse("g", &text).unwrap();
+        let problems = Problems::new("g");
+        let map = MapReader::new(&root, "", &problems).unwrap();
+        crate::config::read::config(map, "".as_ref(), &problems, Vec::new(), None);
+        problems.accepted_keys()
+    }
+
     #[test]
     fn the_reader_knows_every_setting() {
         for (section, key) in settings() {
@@ -173,19 +187,14 @@ mod tests {
     #[test]
     fn the_reader_knows_no_other_setting() {
         for (section, _) in SECTIONS {
-            let error = error_for(section, "qqqqqqqq");
-            let known = error
-                .split("expected one of: ")
-                .nth(1)
-                .map(|rest| rest.lines().next());
-            let known = known.flatten().unwrap_or_default();
-            assert!(!known.is_empty(), "{section}: {error}");
+            let known = accepted_keys(section);
+            assert!(!known.is_empty(), "{section}");
             let is_section = |key| SECTIONS.iter().any(|(section, _)| *section == key);
             let is_structured = |key| {
                 is_section(key)
                     || ["limits", "flags", "attributes", "events", "headers"].contains(&key)
             };
-            for key in known.split(", ").filter(|key| !is_structured(*key)) {
+            for key in known.into_iter().filter(|key| !is_structured(*key)) {
                 assert!(settings().any(|s| s == (section, key)), "{section}.{key}");
             }
         }

@@ -23,6 +23,7 @@ use crate::rule::Rule;
 use crate::shared_ban;
 use crate::spec::{DescriptorSpec, RuleSpec};
 
+mod advice;
 pub(crate) mod attributes;
 pub(crate) mod error;
 mod export;

@@ -1,12 +1,13 @@
 //! Typed access to a parsed document's mappings.
 //!
 //! Reading continues after an error, so that one run reports up to `MAX_REPORTED_ERRORS`, each with
-//! its position. An unknown key is reported with the closest known one.
+//! its position. An unknown key is reported with the key that was probably meant.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use super::advice;
 use super::error::{PolicyError, note_omitted};
 use super::yaml::{Node, Pos, Value, nearest};
 use crate::duration::{DurationText, parse_duration_ns, shorten};
@@ -21,6 +22,8 @@ pub struct Problems {
     found: RefCell<Vec<PolicyError>>,
     /// The number of errors beyond [`MAX_REPORTED_ERRORS`].
     more: RefCell<usize>,
+    /// See [`Problems::accepted_keys`].
+    accepted: RefCell<Vec<&'static str>>,
 }
 
 impl Problems {
@@ -30,6 +33,7 @@ impl Problems {
             file: file.into(),
             found: RefCell::default(),
             more: RefCell::default(),
+            accepted: RefCell::default(),
         }
     }
 
@@ -59,8 +63,7 @@ impl Problems {
 
     /// Reports that `node` is not of the `wanted` kind.
     pub(super) fn expected(&self, node: &Node, key: &str, wanted: &str) {
-        let message = format!("expected {wanted}, found {}", node.kind());
-        self.at(node.pos, key, message);
+        self.at(node.pos, key, advice::wrong_shape(key, node, wanted));
     }
 
     /// Adds an error that was found elsewhere.
@@ -91,6 +94,15 @@ impl Problems {
             .any(|rest| rest.is_empty() || rest.starts_with(['.', '[']));
         // Discarded errors may have been about this key, and the file is rejected anyway.
         is_reported || *self.more.borrow() > 0
+    }
+
+    /// All keys that the last mapping with an unknown key accepts. A message lists only a few, so
+    /// this is how a test compares a list of settings with the reader.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn accepted_keys(&self) -> Vec<&'static str> {
+        self.accepted.borrow().clone()
     }
 
     /// Whether nothing was reported.
@@ -127,7 +139,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
                 (Value::Text(text), _) if text.contains(":\u{a0}") => {
                     "a no-break space (U+00A0) follows the colon; use a plain space".to_owned()
                 }
-                _ => format!("expected a mapping, found {}", node.kind()),
+                _ => advice::wrong_shape(path, node, "a mapping"),
             };
             problems.at(node.pos, path, message);
             return None;
@@ -330,22 +342,10 @@ impl<'d, 'p> MapReader<'d, 'p> {
                 continue;
             }
             let path = self.path_of(&shorten(&entry.key));
-            let near = nearest(&entry.key, self.known.iter().copied());
-            match near {
-                Some(near) => self.problems.at_with(entry.pos, &path, "unknown key", near),
-                None => {
-                    let message = format!("unknown key; expected one of: {}", self.words());
-                    self.problems.at(entry.pos, &path, message);
-                }
-            }
+            let (message, near) = advice::unknown_key(&self.path, &entry.key, &self.known);
+            self.problems.at_near(entry.pos, &path, message, near);
+            self.problems.accepted.borrow_mut().clone_from(&self.known);
         }
-    }
-
-    fn words(&self) -> String {
-        let mut known = self.known.clone();
-        known.sort_unstable();
-        known.dedup();
-        known.join(", ")
     }
 }
 

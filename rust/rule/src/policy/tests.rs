@@ -86,7 +86,7 @@ fn a_misspelt_key_is_refused_with_place_and_suggestion() {
     let all = errors(&text);
     assert!(all[1].ends_with("did you mean limits?") || all[0].ends_with("did you mean limits?"));
     let text = GOOD.replace("pace: fast", "frobnicate: 1");
-    assert!(error(&text).contains("one of: ban, ban_after, bucket, "));
+    assert!(error(&text).contains("the usual keys are name, domain, descriptors, "));
     let text = GOOD.replace("mode: dry_run", "mode: dryrun");
     assert_eq!(
         error(&text),

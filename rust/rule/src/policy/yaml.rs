@@ -234,8 +234,8 @@ fn first_document(file: &str, text: &str) -> Result<Document, Vec<PolicyError>> 
         .map_err(|ParseError(pos, message)| single_error(file, pos, with_hint(text, pos, message)))
 }
 
-/// Adds advice for two common mistakes: an unquoted `*`, which YAML reads as an alias, and a
-/// no-break space.
+/// Adds advice for common mistakes: an unquoted `*`, which YAML reads as an alias, a no-break
+/// space, a key without `: `, and wrong indentation.
 fn with_hint(text: &str, pos: Pos, message: String) -> String {
     let line = text.lines().nth(to_index(pos.line)).unwrap_or_default();
     if line.chars().nth(to_index(pos.column)) == Some('*') {
@@ -247,6 +247,17 @@ fn with_hint(text: &str, pos: Pos, message: String) -> String {
         return format!(
             "{message}; line {} has a no-break space (U+00A0): use a plain space",
             at + 1
+        );
+    }
+    if message.contains("simple key expected") {
+        return format!("{message}; write a colon and a space after a key, like rate: 100r/m");
+    }
+    if message.contains("while parsing a block") {
+        return format!("{message}; the keys of one rule or section must start in the same column");
+    }
+    if message.contains("mapping values are not allowed") {
+        return format!(
+            "{message}; check this line's indentation, and quote a value that contains \": \""
         );
     }
     message

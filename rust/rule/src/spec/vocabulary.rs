@@ -100,7 +100,8 @@ impl Validator<'_> {
         }
         if let Some(tiers) = &spec.tiers {
             let from = tiers.limit_from();
-            if from.as_ref() != Some(&tiers.by) {
+            // A missing `by` has its own error.
+            if !tiers.by.is_empty() && from.as_ref() != Some(&tiers.by) {
                 self.check_visible("tiers", [&*tiers.by], matching, parts);
             }
             self.check_visible("limit_from", from.as_deref(), matching, parts);

@@ -5,7 +5,7 @@ use crate::policy::parse_limits;
 /// Settings added to a `match: request` rule. Each is followed by all its errors, indented.
 const REQUEST: &str = r#"
 only_if: x
-  4:66: only_if: expected a list, found a single value
+  4:66: only_if: expected a list, found a single value; write only_if: [{path: "/api/*"}]
 only_if: [x]
   4:67: only_if[0]: expected a mapping of attributes to patterns, like {path: "/api/*"}, found a
     single value
@@ -41,7 +41,8 @@ if_flag: skip, unless_flag: skip
 flag: skip
   4:63: flag: write if_flag, which applies the rule while the flag is on, or unless_flag
 tiers: 5
-  4:64: tiers: expected a mapping, found a single value
+  4:64: tiers: expected a mapping, found a single value; write tiers: {by: plan, rates: {pro:
+    5000r/m}}
 tiers: {rates: {a: 1r/s}}
   4:64: tiers.by: this key is required
 tiers: {by: plan}
@@ -66,7 +67,7 @@ tiers: {by: plan, rate: {a: 1r/s}}
 last: maybe
   4:63: last: maybe is neither true nor false
 charge: late
-  4:65: charge: expected a mapping, found a single value
+  4:65: charge: expected a mapping, found a single value; write charge: {after: response}
 charge: {}
   4:65: charge.after: this key is required: request or response
 charge: {after: reply}
