@@ -111,6 +111,8 @@ impl Top {
 
 /// What a page shows of `/snapshot`.
 struct Snapshot {
+    /// What kind of member it is.
+    program: &'static str,
     status: Status,
     rules: Vec<RuleStatus>,
     live_rows: u64,
@@ -129,7 +131,14 @@ impl Snapshot {
             Value::Null => None,
             gossip => Some(field::<Option<_>>(gossip, "peers")?.unwrap_or_default()),
         };
+        // The page does not name its program, but each of these adds fields of its own.
+        let program = match (json.get("zones"), json.get("ports")) {
+            (Some(_), _) => "Gabion for nginx",
+            (None, Some(_)) => "gabiond",
+            (None, None) => "Gabion",
+        };
         Ok(Self {
+            program,
             status: Status::deserialize(json)?,
             rules: field(json, "rules")?,
             live_rows,
@@ -202,8 +211,9 @@ fn page(before: &Snapshot, now: &Snapshot, seconds: f64) -> String {
     let new = &now.status.decisions;
     let _ = writeln!(
         page,
-        "gabiond {}  {}  up {}\nrequests/s: {:.0} allowed, {:.0} denied; {:.0} fail-open or \
+        "{} {}  {}  up {}\nrequests/s: {:.0} allowed, {:.0} denied; {:.0} fail-open or \
          invalid; {} rows live",
+        now.program,
         now.status.version,
         now.status.state,
         duration(now.status.uptime_ms / 1_000),
@@ -348,7 +358,7 @@ mod tests {
             "decisions": {"allowed": api.0 + login, "denied": api.1, "descriptors": 0,
                           "unmatched_descriptors": 0},
             "fail_open": {"table_full": 0},
-            "table": {"live": 7},
+            "table": {"live": 7}, "ports": {},
             "rules": [rule("login", login, 0), rule("api", api.0, api.1)],
             "gossip": {"peers": [
                 {"address": "10.0.0.2:7946", "up": true, "hears_us": true, "rtt_ns": 1_500_000,
@@ -356,6 +366,19 @@ mod tests {
                 {"address": "10.0.0.3:7946", "up": true, "hears_us": false},
             ]},
         })
+    }
+
+    #[test]
+    fn only_gabiond_is_called_gabiond() {
+        let mut json = json_of(0, (0, 0), 0);
+        json.as_object_mut().unwrap().remove("ports");
+        let title = |json: &Value| {
+            let snapshot = Snapshot::parse(json).unwrap();
+            page(&snapshot, &snapshot, 1.0)
+        };
+        assert!(title(&json).starts_with("Gabion 1.2.3 "));
+        json["zones"] = json!([]);
+        assert!(title(&json).starts_with("Gabion for nginx 1.2.3 "));
     }
 
     #[test]
