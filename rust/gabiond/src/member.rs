@@ -161,7 +161,11 @@ impl Member {
             let ruleset = Ruleset::new(Arc::new(config.rules), config.flags, resources);
             Policy::of(ruleset, settings, None)
         })?;
-        let observer = observer(&config.observe, config.traces.as_ref());
+        let observer = if full.state.never_traces {
+            Observer::new(&config.observe)
+        } else {
+            observer(&config.observe, config.traces.as_ref())
+        };
         let observer = Arc::new(observer.disclosing(full.state.disclosure));
         runtime.answer_from(observer.samples());
         Ok(Self {

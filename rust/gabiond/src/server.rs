@@ -7,6 +7,7 @@
 //! that callers move away (`lame_duck`). It then closes its ports and lets open calls finish.
 //! Finally it leaves the cluster. The admin port stays open until the end.
 
+pub(crate) mod embedded;
 mod lame_duck;
 mod readiness;
 

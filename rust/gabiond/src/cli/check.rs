@@ -12,6 +12,7 @@ use gabion_lists::{Loaded, Sources, load_once};
 use gabion_observe::events::receiver_problem;
 use gabion_observe::masking::{Disclosure, masked_rule, masked_value};
 
+use super::mistakes::with_file_advice;
 use super::{ReferenceArgs, load, reference_process};
 use crate::config::{
     Bind, Config, ForwardAuth, FullConfig, WARNING, located_name, startup_settings,
@@ -58,7 +59,8 @@ impl Check {
         let file = self.config.as_deref();
         let directory = self.reference.as_deref();
         let process = reference_process(self.reference_env, alias)?;
-        let FullConfig { config, state } = load(file, directory, process, &self.how)?;
+        let loaded = load(file, directory, process, &self.how);
+        let FullConfig { config, state } = loaded.map_err(|error| with_file_advice(file, error))?;
         // This only validates the xDS variables, and opens no connection.
         crate::xds::Subscription::from_env(process)?;
         let checked = file.or(directory).unwrap_or(Path::new("environment"));
@@ -147,7 +149,10 @@ fn masked_labels(rules: &RuleTable, disclosure: Disclosure) -> Vec<String> {
 }
 
 /// One line for each rule. Credentials in it are masked unless `observe.values` is `shown`.
-fn descriptions(rules: &RuleTable, disclosure: Disclosure) -> impl Iterator<Item = String> + '_ {
+pub(super) fn descriptions(
+    rules: &RuleTable,
+    disclosure: Disclosure,
+) -> impl Iterator<Item = String> + '_ {
     let all = rules.rules().iter().zip(0..=RuleIdx::MAX);
     all.map(move |(rule, index)| match disclosure {
         Disclosure::Shown => rules.extensions(index).describe(rule),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use gabion_admin::adapter::reply::Failure;
 use gabion_admin::adapter::{
-    OWN_HOST_HEADER, QUERY_HEADER, QUERY_IN_HEADER, TOKEN_HEADER, basic_authorization,
+    OWN_HOST_HEADER, QUERY_HEADER, QUERY_IN_HEADER, Route, TOKEN_HEADER, basic_authorization,
 };
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
@@ -26,6 +26,7 @@ use serde::de::{Deserialize as _, DeserializeOwned};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::rule_list::{self, Listed};
 use super::tls::TlsOptions;
 pub(super) use query::Query;
 
@@ -153,6 +154,7 @@ fn login(user_and_password: &str) -> Result<HeaderValue, String> {
 
 /// The member that a command connects to.
 #[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Connection options")]
 pub struct Member {
     /// The admin API: HOST:PORT, unix:PATH, or an http or https URL with the prefix of a
     /// gabion_admin location. A URL can have USER:PASSWORD@ for a proxy.
@@ -290,7 +292,7 @@ impl Member {
         query: Query,
     ) -> Result<(T, Value), String> {
         let json = self.ask(Method::GET, &query);
-        let json = json.map_err(|error| error.to_string())?;
+        let json = json.map_err(|error| self.with_advice(&error))?;
         let reply = T::deserialize(&json).map_err(|error| self.malformed(&error))?;
         Ok((reply, json))
     }
@@ -308,13 +310,37 @@ impl Member {
         usage: &str,
     ) -> Result<T, String> {
         let json = self.ask(Method::POST, &query).map_err(|error| {
-            let message = error.to_string();
+            let message = self.with_advice(&error);
             match message.split_once("; write POST ") {
                 Some((problem, _)) => format!("{problem}\n{usage}"),
                 None => message,
             }
         })?;
         T::deserialize(&json).map_err(|error| self.malformed(&error))
+    }
+
+    /// The error's message, and what the user can type instead. The API's own advice is for HTTP
+    /// clients, as in "GET /rules lists all".
+    fn with_advice(&self, error: &ClientError) -> String {
+        let ClientError::Refused { status, text, .. } = error else {
+            return error.to_string();
+        };
+        if *status == 404 && self.url.prefix.ends_with("/ui") {
+            return format!(
+                "{error}\nThis is the console's URL. Give --member the URL without /ui/"
+            );
+        }
+        let is_about_rules = text.starts_with("no rule") || text.contains(" is not an entry;");
+        if !is_about_rules {
+            return error.to_string();
+        }
+        let page = self.ask(Method::GET, &Query::new(Route::Rules));
+        let rules = Vec::<Listed>::deserialize(page.unwrap_or_default()).unwrap_or_default();
+        if rules.is_empty() {
+            return error.to_string();
+        }
+        let lines = rule_list::lines(rules.iter());
+        format!("{error}\nThe rules are:\n{}", lines.join("\n"))
     }
 
     pub(super) fn malformed(&self, error: &serde_json::Error) -> String {

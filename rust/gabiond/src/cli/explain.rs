@@ -4,8 +4,10 @@
 //! is started in this process on a configuration file. The rest of this module renders that JSON as
 //! text.
 
+mod unmatched;
+
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use gabion::rule::Rule;
 use gabion_admin::adapter::Route;
@@ -16,8 +18,10 @@ use gabion_lists::{Sources, load_once};
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use super::check::descriptions;
 use super::client::Query;
-use super::{Member, ReferenceArgs, load};
+use super::rule_list::Listed;
+use super::{Member, ReferenceArgs, load, print_error};
 use crate::bound;
 use crate::config::Gossip;
 use crate::engine::explain::{explain, parse_descriptor, request_costing};
@@ -25,7 +29,7 @@ use crate::engine::explain::{explain, parse_descriptor, request_costing};
 /// Explain what would happen to a request, and why; nothing is charged.
 #[derive(Debug, clap::Args)]
 pub struct Explain {
-    /// The domain of the request.
+    /// The domain of the request: the `domain` of its rules, not a rule's name.
     domain: String,
     /// Descriptors, each as key=value,key=value. Write a comma in a value as `\,`. A key may
     /// also be given as `denied`, `top` or /keys shows it.
@@ -48,33 +52,62 @@ pub struct Explain {
 }
 
 impl Explain {
-    /// Evaluates the request and returns the explanation to print.
+    /// Evaluates the request and returns the explanation to print. If no rule applies, it warns
+    /// on standard error.
     ///
     /// # Errors
     /// A descriptor or the configuration is invalid, or the member does not respond.
     pub fn run(self) -> Result<String, String> {
-        let json = if self.config.is_some() || self.reference.is_some() {
-            self.of_configuration()?
+        let (json, rules) = if self.config.is_some() || self.reference.is_some() {
+            let (json, rules) = self.of_configuration()?;
+            (json, Some(rules))
         } else {
-            // A member also takes a key as it shows it, which need not be a descriptor.
-            let query = Query::new(Route::Explain)
-                .with("domain", [&self.domain])
-                .with("descriptor", &self.descriptors)
-                .with("hits", [self.hits]);
-            let (_, json): (Explained, _) = self.member.read_with_json(query)?;
-            json
+            (self.of_member()?, None)
         };
+        if let Ok(explained) = Explained::deserialize(&json)
+            && explained.descriptors.iter().any(unmatched::is_unmatched)
+            // The explanation stands even if the member does not list its rules.
+            && let Some(rules) = rules.or_else(|| self.member.read(Query::new(Route::Rules)).ok())
+        {
+            print_error(&unmatched::warning(&explained, &rules));
+        }
         if self.json {
             return Ok(format!("{json:#}\n"));
         }
         render(&json).map_err(|error| format!("the explanation is not understood: {error}"))
     }
 
-    /// Explains the request on a temporary member with empty counters.
-    fn of_configuration(&self) -> Result<Value, String> {
+    fn of_member(&self) -> Result<Value, String> {
+        // A member also takes a key as it shows it, which need not be a descriptor.
+        let query = Query::new(Route::Explain)
+            .with("domain", [&self.domain])
+            .with("descriptor", &self.descriptors)
+            .with("hits", [self.hits]);
+        match self.member.read_with_json::<Explained>(query) {
+            Ok((_, json)) => Ok(json),
+            Err(error) if Path::new(&self.domain).is_file() => Err(format!(
+                "{error}\nThe first argument is the domain. To read a file, write --config {}",
+                self.domain
+            )),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Explains the request on a temporary member with empty counters, and lists its rules.
+    fn of_configuration(&self) -> Result<(Value, Vec<Listed>), String> {
         let file = self.config.as_deref();
         let directory = self.reference.as_deref();
-        let mut config = load(file, directory, None, &ReferenceArgs::default())?.without_state();
+        let full = load(file, directory, None, &ReferenceArgs::default())?;
+        // A rule can name an API key, so the list masks what `check` masks.
+        let described = descriptions(&full.config.rules, full.state.disclosure);
+        let rules = full.config.rules.rules().iter().zip(described);
+        let rules = Vec::from_iter(rules.map(|(rule, description)| Listed {
+            name: rule.name.clone(),
+            domain: rule.domain.clone(),
+            limiter: None,
+            rule: description,
+        }));
+        let mut config = full.without_state();
         for loaded in load_once(&config.rules, Sources::All) {
             for warning in loaded?.warnings {
                 eprintln!("warning: {warning}");
@@ -86,9 +119,10 @@ impl Explain {
         let descriptors = self.descriptors.iter().map(|text| parse_descriptor(text));
         let descriptors = descriptors.collect::<Result<_, _>>()?;
         let request = request_costing(&self.domain, descriptors, self.hits);
-        Ok(explain(member.engine(), &request, &|_, rule: &Rule| {
+        let json = explain(member.engine(), &request, &|_, rule: &Rule| {
             bound::from_config(rule, members)
-        }))
+        });
+        Ok((json, rules))
     }
 }
 

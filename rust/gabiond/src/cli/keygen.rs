@@ -64,7 +64,7 @@ fn explain(error: &(dyn Error + 'static)) -> String {
 }
 
 /// The setting, file name and random content of each key file.
-fn new_keys() -> Fallible<[(&'static str, &'static str, String); 2]> {
+pub(super) fn new_keys() -> Fallible<[(&'static str, &'static str, String); 2]> {
     // 32 bytes for the signing key, whose id is 1, and 16 for the counter secret.
     let mut bytes = [0; 48];
     getrandom::fill(&mut bytes).map_err(|error| error.to_string())?;

@@ -2,13 +2,14 @@
 //!
 //! Results go to standard output and errors to standard error. The exit code is 0 on success, 1 for
 //! an error in a file or from a member, and 2 for a usage error. `--help`, the man page and shell
-//! completions are all generated from [`Arguments`].
+//! completions are all generated from [`Arguments`], with the examples of `examples`.
 
+use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::config::{FullConfig, LogFormat, Variables};
 
@@ -16,12 +17,17 @@ pub mod check;
 pub mod client;
 mod columns;
 mod confirm;
+mod demo;
 mod denied;
+mod examples;
 pub mod explain;
+mod init;
 mod keygen;
 mod manual;
+mod mistakes;
 mod reference;
 mod reset;
+mod rule_list;
 mod swap;
 mod tls;
 pub mod top;
@@ -35,7 +41,7 @@ pub use client::Member;
 /// The version, with the build's commit, target and profile.
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("GABION_BUILD"), ")");
 
-/// A rate-limit service for Envoy that decides locally against the cluster-wide count.
+/// A rate-limit service whose members share their counts, for your services and proxies.
 #[derive(Debug, Parser)]
 #[command(name = "gabiond", version = VERSION, args_conflicts_with_subcommands = true)]
 #[command(
@@ -79,6 +85,10 @@ struct Serve {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run three members with simulated traffic, to see a shared limit and the console.
+    Demo,
+    /// Write a first configuration; an existing file is never overwritten.
+    Init(init::Init),
     /// Validate a configuration; print errors with file and line, and exit 1 on failure.
     Check(check::Check),
     /// Explain what would happen to a request, rule by rule; nothing is charged.
@@ -170,12 +180,35 @@ fn load(
 /// The exit status of an export that may lack something.
 const INCOMPLETE: u8 = 3;
 
+/// The whole command line interface.
+fn command() -> clap::Command {
+    examples::add_to(Arguments::command())
+}
+
+/// Parses the arguments. It exits after printing the help or the version.
+fn parse(words: &[OsString]) -> Result<Arguments, String> {
+    let matches = command().try_get_matches_from(words);
+    match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
+        Ok(arguments) => Ok(arguments),
+        Err(error) if error.use_stderr() => Err(mistakes::usage_error(error, words)),
+        Err(help) => help.exit(),
+    }
+}
+
 /// Parses the process's arguments and runs the command.
 pub fn main() -> ExitCode {
     let (words, alias) = swap::arguments(std::env::args_os().collect());
-    let arguments = Arguments::parse_from(words);
+    let arguments = match parse(&words) {
+        Ok(arguments) => arguments,
+        Err(error) => {
+            print_error(&error);
+            return ExitCode::from(2);
+        }
+    };
     let done = match arguments.command {
         None => return serve(arguments.serve, &alias),
+        Some(Command::Demo) => demo::run(),
+        Some(Command::Init(init)) => init.run(),
         Some(Command::Check(check)) => check.run_as(&alias),
         Some(Command::Explain(explain)) => explain.run(),
         Some(Command::Replay(replay)) => replay.run(),
@@ -197,8 +230,7 @@ pub fn main() -> ExitCode {
         .join("\n")),
         Some(Command::Completions { shell }) => {
             let mut script = Vec::new();
-            let mut command = Arguments::command();
-            clap_complete::generate(shell, &mut command, "gabiond", &mut script);
+            clap_complete::generate(shell, &mut command(), "gabiond", &mut script);
             Ok(String::from_utf8_lossy(&script).into_owned())
         }
         Some(Command::Man { folder }) => man(folder),
@@ -258,7 +290,10 @@ fn serve(arguments: Serve, alias: &Alias) -> ExitCode {
     let (origin, config) = match arguments.origin(alias) {
         Ok(loaded) => loaded,
         Err(error) => {
-            print_error(&error);
+            print_error(&match &arguments.config {
+                Some(path) => mistakes::unloaded(path, error),
+                None => mistakes::with_file_advice(arguments.config_option.as_deref(), error),
+            });
             return ExitCode::FAILURE;
         }
     };
@@ -268,6 +303,9 @@ fn serve(arguments: Serve, alias: &Alias) -> ExitCode {
         .log
         .as_deref()
         .or_else(|| origin.process?.log_filter.as_deref());
+    if let Some(warning) = filter.and_then(mistakes::not_a_level) {
+        print_error(&warning);
+    }
     let reference_names = origin.process.is_some_and(|process| process.json_log);
     if let Err(error) = crate::logging::start_as(filter.unwrap_or("info"), form, reference_names) {
         print_error(&error);
@@ -284,13 +322,13 @@ fn serve(arguments: Serve, alias: &Alias) -> ExitCode {
 
 fn man(folder: Option<PathBuf>) -> Result<String, String> {
     if let Some(folder) = folder {
-        let written = clap_mangen::generate_to(Arguments::command(), &folder);
+        let written = clap_mangen::generate_to(command(), &folder);
         return written
             .map(|()| String::new())
-            .map_err(|error| format!("{}: {error}", folder.display()));
+            .map_err(|error| mistakes::not_a_man_folder(&folder, &error));
     }
     let mut page = Vec::new();
-    clap_mangen::Man::new(Arguments::command())
+    clap_mangen::Man::new(command())
         .render(&mut page)
         .map_err(|error| error.to_string())?;
     Ok(String::from_utf8_lossy(&page).into_owned())

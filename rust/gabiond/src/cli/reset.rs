@@ -22,8 +22,8 @@ pub(super) struct Reset {
     /// its entries.
     #[arg(long = "entry", value_name = "KEY=VALUE")]
     entries: Vec<String>,
-    /// With a limiter like override:minute: the override's requests per unit, to also reset what
-    /// release 0.2 has counted.
+    /// With a limiter like override:minute: the override's requests per unit, to also reset the
+    /// counter that older members keep for each limit.
     #[arg(long, value_name = "N", requires = "entries", requires = "domain")]
     requests: Option<u32>,
     /// Reset a whole limiter at once. Otherwise a terminal has five seconds to decline.

@@ -27,6 +27,8 @@ pub(crate) struct StateSettings {
     /// `None` unless it is set.
     pub(super) exact_timeout: Option<Timeout>,
     pub(crate) forward_auth: Option<Arc<ForwardAuth>>,
+    /// No traces are sent, even if an `OTEL_*` variable names a collector. Only the demo sets it.
+    pub(crate) never_traces: bool,
 }
 
 impl StateSettings {

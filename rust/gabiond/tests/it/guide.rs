@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::common::*;
+use gabion_testkit::process::Process;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 
 /// Directories under `docs` whose pages are all run, except for those in `NOT_RUN`.
@@ -32,7 +33,9 @@ const STARTS: [&str; 9] = [
     "POST ",
 ];
 /// gabiond's subcommands.
-const COMMANDS: [&str; 14] = [
+const COMMANDS: [&str; 16] = [
+    "demo",
+    "init",
     "ban",
     "exempt",
     "usage",
@@ -251,6 +254,11 @@ impl World {
                 self.member
                     .hit("edge ip=1.2.3.4 tenant=acme account=ann key=127.0.0.1");
             }
+            "demo" => return self.demonstrates(form),
+            "init" => {
+                let folder = Scratch::new();
+                return self.runs(form, &[first, text(&folder.0.join("new.yaml")).to_owned()]);
+            }
             "keygen" => return self.runs(form, &[first.clone(), self.path("keys")]),
             "check" | "replay" | "import" | "licenses" | "completions" | "man" => {
                 return self.runs(form, &words);
@@ -285,6 +293,16 @@ impl World {
         wait_for(form, || http_get(admin, "/readyz").0 == 200);
         process.terminate();
         assert_eq!(process.wait().code(), Some(0), "{form}");
+    }
+
+    /// Runs the demo until it names its console, and then stops it.
+    fn demonstrates(&self, form: &str) {
+        let mut command = gabiond();
+        command.args(form.split_whitespace().skip(1));
+        let mut demo = Process::start("demo", command, &self.scratch.0, "build gabiond").unwrap();
+        demo.log_line("Console:");
+        demo.terminate();
+        assert_eq!(demo.wait().code(), Some(0), "{form}");
     }
 
     /// Runs a shell line with the binary in `PATH`.
