@@ -12,9 +12,11 @@ use rcgen::{CertifiedKey, generate_simple_self_signed};
 
 /// Directories under `docs` whose pages are all run, except for those in `NOT_RUN`.
 const DIRECTORIES: [&str; 4] = ["guides", "reference", "operations", "design"];
-/// Pages whose commands need nginx, Kubernetes or a billing server; they have their own tests.
-const NOT_RUN: [&str; 5] = [
+/// Pages whose commands need nginx, Kubernetes, a billing server or a built package; they have
+/// their own tests.
+const NOT_RUN: [&str; 6] = [
     "guides/plans.md",
+    "guides/python-and-node.md",
     "guides/nginx.md",
     "guides/kubernetes.md",
     "guides/migrate-ingress-nginx.md",

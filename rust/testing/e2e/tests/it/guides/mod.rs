@@ -37,6 +37,14 @@ const ELSEWHERE: &[Block] = &[
     block("migrate-ingress-nginx", "ingressClassName: traefik"),
     block("migrate-ingress-nginx", "forwardAuth:"),
     block("migrate-ingress-nginx", "limits:"),
+    // packages/tests/test_guide.py
+    block("python-and-node", "add_middleware"),
+    block("python-and-node", "Depends"),
+    block("python-and-node", "Flask("),
+    block("python-and-node", "django"),
+    block("python-and-node", "express()"),
+    block("python-and-node", "print("),
+    block("python-and-node", "console.log("),
 ];
 
 #[test]
