@@ -10,4 +10,10 @@ export default [
   require('@eslint/js').configs.recommended,
   ...require('typescript-eslint').configs.recommended,
   { languageOptions: { globals: { ...globals.browser, ...globals.node } } },
+  // The Node package is CommonJS, so that both `import` and `require` load it in Node 20.
+  {
+    files: ['packages/node/*.js', '**/*.cjs'],
+    languageOptions: { sourceType: 'commonjs' },
+    rules: { '@typescript-eslint/no-require-imports': 'off' },
+  },
 ];
