@@ -44,7 +44,7 @@ jobs:
     runs-on: ubuntu-24.04
     # These suites unpack Debian's packages, and so need a Debian host.
     container:
-      image: ${{ contains(fromJSON('["alerts", "arm", "bazel", "bazel-all", "browser", "http3", "llm", "matrix", "packages", "proxies", "registries"]'), matrix.suite) && 'buildpack-deps:bookworm' || '' }}
+      image: ${{ contains(fromJSON('["alerts", "arm", "bazel", "bazel-all", "browser", "clients", "http3", "llm", "matrix", "packages", "proxies", "registries"]'), matrix.suite) && 'buildpack-deps:bookworm' || '' }}
       options: --privileged
     env:
       FUZZ_SECONDS: ${{ inputs.fuzz-seconds }}
