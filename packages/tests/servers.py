@@ -103,6 +103,8 @@ class App(Process):
     def __init__(self, site, command, url, **env):
         with socket.create_server(("127.0.0.1", 0)) as listener:
             self.address = f"127.0.0.1:{listener.getsockname()[1]}"
+            # uvicorn takes an inherited socket for a Unix socket, and so does not set this itself.
+            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             fd = listener.fileno()
             command = [str(word).replace("{fd}", str(fd)) for word in command]
             super().__init__(site, command, {"GABIOND_URL": url, **env}, [fd])
