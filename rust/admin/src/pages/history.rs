@@ -360,7 +360,12 @@ fn shown_event(mut event: Fields, reader: Reader) -> Value {
 fn shown_key(admin: &impl Admin, row: &Row, reader: Reader) -> String {
     let key = id_in(format!("#{}", row.id).as_bytes()).map_or(Key::new(0, 0), |(_, key)| key);
     let rules = admin.rules().rules();
-    let at = rules.iter().position(|rule| rule.name == row.rule);
+    // A name is unique only within its domain. The name alone must do if the row's domain was
+    // too long to be stored whole.
+    let at = rules
+        .iter()
+        .position(|rule| rule.name == row.rule && rule.domain == row.domain)
+        .or_else(|| rules.iter().position(|rule| rule.name == row.rule));
     let rule = at.map(|at| &rules[at]);
     if row.text.is_empty() && rule.is_some_and(|rule| rule.descriptors.is_empty()) {
         return String::new();

@@ -92,6 +92,20 @@ fn a_credential_is_found_but_masked() {
     }
 }
 
+#[test]
+fn a_key_is_shown_by_the_rule_of_its_own_domain() {
+    let [member] = &cluster(
+        "observe: {sample: 1}
+limits:
+- {name: user, domain: c, rate: 1r/d, descriptors: [{key: user, value: 'a*', shared: true}]}
+- {name: user, domain: d, rate: 1r/d, descriptors: [{key: user}]}
+",
+    );
+    member.hit("d*2 user=ann");
+    let found = fields(&past(member, "")["keys"], &["domain", "key"]);
+    assert_eq!(found, json!([["d", "user=ann"]]));
+}
+
 // spec: his-2, his-5
 #[test]
 fn a_member_that_does_not_record_or_answer_is_named() {
