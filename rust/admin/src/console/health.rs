@@ -6,13 +6,18 @@
 //! with this member's.
 //!
 //! Members also report their [`totals`] of requests that were not counted and of counts that were
-//! not shared. The page takes a total that has risen in the last minute for a fault. It compares
-//! totals only within one run of the member that answers.
+//! not shared. The console's script shows a total as a fault if it has risen in the last minute. It
+//! does not compare totals across a restart of the member that answers.
 //!
 //! A rule's key has *stopped arriving* ([`silence`]) if 100 requests in a row have lacked it, over
-//! at least 5 s. If more than a tenth as many lacked it before as had it, the key is optional. It
-//! then takes ten minutes, and 1,000 times the usual run. A key from a lookup of networks is never
-//! missed, since clients that are not listed have none.
+//! at least 5 s. If more than a tenth as many lacked it before as had it, the key is optional. A
+//! warning then takes ten minutes, and a run of such requests that is 1,000 times as long as usual.
+//! A key from a lookup of networks is never reported, since clients that are not listed have none.
+//!
+//! A *lookup* is a table in the policy, such as one from API keys to plans, of which each member
+//! loads its own *copy*. The peers are asked in a *survey*, which is a round of questions over
+//! gossip. `Survey` says which peers did not answer or lack a rule, and `Replies` has the reports
+//! of those that answered.
 // defines: srv-7
 
 mod silence;
@@ -50,13 +55,18 @@ const IDLE_S: u64 = 600;
 /// The messages of the verdict. An error means that some limit does not hold.
 #[derive(Default)]
 struct Findings {
+    /// Problems that keep a limit from holding.
     errors: Vec<String>,
+    /// Other problems that the operator should fix.
     warnings: Vec<String>,
-    /// What is often meant.
+    /// Observations that are often intended, such as a rule without traffic.
     notes: Vec<String>,
 }
 
-/// How many requests a rule has left out for this reason.
+/// How many requests a rule has skipped for this reason, or `None` for an unknown reason.
+///
+/// `flag` means that the rule's feature flag was off, and `absent` that the request lacked a value
+/// for the rule's key. `only_if` and `except_if` are the rule's conditions.
 fn skipped(limit: &Limit<'_, impl Mem>, reason: &str) -> Option<u64> {
     left_out(&limit.state.counts, reason)
 }
@@ -76,6 +86,7 @@ impl Mismatches<'_> {
 }
 
 impl Findings {
+    /// Checks this member's rules, its last reload, its state file and the peers' clocks.
     fn of_member(&mut self, instance: &impl Instance, summary: &Summary, gossip: &GossipStatus) {
         if instance.rules().rules().is_empty() {
             let text = "there are no rules, so nothing is limited; add one to the configuration";
@@ -117,6 +128,7 @@ impl Findings {
         self.warnings.push(state.to_owned());
     }
 
+    /// Warns if the policy names a receiver for events, and their delivery is failing.
     fn of_events(&mut self, instance: &impl Instance) {
         let receiver = Receiver::of(instance.rules().attributes().attributes());
         let failure = instance.events().and_then(Events::failure);
@@ -133,7 +145,7 @@ impl Findings {
         ));
     }
 
-    /// What a member's console and those of its peers all show.
+    /// Runs the checks whose results a member both shows and reports to its peers.
     fn of_own(&mut self, instance: &impl Instance, summary: &Summary, gossip: &GossipStatus) {
         self.of_member(instance, summary, gossip);
         self.of_lookups(&gabion_lists::statuses(instance.rules(), gossip));
@@ -177,6 +189,8 @@ impl Findings {
 
     /// Reports peers that are silent, of an earlier release, or configured differently.
     fn of_peers(&mut self, gossip: &GossipStatus, survey: &Survey, replies: &Replies<Report>) {
+        // Only the gravest of these three is reported. `problem` is the gossip thread's own
+        // diagnosis of what has kept limits from being shared for some time.
         let silent = peers_with(survey, Gap::NoAnswer).into_iter();
         if let Some(problem) = &gossip.problem {
             self.errors.push(problem.clone());
@@ -190,6 +204,7 @@ impl Findings {
                         peers or discovery";
             self.warnings.push(text.to_owned());
         }
+        // The counter secret keys the hash of every counter, so such a peer has other counters.
         if let Some(peers) = listed(peers_with(survey, Gap::OtherSecret)) {
             self.errors.push(format!(
                 "limits are not shared with {peers}; give all members the same counter secret"
@@ -211,7 +226,12 @@ impl Findings {
         }
     }
 
-    /// Peers tell each other no names, so a rule with another window or key looks like two rules.
+    /// Reports the rules whose counters a peer lacks.
+    ///
+    /// Gossip identifies a rule only by a hash, so a rule with another window or key looks like a
+    /// different rule. If the peer also has rules that this member lacks, it may have such a
+    /// variant (`split`), which is a warning. Otherwise the peer just lacks the rule (`missing`),
+    /// which is a note.
     fn of_unshared(&mut self, instance: &impl Instance, gossip: &GossipStatus, survey: &Survey) {
         let with_others = peers_with_other_rules(gossip);
         let names = Limit::all(instance).filter(|limit| limit.rule.is_some());
@@ -243,6 +263,7 @@ impl Findings {
         }
     }
 
+    /// Reports the lookups of which a peer has no copy, or another copy than this member.
     fn of_peers_lookups(&mut self, lookups: &[LookupStatus], gossip: &GossipStatus) {
         let mut empty = Mismatches::default();
         for difference in &gossip.lookup_differences {
@@ -269,6 +290,7 @@ impl Findings {
         }
     }
 
+    /// Reports this member's lookups that are missing, incomplete or stale.
     fn of_lookups(&mut self, lookups: &[LookupStatus]) {
         for lookup in lookups {
             let LookupStatus { name, source, .. } = lookup;
@@ -299,6 +321,10 @@ impl Findings {
     }
 
     /// Reports the rules that no request has matched yet, and guesses whether that is a mistake.
+    ///
+    /// A rule is left out if it is disabled, or if its flag has skipped requests. It is `keyless`
+    /// if many requests lacked its key. It is `suspect` if many requests matched no rule at all,
+    /// since those may have been meant for it. Otherwise it is just `waiting` for traffic.
     fn of_unmatched<I: Instance>(&mut self, instance: &I, summary: &Summary) {
         let now_ns = instance.now_ns();
         let unmatched = Limit::all(instance).filter(|limit| {
@@ -312,11 +338,12 @@ impl Findings {
         let keyless = keyless.filter(|rule| !is_for_listed_networks(instance.rules(), rule));
         self.warnings
             .extend(keyless.take(NAMES_SHOWN).map(never_matched));
-        // A rule that only other members apply has their keys.
+        // Counts are replicated, so a rule with live keys is in use at another member.
         let unused = others
             .into_iter()
             .filter(|limit| limit.live_keys(now_ns, 0) == 0);
-        // A rule whose conditions have left requests out has its domain right.
+        // If a rule's conditions have rejected requests, then requests do reach it, and its domain
+        // is right.
         let (suspect, waiting): (Vec<_>, Vec<_>) = unused.partition(|limit| {
             summary.tally.unmatched.get() >= UNMATCHED_MIN
                 && skipped(limit, "only_if") == Some(0)
@@ -334,6 +361,7 @@ impl Findings {
         }
     }
 
+    /// Warns of queues with `fair_by` whose waiting requests have no value for that attribute.
     fn of_queues(&mut self, instance: &impl Instance) {
         let Some(events) = instance.events() else {
             return;
@@ -351,8 +379,11 @@ impl Findings {
             return;
         };
         let now_ms = instance.now_ns() / 1_000_000;
+        // `missed` is set if no sampled request had a client's address. `ignored` is set if the
+        // policy has a second way to find that address, which bans do not use.
         let missed = events.history().why_all_are_missed();
         let ignored = ignored_client_address(instance.rules());
+        // Neither matters unless some network is banned or exempt at present.
         let is_in_doubt = missed.is_some() || ignored.is_some();
         if !is_in_doubt || !keys.has_clients() || keys.all_manual(Topic::Client, now_ms).is_empty()
         {
@@ -365,7 +396,8 @@ impl Findings {
         }
     }
 
-    /// A proxy that no longer sends a descriptor looks like one without such requests.
+    /// Notes the rules that have had no request lately. This is only a note, because a proxy that
+    /// has stopped sending a rule's descriptor cannot be told from a lack of traffic.
     fn of_idle(&mut self, instance: &impl Instance) {
         let now_s = instance.now_ns() / 1_000_000_000;
         let idle = Limit::all(instance).filter(|limit| {
@@ -379,6 +411,8 @@ impl Findings {
         }
     }
 
+    /// Warns of rules that should be decided by one member for each key, but are not at present. A
+    /// rule that is only `starting` is left out.
     fn of_exact(&mut self, instance: &impl Instance) {
         let exact = ExactReport::of(instance);
         let inexact = Limit::all(instance).filter(|limit| {
@@ -421,7 +455,8 @@ pub(crate) fn own(instance: &impl Instance) -> Health {
     let gossip = GossipStatus::read(&summary.gossip);
     let mut all = Findings::default();
     all.of_own(instance, &summary, &gossip);
-    // The asker may share its counts with both ends of a broken link.
+    // If this member cannot reach some peer, the asking member may still reach both. It would then
+    // not notice the broken link by itself.
     all.warnings.extend(gossip.problem.clone());
     Health {
         errors: all.errors,

@@ -1,6 +1,10 @@
 //! The histogram behind "what if?": a rule's keys by the share of their limit that they have used.
 //!
 //! Every member holds every key's count, so this member's table describes the cluster.
+//!
+//! The console's slider uses the histogram to show how many keys a lower or higher limit would
+//! affect. A large table is only sampled, and the console scales the result by `scanned`. Under a
+//! rule with `tiers`, each key's *plan* gives it a limit of its own.
 
 use std::time::Instant;
 
@@ -25,7 +29,7 @@ const SHARE_MAX: u64 = 2 * WHOLE;
 struct Histogram {
     /// The number of keys with each share.
     keys: Vec<u64>,
-    /// The keys whose own limit is not known. Those within the default are measured against it.
+    /// The keys whose own limit is not known, so that the rule's default is assumed.
     assumed: u64,
     /// The rows that were looked at, out of `capacity`.
     scanned: u64,
@@ -33,6 +37,7 @@ struct Histogram {
 }
 
 impl Histogram {
+    /// Counts one key under its share. A key without hits is left out.
     fn add(&mut self, used: u64, limit: u64) {
         let share = (used.saturating_mul(WHOLE) / limit.max(1)).min(SHARE_MAX);
         let at = usize::try_from(share).unwrap_or(usize::MAX);
@@ -42,6 +47,9 @@ impl Histogram {
     }
 
     /// Scans a rule's rows. Rows that only record refunds are not keys, and are skipped.
+    ///
+    /// Replicated counts only grow, so a key's refunds are counted in a second row. `refunded` maps
+    /// such a row back to its key, and `REFUND_MARK` is a row that says that the rule has refunds.
     fn add_counters<M: Mem>(
         &mut self,
         limit: &Limit<'_, M>,
@@ -60,8 +68,9 @@ impl Histogram {
                 return;
             }
             if own_limits::is_scaled(rule) {
-                // Such a bucket counts parts of each key's own burst. Only a real key has plans,
-                // and the marker that lasts longest is that of its latest.
+                // A token bucket with tiers has a row for each plan that a key has had lately, and
+                // a marker that drains over time. The fullest marker is that of the latest plan.
+                // The scan also visits those extra rows, but they have no plans and add nothing.
                 let mut latest = None;
                 table.each_plan(at, key, now_ns, &mut |plan, marked| {
                     latest = latest.max(Some((marked, plan.row(key))));
@@ -82,13 +91,17 @@ impl Histogram {
         self.capacity = limit.capacity();
     }
 
+    /// Adds a key of a window rule with tiers. A key that is unlimited, or limited to 0, has no
+    /// share.
     fn add_tiered(&mut self, limit: &Limit<'_, impl Mem>, rule: &Rule, key: Key, used: u64) {
-        // The table holds no limits. Recent charges here tell some, and denials others.
+        // A row does not store its limit. The limit is known only if this member has charged the
+        // key lately, or has a record of its denial.
         let charged = limit.denied_keys().and_then(|all| all.limit_of(key));
         let own = charged.or_else(|| Some(denials(limit, key).next()?.own.limit));
         self.assumed += u64::from(used > 0 && own.is_none());
         match own_limits::recall(rule, own) {
-            // It has passed the default undenied, so its limit is a higher one.
+            // The key has exceeded the default without a denial, so its own limit must be higher.
+            // Its share is unknown, and it is left out.
             OwnLimit::Window { hits, .. } if own.is_none() && used > hits => {}
             OwnLimit::Window { hits, .. } => self.add(used, hits),
             _ => {}
@@ -115,6 +128,7 @@ fn kind_of(rule: &Rule) -> &'static str {
     }
 }
 
+/// Answers with the histogram of the first rule that the query selects.
 pub(crate) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Response> {
     let started = Instant::now();
     let query = Query::parse(request, &["rule", "domain"], "rule=NAME&domain=D")?;
@@ -124,9 +138,11 @@ pub(crate) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
     let mut histogram = Histogram {
         keys: (0..=SHARE_MAX).map(|_| 0).collect(),
         assumed: 0,
+        // 1 of 1 means that nothing is estimated. Only a scan of the counter table changes that.
         scanned: 1,
         capacity: 1,
     };
+    // Only a rule with `concurrency` or `reserve` has requests in flight that add to its usage.
     let holds = limit
         .index
         .try_into()
@@ -142,10 +158,12 @@ pub(crate) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
     let shares = shares.filter(|(_, keys)| **keys > 0);
     let page = json!({
         "kind": kind_of(rule),
-        // A bucket's debt ends at its burst, even in a dry run.
+        // Only a window in a dry run counts hits beyond the limit, and so shows the demand above
+        // it. A bucket's debt ends at its burst, even in a dry run.
         "counts_excess": limit.is_dry_run() && rule.algorithm.burst().is_none(),
         "limit": rule.full_limit(),
         "has_tiers": rule.tiers.is_some(),
+        // Rows from before a reset stay until they expire, and the scan cannot tell them apart.
         "was_reset": limit.state.generation > 0,
         "shares": shares.map(|share| json!(share)).collect::<Value>(),
         "assumed": histogram.assumed,

@@ -3,6 +3,9 @@
 //! The answer is a pair. Its first part is an object with the cluster's health, keys, networks and
 //! flags. Its second part has one compact array for each rule, and is written rule by rule, because
 //! there can be thousands.
+//!
+//! Before this runs, the adapter has asked the peers for their busiest keys and their health, and
+//! `Survey` has the answers. `Reader` says how much of each key the caller may see.
 
 use gabion_driver::internal::GossipStatus;
 use gabion_observe::history::rule_id;
@@ -25,6 +28,11 @@ use crate::status::{self, Streamed};
 use crate::survey::{Survey, coverage};
 
 /// What a rule does besides denying, with its totals so far; null for nothing.
+///
+/// Most entries are a pair of a count and a total in milliseconds, from which the console computes
+/// a rate and a mean time. The total is 0 where no time applies. `charged` is for a rule that
+/// charges after the response. `settled` and `estimated` count the reservations that were charged
+/// at their real cost and at their estimate.
 fn extras<A: Admin>(admin: &A, exact: Option<&ExactReport>, limit: &Limit<'_, A::Mem>) -> Value {
     let mut extras = Value::Null;
     if let (Some(events), Ok(index)) = (admin.events(), RuleIdx::try_from(limit.index)) {
@@ -48,7 +56,8 @@ fn extras<A: Admin>(admin: &A, exact: Option<&ExactReport>, limit: &Limit<'_, A:
     extras
 }
 
-/// An array, since there can be thousands.
+/// One rule's row, as an array without field names, since there can be thousands. `None` for a
+/// limit that callers send with their requests.
 fn rule<A: Admin>(
     admin: &A,
     exact: Option<&ExactReport>,
@@ -82,6 +91,7 @@ fn rule<A: Admin>(
     ]))
 }
 
+/// Answers the route. The query's `rule` and `domain` narrow only the lists of keys.
 pub(crate) fn page(
     admin: &impl Admin,
     request: &Request,
@@ -101,6 +111,7 @@ pub(crate) fn page(
     let started_ns = admin.events().map(|events| events.history().started_ns());
     let networks = networks::of(admin, &replies, reader);
     let clients = Clients::of(admin, reader);
+    // For each busy network, the ban or exemption that covers it.
     let held = networks.busiest.iter().filter_map(|busy| {
         let held = clients.covering(busy.network.parse().ok()?);
         Some((busy.network.clone(), json!(held)))
@@ -109,6 +120,7 @@ pub(crate) fn page(
         "held_networks": held.collect::<Value>(),
         "clients": clients.rows(),
         "clients_total": clients.total(),
+        // This changes at a restart, after which the console must not compare totals.
         "run": started_ns.unwrap_or(0).to_string(),
         "address": gossip.bound,
         "node": gossip.node,

@@ -15,10 +15,13 @@ use crate::keys::derived::is_for_listed_networks;
 /// A rule's requests at this member.
 #[derive(Clone, Copy)]
 struct Traffic {
+    /// The requests that had a value for the rule's key.
     with_key: u64,
+    /// The requests that the rule skipped for lack of that value.
     without_key: u64,
-    /// Those of `without_key` since the last that had it.
+    /// The present run: the requests without the key since the last request with it.
     lately: u64,
+    /// The time since the last request with the key.
     silent_s: u64,
 }
 
@@ -27,7 +30,9 @@ impl Traffic {
     /// chance explains.
     fn has_stopped(self) -> bool {
         let before = self.without_key.saturating_sub(self.lately);
-        // A run is noticed in steps, so its start counts as before.
+        // `lately` is updated in steps, so the start of the present run may be counted in `before`,
+        // and is allowed for. The key is optional if more than a tenth as many requests lacked it
+        // as had it.
         let is_optional = before.saturating_sub(UNMATCHED_MIN) > self.with_key / 10;
         if !is_optional {
             return self.lately >= UNMATCHED_MIN && self.silent_s >= 5;
@@ -37,14 +42,16 @@ impl Traffic {
     }
 }
 
-/// A warning for each such rule.
+/// A warning for each rule whose key has stopped arriving.
 pub(super) fn warnings(instance: &impl Instance) -> impl Iterator<Item = String> + '_ {
     let now_s = instance.now_ns() / 1_000_000_000;
     Limit::all(instance).filter_map(move |limit| {
         let rule = limit.rule.filter(|rule| rule.mode != Mode::Disabled)?;
+        // Only clients in a listed network have such a key, so its absence is normal.
         if is_for_listed_networks(instance.rules(), rule) {
             return None;
         }
+        // A rule that has never matched is reported by the parent module instead.
         let last_match_s = instance.last_match_s(limit.index)?;
         let id = rule_id(instance.rules(), RuleIdx::try_from(limit.index).ok()?);
         let notes = &instance.events()?.history().rules;

@@ -1,4 +1,9 @@
-//! The running totals of what was not counted, shared or reported. The page sees which still rise.
+//! Running totals of failures, for the console's verdict on the cluster's health.
+//!
+//! They count requests that could not be decided, counts that gossip could not share, evicted keys
+//! and dropped events. Each member reports its totals by name (`own`), and the member that serves
+//! the console words them all (`of_cluster`). A total alone may be from long ago, so the console's
+//! script compares its refreshes, and shows only the totals that have risen lately.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +20,10 @@ const ENLARGE: &str = "raise storage.table_bytes, the nginx zone's size or Build
 const EVICTED: &str = "evicted";
 const EVENTS_DROPPED: &str = "events_dropped";
 
-/// The counters of gossip that mean lost counts or commands, with what has happened.
+/// The statistics of gossip that mean lost counts or commands, each with the operator's message.
+///
+/// The first five are the stores that can fill up: that of all counts, one member's share of it,
+/// and those of counting members, of time intervals and of baseline counts. They have one remedy.
 const OF_GOSSIP: [(&str, &str); 8] = [
     ("refused_full", NO_ROOM),
     ("refused_origin_share", NO_ROOM),
@@ -38,8 +46,10 @@ const OF_GOSSIP: [(&str, &str); 8] = [
 const NO_ROOM: &str = "gossip has no room for some counts, so they are not shared; raise the \
                        table's size or max_cells";
 
+/// The setting that removes a cause of undecided requests, if there is one.
 fn remedy(cause: Cause) -> Option<&'static str> {
     match cause {
+        // `Doorkeeper` is a new key's first request, which a full table does not count.
         Cause::TableFull | Cause::Doorkeeper => Some(ENLARGE),
         Cause::TooManyDescriptors => Some("raise storage.max_descriptor_count"),
         Cause::KeyTooLong => Some("raise storage.max_key_bytes, or count by a shorter key"),
@@ -57,6 +67,8 @@ pub(super) fn own(
     gossip: &GossipStatus,
 ) -> BTreeMap<String, u64> {
     let causes = Cause::ALL.map(|cause| (cause.name(), summary.tally.of_cause(cause)));
+    // A statistic belongs either to the protocol (the node) or to the code that moves counts
+    // between the protocol and the table (the pump). The other one reads as 0.
     let of_gossip = OF_GOSSIP.map(|(name, _)| {
         (
             name,
