@@ -33,7 +33,7 @@ pub struct ExactReport {
     pub waiters: NamedCounts,
     /// Whether a peer runs an earlier release, whose queues do not support `fair_by`.
     pub has_unfair_peer: bool,
-    /// The gauges of peers that there was no memory for.
+    /// The peers' reports of slots in use (gauges) that were dropped for lack of memory.
     pub dropped_gauges: u64,
     /// How often a peer has fallen silent, so that its keys moved.
     pub peer_timeouts: u64,
@@ -43,9 +43,10 @@ pub struct ExactReport {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OwnerReport {
-    /// The id by which it is ranked for a key, in hexadecimal.
+    /// The id from which its rank for each key is computed, in hexadecimal. The member with the
+    /// highest rank owns the key.
     pub member: String,
-    /// Its node id.
+    /// The id under which it appears in the gossip status.
     pub node: String,
     /// Its gossip address; `None` for this member.
     pub address: Option<String>,
