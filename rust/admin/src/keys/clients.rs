@@ -7,6 +7,8 @@
 //!
 //! The lists of bans, `/explain` and the answers to commands use this module.
 //! [`crate::writes::client`] gives and lifts the bans and exemptions.
+//!
+//! A `Manual` is the stored record of one ban or exemption, and its `term` is its start and length.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
@@ -28,6 +30,7 @@ use crate::service::query::Descriptor;
 /// A member's banned and exempt networks at one moment. They are kept in the store of denied keys.
 pub(crate) struct Clients<'a> {
     pub(crate) keys: &'a DeniedKeys,
+    /// Has the counter secret, under which the operators' reasons are encrypted.
     pub(crate) hasher: KeyHasher,
     pub(crate) now_ms: u64,
 }
@@ -53,8 +56,9 @@ impl<'a> Clients<'a> {
         all
     }
 
-    /// Builds a network's entry in a list. A foreign reader may be a hostile web page, so it gets
-    /// only an id, without the address or the reason.
+    /// Builds a network's entry in a list. A foreign reader has no token and came under an unknown
+    /// host name. It may be a hostile web page, so it gets only a hash of the network, without the
+    /// address or the reason.
     fn item(&self, network: Network, manual: &Manual, reader: Reader) -> ListedClient {
         let left_ms = manual.term.until_ms().saturating_sub(self.now_ms);
         let (client, reason) = match reader {
@@ -100,6 +104,8 @@ pub(crate) fn listed(admin: &impl Admin, kind: Kind, reader: Reader) -> Vec<List
 /// The ban or the exemption that holds for an address.
 pub(crate) fn holding(admin: &impl Admin, address: IpAddr, reader: Reader) -> Option<HeldClient> {
     let clients = Clients::of(admin)?;
+    // This is the search that requests use. It gives only a kind and a prefix length, so the full
+    // record is then looked up.
     let hold = clients.keys.client(address, clients.now_ms)?;
     let network = Network::of(address, hold.length);
     let mut all = clients.active().into_iter();
@@ -115,14 +121,15 @@ pub(crate) fn holding(admin: &impl Admin, address: IpAddr, reader: Reader) -> Op
     })
 }
 
-/// The banned network that covers the address among a key's entries, if there is one.
+/// A banned network that covers or lies within the first address or network among a key's entries.
 pub(crate) fn ban_around(admin: &impl Admin, entries: &Descriptor) -> Option<String> {
     let network = entries.iter().find_map(|(_, value)| network_in(value))?;
     let held = holding(admin, network.first(), Reader::Trusted);
     if let Some(held) = held.filter(|held| held.state == state_of(Kind::Ban)) {
         return Some(held.network);
     }
-    // A key can be a network, as an IPv6 client's is, with a banned address in it.
+    // A key can be a whole network, as an IPv6 client's /64 is. Its first address was checked
+    // above, so this looks for a ban that starts further inside.
     let mut all = Clients::of(admin)?.active().into_iter();
     let (inside, _) = all.find(|(listed, manual)| {
         manual.kind == Kind::Ban && listed.overlaps(network) && listed.first() > network.first()

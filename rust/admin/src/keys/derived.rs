@@ -20,6 +20,7 @@ pub(crate) fn keys_from(rules: &RuleTable, rule: usize, text: &[u8]) -> Vec<Targ
     let (Ok(index), Some(rule)) = (RuleIdx::try_from(rule), rules.rules().get(rule)) else {
         return all;
     };
+    // The name is empty for a bare value.
     let Some((name, value)) = Target::of_text(text).entries.pop() else {
         return all;
     };
@@ -42,6 +43,7 @@ pub(crate) fn keys_from(rules: &RuleTable, rule: usize, text: &[u8]) -> Vec<Targ
         };
         if Some(&entries) != fallback.as_ref() && all.iter().all(|target| target.entries != entries)
         {
+            // This makes a target for any rule, whose placeholder entry is then replaced.
             let mut target = Target::of_value(b"");
             target.entries = entries;
             all.push(target);
@@ -50,7 +52,8 @@ pub(crate) fn keys_from(rules: &RuleTable, rule: usize, text: &[u8]) -> Vec<Targ
     all
 }
 
-/// Whether a part of the rule's key is `attribute`, or is derived from it.
+/// Whether a part of the rule's key is `attribute`, or is derived from it. Only a rule with `match:
+/// request` reads derived attributes; other rules read a descriptor's entries as they are.
 fn key_follows(rules: &RuleTable, rule: &Rule, attribute: &str) -> bool {
     let mut parts = rule.descriptors.iter();
     rule.matching == Matching::Request

@@ -5,6 +5,10 @@
 //! commands and the console ask here whether the rule's mode or conditions make the ban *idle*,
 //! which means that it stops no request. They also ask whether a feature flag or another rule lets
 //! the key skip the rule. spec: ban-12, ban-20
+//!
+//! `entries` are the key's `name=value` pairs. A rule with `match: request` reads them as a
+//! request's attributes, and can derive others from them. Any other rule matches them as one
+//! descriptor.
 
 use gabion_observe::key_id::id_in;
 use gabion_pipeline as pipeline;
@@ -20,6 +24,8 @@ use crate::service::Admin;
 use crate::service::query::Descriptor;
 
 /// Whether a rule goes on counting an exempt key, and can deny it for those hits afterwards.
+///
+/// Only an enforced window does. Token buckets and concurrency limits do not count an exempt key.
 pub(crate) fn counts_while_exempt(rule: &Rule) -> bool {
     rule.mode == Mode::Enforce && rule.algorithm.window_ns().is_some() && !rule.is_concurrency()
 }
@@ -68,12 +74,14 @@ fn is_excluded<A: Admin>(
     let index = RuleIdx::try_from(limit.index).ok()?;
     let entries = borrowed(entries);
     if limit.rule?.matching == Matching::Request {
-        // Conditions can differ for the addresses of one network.
+        // Conditions can differ for the addresses of one network, so a network proves nothing.
         let mut known = entries.iter().filter(|(_, value)| !is_network(value));
         return Some(with_given(rules, &entries, |values| {
             known.any(|(name, _)| excludes(rules, index, name, values))
         }));
     }
+    // Only the conditions are in question here. So the reset generation (`era`), which changes just
+    // the key's hash, is left at 0, and flags keep their defaults.
     let (hasher, _) = admin.locate(limit.index)?;
     let context = Context {
         hasher: &hasher,
@@ -94,6 +102,7 @@ fn why_skipped<A: Admin>(
     let rules = admin.rules();
     let rule = limit.rule?;
     let index = RuleIdx::try_from(limit.index).ok()?;
+    // A value that is given by its id (a hash) cannot be matched against rules.
     if entries.iter().any(|(_, value)| id_in(value).is_some()) {
         return None;
     }
@@ -127,6 +136,7 @@ fn why_skipped<A: Admin>(
             values,
             &context,
             &mut aside,
+            // Visits skipped rules too, so that their reasons are known.
             Scan::All,
             |at, how| {
                 if at == index {
@@ -142,6 +152,8 @@ fn why_skipped<A: Admin>(
             why @ (Dropped::Flag | Dropped::Replaced(_) | Dropped::AfterLast(_)) => {
                 Some(rules.why_dropped(index, why, values))
             }
+            // `why_ban_is_idle` judges the conditions. They may also depend on attributes that a
+            // real request has besides its key.
             _ => None,
         }
     })

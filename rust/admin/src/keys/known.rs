@@ -32,6 +32,7 @@ use crate::survey::Survey;
 
 /// One key of a rule.
 pub(crate) struct Known {
+    /// The hash under which the table counts it.
     pub(crate) key: Key,
     /// The text that is shown, which is unique within its rule.
     pub(crate) text: String,
@@ -41,8 +42,9 @@ pub(crate) struct Known {
     pub(crate) limit: u32,
     /// Its rank among the busiest keys, if it was sampled.
     pub(crate) rank: Option<usize>,
-    /// Its sampled hits, and how many of them may belong to other keys.
+    /// Its hits, as estimated from samples.
     pub(crate) hits: u64,
+    /// How many of those hits may belong to other keys.
     pub(crate) hits_error: u64,
     /// Whether only a survey tells of it, so that a command cannot find it by its text.
     pub(crate) is_only_surveyed: bool,
@@ -50,12 +52,15 @@ pub(crate) struct Known {
     pub(crate) denials: u64,
     /// The time of its latest denial.
     pub(crate) denied_ms: u64,
+    /// The time that is left of its ban.
     pub(crate) banned_for_ms: Option<u64>,
+    /// The time that is left of its exemption.
     pub(crate) exempt_for_ms: Option<u64>,
     /// Whether that ban or exemption was given by hand.
     pub(crate) is_manual: bool,
-    /// When the operator gave that ban or exemption. `reason` is the operator's reason.
+    /// When the operator gave that ban or exemption.
     pub(crate) given_ms: u64,
+    /// The operator's reason for it.
     pub(crate) reason: Option<String>,
     /// Set if the key has been denied or banned, and says whether that was in a dry run. A real
     /// denial takes precedence over that of a dry run.
@@ -117,6 +122,8 @@ impl Known {
     }
 
     /// Adds a record of denials. Those of an enforced rule take precedence over those of a dry run.
+    ///
+    /// A recorded ban is shown only if `may_ban`.
     fn add(&mut self, entry: &Entry, may_ban: bool, now_ms: u64) {
         if !self.scope.is_none_or(Scope::is_dry_run) {
             return;
@@ -137,9 +144,11 @@ impl Known {
         let left_ms = Some(manual.term.until_ms().saturating_sub(now_ms));
         match manual.kind {
             Kind::Ban => {
+                // The rule may have banned the key too, and for longer.
                 self.banned_for_ms = left_ms.max(self.banned_for_ms);
                 self.exempt_for_ms = None;
                 if self.scope.is_none() {
+                    // A scope makes the key appear among the denied keys. `true` means replicated.
                     self.scope = Some(manual.scope.with(is_dry_run, true));
                 }
             }
@@ -161,6 +170,7 @@ pub(crate) struct Listed {
     manual: BTreeMap<Scope, Vec<Manual>>,
     /// The peers' busiest keys, by counter identity.
     surveyed: BTreeMap<u64, Vec<BusyKey>>,
+    /// Who the lists are for, which decides how much of each text is masked.
     reader: Reader,
     pub(crate) now_ms: u64,
 }
@@ -173,6 +183,7 @@ impl Listed {
             return listed;
         };
         for entry in keys.entries(listed.now_ms) {
+            // Records of dry runs and of unreplicated rules are grouped with the rule's others.
             let scope = entry.own.scope.base();
             listed.by_scope.entry(scope).or_default().push(entry);
         }
@@ -222,6 +233,7 @@ impl Listed {
         }
     }
 
+    /// The number of keys' manual bans and exemptions under all rules.
     pub(crate) fn manual_count(&self) -> usize {
         self.manual.values().map(Vec::len).sum()
     }
@@ -240,6 +252,7 @@ impl Listed {
         // Texts are masked before sorting, since their order would reveal something of the hidden
         // text.
         for known in &mut all {
+            // A counter that many values share is shown by their pattern, such as `user=p-*`.
             known.text = generalised(limit.rule, std::mem::take(&mut known.text));
             known.hide_from(self.reader, admin, limit);
         }
@@ -260,6 +273,8 @@ impl Listed {
         let is_enforced = limit.rule.is_some_and(|rule| rule.mode == Mode::Enforce);
         for entry in self.entries(limit.scope()) {
             let own = &entry.own;
+            // Records outlast reloads. A recorded ban holds only while the rule still has `ban`,
+            // and a real ban only while the rule is still enforced.
             let may_ban = rule_bans && (is_enforced || own.scope.is_dry_run());
             if may_ban || entry.denials(self.now_ms) > 0 {
                 all.entry(own.key)
@@ -272,12 +287,14 @@ impl Listed {
                 .entry(manual.key)
                 .or_insert_with(|| Known::unsealed(hasher, manual.key, &manual.sealed, 0));
             known.add_manual(manual, limit.is_dry_run(), self.now_ms);
+            // A foreign reader may be a hostile web page, and gets no text.
             if self.reader != Reader::Foreign {
                 let source = limit.denied_keys().zip(hasher);
                 known.reason = source.and_then(|(keys, hasher)| reason_of(keys, hasher, manual));
             }
         }
         let surveyed = self.surveyed.get(&limit.counters()).into_iter().flatten();
+        // A sample from another reset generation is about counters that are not in use here.
         for busy in surveyed.filter(|busy| busy.generation == limit.state.generation) {
             let known = all.entry(busy.key).or_insert_with(|| Known {
                 is_only_surveyed: true,

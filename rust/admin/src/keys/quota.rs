@@ -11,6 +11,10 @@
 //!
 //! In nginx, locations can give one zone several limits. A key has its recorded limit while a
 //! location has that limit, and otherwise the zone's largest.
+//!
+//! A `Known` is a listed key, with its text and its recorded limit. `OwnLimit` is the limit of one
+//! key. A window's limit is kept both in hits and in the table's *units*, which are single hits
+//! unless one of the rule's limits exceeds 32 bits.
 // defines: srv-8
 
 use gabion_pipeline::Entry;
@@ -40,6 +44,7 @@ pub(crate) fn limit_of<A: Admin>(
     match (limit.rule?.mode, limit.rule?.matching) {
         (Mode::DenyAll, _) => Some(OwnLimit::Zero),
         (Mode::Unlimited | Mode::Disabled, _) => Some(OwnLimit::Unlimited),
+        // Such a rule can take its tier from an attribute that is derived from the given ones.
         (_, Matching::Request) => with_given(rules, given, |values| {
             own_limits::of_request(rules, index, values, |_| {})
         }),
@@ -99,6 +104,7 @@ pub(crate) fn limit_of_listed<A: Admin>(
         return OwnLimit::Zero;
     }
     if rule.tiers.is_none() {
+        // Without tiers, only an nginx location can give a key another limit than the rule's.
         if admin.is_limit_of_location(limit.index, known.limit) {
             return plain(known.limit);
         }
@@ -110,10 +116,13 @@ pub(crate) fn limit_of_listed<A: Admin>(
     // The plan does not follow from the key, as when it comes in a header. So the limit of a past
     // request is all that is known.
     let recorded = recorded_limit(rule, known);
+    // `latest` is newer than the record, if it is set: a bucket's scale, or a window's units.
+    // `recall` turns that number back into a limit.
     let latest = match recorded {
         OwnLimit::Bucket { scale, .. } => {
             latest_scale(admin, limit, known.key).filter(|latest| *latest != scale)
         }
+        // A bucket with tiers keeps a recorded limit that is no bucket, such as unlimited.
         _ if own_limits::is_scaled(rule) => None,
         _ => last_charged,
     };

@@ -1,15 +1,17 @@
 //! Spells a key that an operator has typed as requests spell it. Keys are hashed, so a ban under
 //! any other spelling would silently stop nobody.
 //!
-//! A command means the key as it is typed if that has been counted. Otherwise it means the key as a
-//! request would have it: an address in its canonical form and cut to the rule's prefix, `host` in
-//! lower case, and `method` in capitals. An IPv4 address means its IPv4-mapped form if only that
-//! form has been counted. nginx tells the [`KeyForm`] of a variable by following it through `map`
-//! and `set` to `$binary_remote_addr`, `$remote_addr` or `$gabion_client_network`.
+//! If the key has been counted as it is typed, a command uses that spelling. Otherwise it uses the
+//! spelling that a request would have: an address in its canonical form and cut to the rule's
+//! prefix, `host` in lower case, and `method` in capitals. An IPv4 address means its IPv4-mapped
+//! form if only that form has been counted. nginx tells the [`KeyForm`] of a variable by following
+//! it through `map` and `set` to `$binary_remote_addr`, `$remote_addr` or `$gabion_client_network`.
 //!
 //! A value that no request can have is refused (see [`mistake`]). So is a ban under a rule that is
 //! disabled, has `mode: deny`, or has conditions that follow from the key and exclude it (see
 //! [`super::effect`]). A dry run takes the ban, and the answer says that it denies nothing.
+//!
+//! This module supplies the spellings and finds mistakes; the module `target` chooses among them.
 // defines: ban-20
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -27,6 +29,9 @@ use crate::service::query::Descriptor;
 impl KeyForm {
     /// What requests have as the entry `name` of a rule's key. The policy knows that for a derived
     /// attribute. Otherwise the adapter may know, and failing that the name decides.
+    ///
+    /// `Any` means that nothing is known. `is_always` says that every request has an address there,
+    /// so that any other value is a mistake.
     fn of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, name: &[u8]) -> KeyForm {
         let Some(rule) = limit.rule else {
             return KeyForm::Any;
@@ -63,6 +68,7 @@ impl KeyForm {
                 let length = counted.length().min(network.length());
                 Network::of(network.first(), length).to_string().into()
             }
+            // This may be a key that the proxy has cut to a network, so it gets the canonical form.
             (KeyForm::Any, Ok(network)) if is_usual_ipv6_network(network) => {
                 network.to_string().into()
             }
@@ -72,18 +78,23 @@ impl KeyForm {
         }
     }
 
-    /// Why no request has a value that [`KeyForm::spell`] gave.
+    /// Why no request can have this value, which [`KeyForm::spell`] gave; `None` if one can.
+    ///
+    /// `unix:` is no mistake, because it is the address of a client on a Unix socket.
     fn mistake(self, value: &str) -> Option<String> {
         let is_key = match (self, value.parse::<Network>()) {
             (KeyForm::Address { prefixes, .. }, Ok(network)) => {
                 prefixes.network(network.first()) == network
             }
+            // The key is a constant, or has more text beside the address.
             (KeyForm::NoAddress, Ok(_)) => {
                 return Some(format!(
                     "no key of that rule is just an address; copy one from its list, or name \
                      {value} without a rule, as a client"
                 ));
             }
+            // The rule's prefix is unknown, so a single address or a usual IPv6 network may be a
+            // key.
             (_, Ok(network)) => !value.contains('/') || is_usual_ipv6_network(network),
             (
                 KeyForm::Address {
@@ -122,7 +133,7 @@ fn malformed_address(value: &str) -> Option<String> {
     is_malformed.then(|| format!("{value:?} is not an address"))
 }
 
-/// The entries as a request would have them.
+/// The entries as a request would have them. A value that ends in an id (a key's hash) is kept.
 pub(crate) fn usual<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,
@@ -150,6 +161,7 @@ fn not_in_lookup<A: Admin>(
     }
     let lookup = admin.rules().scope(limit.rule?).named(name)?;
     let entries = entries_of(lookup)?;
+    // If only a part of the list has loaded, the value may be in the rest.
     if entries.is_partial() || entries.values().any(|listed| listed == value.as_bytes()) {
         return None;
     }
@@ -159,7 +171,7 @@ fn not_in_lookup<A: Admin>(
     ))
 }
 
-/// Why no request can have entries that [`usual`] gave.
+/// Why no request can have these entries, which [`usual`] gave; `None` if one can.
 pub(crate) fn mistake<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,

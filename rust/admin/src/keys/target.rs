@@ -14,6 +14,9 @@
 //!
 //! An id is that of one rule's counter. A command about another rule needs the whole text, which
 //! [`identify`] recovers (spec: ban-15).
+//!
+//! A rule's key has *parts*, which its `descriptors` list, and an *entry* is one `name=value`.
+//! `Listed` has the keys whose texts this member knows, from samples, denials and bans.
 // defines: srv-4
 
 use gabion_observe::key_id::id_in;
@@ -41,10 +44,13 @@ use crate::service::{Admin, Response};
 
 /// The counters that a request selects.
 pub(crate) struct Target<'a> {
+    /// The name of a limiter or of a rule; empty if the caller chooses the rule.
     pub(crate) limiter: &'a str,
+    /// `None` selects the limiter in every domain.
     pub(crate) domain: Option<&'a str>,
-    /// An entry with an empty name is a bare value, and the only one.
+    /// The key. An entry with an empty name is a bare value, and is then the only entry.
     pub(crate) entries: Descriptor,
+    /// Set if the key is one of a limit that callers send, and can be hashed from its entries.
     limit_override: Option<LimitOverride>,
 }
 
@@ -52,7 +58,8 @@ pub(crate) struct Target<'a> {
 #[derive(Clone, Copy)]
 struct LimitOverride {
     unit: OverrideUnit,
-    /// The limit that release 0.2 would count it under.
+    /// The caller's limit, if the operator gave it. Release 0.2 hashed that limit into the key, so
+    /// it is needed to find a counter of that release.
     requests: Option<u32>,
 }
 
@@ -60,7 +67,7 @@ struct LimitOverride {
 #[derive(Clone, Copy)]
 struct Keys {
     key: Key,
-    /// The same as an earlier release computes it.
+    /// The same as an earlier release computes it. A reset must clear that counter too.
     legacy: Key,
 }
 
@@ -74,6 +81,7 @@ impl Keys {
 /// One rule's counter of the target's key.
 pub(crate) struct Counter<'a, M: Mem> {
     pub(crate) limit: Limit<'a, M>,
+    /// The table that holds the counter, and the rule's index there.
     pub(crate) table: (&'a Table<M>, RuleIdx),
     pub(crate) hasher: KeyHasher,
     /// The rule's index in the driver, which is the thread that runs gossip.
@@ -127,6 +135,8 @@ impl<'a> Target<'a> {
                 let error = "limit overrides are ignored here (storage.override_cardinality)";
                 return Err(Response::coded(404, ErrorCode::UnknownRule, error));
             }
+            // The key of an override is a hash of its domain and entries. Without a domain, the
+            // next arm leaves the key to be found by its text among the listed keys.
             (Some(unit), requests) if domain.is_some() && !entries.is_empty() => {
                 Some(LimitOverride { unit, requests })
             }
@@ -331,6 +341,7 @@ impl<'a> Target<'a> {
         let decoded = self.keys(admin, &limit, &hasher, &decoded(admin, &limit, &entries));
         let binary = self.keys(admin, &limit, &hasher, &with_binary_addresses(&entries));
         let candidates = Vec::from_iter([literal, decoded, binary].into_iter().flatten());
+        // With `requests`, the operator asks for one hash, which a listed text must not replace.
         let shown = match self.limit_override {
             Some(LimitOverride {
                 requests: Some(_), ..
@@ -347,10 +358,12 @@ impl<'a> Target<'a> {
             (_, Some(_)) if counted.is_some() && may_be_literal(&text) => {
                 (text_of(admin, &limit, &entries), counted?)
             }
+            // The key is listed. A reading that hashes to it also supplies the legacy hash.
             (Some(known), _) => {
                 let keys = candidates.into_iter().find(|keys| keys.key == known.key);
                 (known.text, keys.unwrap_or(Keys::of_id(known.key)))
             }
+            // An id alone does not say which rule it belongs to, unless that rule has counted it.
             (None, Some((text, key))) => {
                 if !is_only && table.read(at, key, admin.now_ns()).used == 0 {
                     return None;
@@ -399,6 +412,7 @@ impl<'a> Target<'a> {
                 return mapped;
             }
         }
+        // This is the usual spelling: the first prefix is /128, which keeps IPv6 addresses whole.
         let [addresses, ..] = respelt;
         addresses
     }
@@ -497,6 +511,8 @@ fn text_of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, entries: &Descriptor)
 }
 
 /// The entries of a rule's key. `given` may name the attributes that those are derived from.
+///
+/// `None` if the rule has no key for those entries, or if an entry has no name.
 pub(crate) fn counted_by(
     rules: &RuleTable,
     index: RuleIdx,
@@ -507,7 +523,8 @@ pub(crate) fn counted_by(
     }
     let rule = rules.rule(index)?;
     if rule.matching != Matching::Request {
-        // Another rule may take precedence in matching; an nginx location can still name this one.
+        // Such a rule counts the entries as they are, so they only have to fit its patterns.
+        // Precedence among rules is ignored, because an nginx location can name any rule.
         let mut parts = rule.descriptors.iter();
         let fits = parts.all(|p| given.iter().any(|(k, v)| *k == p.key && p.value.matches(v)));
         return (fits && given.len() == rule.descriptors.len()).then(|| given.clone());
@@ -528,10 +545,12 @@ pub(crate) fn counted_by(
             .iter()
             .map(|part| {
                 let (name, value) = given.iter().find(|(name, _)| *name == part.key)?;
+                // A fallback replaces a value that is empty, or is not among the known values.
                 let falls_back = part.fallback.as_ref().is_some_and(|fallback| {
                     value.is_empty() || fallback.known_or_own(value) != value
                 });
-                // Any value would lead to a shared counter.
+                // All values of a shared part have one counter, so a value outside its pattern must
+                // not be passed through, or it would hash to that counter too.
                 let is_foreign = is_shared(part) && !part.value.matches(value);
                 (!falls_back && !is_foreign).then(|| (name.clone(), value.clone()))
             })
@@ -618,6 +637,7 @@ pub(crate) fn identify(admin: &impl Admin, listed: &Listed, text: &[u8]) -> Opti
         };
         rules.push(limit.index);
         if is_masked(text) {
+            // `reference` appends the id unless the stored text alone hashes to the key.
             let stored = Known::new(key, known.stored_text().to_owned(), 0);
             let stored = reference(admin, &limit, &stored).into_bytes();
             if id_in(&stored).is_none() {
@@ -632,7 +652,8 @@ pub(crate) fn identify(admin: &impl Admin, listed: &Listed, text: &[u8]) -> Opti
 }
 
 /// The text by which to look a key up in every rule: for a masked key, its whole text if that is
-/// known and may be used for this reader. The caller must mask its answer for the reader.
+/// known and may be used for this reader. A foreign reader, which may be a hostile web page, never
+/// gets that. The caller must mask its answer for the reader.
 pub(crate) fn sought(admin: &impl Admin, listed: &Listed, reader: Reader, text: &[u8]) -> Vec<u8> {
     if reader == Reader::Foreign || !is_masked(text) {
         return text.to_vec();
