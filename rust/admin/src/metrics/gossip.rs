@@ -9,6 +9,9 @@
 //! moves counts between the node and the counter table, and the *driver* is the thread that runs
 //! both and owns the socket. A *frame* is one datagram, and a *row* in it is the update of one
 //! count.
+//!
+//! The *cluster clock* is the time on which the members agree. It follows a correction gradually (a
+//! *slew*), or jumps (a *step*).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,6 +26,9 @@ use super::{Page, seconds};
 
 /// The node's statistics that are gauges: the name after `gabion_gossip_`, the node's own name for
 /// the value, and the help text.
+///
+/// A *cell* holds one key's counts for one *epoch*, which is an interval of time. An *origin* is a
+/// member that has counted hits, and a *register* is a value that a command has set.
 #[rustfmt::skip]
 const NODE_GAUGES: [(&str, &str, &str); 5] = [
     ("cells", "cells", "Replicated counters held outside the counter table"),
@@ -224,6 +230,8 @@ fn each_peer(peers: &[PeerStatus], peers_max: usize, page: &mut Page<'_, '_>) ->
     // Sorted by address, so that the same peers keep their series between scrapes.
     let labelled = peers
         .iter()
+        // If an address is listed twice, the map keeps the last one that it gets, which is thus the
+        // first in the list.
         .rev()
         .map(|peer| ([("peer", peer.address.as_str())], peer));
     let sorted: BTreeMap<_, _> = labelled.collect();
@@ -256,6 +264,7 @@ fn is_row_drop(name: &str) -> bool {
         Some(("refused", what)) => {
             !["provisional", "peers", "replies", "strangers"].contains(&what)
         }
+        // These are counts that a backward step of the clock has left in the future.
         _ => name == "void_cells",
     }
 }
@@ -300,6 +309,7 @@ fn read_events(
         .collect()
 }
 
+/// The series of the counters that `is_cause` selects, each labelled with its name.
 fn by_cause(
     events: &[Event],
     is_cause: fn(&str) -> bool,
@@ -308,8 +318,8 @@ fn by_cause(
     causes.map(|event| ([("cause", event.name)], event.count))
 }
 
-/// Writes the remaining counters. With `repeat`, which nginx sets, `gabion_gossip_events` also
-/// includes the counters that have a family of their own.
+/// Writes the remaining counters. With `repeat`, which nginx sets to keep the series of release
+/// 0.1, `gabion_gossip_events` also includes the counters that have a family of their own.
 pub(super) fn events(state: &GossipStatus, repeat: bool, page: &mut Page<'_, '_>) -> fmt::Result {
     let mut all = read_events(state, Part::Node, NodeStats::default().named());
     all.retain(|event| !is_gauge(event.name));

@@ -3,6 +3,14 @@
 //! A policy can have thousands of rules, so only the first rules have their own series, and the
 //! rest are summed into one. [`gather`] reads every value at the time of the scrape, and the
 //! `write` functions render them later. Families of features that no rule uses are left out.
+//!
+//! Terms of the optional families:
+//!
+//! - A *slot* is what a request in flight holds under a concurrency limit. An adapter can give its
+//!   caller an id for it, called a *lease*, which the caller releases later.
+//! - A *reservation* is an estimated cost that a request holds until it is *settled*, which means
+//!   charged at its real cost or at the estimate.
+//! - A ban's *scope* identifies a rule's counters since their last reset.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,11 +50,13 @@ pub(super) struct Series {
     domain: String,
     rule: String,
     counts: RuleCounts,
+    /// The most keys that its rules can hold.
     capacity: u64,
     /// The keys with unexpired hits.
     live: u64,
     /// The most hits that the cluster may at present admit beyond one key's limit.
     bound_hits: u64,
+    /// The age of the oldest hit that a reachable member may lack.
     staleness_ns: u64,
     /// Whether a rule can skip requests, so that `gabion_rule_left_out` is worth exporting.
     conditional: bool,
@@ -76,9 +86,12 @@ struct Bans {
 /// A rule's configured values, which are exported so that alerts can compare figures with them.
 #[derive(Clone, Copy)]
 struct Settings {
+    /// The hits in a window, or a bucket's burst.
     limit: u64,
-    /// The limit that the bound is for, if keys have their own.
+    /// Under a window with tiers, the largest limit of any key. The over-admission bound is stated
+    /// for a key with that limit.
     largest_limit: Option<u64>,
+    /// The fraction of the limit by which members' counts may differ.
     error_budget: f64,
     /// `None` unless the rule is a token bucket.
     refill_per_second: Option<f64>,
@@ -142,6 +155,12 @@ impl Series {
 
 /// Reads every rule into its series. The first `series_max` rules have their own series, unless
 /// their labels are taken. So does each unit of the limits that callers send with requests.
+///
+/// `table_rows` is the size of the counter table, which caps the capacity of the shared series.
+///
+/// A series is `conditional` if a rule can skip requests: it reads attributes that may be absent,
+/// has conditions, a flag or tiers (is not *plain*), or may be overridden by a rule with `replaces`
+/// or `last` (`any_aside`). So is any series whose rule has skipped a request.
 pub(super) fn gather(
     instance: &impl Instance,
     slots: Option<&Usage>,
