@@ -6,6 +6,8 @@
 //! attribute. This module corrects the adapter's answer for such keys. It withdraws the verdicts
 //! that were about the mask itself ([`mark_unknown`]), previews the counter that the text stands
 //! for ([`add_key`]), and finally masks what the reader may not see.
+//!
+//! `Reader` says what the caller may see. Only a trusted reader gets credentials unmasked.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -48,6 +50,7 @@ const UNKNOWN: &str = "this member cannot tell the whole key from that text; wri
 
 /// One descriptor of the query.
 struct Asked<'a, M: Mem> {
+    /// Its `name=value` pairs, with the whole value in place of a mask if that could be recovered.
     entries: query::Descriptor,
     /// The counters that `/keys` lists under this descriptor's text, each with its rule.
     shown: Vec<(Limit<'a, M>, Known)>,
@@ -66,6 +69,7 @@ impl<'a, M: Mem> Asked<'a, M> {
         domain: &str,
         text: &[u8],
     ) -> Result<Self, Response> {
+        // If this member has the text behind a mask, that text is explained instead.
         let text = &*sought(admin, listed, reader, text);
         let mut shown = Vec::new();
         for limit in Limit::all(admin).filter(|limit| limit.domain == domain) {
@@ -123,12 +127,14 @@ impl<'a, M: Mem> Asked<'a, M> {
             ExplainedRule::Applied(applied) if applied.used > 0 && self.has_stand_in(applied) => {
                 false
             }
+            // The verdict stands only if the rule's key consists of entries that were given whole.
             ExplainedRule::Applied(applied) => {
                 let counts_by = &applied.counts_by;
                 !counts_by
                     .split_terminator(',')
                     .all(|entry| self.has_plain(entry))
             }
+            // A reason that quotes the mask or the id is about that text, and not about the key.
             ExplainedRule::Skipped(skipped) => self
                 .stand_ins()
                 .any(|value| skipped.why.contains(&format!("\"{value}\""))),
@@ -143,6 +149,7 @@ impl<'a, M: Mem> Asked<'a, M> {
             .map(|value| String::from_utf8_lossy(value))
     }
 
+    /// Whether the rule has counted by a mask or an id as if that were a real value.
     fn has_stand_in(&self, applied: &AppliedRule) -> bool {
         let counts_by = &applied.counts_by;
         self.stand_ins().any(|value| counts_by.contains(&*value))
@@ -245,6 +252,7 @@ pub(crate) fn page(
 #[derive(Clone, Copy)]
 struct Supposed {
     hits: u32,
+    /// The ban or exemption of the request's address, if it has one.
     client: Option<Client>,
 }
 
@@ -279,6 +287,8 @@ fn mask_request(descriptor: &mut ExplainedDescriptor, given: &query::Descriptor)
     }
 }
 
+/// Masks the credentials in a `name=value,name=value` text. A value can hold commas, so the names
+/// in `given` tell where the next entry starts.
 fn mask_entries(text: &mut String, given: &query::Descriptor) {
     let masked = masked_text(text, |name| {
         given.iter().any(|(key, _)| key == name.as_bytes())
@@ -351,6 +361,7 @@ fn add_key<A: Admin>(
     is_key: bool,
     request: Supposed,
 ) -> bool {
+    // A limit that callers send with requests has no rule in the answer, so its verdict is added.
     let Some(rule) = limit.rule else {
         let Some(preview) = preview_override(admin, limit, known, request.hits) else {
             return false;
@@ -377,6 +388,8 @@ fn add_key<A: Admin>(
             }
             false
         }
+        // The adapter has explained another counter, or skipped the rule only because a key is less
+        // than a request. The verdict on the listed key replaces that.
         _ => {
             *explained = ExplainedRule::Applied(Box::new(preview.applied));
             preview.is_denied
@@ -431,6 +444,7 @@ fn own_limit<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &Known) -> O
         OwnLimit::Window { units, .. } => Some(units),
         OwnLimit::Bucket { scale, .. } => Some(scale),
         OwnLimit::Unlimited => Some(u32::MAX),
+        // The pipeline's number cannot express 0.
         OwnLimit::Zero => None,
     }
 }
@@ -451,12 +465,15 @@ fn preview<A: Admin>(
         hasher,
         slots: admin.slots(),
         client: request.client,
+        // The bans of a rule that is not replicated are stored apart. A key's recorded scope, if it
+        // has one, says which kind to read.
         is_shared: known.scope.is_none_or(|scope| scope.is_shared()),
     };
     let applies = Applies {
         rule: limit.index.try_into().ok()?,
         key: known.key,
         limit: own_limit(admin, limit, known),
+        // A rule that charges after the response only reads its counter when a request arrives.
         counted: match rule.charge {
             Some(_) => Counted::Read,
             None => Counted::Now,
@@ -471,6 +488,8 @@ fn preview<A: Admin>(
             selector.add(applies.rule, Ok(applies));
         },
     );
+    // Under `pace: exact` a real request asks the member that owns its key. A preview has no such
+    // rulings, and decides from the local counts.
     batch.apply(&|check| rules.exact_name(check.rule), &[]);
     let summary = &batch.preview(&counter, admin.now_ns());
     let explanation = Explanation {
@@ -496,6 +515,7 @@ struct Counter<'a, M: Mem> {
     hasher: KeyHasher,
     slots: Option<Usage>,
     client: Option<Client>,
+    /// Whether the rule's bans are replicated to peers.
     is_shared: bool,
 }
 
@@ -517,6 +537,7 @@ impl<M: Mem> Rules for Counter<'_, M> {
     }
 
     fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
+        // The result is a table's number and the rule's index there. This store has one table.
         (0, self.limit.state.table.map_or(rule, |(_, at)| at))
     }
 }

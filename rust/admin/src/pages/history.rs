@@ -51,6 +51,7 @@ const ID_DIGITS: usize = 8;
 const DERIVED_MAX: usize = 6;
 /// The history keeps at least this much of a key's text.
 const WHOLE_TEXT_BYTES: usize = 96;
+/// The longest rule or domain name in a search, since both travel in the inquiry.
 const NAME_BYTES_MAX: usize = 128;
 const THIS_MEMBER: &str = "this member";
 
@@ -58,7 +59,9 @@ const THIS_MEMBER: &str = "this member";
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Past {
+    /// How far back the history reaches.
     pub within_s: u64,
+    /// The number of members, including those that did not answer.
     pub members: u64,
     pub keys: Vec<Spell>,
     pub events: Vec<Value>,
@@ -72,10 +75,13 @@ pub struct Spell {
     pub domain: String,
     pub rule: String,
     pub key: String,
+    /// How the requests were treated, such as denied or delayed.
     pub what: String,
     pub first_unix_s: u64,
     pub last_unix_s: u64,
+    /// The number of requests.
     pub count: u64,
+    /// The limit at the latest denial; `None` for delays and waits.
     pub limit: Option<u64>,
     /// The mean delay or wait.
     pub mean_ms: Option<u64>,
@@ -90,15 +96,17 @@ pub struct Spell {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct PastGap {
+    /// A peer's gossip address, or `this member`.
     pub member: String,
     pub reason: String,
     pub rule: Option<String>,
-    /// From when on nothing is missing for this reason.
+    /// The time from which nothing is missing for this reason, if that is known.
     pub whole_since_unix_s: Option<u64>,
 }
 
 /// A request to this route.
 struct Search {
+    /// The question that each member, including this one, answers from its history.
     sought: Sought,
     /// The texts of the sought keys, by id.
     texts: BTreeMap<String, String>,
@@ -107,6 +115,7 @@ struct Search {
     needed_ids: usize,
     /// The rules of those keys, each with its reset generation, which a reset of the rule raises.
     needed_rules: Vec<(String, u32)>,
+    /// The most spells, and the most events, to list.
     top: usize,
     hasher: KeyHasher,
 }
@@ -134,6 +143,7 @@ impl Search {
             needed_ids: 0,
             needed_rules: Vec::new(),
             top: query.number("top")?.unwrap_or(SHOWN).min(ITEMS_MAX),
+            // A member without rules has no hasher, and hashes under a placeholder.
             hasher: hasher(admin).unwrap_or_else(|| KeyHasher::new([0; 16])),
         };
         match query.one("key")? {
@@ -150,6 +160,7 @@ impl Search {
         self.sought.hash = Some(hash_of(&self.hasher, bytes));
         let network = key.parse::<Network>().ok();
         self.sought.network = network.map(|network| network.to_string());
+        // Counters are found by hashing the text, so the costly list of known keys is not read.
         let listed = Listed::empty(admin);
         let mut needed = BTreeSet::from_iter(id_in(bytes).map(|(_, key)| id(key)));
         for (limit, index) in Limit::all(admin).zip(0..=RuleIdx::MAX) {
@@ -246,7 +257,8 @@ pub(crate) fn inquiry(admin: &impl Admin, request: &Request) -> Option<Inquiry> 
     Some(Inquiry::History(search.sought))
 }
 
-/// Joins the spells of a key that overlap or follow closely, whichever members had them.
+/// Joins the spells of a key that overlap or follow closely, whichever members had them. A `Row` is
+/// a spell as a member has stored it.
 fn joined(mut rows: Vec<Row>) -> Vec<Row> {
     let subject = |row: &Row| {
         (
@@ -282,13 +294,15 @@ fn joined(mut rows: Vec<Row>) -> Vec<Row> {
 }
 
 /// The latest event that banned a spell's key or client, if that ban lasted into the spell. `None`
-/// if several did, for different reasons. The first match in `events` counts as the latest.
+/// if several did, for different reasons. The caller passes `events` newest first, followed by the
+/// bans that are still active.
 fn ban_of<'e>(row: &Row, events: &'e [Fields]) -> Option<&'e Fields> {
     if row.kind != Kind::Banned {
         return None;
     }
     let mut bans = events.iter().filter(|event| {
         let seconds = event.get("seconds").and_then(Value::as_u64).unwrap_or(0);
+        // An event names a key by its text, or by a text that ends in its id.
         let is_same = match (text(event, "client"), text(event, "key")) {
             (Some(client), _) => client == row.network,
             (None, Some(key)) => {
@@ -347,6 +361,8 @@ fn active_bans(admin: &impl Admin, now_s: u64) -> Vec<Fields> {
     events
 }
 
+/// An event as this reader sees it. An anonymous reader has no token, and sees no credentials. A
+/// foreign reader may be a hostile web page, and sees no keys, addresses or reasons.
 fn shown_event(mut event: Fields, reader: Reader) -> Value {
     match reader {
         Reader::Trusted => {}
@@ -358,6 +374,7 @@ fn shown_event(mut event: Fields, reader: Reader) -> Value {
 
 /// A spell's key as this reader sees it.
 fn shown_key(admin: &impl Admin, row: &Row, reader: Reader) -> String {
+    // This parses the row's hexadecimal id back into the key's hash.
     let key = id_in(format!("#{}", row.id).as_bytes()).map_or(Key::new(0, 0), |(_, key)| key);
     let rules = admin.rules().rules();
     // A name is unique only within its domain. The name alone must do if the row's domain was
@@ -367,10 +384,12 @@ fn shown_key(admin: &impl Admin, row: &Row, reader: Reader) -> String {
         .position(|rule| rule.name == row.rule && rule.domain == row.domain)
         .or_else(|| rules.iter().position(|rule| rule.name == row.rule));
     let rule = at.map(|at| &rules[at]);
+    // A rule with one counter for all requests has no key to show.
     if row.text.is_empty() && rule.is_some_and(|rule| rule.descriptors.is_empty()) {
         return String::new();
     }
     let is_secret = row.is_secret || at.is_some_and(|at| admin.has_secret_key(at));
+    // A counter that many values share is shown by their pattern, such as `user=p-*`.
     let text = generalised(rule, row.text.clone());
     let masked = match reader {
         Reader::Foreign => Some(id_text(key)),
@@ -492,11 +511,13 @@ pub(crate) fn page(
     });
     let mut rows = joined(rows);
     rows.sort_by_key(|row| search.sought.rank(row));
+    // The peers may have missed keys whose ids did not fit into the inquiry.
     let lacks_ids = survey.peers > 0 && search.needed_ids > search.room();
     let is_cut = lacks_ids || rows.len().max(events.len()) > search.top;
     if is_cut && !gaps.iter().any(|g| g.reason == "cut_short") {
         gaps.push(gap(THIS_MEMBER, "cut_short", None));
     }
+    // A peer may have a rule that this member lacks, so a name is doubted only if nothing is found.
     if rows.is_empty() && events.is_empty() && !search.names_a_rule(admin) {
         gaps.push(PastGap {
             rule: search.sought.rule.clone(),
@@ -509,6 +530,7 @@ pub(crate) fn page(
     }
     let mut keys = Vec::new();
     for mut row in rows.into_iter().take(search.top) {
+        // A spell can lack its key's text, which the search may know by the id.
         if row.text.is_empty() {
             row.text = search.texts.get(&row.id).cloned().unwrap_or_default();
         }

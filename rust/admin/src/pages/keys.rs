@@ -84,8 +84,11 @@ pub(crate) fn rules(
 pub(crate) enum Listing {
     /// The busiest, then the other denied ones.
     Busiest,
+    /// The keys that were denied lately, or are banned.
     Denied,
+    /// The keys that a rule or an operator has banned.
     Banned,
+    /// The keys that an operator has exempted.
     Exempt,
 }
 
@@ -114,6 +117,8 @@ impl Listing {
 
 /// What to ask the peers for a page of the busiest keys; `None` if the request is faulty, or is
 /// about this member only.
+///
+/// `shown` is the page's default number of keys for each rule.
 pub(crate) fn question(admin: &impl Admin, request: &Request, shown: usize) -> Option<Question> {
     let Ok((query, Load::Cluster)) = parse_busiest(request) else {
         return None;
@@ -122,6 +127,7 @@ pub(crate) fn question(admin: &impl Admin, request: &Request, shown: usize) -> O
     let first = selected.next()?.counters();
     let top = query.number("top").ok()?.unwrap_or(shown);
     Some(Question {
+        // A question names one rule's counters or all, so any wider selection asks about all.
         counters: selected
             .all(|limit| limit.counters() == first)
             .then_some(first),
@@ -135,6 +141,8 @@ pub(crate) fn question(admin: &impl Admin, request: &Request, shown: usize) -> O
     })
 }
 
+/// Answers `/keys`, `/denied`, `/bans` or `/exemptions`. `reader` says how much of each key the
+/// caller may see.
 pub(crate) fn keys(
     admin: &impl Admin,
     request: &Request,
@@ -144,6 +152,7 @@ pub(crate) fn keys(
 ) -> Result<Response, Response> {
     let (query, load) = match listing {
         Listing::Busiest => parse_busiest(request)?,
+        // These lists are replicated, so no peer was asked.
         _ => (parse(request)?, Load::Member),
     };
     let top = query.number("top")?;
@@ -158,13 +167,16 @@ pub(crate) fn keys(
     }
     let listed = Listed::of(admin).with(survey).seen_by(reader);
     let mut rules = Vec::new();
+    // `/keys` includes the limits that callers send with requests only if it names a rule.
     for limit in select(admin, &query, listing != Listing::Busiest || named)? {
         let rule = keys_of_rule(admin, &limit, &listed, listing, top);
+        // A rule without keys is left out, unless the query names it.
         let has_busiest = listing == Listing::Busiest && rule.keys_held > 0;
         if named || has_busiest || !rule.keys.is_empty() {
             rules.push(rule);
         }
     }
+    // The bans of networks hold under all rules, so a page about some rules leaves them out.
     let clients = match listing {
         _ if named || query.one("domain")?.is_some() => None,
         Listing::Banned => Some(clients::listed(admin, Kind::Ban, reader)),
@@ -214,8 +226,8 @@ fn keys_of_rule<A: Admin>(
     };
     listing.arrange(&mut keys, top);
     for mut known in keys {
-        // A command cannot look this key up in a list, so its text may need the key's hash
-        // appended.
+        // Only a peer has sampled this key, so a later command cannot find it in this member's
+        // lists. Its hash is appended, unless the text alone hashes to the key.
         if known.is_only_surveyed {
             known.text = reference(admin, limit, &known);
         }
