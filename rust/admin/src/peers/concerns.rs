@@ -39,7 +39,7 @@ pub(crate) struct Proposal {
 pub(crate) struct Concerns {
     /// What needs a confirmation, as phrases that follow the network's name.
     pub(crate) doubts: Vec<String>,
-    /// What the answer adds.
+    /// Warnings that are appended to the answer, and do not stop the command.
     pub(crate) caveats: Vec<String>,
 }
 
@@ -62,6 +62,7 @@ fn why_idle(admin: &impl Admin) -> Option<String> {
     is_idle.then(|| "every rule here is a dry run or disabled, and denies nothing".to_owned())
 }
 
+/// Whether the adapter or the policy is set up to take a client's address from a proxy's headers.
 fn has_proxies(admin: &impl Admin) -> bool {
     !admin.trusted_proxies().is_empty() || admin.rules().attributes().client_name().is_some()
 }
@@ -100,8 +101,9 @@ impl Concerns {
             Kind::Exemption
         };
         let mut own = Concerns::own(admin, kind, proposal.network.parse().ok()?);
-        // Without samples, this member can only infer from the asker's proxies that it is behind
-        // one.
+        // A member with samples has seen whether its requests come through a proxy. Without
+        // samples, the only sign is that the asking member trusts proxies and this member trusts
+        // none.
         let has_samples = admin.samples().is_some_and(|all| all.keys.is_some());
         if !has_samples && proposal.has_proxies && !has_proxies(admin) {
             let why = "this member trusts no proxy, so behind one it misses all clients";
@@ -137,6 +139,7 @@ impl Concerns {
         driver: Option<&DriverHandle>,
         inquiry: Inquiry,
     ) -> Vec<String> {
+        // This lists every peer as silent, and is used if the survey cannot be taken.
         let silence = unanswered(admin);
         let Some(driver) = driver else {
             return Vec::new();

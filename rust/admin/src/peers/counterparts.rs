@@ -24,6 +24,7 @@ pub(crate) struct Subject {
     /// A hash of the rule's domain and of what it counts by.
     descriptors: u64,
     is_ban: bool,
+    /// Whether the rule only reports denials at the member that took the command.
     is_dry_run: bool,
 }
 
@@ -48,6 +49,7 @@ pub(crate) fn may_differ(gossip: &GossipStatus) -> bool {
 
 /// The peers that have a rule which this member lacks, apart from limit overrides.
 pub(crate) fn peers_with_other_rules(gossip: &GossipStatus) -> Vec<&str> {
+    // Limits that callers send with their requests have counters too, but are not rules.
     let overrides = OverrideUnit::ALL.map(|unit| format!("{:016x}", unit.identity().short()));
     let peers = gossip.peers.iter().filter(|peer| {
         let mut others = peer.rules_not_here.iter();
@@ -75,6 +77,7 @@ impl Subject {
             || Limit::all(admin).filter_map(|limit| Some((limit.counter_name, limit.rule?)));
         if let Some((_, rule)) = rules().find(|(name, _)| *name == self.counter_name) {
             return match rule.mode {
+                // An exempt key is not denied in any mode.
                 _ if !self.is_ban => None,
                 Mode::Disabled => Some("the rule is disabled there"),
                 Mode::DryRun if !self.is_dry_run => Some("the rule is a dry run there"),

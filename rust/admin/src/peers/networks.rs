@@ -18,7 +18,8 @@ use crate::reply::Coverage;
 use crate::service::Admin;
 
 const SHOWN: usize = 10;
-/// A network can lead the cluster without leading any member.
+/// Each member reports more than are shown, because a network can lead the cluster without leading
+/// any member.
 const OF_EACH_MEMBER: usize = 3 * SHOWN;
 
 /// `networks` of `/keys`.
@@ -28,7 +29,9 @@ pub struct NetworkList {
     /// The recent requests of all clients that have an address.
     pub requests: u64,
     pub busiest: Vec<BusyNetwork>,
+    /// The number of members, and the peers whose rankings are missing.
     pub members: Coverage,
+    /// Whether this member samples networks.
     pub samples_here: bool,
     /// Whether the list is empty only because its reader may see no addresses.
     pub is_hidden: bool,
@@ -39,7 +42,7 @@ pub struct NetworkList {
 #[allow(missing_docs)]
 pub struct BusyNetwork {
     pub network: String,
-    /// Each counts once, however many rules apply to it.
+    /// Its recent requests. Each counts once, however many rules apply to it.
     pub requests: u64,
     /// The most of those that may belong to other networks.
     pub requests_error: u64,
@@ -78,6 +81,7 @@ pub(crate) fn of(admin: &impl Admin, replies: &Replies<Report>, reader: Reader) 
         }
     }
     busiest.sort_by_key(|busy| Reverse(busy.requests.saturating_sub(busy.requests_error)));
+    // A foreign reader came without a token under an unknown host name, and may be a hostile page.
     let is_hidden = reader == Reader::Foreign && !busiest.is_empty();
     busiest.truncate(if is_hidden { 0 } else { SHOWN });
     let unsampled = replies

@@ -43,6 +43,7 @@ pub(crate) struct Sought {
     pub(crate) derived: BTreeSet<u64>,
     /// Set if it is an address or a network.
     pub(crate) network: Option<String>,
+    /// The rule to search. `None`, here and in `domain`, matches any.
     pub(crate) rule: Option<String>,
     pub(crate) domain: Option<String>,
 }
@@ -51,11 +52,13 @@ pub(crate) struct Sought {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Recalled {
+    /// When the member began its history.
     pub(crate) started_s: u64,
+    /// Whether the member records the denials of all rules.
     pub(crate) records_denials: bool,
-    /// By rule, the time up to which denials were forgotten early.
+    /// By rule, the time up to which spells were overwritten for lack of room.
     pub(crate) lost: BTreeMap<String, u64>,
-    /// The time up to which events were forgotten early.
+    /// The same for events.
     pub(crate) events_lost_s: u64,
     /// Whether the member has more matching spells or events than it has included.
     pub(crate) is_cut: bool,
@@ -66,6 +69,7 @@ pub(crate) struct Recalled {
 
 /// The keyed hash under which a sought text travels and is compared.
 pub(crate) fn hash_of(hasher: &KeyHasher, text: &[u8]) -> u64 {
+    // This reuses the hash of counter keys, under a fixed identity in place of a rule's.
     let identity = CounterIdentity(*b"history: sought ");
     hasher.key(&identity, &[(&b"text"[..], text)], 0).a
 }
@@ -105,6 +109,8 @@ impl Sought {
         let Some(hash) = self.hash else {
             return true;
         };
+        // For `a=1,b=2` the parts are the whole text, `1,b=2` (a value can hold commas), `a=1`,
+        // `b=2`, `1` and `2`.
         let value = key.split_once('=').map(|(_, value)| value);
         let parts = [key].into_iter().chain(value).chain(key.split(','));
         let mut parts = parts.chain(values(key));
@@ -117,6 +123,8 @@ impl Sought {
 
     fn has_event(&self, hasher: &KeyHasher, event: &Fields) -> bool {
         let Some(key) = text(event, "client").or(text(event, "key")) else {
+            // An event without a key, such as a limiter's reset, matches only a search for all
+            // keys.
             return self.hash.is_none() && self.has_rule(None, text(event, "limiter"));
         };
         let own_id = id_in(key.as_bytes()).map(|(_, key)| id(key));
@@ -126,7 +134,8 @@ impl Sought {
         is_of_rule && self.has_key(hasher, key, own_id.as_deref())
     }
 
-    /// Puts what matters most first: the latest of one key, or else the most frequent.
+    /// The order of spells: the latest first in a search for a key, and otherwise those with the
+    /// most requests.
     pub(crate) fn rank(&self, row: &Row) -> impl Ord + use<> {
         Reverse(match self.hash {
             Some(_) => (row.last_s, row.count),
@@ -156,6 +165,7 @@ pub(crate) fn recall(admin: &impl Admin, hasher: &KeyHasher, sought: &Sought) ->
         return Recalled::default();
     };
     let now_s = admin.now_ns() / 1_000_000_000;
+    // The ledger has the spells, and the journal has the events.
     let rows = history.ledger.rows(now_s).filter(|row| {
         sought.has_rule(Some(&row.domain), Some(&row.rule))
             && sought.has_key(hasher, &row.text, Some(&row.id))
@@ -196,7 +206,8 @@ impl Recalled {
         self.lost.retain(|rule, _| !private.contains(rule));
         self.events
             .retain(|event| text(event, "rule").is_none_or(|rule| !private.contains(rule)));
-        // The reply is encrypted, but under a secret that anyone can derive from the cluster's id.
+        // The reply is encrypted under the counter secret. If none is configured, anyone can derive
+        // that secret from the cluster's id, so credentials are withheld.
         if secret::is_public(hasher) {
             for row in &mut self.rows {
                 if row.is_secret || may_be_credential(&row.text) {
@@ -219,7 +230,8 @@ impl Recalled {
     }
 }
 
-/// Masks the key of an event that a member which shows credentials has written.
+/// Masks any credential in an event's key. The member that wrote the event may be set to show
+/// credentials, and has then left the key whole.
 pub(crate) fn mask_key(event: &mut Fields) {
     let Some(key) = text(event, "key").filter(|key| !key.contains(MASK)) else {
         return;
