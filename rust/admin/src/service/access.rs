@@ -1,9 +1,10 @@
 //! Decides whether a request may reach the admin API at all.
 //!
 //! Most pages are open to whoever can connect. Writes and `/usage` need the admin token, unless no
-//! token is set and only this host can connect. A web page in a local browser can connect too, so
-//! without a token the `Host` and `Origin` headers are checked as well. [`crate::reader`] then
-//! decides how much of each key an admitted request sees.
+//! token is set and only this host can connect. A web page in a local browser can connect too. So a
+//! loopback listener always checks the `Host` header, and the `Origin` header of those requests is
+//! checked if no token is set. [`crate::reader`] then decides how much of each key an admitted
+//! request sees.
 
 use std::net::IpAddr;
 
@@ -32,7 +33,7 @@ pub enum Exposure {
 pub struct Access<'a> {
     /// Who can connect.
     pub exposure: Exposure,
-    /// The token for writes.
+    /// The token for writes and for `/usage`, if one is set.
     pub token: Option<&'a AdminToken>,
     /// The adapter's name for the setting of the token file.
     pub setting: &'a str,
@@ -76,7 +77,8 @@ impl Access<'_> {
                  line of the file that {setting} names"
             ),
         };
-        // A 401 would make a browser forget the password that it sends in `Authorization`.
+        // A browser sends the token in `Gabion-Token` when a proxy's password takes up
+        // `Authorization`. A 401 would make the browser forget that password.
         let status = match credentials(request, TOKEN_HEADER) {
             Some(_) => 403,
             None => 401,
@@ -121,6 +123,8 @@ fn is_same_origin(origin: &str, host: Option<&str>) -> bool {
 }
 
 /// What follows the scheme in a request's authorization, if it has that scheme.
+///
+/// `Request` stores a `Gabion-Token` header as an authorization with a scheme of that name.
 fn credentials<'r>(request: &'r Request, scheme: &str) -> Option<&'r str> {
     let (own, token) = request.authorization.as_deref()?.split_once(' ')?;
     own.eq_ignore_ascii_case(scheme).then_some(token.trim())

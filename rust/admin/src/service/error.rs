@@ -9,22 +9,35 @@ use crate::reply::Failure;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum ErrorCode {
+    /// A parameter is missing, unknown or wrong.
     InvalidRequest,
+    /// The request lacks the admin token, or has another.
     WrongToken,
+    /// The request needs a token, but the member has none configured.
     NoTokenFile,
+    /// A web page of another origin has sent the request.
     CrossOrigin,
+    /// A loopback listener does not accept the request's host name.
     ForeignHost,
+    /// There is no such route.
     NotFound,
     UnknownRule,
+    /// The rule cannot count such a key, or a masked text does not identify one.
     UnknownKey,
     UnknownFlag,
     UnknownLookup,
+    /// The busiest keys were asked for, but no member samples keys.
     NotSampled,
     MethodNotAllowed,
+    /// Too many keys are banned or exempted by hand.
     TooManyKeys,
+    /// The command's network may be a mistake, so the command needs `confirm=true`.
     NeedsConfirmation,
+    /// The ban would stop no request.
     NoEffect,
+    /// A new configuration has errors, or gossip has rejected the command.
     Refused,
+    /// The member, its gossip or a lookup is not ready, and a later attempt may succeed.
     Unavailable,
     Internal,
 }

@@ -1,11 +1,12 @@
 //! Parses query strings and the descriptors in them. A descriptor is a list of `key=value` entries.
 //!
 //! Proxies log URLs, and a key can be a credential, so parameters may also come in a `Gabion-Query`
-//! header. They follow those of the URL. The URL then has `query=header`, which is refused without
-//! that header, so a lost header cannot widen a command or a search to all keys. The command-line
-//! client and the console send every key that way. If a member refuses that, they put the key into
-//! the URL only if it does not look like a credential, or if a command has reached a listener
-//! without an access log.
+//! header. Its parameters are appended to those of the URL. The URL then has `query=header`. That
+//! parameter is removed only if the header arrives, and is otherwise refused as unknown. So a lost
+//! header cannot widen a command or a search to all keys. The command-line client and the console
+//! send every key that way. If a member refuses the header, they fall back to the URL in two cases
+//! only: the key does not look like a credential, or the request is a command to a listener without
+//! an access log.
 // defines: ban-23
 
 use percent_encoding::percent_decode_str;
@@ -71,6 +72,7 @@ impl Query {
         named.map(|(_, value)| &**value)
     }
 
+    /// The value of a parameter that may be given at most once, and must be text.
     pub(crate) fn one(&self, name: &'static str) -> Result<Option<&str>, Response> {
         if self.all(name).count() > 1 {
             return Err(self.error(&format!("`{name}` is given twice")));
@@ -94,7 +96,7 @@ pub(crate) fn parse_entry(text: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     (at > 0).then(|| (text[..at].to_vec(), text[at + 1..].to_vec()))
 }
 
-/// Parses `key=value,key=value`. A comma within a value is written `\,`.
+/// Parses `key=value,key=value`. A comma within a value is written `\,`, and `\\` is one backslash.
 ///
 /// # Errors
 /// A part is not `key=value`.
