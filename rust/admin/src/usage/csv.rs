@@ -78,6 +78,7 @@ fn time(text: Option<&str>) -> String {
 /// Whether a spreadsheet would take a word for a date or a truth value.
 fn is_converted(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
+    // Such as `Mar-1` or `sept2`, but not `mary`.
     let is_date = MONTHS.iter().any(|month| text.starts_with(month))
         && text.ends_with(|c: char| c.is_ascii_digit());
     is_date || text == "true" || text == "false"

@@ -10,6 +10,10 @@
 //! The table holds only hashes, so the export starts from names: [`customers`] gives the present
 //! and former keys (spec: use-7), and [`counters`] hashes each into its counters. [`audit`] then
 //! looks for usage that no name has led to.
+//!
+//! A `Candidate` is a rule that is prepared for the export. Its *columns* are the lookups whose
+//! values are in its key, and it is *shared* if its key lacks the customer's own key. A *stranger*
+//! is a caller who is in no list. A *gap* is a warning that the export may be incomplete.
 // defines: use-2
 
 mod audit;
@@ -43,6 +47,7 @@ const REMOVED: &str = "removed";
 /// What a page has listed under one rule.
 struct Listing<'a, A: Admin> {
     rule: Candidate<'a, A>,
+    /// Whether the rule has a row on this page. Only such rules are checked for gaps.
     has_rows: bool,
     /// The shared counters that have had a row, on this page or an earlier one.
     shared: BTreeSet<Key>,
@@ -83,6 +88,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
     }
 
+    /// The text of a counter's whole key, such as `org=acme`, as the reader may see it.
     fn text_of(&self, limit: &Limit<'_, A::Mem>, counter: &Counter<'_>) -> Option<String> {
         let rules = self.admin.rules();
         let index = RuleIdx::try_from(limit.index).ok()?;
@@ -101,7 +107,8 @@ impl<'a, A: Admin> Meters<'a, A> {
         is_earlier: bool,
     ) -> Option<KeyUsage> {
         let rule = &listing.rule;
-        // An invoice must not have a count twice.
+        // An invoice must not have a count twice. In the current period each present key has a row,
+        // even if it shares its counter.
         let is_invoice = self.period == Period::Previous;
         let is_repeated = rule.is_shared && !listing.shared.insert(counter.key);
         if is_repeated && (is_invoice || is_earlier) {
@@ -113,9 +120,11 @@ impl<'a, A: Admin> Meters<'a, A> {
         if is_earlier {
             row.state = Some(REMOVED.to_owned());
         }
+        // The counter is named where the customer's key alone does not identify it.
         if rule.is_shared || (is_earlier || is_invoice) && !rule.columns.is_empty() {
             row.counter = self.text_of(&rule.limit, counter);
         }
+        // This one row stands for all keys of the counter, so it is not named after any of them.
         if rule.is_shared && is_invoice {
             row.key = row.counter.clone()?;
         }
@@ -123,6 +132,8 @@ impl<'a, A: Admin> Meters<'a, A> {
         Some(row)
     }
 
+    /// Writes the rows of each customer under each rule, with earlier counters before the present
+    /// one.
     fn write_rows<'c>(
         &self,
         listings: &mut [Listing<'c, A>],
@@ -195,6 +206,7 @@ impl<'a, A: Admin> Meters<'a, A> {
                     rule.since_s * SECOND_NS,
                 );
             }
+            // Some key has had too many combinations of values to try them all.
             if rule.is_cut_short.get() {
                 gaps.of_many_changes(&rule.limit.name);
             }
@@ -226,6 +238,10 @@ impl<'a, A: Admin> Meters<'a, A> {
     /// Pages keep no state. So if `row_of` may drop repeated rows on this page, the shared counters
     /// of the earlier pages are computed again. The audit scans the table for the whole export, so
     /// only the first page has it.
+    ///
+    /// The row of a `fallback` comes on the last page. If the whole lookup fits one page and still
+    /// gives no row, then no rule counts by its keys, which is an error. Only a list from a file or
+    /// a URL has a digest.
     pub(super) fn of_lookup(
         &self,
         name: &str,
@@ -242,7 +258,6 @@ impl<'a, A: Admin> Meters<'a, A> {
         let since_s = rules.iter().map(|rule| rule.since_s).min();
         let since_s = since_s.unwrap_or(self.now_ns / SECOND_NS);
         let changed = customers.changed(since_s);
-        // changed.
         let all = || customers.present().chain(changed.iter().copied());
         let present = usize::try_from(customers.entries.count()).unwrap_or(usize::MAX);
         let may_repeat = self.period == Period::Previous || next > present && !changed.is_empty();
@@ -296,6 +311,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         })
     }
 
+    /// The 404 for a lookup by whose keys no selected rule counts. `Err` is for a faulty query.
     fn no_rule(&self, name: &str, from: &str, query: &Query) -> Result<Response, Response> {
         let is_selected = query.one("rule")?.or(query.one("domain")?).is_some();
         let which = if is_selected { "such " } else { "" };

@@ -9,6 +9,9 @@
 //! thread's status, which lists the peers that are behind (spec: use-5), and from the history. The
 //! history has each rule's *coverage*, which is the time since when it has been counted, and its
 //! *lapses*, which are times whose hits may be missing.
+//!
+//! A rule with a fixed or calendar window has *periods*. The previous period is what gets invoiced,
+//! so most findings are gaps only there. For the current period they just move `counted_since`.
 
 use std::ops::Range;
 
@@ -80,6 +83,7 @@ pub(super) struct Gaps {
     end_ns: Option<u64>,
     /// The latest start of counting that is later than that of its period.
     counted_since_ns: Option<u64>,
+    /// The gaps so far, without repeats.
     found: Vec<UsageGap>,
 }
 
@@ -136,6 +140,7 @@ impl Gaps {
         let rule = &limit.name;
         for loss in losses {
             let (reason, message) = match loss {
+                // Memory was full at this member, or at a member whose hits then reached nobody.
                 Loss::Here | Loss::Everywhere => (
                     GapReason::MemoryFull,
                     format!(
@@ -200,6 +205,9 @@ impl Gaps {
 
     /// Adds the gaps of a rule that has not been counted for the whole period. A new state file is
     /// taken for a first start. spec: use-9
+    ///
+    /// So a late start is a gap only if the rule replaced another, if a state file was lost, or if
+    /// this member keeps no state file and may thus have forgotten earlier counts.
     fn of_coverage(&mut self, limit: &Limit<'_, impl Mem>, coverage: Coverage) {
         // The gossip thread has yet to find out why counting began when it did.
         if coverage.origin.is_none() && self.has_loaded_state() {
@@ -219,7 +227,8 @@ impl Gaps {
         };
         let rule = &limit.name;
         let replaced_ns = coverage.replaced_s.saturating_mul(SECOND_NS);
-        // Another rule stood in for this one during a part of the period. A time of 0 means never.
+        // Another rule took this rule's place at some member from `replaced_s` to `resumed_s`, and
+        // that time overlaps the period. A time of 0 means never.
         let is_interrupted =
             (1..span.end).contains(&replaced_ns) && coverage.resumed_s >= span.start / SECOND_NS;
         if is_interrupted && self.period == Period::Previous {
@@ -230,7 +239,9 @@ impl Gaps {
             self.add(GapReason::RuleChanged, None, message);
         }
         if since_ns <= span.start {
-            // A member that has the other rule after the period is taken to differ on purpose.
+            // Counting began in time. But until `overlap_s`, some member still had this rule's
+            // predecessor, and counted under that. If it had it even after the period, it is taken
+            // to differ on purpose.
             let overlap_ns = coverage.overlap_s.saturating_mul(SECOND_NS);
             if span.contains(&overlap_ns) && self.period == Period::Previous {
                 let message = format!(
@@ -272,7 +283,8 @@ impl Gaps {
 
     /// Adds the gap of counters that must belong to keys of a lookup, but to none that is known.
     pub(super) fn of_unlisted(&mut self, rule: &str, lookup: &str, counters: usize, hits: u64) {
-        // A reset leaves such counters behind.
+        // A reset changes every key's hash and leaves such counters behind, and is already
+        // reported.
         if self.has(GapReason::Reset) {
             return;
         }
@@ -288,6 +300,7 @@ impl Gaps {
     /// Adds the gap of usage without a row, under a list that has changed with the upgrade from an
     /// earlier release. spec: use-13
     pub(super) fn of_unseen_change(&mut self, rule: &str, hits: u64, lookup: &str, unseen_s: u64) {
+        // Either of these gaps already accounts for usage without a row.
         if self.has(GapReason::Reset) || self.has(GapReason::UnlistedKeys) {
             return;
         }
@@ -300,7 +313,8 @@ impl Gaps {
         self.add(GapReason::UnlistedKeys, None, message);
     }
 
-    /// Adds the gap of usage without a row, after some member has had no room for a name.
+    /// Adds the gap of usage without a row, after some member has had no room to record the key
+    /// (the *name*) of a customer whom it counted.
     pub(super) fn of_lost_names(&mut self, rule: &str, hits: u64) {
         let message = format!(
             "a member had no room for the names of all its customers, and rule {rule} has {hits} \
@@ -319,6 +333,7 @@ impl Gaps {
     /// Adds the gap of a list whose next poll may bring keys that already have usage.
     pub(super) fn of_pending_poll(&mut self, name: &str, status: &Status) {
         let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
+        // A source that fails is reported by `of_source` instead.
         if status.error.is_none() && Some(confirmed_ns) < self.end_ns {
             let message = format!(
                 "lookup {name} has not been polled since the period ended, and may lack new keys"
@@ -327,11 +342,13 @@ impl Gaps {
         }
     }
 
+    /// Whether this member has loaded counts from its state file.
     pub(super) fn has_loaded_state(&self) -> bool {
         self.summary.state_file.has_loaded()
     }
 
-    /// Adds the gap of a rule of which no key has any usage.
+    /// Adds a gap for a rule without any usage, if this member began to count only after the
+    /// period.
     pub(super) fn of_unused_rule(&mut self, limit: &Limit<'_, impl Mem>) {
         let span = self.period.span_ns(limit, self.now_ns);
         let (Some(span), Some((table, _))) = (span, limit.state.table) else {
@@ -400,6 +417,7 @@ impl Gaps {
     pub(super) fn of_source(&mut self, name: &str, status: &Status) {
         let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
         let covers_period = self.end_ns.is_some_and(|end_ns| confirmed_ns >= end_ns);
+        // A list that was read after the period has every key of that period.
         if covers_period {
             return;
         }
@@ -433,6 +451,7 @@ impl Gaps {
         if self.summary.state == State::Starting || is_unknown || is_loading {
             self.add(GapReason::CatchingUp, None, LOADING.to_owned());
         }
+        // A peer that is up replicates the counts that the file had.
         if self.summary.state_file.has_failed_to_load()
             && !has_peers
             && !self.has(GapReason::NoState)
@@ -455,11 +474,14 @@ impl Gaps {
         for peer in &exports.peers_behind {
             let address = &peer.address;
             let (reason, text) = match peer.reason {
+                // Such a release withholds hits only at a period's end, so current usage has no
+                // gap.
                 Lag::EarlierRelease if self.end_ns.is_none() => continue,
                 Lag::EarlierRelease => (
                     GapReason::EarlierRelease,
                     "runs an earlier release, which keeps back the last hits of a period",
                 ),
+                // The peer handed over all its counts before it stopped.
                 _ if peer.has_stopped => continue,
                 _ if peer.through_unix_ms >= needed_ms => continue,
                 Lag::CatchingUp => (GapReason::CatchingUp, "is still sending its counts"),
@@ -468,6 +490,7 @@ impl Gaps {
             };
             self.add(reason, Some(address), format!("member {address} {text}"));
         }
+        // Even if no peer is to blame, the counts of all peers must have arrived up to that time.
         let through_ms = exports.through_unix_ms.unwrap_or(u64::MAX);
         if self.end_ns.is_some() && through_ms < needed_ms && self.found.len() == before {
             let message = "the period has just ended, and its last hits are on their way";

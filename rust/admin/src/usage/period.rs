@@ -18,7 +18,9 @@ pub(super) const SECOND_NS: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Period {
+    /// What counts against the limit now. Every rule has this.
     Current,
+    /// The last period that has ended.
     Previous,
 }
 
@@ -52,6 +54,8 @@ impl Period {
         if let Some(span) = self.span_ns(limit, now_ns) {
             return span.start;
         }
+        // Without periods, usage reaches back by the rule's own length. A plan is a rule's
+        // algorithm.
         let plan = limit.state.table.and_then(|(table, at)| table.plan(at));
         now_ns.saturating_sub(plan.map_or(0, period::length_ns))
     }

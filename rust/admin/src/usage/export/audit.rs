@@ -14,6 +14,10 @@
 //!
 //! If the names of some customers are known to be missing, every unlisted counter is a gap, in
 //! either period (spec: use-13).
+//!
+//! A *stranger* is a caller who is no customer. `from` is the attribute whose values are the
+//! lookup's keys, such as `api_key`. An attribute *follows* another if it is that attribute, or is
+//! derived from it.
 // defines: use-10
 
 use std::collections::BTreeSet;
@@ -32,6 +36,7 @@ use crate::usage::period::Period;
 use crate::usage::{Meters, Quota, limit_of};
 
 impl<A: Admin> Meters<'_, A> {
+    /// Adds the gaps of the rules that have rows in the export.
     pub(super) fn audit(
         &self,
         rules: &[&Candidate<'_, A>],
@@ -53,6 +58,7 @@ impl<A: Admin> Meters<'_, A> {
         let Some(events) = self.admin.events() else {
             return;
         };
+        // A time of 0 means never.
         let is_recent = |time_s: u64| time_s >= rule.since_s.max(1);
         let changed = std::iter::once(&customers.own)
             .chain(rule.columns.iter().copied())
@@ -104,6 +110,7 @@ impl<A: Admin> Meters<'_, A> {
         }
     }
 
+    /// The counters of all present and former customers under a rule.
     fn all_keys_of(&self, rule: &Candidate<'_, A>, customers: &Customers<'_>) -> Vec<Key> {
         let all = customers.present().chain(customers.changed(rule.since_s));
         self.keys_of(rule, customers, all)
@@ -125,6 +132,7 @@ impl<A: Admin> Meters<'_, A> {
         if unlisted.is_empty() {
             return;
         }
+        // The unlisted counters may be those of new customers whom the next poll will bring.
         if let Some(list) = list_of(customers.attribute)
             && let Some(Location::Url(_)) = list.source.as_ref().map(|source| &source.location)
         {
@@ -136,6 +144,7 @@ impl<A: Admin> Meters<'_, A> {
             Some(_) => self.limit_without_entry(&rule.limit, from),
             None => Some(0),
         };
+        // Without a ceiling for strangers, any usage could be theirs.
         let Some(most) = most else {
             return;
         };
@@ -157,6 +166,9 @@ impl<A: Admin> Meters<'_, A> {
 
     /// If a part of a rule's key needs an entry in some lookup of `from`, the counters that the
     /// keys of that lookup lead to.
+    ///
+    /// `None` if there is no such lookup, or if the key also depends on something other than
+    /// `from`. The rule's counters cannot be enumerated then.
     fn counters_of_source(&self, rule: &Candidate<'_, A>, from: &str) -> Option<Vec<Key>> {
         let scope = self.admin.rules().scope(rule.limit.rule?);
         let parts = &rule.limit.rule?.descriptors;
@@ -190,6 +202,7 @@ impl<A: Admin> Meters<'_, A> {
         {
             return true;
         }
+        // The key is not from the lookup, so the lookup must be the only source of its limit.
         rule.descriptors.len() == 1
             && rule
                 .tiers

@@ -5,6 +5,9 @@
 //! a value changes, the customer moves to another counter, and the earlier counter still has usage
 //! to invoice. The table holds only hashes, so each combination of the values that the customer has
 //! had in the period is hashed, and the counters with usage are kept. spec: use-2, use-7
+//!
+//! `from` is the attribute whose values are the customers' keys, such as `api_key`. A *column* is
+//! one lookup with its present and former entries.
 
 use std::cell::Cell;
 
@@ -60,6 +63,7 @@ impl<'a, A: Admin> Candidate<'a, A> {
                     self.is_cut_short.set(true);
                     break;
                 }
+                // A column is keyed by the customer, or by the value of an earlier column.
                 let input = earlier
                     .iter()
                     .find(|(name, _)| *name == column.from.as_bytes());
@@ -98,6 +102,9 @@ impl<A: Admin> Meters<'_, A> {
         // If the key had any other part, even one with a `fallback`, a customer's counters could
         // not be enumerated.
         let mut parts = rule.descriptors.iter();
+        // Each part must be derived from the customer's key, or be `shared`, which gives all its
+        // values one counter. With any other part, even one with a `fallback`, a customer's
+        // counters could not be enumerated.
         if !parts.all(|part| part.shared || scope.follows(&part.key, customers.from.as_bytes())) {
             return None;
         }
@@ -126,14 +133,17 @@ impl<A: Admin> Meters<'_, A> {
         let index = RuleIdx::try_from(limit.index).ok()?;
         let generation = limit.state.generation;
         match (rule.matching, &rule.descriptors[..]) {
+            // The rule has one counter for all requests, which is no customer's.
             (_, []) => None,
             (Matching::Request, _) => with_given(rules, given, |values| {
                 let key =
                     rules.key(hasher, index, &rules.counted_by(index, values)?, generation)?;
-                // The conditions may have applied under the key's earlier plan.
+                // A key that the conditions exclude now is kept if it has usage, since they may
+                // have let it in under its earlier plan.
                 let applies = !excludes(rules, index, from, values);
                 (applies || self.used(limit, key, None) > 0).then_some(key)
             }),
+            // Other rules match a descriptor as it is, so it must be just the customer's key.
             (_, [only]) if only.key == from && only.value.matches(text) => {
                 rules.key(hasher, index, &[(from, text)], generation)
             }

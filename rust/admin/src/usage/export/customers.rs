@@ -25,6 +25,7 @@ use crate::service::error::{ErrorCode, hint};
 #[derive(Clone, Copy)]
 pub(super) struct Lookups<'a> {
     pub(super) rules: &'a RuleTable,
+    /// The entries that requests have used; `None` if the member records none.
     pub(super) names: Option<&'a Names>,
 }
 
@@ -33,7 +34,9 @@ pub(super) struct Column<'a> {
     pub(super) name: &'a str,
     /// The attribute whose values are its keys.
     pub(super) from: &'a str,
+    /// The present entries; `None` until the list has loaded.
     entries: Option<Arc<Snapshot>>,
+    /// The entries that requests have used, and that the list no longer has.
     pub(super) former: FormerEntries,
     /// Whether it has just the keys of the exported lookup.
     has_same_keys: OnceCell<bool>,
@@ -42,6 +45,7 @@ pub(super) struct Column<'a> {
 impl<'a> Column<'a> {
     fn of(lookups: Lookups<'_>, attribute: &'a Attribute) -> Self {
         let entries = entries_of(attribute);
+        // Only a lookup by which some rule is billed is `Tracked`, and has its entries recorded.
         let former = match (
             lookups.names,
             Tracked::of(lookups.rules, attribute),
@@ -62,6 +66,8 @@ impl<'a> Column<'a> {
     /// The values that a key has had since a time, the latest first.
     pub(super) fn values_of(&self, key: &[u8], since_s: u64) -> Vec<&[u8]> {
         let present = self.entries.as_ref().and_then(|entries| entries.get(key));
+        // Entries are sorted by key and then by value. `last_s` is the last second in which an
+        // entry may have been counted, and `time_s` is when it was recorded.
         let earlier = self.former.all.range(Entry::new(key, b"")..);
         let mut earlier = Vec::from_iter(earlier.take_while(|(entry, _)| *entry.key == *key));
         earlier.retain(|(_, former)| former.last_s >= since_s);
@@ -87,6 +93,7 @@ impl<'a> Column<'a> {
             return keys;
         }
         if let Some(entries) = &self.entries {
+            // 0 is the position of the first key.
             let all = entries.keys(0).map(|(key, _)| key);
             keys.extend(
                 all.filter(|key| entries.get(key).is_some_and(|value| values.contains(value))),
@@ -99,6 +106,7 @@ impl<'a> Column<'a> {
 /// A key of a lookup.
 #[derive(Clone, Copy)]
 pub(super) enum Customer<'k> {
+    /// A key that the lookup has now.
     Present(&'k [u8]),
     /// A key that has left the lookup, or has had another value in any of the columns.
     Changed(&'k [u8]),
@@ -110,6 +118,7 @@ pub(super) struct Customers<'a> {
     /// The attribute whose values are its keys.
     pub(super) from: &'a str,
     pub(super) entries: Arc<Snapshot>,
+    /// The column of the exported lookup itself.
     pub(super) own: Column<'a>,
     /// The other lookups by whose values a rule may count. Each is keyed by the customer, or by the
     /// value of an earlier column, as a lookup of an organisation's plan is.
@@ -127,6 +136,8 @@ impl<'a> Customers<'a> {
         let table = lookups.rules;
         let mut scopes = rules.iter().map(|rule| table.scope(rule));
         let first = scopes.find(|scope| scope.named(name).is_some());
+        // A scope is the attributes that one domain sees. If no rule sees the lookup, it is sought
+        // among the attributes of all domains.
         let first = first.unwrap_or(table.attributes().attributes().unscoped());
         let customers = Customers::of(lookups, first, name)?;
         for scope in scopes {
@@ -145,6 +156,7 @@ impl<'a> Customers<'a> {
         Ok(customers)
     }
 
+    /// The customers of the lookup `name` in one scope. It fails unless the whole list has loaded.
     pub(super) fn of(lookups: Lookups<'_>, scope: Scope<'a>, name: &str) -> Result<Self, Response> {
         let attribute = find_lookup(scope, name)?;
         if list_of(attribute).is_some_and(|list| list.has_networks) {
@@ -184,6 +196,7 @@ impl<'a> Customers<'a> {
         })
     }
 
+    /// The exported lookup, and then the others. Each comes after the column that gives its keys.
     pub(super) fn columns(&self) -> impl DoubleEndedIterator<Item = &Column<'a>> {
         std::iter::once(&self.own).chain(&self.others)
     }
