@@ -1,14 +1,14 @@
 //! The `ban` and `exempt` routes for a client, which is an address or a network (spec: ban-17).
 //!
-//! A mistake here can lock out every user, so these commands need `confirm=true`. A lifting never
-//! does.
+//! A mistake here can lock out every user, so the commands in the following list need
+//! `confirm=true`. A *lifting*, which ends a ban or an exemption, never needs it.
 //!
 //! - A command about a network that is wider than /16, or /32 in IPv6.
 //! - A ban that covers the operator: the peer of the admin request, or an address in its
 //!   `X-Forwarded-For`, `X-Real-IP`, `Forwarded`, `CF-Connecting-IP`, `True-Client-IP` or
 //!   `X-Envoy-External-Address`.
 //! - A ban that covers any address of `trusted_proxies` or `set_real_ip_from`, or one of the last
-//!   eight addresses that followed the first element of a list that bans go by.
+//!   eight hops. A *hop* is an address after the first in the forwarded list that bans go by.
 //! - A command that covers a sampled proxy.
 //! - Any command at a member whose sampled requests of the last ten minutes all lacked their
 //!   client's address, or had only a proxy's.
@@ -20,8 +20,9 @@
 //! to four short ones.
 //!
 //! [`gabion_observe::history`] keeps each kind of address in a hash table of 1,024 slots, where a
-//! new address replaces the old. The first sample after a reload of nginx replaces all the others.
-//! The member first takes a survey, so the trusted and sampled proxies of its peers count too.
+//! new address replaces the old. After a reload of nginx, the first sample discards the earlier
+//! samples. The member asks its peers before it acts, so their trusted and sampled proxies count
+//! too.
 // defines: ban-21
 
 use gabion_rule::manual::{ACTIVE_MAX, Kind, Manual, Topic};
@@ -73,6 +74,8 @@ pub(crate) async fn give(
         )?));
     }
     let mut concerns = Concerns::own(admin, kind, network);
+    // If no sampled request has a client's address, the command would match nothing. That is
+    // mentioned only if there is no other doubt.
     if let Some(events) = admin.events()
         && concerns.doubts.is_empty()
     {
@@ -122,6 +125,7 @@ fn carry_out(
         return Err(Response::coded(409, ErrorCode::NoEffect, error));
     };
     let before = clients.active();
+    // A `Manual` is the stored record of a ban or an exemption, and a `Decree` is the command.
     let earlier = before
         .iter()
         .find(|(listed, manual)| (*listed, manual.kind) == (network, kind));
@@ -141,7 +145,9 @@ fn carry_out(
     if !clients.keys.give(&manual, reason) {
         return Err(too_many());
     }
+    // Requests search a sorted copy of the networks, which must be rebuilt.
     clients.refresh();
+    // Lifting what this member does not know is still stored, for the peers, but is no event.
     if was_active || !decree.is_lift() {
         let mut event = decree.event(Noun::Client, manual.key, false);
         event.client = Some(network.to_string());

@@ -60,6 +60,8 @@ pub struct Reset {
 }
 
 /// Where decisions read reset generations and flags.
+///
+/// An `Order` is one update: a limiter's new reset generation, or a flag's new percentage.
 pub trait Store: Sync {
     /// The reset generation of a limiter, by its [`limiter_name`].
     fn generation(&self, limiter: u64) -> u32;
@@ -95,6 +97,7 @@ impl Store for Registry {
 pub struct Controller<'a> {
     store: &'a dyn Store,
     pub(crate) driver: Option<&'a DriverHandle>,
+    /// Whether this member has gossip, so that commands can reach its peers.
     pub(crate) reach: Reach,
 }
 

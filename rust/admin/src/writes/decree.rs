@@ -2,6 +2,9 @@
 //!
 //! A [`Decree`] is the parsed command: its kind, its duration and its reason. It also words the
 //! command's event and the first part of its answer, which says how far the change reaches.
+//!
+//! A *client* is an address or a network. To *lift* a ban or an exemption is to end it early, which
+//! is stored and replicated as a ban or an exemption of length 0. A `Manual` is the stored record.
 
 use gabion_driver::internal::{GossipStatus, Lag};
 use gabion_node::Reach;
@@ -93,6 +96,7 @@ impl<'q> Decree<'q> {
         })
     }
 
+    /// A command that ends a ban or an exemption.
     pub(crate) fn lifting(kind: Kind) -> Self {
         Decree {
             kind,
@@ -127,6 +131,7 @@ impl<'q> Decree<'q> {
             Kind::Ban => "ban",
             Kind::Exemption => "exemption",
         };
+        // The unit is the largest of which at least two are left.
         let left = match left_s {
             0..120 => format!("{left_s}s"),
             120..7_200 => format!("{}m", left_s / 60),
@@ -159,6 +164,7 @@ impl<'q> Decree<'q> {
         event.lasting(self.seconds, is_dry_run)
     }
 
+    /// The start of the answer's message, which `announce` continues with the command's reach.
     fn summary(self, noun: Noun, was_active: bool) -> String {
         let term = DurationText(u64::from(self.seconds) * SECOND_NS);
         let word = noun.word();
@@ -180,6 +186,9 @@ impl<'q> Decree<'q> {
 
     /// Wakes the gossip thread to replicate what was stored, and starts the answer with the members
     /// that the command reaches.
+    ///
+    /// `was_active` says whether this member knew such a ban or exemption before. The caller fills
+    /// in the limiter and its counters, or the client.
     pub(crate) fn announce(
         self,
         admin: &impl Admin,
@@ -225,10 +234,13 @@ fn name_exceptions(admin: &impl Admin, noun: Noun, change: &mut ManualChange) {
     };
     let exports = GossipStatus::read(&admin.summary().gossip).exports;
     let mut other_secret = Vec::new();
+    // The status for usage exports already lists the peers that are down, old or under another
+    // secret.
     for peer in exports.unwrap_or_default().peers_behind {
         let list = match (peer.reason, peer.release) {
             (Lag::Unreachable, _) => &mut change.unreachable,
             (_, Some(release)) if release < needed => &mut change.earlier_release,
+            // A key is hashed under the counter secret, but a network is not.
             (Lag::OtherSecret, _) if noun == Noun::Key => &mut other_secret,
             _ => continue,
         };

@@ -4,6 +4,10 @@
 //! would hit other clients or none (spec: ban-20). It then writes the ban or exemption into the
 //! table of denied keys, where decisions see it at once and the driver picks it up for the peers
 //! (spec: ban-12). Most of the code words the answer's caveats (spec: ban-22).
+//!
+//! A *limiter* is a named set of counters, and the *driver* is the thread that runs gossip. A
+//! `Decree` is the parsed command, and a *lifting* is one that ends a ban or an exemption. A
+//! *client* with a ban of its own is an address or a network.
 
 use gabion_driver::internal::GossipStatus;
 use gabion_node::Reach;
@@ -40,6 +44,7 @@ impl<M: Mem> Counter<'_, M> {
     /// Stores a ban, an exemption or a lifting for this counter. Returns false if it was not
     /// stored.
     pub(crate) fn give(&self, decree: Decree<'_>, now_ms: u64) -> bool {
+        // The key's text is stored encrypted beside its hash, so that lists can show the key.
         let sealed = seal(&self.hasher, self.key, &self.text);
         let manual = Manual {
             topic: Topic::Key,
@@ -87,6 +92,9 @@ impl<M: Mem> Counter<'_, M> {
             return;
         };
         for scope in base.variants() {
+            // If the rule can ban, a peer may have a ban that this member lacks. So the lifting of
+            // the enforced, replicated form (`base`) is recorded even if there is nothing to lift
+            // here.
             keys.lift((scope, self.key), may_ban && scope == base, now_ms);
         }
     }
@@ -114,7 +122,7 @@ impl<M: Mem> Counter<'_, M> {
             let mut others = self.entries.clone();
             let entry = others.remove(at);
             let (name, _) = &entry;
-            // A part of the key may also follow from another.
+            // An entry that is in the key is not ignored, even if it can be derived from another.
             if !counted.contains(&entry)
                 && counted_by(rules, index, &others).as_ref() == Some(&counted)
             {
@@ -170,7 +178,7 @@ impl<M: Mem> Counter<'_, M> {
     }
 }
 
-/// Why requests may not notice a command.
+/// The most important reason why requests may not notice a command, as the end of its message.
 fn caveat<A: Admin>(
     admin: &A,
     decree: Decree<'_>,
@@ -190,6 +198,7 @@ fn caveat<A: Admin>(
         .iter()
         .find_map(|counter| counter.dependence_on_list(admin));
     if decree.kind == Kind::Ban {
+        // This is `Some` only if the key skips every one of the rules.
         let skips: Option<Vec<_>> = counters
             .iter()
             .map(|counter| counter.why_skipped(admin))
@@ -201,6 +210,7 @@ fn caveat<A: Admin>(
             _ => early_end,
         };
     }
+    // The command is an exemption, which does not override the ban of a network.
     if let Some(network) = clients::ban_around(admin, entries) {
         return Some(format!("; but the ban of the client {network} comes first"));
     }
@@ -284,6 +294,7 @@ fn carry_out(
     let mut counters = target.counters(admin, &listed)?;
     let now_ms = listed.now_ms;
     if !decree.is_lift() {
+        // Keys and networks share one cap. Only the number matters, so the reader sees the least.
         let networks = Kind::ALL.map(|kind| clients::listed(admin, kind, Reader::Foreign).len());
         if listed.manual_count() + networks.iter().sum::<usize>() + counters.len() > ACTIVE_MAX {
             return Err(too_many());
@@ -296,6 +307,7 @@ fn carry_out(
     let mut shown = Vec::new();
     let mut was_active = false;
     for counter in &counters {
+        // A ban can also be the rule's own, but an exemption is always manual.
         let had_one = match kind {
             Kind::Ban => counter.is_banned(now_ms),
             Kind::Exemption => has_manual(&counter.limit, kind, counter.key, now_ms),

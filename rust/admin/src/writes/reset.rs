@@ -5,6 +5,9 @@
 //! keys start afresh. Resetting one key clears its rows in the counter table, and then lifts its
 //! bans. If the member has a *driver*, which is the thread that runs gossip, the driver clears the
 //! rows, so that the peers clear theirs too.
+//!
+//! `Target` is the limiter and the key that the request names, and a `Counter` is that key under
+//! one rule.
 
 use gabion_admit::period::Periods;
 use gabion_observe::events::{self, Event};
@@ -82,6 +85,9 @@ async fn reset_limiter(
 
 /// Records that the current and the previous period have lost their counts. Without gossip the
 /// reset generation is not a time, so an export could not tell otherwise.
+///
+/// The periods are those of a fixed or calendar window, and an export is a report of their usage.
+/// With gossip, the generation is the second of the reset.
 fn note_reset(admin: &impl Admin, target: &Target<'_>) {
     let now_ns = admin.now_ns();
     for limit in Limit::all(admin) {
@@ -128,6 +134,13 @@ async fn reset_key(
 }
 
 /// Clears a key under each of the limiter's rules, and reports the result for each.
+///
+/// A key can have several rows, such as one for each tier of a token bucket. Without a driver, they
+/// are cleared here with the rows that count their refunds, but keep their previous period for
+/// invoices. Concurrent charges can make that fail as `Busy`.
+///
+/// The time of the reset is noted so that the key's threshold events can fire again. Last, the
+/// driver is woken to replicate the lifted bans at once.
 async fn reset_counters(
     admin: &impl Admin,
     controller: Controller<'_>,
@@ -187,7 +200,7 @@ async fn reset_counters(
         if has_manual(&counter.limit, Kind::Ban, counter.key, now_ms) {
             counter.give(Decree::lifting(Kind::Ban), now_ms);
         }
-        // A driver notes the time that its peers learn too.
+        // A driver notes the reset itself, with the time that it also sends to the peers.
         if let (None, Some(events)) = (controller.driver, controller.events()) {
             events.note_reset(counter.key, now_ms);
         }
