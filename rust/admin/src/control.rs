@@ -28,6 +28,9 @@ pub struct Switches {
 }
 
 /// One packed [`Orders`] word per entry, with the limiter and flag names whose updates it receives.
+///
+/// `Orders` has room for both a reset generation and a flag's percentage. A word here uses only one
+/// of the two.
 #[derive(Debug)]
 struct Words {
     /// For each word, the hashed name of its limiter and that of its flag, if it has one.
@@ -78,7 +81,9 @@ pub struct Registry {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The reset generation of each limiter that has been reset, by its hashed name.
     generations: BTreeMap<u64, u32>,
+    /// The latest setting of each flag, by its hashed name. `None` restores the flag's default.
     flags: BTreeMap<u64, Option<Share>>,
     /// The switches of the loaded policies: two while a policy replaces another, otherwise one.
     subscribers: Vec<Weak<Switches>>,
@@ -149,6 +154,7 @@ impl Registry {
                 *known = era.max(*known);
             }
             Order::Flag { flag, share } => {
+                // Gossip has already chosen among members' settings, so the last update applies.
                 all.flags.insert(flag, share);
             }
         }

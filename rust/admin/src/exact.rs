@@ -3,6 +3,9 @@
 //! Under such a rule each key has an *owner*: the one member that decides its requests. The adapter
 //! publishes the owners and each rule's state as JSON ([`json()`]). This module reads that back,
 //! and says whether a rule is exact at present and which member owns a key.
+//!
+//! A rule with `pace: paced`, or with a queue for its rate, asks owners too, and is described
+//! alike. The *driver* is the thread that runs gossip, and so knows the owners.
 
 mod snapshot;
 
@@ -47,11 +50,13 @@ impl<'e> Exactness<'e> {
     pub(crate) fn reason(&self) -> Option<&'e str> {
         match self.state {
             Some(state) => state.reason.as_deref(),
+            // The driver has yet to report on the rule. A member alone is always exact.
             None => self.report.map(|_| "starting"),
         }
     }
 
-    /// The members that have the rule, and so share its keys.
+    /// The members that have the rule, among which its keys are divided. There are none until the
+    /// driver has reported on the rule.
     fn owners(&self) -> impl Iterator<Item = &'e OwnerReport> + use<'e> {
         let all = self.report.into_iter().flat_map(|report| &report.owners);
         let without = self.state.and_then(|state| state.without.as_ref());

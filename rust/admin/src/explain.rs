@@ -5,6 +5,10 @@
 //! words. A request has one or more *descriptors*, which are lists of `key=value` entries. For each
 //! descriptor, every rule of the request's domain is listed: either as applied, with its counter
 //! and its verdict, or as skipped, with the reason.
+//!
+//! In the verdicts, a *slot* is a place under a concurrency limit. A rule that *reserves* sets an
+//! estimated cost aside until the real cost is known. A rule with *overdraft* records the hits of
+//! denied requests too. A *dry run* only reports what it would deny.
 
 use std::collections::HashMap;
 
@@ -76,6 +80,8 @@ impl Explanation<'_> {
                 continue;
             }
             let mut findings = self.summary.findings();
+            // A finding is the pipeline's result for one rule and descriptor. Only a rule that
+            // applies has one.
             let own = findings
                 .find(|finding| finding.check.descriptor == at && finding.check.rule == index);
             if let Some(finding) = own {
@@ -87,6 +93,7 @@ impl Explanation<'_> {
             if missed > MISSES_MAX {
                 continue;
             }
+            // Either selection dropped the rule, as for a condition, or the rule never matched.
             let why = match self.skipped.get(&(at, index)) {
                 Some(why) => Some(self.why_skipped(rule, index, *why, Descriptor(entries))),
                 None => why_unmatched(rule, miss, entries),
@@ -150,12 +157,15 @@ impl Explanation<'_> {
                 "would deny: banned, in a dry run"
             }
             _ if check.ban == BanState::Banned => "denies: banned",
+            // `mode: quota` is a dry run, but an adapter may deny a request whose quotas are all
+            // used up.
             (Mode::DryRun, true) if rule.quota && self.summary.denied_by_quotas => {
                 "denies: every quota is used up"
             }
             (Mode::DryRun, true) if on_share => "would deny on this member's share: dry run",
             (Mode::DryRun, true) => "would deny: dry run",
             (_, true) if on_share => "denies on this member's share; the limit has room",
+            // A request without a cost only asks whether any budget is left.
             (_, true) if overdraft && check.hits == 0 => "denies: the budget is spent",
             (_, true) if overdraft && charge.hits > 0 => "denies, and records the hits: overdraft",
             (_, true) if check.reserves() => "denies: the estimate does not fit",
@@ -195,6 +205,7 @@ fn why_unmatched(rule: &Rule, miss: Option<Miss>, entries: &[Entry<'_>]) -> Opti
         Some("the descriptor has too many entries to match".to_owned())
     } else if rule.mode == Mode::Disabled {
         Some(Miss::Disabled.to_string())
+    // `miss` is about a descriptor's entries, by which such a rule does not match.
     } else if rule.matching == Matching::Request {
         None
     } else {

@@ -43,7 +43,8 @@ pub trait Instance {
     /// The memory of its counter tables.
     type Mem: Mem;
 
-    /// Whether `gabion_gossip_events_total` repeats the counters that have their own family.
+    /// Whether `gabion_gossip_events_total` repeats the counters that have their own family. nginx
+    /// keeps those series because release 0.1 exported them.
     const REPEATS_GOSSIP_EVENTS: bool = false;
 
     /// The active rules.
@@ -74,7 +75,8 @@ pub trait Instance {
         None
     }
 
-    /// Its slots in use, if any rule has needed them.
+    /// What its requests in flight hold under rules with `concurrency` or `reserve`; `None` until a
+    /// rule has needed that.
     fn slots(&self) -> Option<Usage> {
         None
     }
@@ -220,7 +222,12 @@ fn in_hits(bound: RuleBound, scale: u64) -> RuleBound {
 }
 
 /// A rule or a unit of limit overrides, with its state.
+///
+/// Its counters have three names. `identity` is the full hash, and `counters()` is its first 64
+/// bits. `counter_name` has 64 bits too, and differs from those only for a token bucket, where it
+/// can be independent of the rate so that a change of rate keeps the counts.
 pub(crate) struct Limit<'a, M: Mem> {
+    /// Its position among the rules, which the units of overrides follow.
     pub(crate) index: usize,
     pub(crate) name: Cow<'a, str>,
     pub(crate) domain: &'a str,
@@ -258,6 +265,7 @@ impl<'a, M: Mem> Limit<'a, M> {
         if rule.is_some_and(|rule| matches!(rule.pace, Pace::Strict { .. })) {
             state.bound = state.bound.map(|bound| bound.strict());
         }
+        // At a scale of 1 the bound is in hits already.
         if let Some(scale @ 2..) = rule.map(own_limits::default_scale) {
             state.bound = state.bound.map(|bound| in_hits(bound, scale.into()));
         }
@@ -266,6 +274,7 @@ impl<'a, M: Mem> Limit<'a, M> {
             name,
             domain,
             identity,
+            // A unit of overrides is not in the rule table, and is named by its identity.
             counter_name: RuleIdx::try_from(index)
                 .ok()
                 .and_then(|index| rules.counter_name(index))
@@ -297,6 +306,7 @@ impl<'a, M: Mem> Limit<'a, M> {
         self.rule.is_some_and(|rule| rule.mode == Mode::DryRun)
     }
 
+    /// Whether the rule has `ban`, and so bans keys by itself after repeated denials.
     pub(crate) fn may_ban(&self, rules: &RuleTable) -> bool {
         let index = RuleIdx::try_from(self.index);
         index.is_ok_and(|index| rules.extensions(index).ban_seconds.is_some())
@@ -307,6 +317,7 @@ impl<'a, M: Mem> Limit<'a, M> {
         (0..).map_while(move |index| Self::at(instance, index))
     }
 
+    /// The most rows that it can have in the counter table.
     pub(crate) fn capacity(&self) -> u64 {
         self.state.table.map_or(0, |(table, at)| table.capacity(at))
     }
@@ -314,7 +325,8 @@ impl<'a, M: Mem> Limit<'a, M> {
     /// Whether counting its keys requires a table scan. An idle rule needs none.
     pub(crate) fn needs_scan(&self, now_ns: u64) -> bool {
         let table = self.state.table;
-        // Even with a budget of 0 rows, a rule without rows is reported as wholly examined.
+        // The table knows without a scan when a rule has no rows, and then reports its whole
+        // capacity as examined, even with a budget of 0.
         table.is_some_and(|(table, at)| table.occupancy(at, now_ns, 0).looked_at < self.capacity())
     }
 
@@ -325,6 +337,7 @@ impl<'a, M: Mem> Limit<'a, M> {
         ROWS_PER_PAGE / (busy.count() as u64).max(1)
     }
 
+    /// Its keys with unexpired hits, estimated from a scan of about `rows_max` rows.
     pub(crate) fn live_keys(&self, now_ns: u64, rows_max: u64) -> u64 {
         let table = self.state.table;
         table.map_or(0, |(table, at)| table.live_keys(at, now_ns, rows_max))

@@ -6,6 +6,9 @@
 //! limit, [`effect`] judges what a ban would do, and [`clients`] reads the bans of networks.
 //!
 //! This module selects the rules that a query names, and reads how much one key has used.
+//!
+//! A `Limit` is a rule together with its state. A rule's *limiter* is the name of its set of
+//! counters, and is the rule's own name by default.
 
 pub(crate) mod clients;
 pub(crate) mod derived;
@@ -61,6 +64,7 @@ pub(crate) fn select<'a, I: Instance>(
         return Ok(selected);
     }
     let names = instance.rules().rules().iter().map(|rule| &*rule.name);
+    // If the name itself exists, then the domain is wrong, and a suggestion would not help.
     let hint = name.and_then(|name| nearest(name, names).filter(|near| *near != name));
     let hint = hint.map_or(String::new(), |name| format!(", did you mean `{name}`?"));
     let advice = if name.is_some_and(|name| name.starts_with("override:")) {
@@ -93,6 +97,7 @@ pub(crate) fn used(
     Some(rows::used(&table.rows_at(at, now_ns), key, unit).saturating_add(held))
 }
 
+/// What requests in flight hold of one row, in that row's units.
 fn held(slots: Option<&Usage>, row: Key) -> u64 {
     slots.map_or(0, |slots| slots.of_key(row))
 }
@@ -110,6 +115,7 @@ pub(crate) fn plans_of<'l, M: Mem>(
 ) -> Option<Plans<'l, M>> {
     let (table, at) = limit.state.table?;
     let rule = limit.rule.filter(|rule| own_limits::is_scaled(rule))?;
+    // 0 and `u32::MAX` are no scales: they stand for the rule's own limit and for no limit.
     let mut scale = scale.filter(|scale| (1..u32::MAX).contains(scale));
     if scale.is_none() {
         table.each_plan(at, key, now_ns, &mut |plan, _| {
@@ -132,6 +138,7 @@ pub(crate) fn item<A: Admin>(
     let slots = admin.slots();
     ListedKey {
         key: known.text.clone(),
+        // Hits are sampled and can miss a key, but the key had at least one hit for each denial.
         hits: known.hits.max(known.denials),
         hits_error: known.hits_error,
         over_limit: known.denials,
@@ -141,6 +148,7 @@ pub(crate) fn item<A: Admin>(
         by_hand: Some(known.is_manual),
         since_unix_s: known.is_manual.then_some(known.given_ms / 1_000),
         reason: known.reason.clone(),
+        // `scope` is set for a denied or banned key, and records whether that was in a dry run.
         dry_run: known.scope.is_some_and(Scope::is_dry_run),
         used: used(
             limit,

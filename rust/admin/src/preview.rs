@@ -4,6 +4,9 @@
 //! To serve `/explain`, it implements `Previewed` for a made-up request. The function `explain`
 //! then follows the steps of a real decision: it selects the rules, reads their counters and builds
 //! the response. It also notes why each other rule was skipped, and returns all of that as JSON.
+//!
+//! A *descriptor* is one list of `key=value` entries in the request. A `Batch` is the pipeline's
+//! working memory for one request, and a `Summary` is its decision.
 
 use std::collections::HashMap;
 
@@ -60,7 +63,8 @@ pub fn explain<'e>(
     request.select(&mut batch, &mut |at, rule, why| {
         skipped.entry((at, rule)).or_insert(why);
     });
-    // A preview asks no owner, so the list of the owners' rulings is empty.
+    // A real request would ask the members that own its keys, and pass their rulings here. A
+    // preview asks nobody, so it decides from the local counts.
     batch.apply(&|check| request.exact_name(check.rule), &[]);
     let summary = request.preview(&mut batch);
     let explanation = Explanation {

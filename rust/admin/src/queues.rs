@@ -22,10 +22,13 @@ pub fn names(rules: &RuleTable) -> BTreeSet<u64> {
 
 /// The state of one rule's queue at this member.
 pub(crate) struct State {
+    /// Its configured size and timeout.
     queue: Queue,
     /// Set if it has `fair_by`.
     fairness: Option<Fairness>,
+    /// The requests that wait now.
     pub(crate) waiting: u64,
+    /// The finished waits by outcome, and their total time.
     pub(crate) totals: QueueTotals,
 }
 
@@ -48,6 +51,7 @@ fn obstacle(
         return Some("peer_of_earlier_release");
     }
     let history = instance.events()?.history();
+    // This returns early unless the waiting requests lack a value (a tenant) for `fair_by`.
     history.missing_tenants(instance.rules(), rule)?;
     Some("no_values")
 }
@@ -68,6 +72,7 @@ impl State {
         });
         let name = limit.counter_name;
         let waiting = exact.map_or(0, |exact| exact.waiters.get(&format!("{name:016x}")));
+        // The totals are kept in the same shared memory as the denied keys.
         let totals = limit
             .denied_keys()
             .map(|keys| QueueTotals::read(keys, name));

@@ -40,11 +40,12 @@ const IDS_NOTE: &str = "keys are given by id because this member does not know t
 /// Who reads a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
-    /// Sees keys whole.
+    /// Has the admin token, or the member is set to show credentials. Sees keys whole.
     Trusted,
-    /// Sees them with their credentials masked.
+    /// Has no token, and uses one of the member's own host names. Sees credentials masked.
     Anonymous,
-    /// Sees only their ids. It may be a web page that has pointed its own name at this member.
+    /// Has no token, and uses another host name. Sees only the ids of keys, because it may be a web
+    /// page that has pointed its own name at this member.
     Foreign,
 }
 
@@ -70,7 +71,7 @@ impl Reader {
         }
     }
 
-    /// What it sees in place of a key's text; `None` if it sees the text.
+    /// What this reader sees in place of a key's text; `None` if it sees the text.
     pub(crate) fn substitute<A: Admin>(
         self,
         admin: &A,
@@ -81,6 +82,8 @@ impl Reader {
         match self {
             Self::Trusted => None,
             Self::Anonymous => {
+                // The adapter may know that a key is a credential although its name does not say
+                // so.
                 let is_secret = limit.rule.is_some() && admin.has_secret_key(limit.index);
                 masked_key(text, key, limit.rule, is_secret)
             }
@@ -100,7 +103,7 @@ impl Reader {
         Response::json(page.status, &fields)
     }
 
-    /// A rule's description as it sees it.
+    /// A rule's description as this reader sees it.
     pub(crate) fn description(self, rule: &Rule, extensions: &Extensions) -> String {
         match self {
             Self::Trusted => extensions.describe(rule),
@@ -108,7 +111,8 @@ impl Reader {
         }
     }
 
-    /// A rule's limiter as it sees it. Commands accept either form.
+    /// The name of a rule's set of counters as this reader sees it. The name can contain a
+    /// credential. Commands accept both the whole and the masked name.
     pub(crate) fn limiter(self, rule: &Rule) -> &str {
         match self {
             Self::Trusted => &rule.limiter,

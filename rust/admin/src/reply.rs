@@ -4,6 +4,15 @@
 //! Both sides use these types, so they cannot disagree on a field's name. The client also reads
 //! members of earlier releases, so a new field must be an `Option`. An `Option<Option<T>>` keeps a
 //! field that is null apart from a field that is absent.
+//!
+//! Several replies share these terms:
+//!
+//! - A *limiter* is a named set of counters, which one or more rules use.
+//! - `reach` is `cluster` if a change is replicated, and `local` if it holds at this member only.
+//! - A *client* is an address or a network, whose ban or exemption holds under every rule.
+//! - A *lookup* is a table in the policy, such as one from API keys to plans. Its *export* lists
+//!   the usage of all its keys.
+//! - A *limit override* is a limit that the caller sends with a request.
 #![allow(missing_docs)]
 
 use std::collections::BTreeMap;
@@ -16,13 +25,14 @@ use serde_json::{Value, json};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Failure {
     pub error: String,
-    /// Since release 0.4.
+    /// A stable name of the error, for programs. Since release 0.4.
     pub code: Option<String>,
 }
 
 /// `/keys`, `/denied`, `/bans` and `/exemptions`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeyList {
+    /// How long a key stays listed after its last denial.
     pub denied_within_s: u64,
     pub rules: Vec<RuleKeys>,
     /// Only in `/bans` and `/exemptions` for all rules. Since release 0.4.
@@ -31,10 +41,13 @@ pub struct KeyList {
     /// Only if the peers were asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Coverage>,
+    /// On average, one in this many decisions is sampled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sample_every: Option<u64>,
+    /// The time in which sampled hits lose half of their weight.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub half_life_s: Option<u64>,
+    /// `shown` if keys have their values, and `hashed` if they have hashes of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub values: Option<String>,
 }
@@ -60,6 +73,7 @@ pub struct ListedKey {
     pub hits_error: u64,
     /// The key's recent denials at all members.
     pub over_limit: u64,
+    /// The seconds since its last denial.
     pub last_denied_s: Option<u64>,
     /// The seconds that are left of its ban. `exempt_s` is the same for an exemption.
     pub banned_s: Option<u64>,
@@ -72,6 +86,7 @@ pub struct ListedKey {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     pub dry_run: bool,
+    /// The hits that count against its limit now, from the counter table.
     pub used: Option<u64>,
     pub limit: u64,
 }
@@ -90,6 +105,7 @@ pub struct ListedClient {
 pub struct HeldClient {
     pub address: String,
     pub network: String,
+    /// `banned` or `exempt`.
     pub state: String,
     pub left_s: u64,
     pub reason: Option<String>,
@@ -102,6 +118,7 @@ pub struct Coverage {
     pub no_answer: Vec<String>,
     pub earlier_release: Vec<String>,
     pub no_samples: Vec<String>,
+    /// The peers with another counter secret, which hash their keys differently.
     pub other_secret: Vec<String>,
 }
 
@@ -119,6 +136,7 @@ pub struct UsagePage {
     pub counted_since: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lookup: Option<String>,
+    /// The number of keys on all pages together.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<u64>,
     /// Equal for pages that may be joined into one export.
@@ -164,20 +182,33 @@ pub struct UsageGap {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GapReason {
+    /// Counts are still on their way, or a list has not been polled since the period ended.
     CatchingUp,
+    /// A peer does not answer.
     Unreachable,
+    /// A peer hashes its keys under another counter secret.
     OtherSecret,
+    /// A peer's release keeps back the last hits of a period.
     EarlierRelease,
+    /// Counts were dropped for lack of memory.
     MemoryFull,
+    /// The whole rule was reset during or after the period.
     Reset,
+    /// Counts may have been lost in a restart, for lack of a good state file.
     NoState,
+    /// Keys that have left the lookup, or their earlier counters, cannot all be found.
     FormerKeys,
+    /// A peer has another version of the list.
     LookupDiffers,
+    /// The list's source is failing, so new keys may be missing.
     LookupStale,
+    /// A member served requests without the whole list.
     LookupMissing,
+    /// Another rule counted in this rule's place for a part of the period.
     RuleChanged,
+    /// Some usage belongs to no key that is known.
     UnlistedKeys,
-    /// One of a later release.
+    /// A reason that only a later release knows.
     #[serde(other)]
     Other,
 }
@@ -189,14 +220,18 @@ pub struct KeyUsage {
     /// The key of the counter, if several keys of the lookup can share it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counter: Option<String>,
+    /// What the lookup gives for the key, such as its plan.
     pub value: Option<String>,
     pub domain: String,
     pub rule: String,
+    /// `banned`, `exempt`, or `removed` for a key or value that has left the lookup.
     pub state: Option<String>,
     pub used: u64,
+    /// `None` if the key is `unlimited`, or if its limit is not known.
     pub limit: Option<u64>,
     pub unlimited: bool,
     pub remaining: Option<u64>,
+    /// The seconds until the window ends, or the bucket is full again.
     pub reset_s: Option<u64>,
     pub reset_unix_s: Option<u64>,
     pub period_start: Option<String>,
@@ -211,7 +246,8 @@ pub struct LimiterReset {
     pub message: String,
 }
 
-/// A limiter's reset in one domain. `era` is its new reset generation.
+/// A limiter's reset in one domain. `era` is its new reset generation: a number that is hashed into
+/// its keys, so that raising it restarts all counters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DomainReset {
     pub domain: String,
@@ -226,6 +262,7 @@ pub struct KeyReset {
     pub limiter: String,
     pub reach: String,
     pub counters: Vec<CounterReset>,
+    /// Whether any rule had counted the key.
     pub found: bool,
     pub message: String,
 }
@@ -235,6 +272,7 @@ pub struct KeyReset {
 pub struct CounterReset {
     pub domain: String,
     pub rule: String,
+    /// `forgotten`, or a phrase that says why there was nothing to clear or why something remains.
     pub result: String,
     pub was_banned: bool,
 }
@@ -251,9 +289,11 @@ pub struct ManualChange {
     /// The gossip addresses of the peers that are down, and have yet to learn of it.
     #[serde(default)]
     pub unreachable: Vec<String>,
+    /// How long it lasts; 0 if the command lifts it.
     pub for_s: u64,
     pub reach: String,
     pub counters: Vec<ChangedCounter>,
+    /// False only for the lifting of a ban or an exemption that this member does not know.
     pub found: bool,
     pub message: String,
 }
@@ -272,6 +312,7 @@ pub struct ChangedCounter {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FlagChange {
     pub name: String,
+    /// The new value; `None` if the default was restored.
     pub set: Option<String>,
     pub reach: String,
     pub message: String,
@@ -290,6 +331,7 @@ pub struct Explained {
 /// The response that an explained request would get.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
+    /// `OK` or `OVER_LIMIT`.
     pub code: String,
     /// Each is a name and a value.
     pub headers: Vec<Vec<String>>,
@@ -300,6 +342,7 @@ pub struct Answer {
 pub struct ExplainedDescriptor {
     pub descriptor: String,
     pub rules: Vec<ExplainedRule>,
+    /// How many more rules do not apply than are listed.
     pub rules_omitted: u64,
 }
 
@@ -319,7 +362,9 @@ pub struct AppliedRule {
     pub rule: String,
     /// A description of the rule.
     pub r#as: String,
+    /// The counter's hash, in hexadecimal.
     pub key: String,
+    /// The entries that make up the key.
     pub counts_by: String,
     pub hits: u64,
     pub limit: u64,
@@ -327,6 +372,7 @@ pub struct AppliedRule {
     pub remaining: u64,
     pub reset_seconds: u64,
     pub verdict: String,
+    /// The attribute that selects the key's tier; null if the rule has no tiers.
     #[serde(
         default,
         deserialize_with = "present",
@@ -336,9 +382,11 @@ pub struct AppliedRule {
     /// Whether the verdict comes from this member's share of the limit, and not from the whole.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_share: Option<bool>,
+    /// Whether the rule records the hits of denied requests too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overdraft: Option<bool>,
-    /// Null, a [`Bound`], or one that follows from a configuration.
+    /// How far the cluster may exceed the limit: null, a [`Bound`], or a bound that follows from
+    /// the configuration alone.
     #[serde(
         default,
         deserialize_with = "present",
@@ -354,6 +402,7 @@ pub struct AppliedRule {
 pub struct Exactness {
     pub active: bool,
     pub reason: Option<String>,
+    /// The number of members among which the rule's keys are divided.
     pub owners: u64,
     pub owner: Option<Owner>,
 }
@@ -374,6 +423,7 @@ pub struct Bound {
     pub held_back_hits: u64,
     pub under_way_hits: u64,
     pub unreachable_hits: u64,
+    /// The age of the oldest hit that a reachable member may lack.
     pub staleness_ns: u64,
 }
 
@@ -384,6 +434,7 @@ pub struct Status {
     pub state: String,
     pub uptime_ms: u64,
     pub decisions: Decisions,
+    /// The requests that could not be decided normally, by cause.
     pub fail_open: BTreeMap<String, u64>,
 }
 
@@ -401,6 +452,7 @@ pub struct Decisions {
 pub struct RuleStatus {
     pub name: String,
     pub domain: String,
+    /// A description of the rule.
     pub rule: String,
     pub mode: String,
     pub counts: Counts,
@@ -415,6 +467,7 @@ pub struct Counts {
     pub would_deny: u64,
     pub near_limit: u64,
     pub hits: u64,
+    /// The requests that the rule skipped, by reason.
     pub left_out: BTreeMap<String, u64>,
 }
 
@@ -423,6 +476,7 @@ pub struct Counts {
 pub struct Peer {
     pub address: String,
     pub up: bool,
+    /// Whether the peer receives this member's datagrams.
     pub hears_us: bool,
     pub rtt_ns: Option<u64>,
     pub staleness_ns: Option<u64>,

@@ -6,6 +6,9 @@
 //!
 //! A policy can have thousands of rules, so they are serialized one at a time. A rule can name a
 //! credential, so its description depends on the `Reader`, which says what the caller may see.
+//!
+//! A rule has three hashes in its status. `identity` names its counters, `short` is the first 64
+//! bits of that, and `digest` lets members compare their settings of the rule.
 
 use std::collections::BTreeMap;
 
@@ -89,6 +92,7 @@ pub(crate) fn snapshot_for(
         fail_open: by_cause(tally),
     };
     let others = json!({
+        // This is a string because JavaScript's numbers cannot hold it exactly.
         "cluster_time_ns": instance.now_ns().to_string(),
         "config": {
             "rules": count,
@@ -147,6 +151,7 @@ pub(crate) fn rule_for(
     } else {
         ("token_bucket", None)
     };
+    // A rule without a meter only counts hits, so its requests in flight hold nothing.
     let slots = rules.meter(at).and_then(|_| instance.slots());
     let status = RuleStatus {
         name: rule.name.clone(),
@@ -173,6 +178,8 @@ pub(crate) fn rule_for(
         "in_flight": slots.and_then(|slots| slots.of_rule(rules, at)),
         "queue": queues::State::of(instance, exact, &limit).map(|queue| queue.json()),
         "window_ms": window.map(|(ns, _)| ns / 1_000_000),
+        // A window is counted in buckets of this length. They have nothing to do with token
+        // buckets.
         "bucket_ms": window.map(|(_, ns)| ns / 1_000_000),
         "pace": extensions.pace_word(rule),
         "exact": Exactness::of(rules, exact, index).map(|exact| exact.json()),

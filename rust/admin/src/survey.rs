@@ -6,6 +6,10 @@
 //! encrypted texts, and none of a rule that is not replicated (spec: srv-2). In nginx only one
 //! worker runs gossip, so [`encode`] and [`decode`] carry the result to the worker that serves the
 //! page.
+//!
+//! A survey can also carry an *inquiry*, to which each peer sends an encrypted *reply*. A *gap* is
+//! the reason why a peer's keys or reply are missing. `Survey::lacking` has the peers that lack a
+//! rule of this member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -83,8 +87,13 @@ pub fn unanswered(instance: &impl Instance) -> Survey {
 
 /// A survey as text for another process. The least busy keys are left out to fit `bytes_max`,
 /// and then the longest replies.
+///
+/// The text is a JSON array of the gaps, `lacking`, the keys in their wire format, and the replies.
+/// It exceeds `bytes_max` only if nothing more can be left out.
 pub fn encode(mut survey: Survey, bytes_max: usize) -> String {
     loop {
+        // The wire format splits keys into parts of one datagram each. `decode` ignores the 0,
+        // which stands for the number of the survey.
         let parts = Surveying::parts(survey.keys.clone()).into_iter();
         let bytes = Vec::from_iter(parts.flat_map(|part| Parcel::Survey(0, part).encode()));
         let keys = BASE64_STANDARD.encode(bytes);
@@ -98,6 +107,7 @@ pub fn encode(mut survey: Survey, bytes_max: usize) -> String {
             return text;
         }
         if !survey.keys.is_empty() {
+            // The keys are sorted busiest first.
             survey.keys.truncate(survey.keys.len() / 2);
             continue;
         }
@@ -114,6 +124,7 @@ pub fn decode(text: &str) -> Option<Survey> {
     let (coverage, lacking, keys, replies): (Coverage, _, String, Vec<(_, Value)>) =
         serde_json::from_str(text).ok()?;
     let mut survey = Survey {
+        // The count includes this member.
         peers: usize::try_from(coverage.count.checked_sub(1)?).ok()?,
         lacking,
         ..Survey::default()
@@ -144,7 +155,7 @@ pub fn decode(text: &str) -> Option<Survey> {
     Some(survey)
 }
 
-/// The peers that a survey lacks, by reason, with the number of members.
+/// The number of members, and the peers whose keys are missing from a survey, by reason.
 pub(crate) fn coverage(survey: &Survey) -> Coverage {
     Coverage {
         count: survey.peers as u64 + 1,

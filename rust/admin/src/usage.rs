@@ -8,6 +8,10 @@
 //! Resetting a key forgives nothing in a period that has ended. Resetting a limiter changes all its
 //! keys, so the previous period is lost, and so is the start of the current one. An export of
 //! either period says so, once that period has ended.
+//!
+//! `given` is always the `name=value` entries that are known of a key. A rule with *tiers* takes
+//! each key's limit from its *plan*, which an attribute selects, and `limit_from` names an
+//! attribute whose value is the limit itself.
 // defines: use-3
 
 mod body;
@@ -119,16 +123,21 @@ impl<'a, A: Admin> Meters<'a, A> {
             return None;
         }
         let (table, at) = limit.state.table?;
+        // This `plan` is the rule's algorithm. `plans` are the key's rows under a token bucket with
+        // tiers, one for each tier, and `source` is the row that has its present debt.
         let plan = table.plan(at)?;
         let plans = plans_of(limit, key, scale, self.now_ns);
         let reading = table.read(at, plans.map_or(key, |plans| plans.source()), self.now_ns);
         match plan.as_bucket() {
             Some(bucket) => Some(bucket.drain_ns(&reading, 0)),
+            // A key without hits has nothing that expires, so the end of the current interval is
+            // shown.
             None if reading.used == 0 => Some(Plan::epoch_rest_ns(plan, self.now_ns)),
             None => Some(reading.reset_ns),
         }
     }
 
+    /// A key's usage in the period. `scale` is what one hit costs under a token bucket with tiers.
     fn used(&self, limit: &Limit<'_, A::Mem>, key: Key, scale: Option<u32>) -> u64 {
         let used = match self.period {
             Period::Current => used(limit, self.slots.as_ref(), key, scale, self.now_ns),
@@ -181,7 +190,8 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
     }
 
-    /// The whole key of a counter, if a fallback has filled in a part of it.
+    /// The whole key of a counter, if the rule has put a part's `fallback` value in place of a
+    /// missing or unknown value. The row then shows another counter than the operator typed.
     fn fallback_text(&self, counter: &Counter<'_, A::Mem>) -> Option<String> {
         let limit = &counter.limit;
         let counted = counted_by(
@@ -225,6 +235,7 @@ impl<'a, A: Admin> Meters<'a, A> {
                     row.remaining = None;
                     row.unlimited = false;
                 }
+                // A part of the key may be a lookup's value, and peers may differ in that lookup.
                 for part in &rule.descriptors {
                     gaps.of_versions(&String::from_utf8_lossy(&part.key));
                 }
@@ -289,6 +300,7 @@ pub(crate) fn page(
         );
         return Err(Response::error(400, error));
     }
+    // One key's current usage is no basis for an invoice, so it is given even with gaps.
     let is_export = page.lookup.is_some() || meters.period == Period::Previous;
     if is_export && !page.complete {
         let gaps = Vec::from_iter(page.missing.iter().map(|gap| &*gap.message)).join("; ");

@@ -13,14 +13,23 @@
 //! - For the ban of a network, it says if the member enforces no rule, or has sampled a request
 //!   without its client's address, or with too short an address. For an exemption, it says if a
 //!   sampled request had several addresses.
-//! - For any network, it says if all sampled addresses are private while the network is public or
-//!   has the latest of them. It names a later `client_address` with other inputs or proxies than
-//!   the first, and a sampled address of the network that was only forwarded or met no enforced
-//!   rule. A forwarded address with zeros at its end counts as masked. The answer adds what the
-//!   peers say to the same questions, and names the peers that do not answer.
+//! - For any network, it warns if all sampled addresses are private, and the network is either
+//!   public or contains the latest sampled address. Those addresses may be a proxy's.
+//! - It names a second `client_address` attribute with other inputs or proxies than the first,
+//!   since bans go only by the first.
+//! - It names a sampled address of the network that was only forwarded, or that met no enforced
+//!   rule. A forwarded address with zeros at its end counts as masked.
+//! - It adds what the peers say to the same questions about a network, and names the peers that do
+//!   not answer.
 //!
 //! A member that has begun to leave answers 503. In nginx, a command that a change of leader
-//! interrupts goes to the next leader. Lifting what the member does not know emits no event.
+//! interrupts goes to the next leader. Lifting a ban or an exemption that the member does not know
+//! emits no event.
+//!
+//! A *client* is an address or a network, whose ban holds under every rule. The ban of a *key*
+//! holds under one limiter's rules. `client` and `key` carry those commands out and word the
+//! answers. The *driver* is the thread that runs gossip, and in nginx the *leader* is the worker
+//! that has it.
 // defines: ban-22
 
 pub(crate) mod client;
@@ -108,6 +117,7 @@ async fn set_flag(
     let reach = controller.set_flag(&flags, name, share).await?;
     let reason = match reach {
         Reach::Cluster => "",
+        // A flag can switch limits off, so it is replicated only if gossip is authenticated.
         Reach::Local => ": gossip has no auth_key_file or is not configured",
     };
     Ok(Response::reply(FlagChange {
