@@ -39,6 +39,7 @@ pub(crate) fn split(now_ns: u64) -> (u64, u64) {
     } else {
         nearest
     };
+    // The rest is at least 1 ns, even where `start_ns` saturates at the end of the clock's range.
     let rest_ns = start_ns(month + 1).saturating_sub(now_ns).max(1);
     (month, LONGEST_NS - rest_ns)
 }

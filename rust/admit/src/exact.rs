@@ -13,6 +13,8 @@
 //!
 //! A *slot* is the weight that a request in flight holds on a key. The protocol between members is
 //! in `docs/spec/exact.md`.
+//!
+//! Rules with a queue, a concurrency limit or `pace: paced` use the same values.
 
 use gabion_rule::Key;
 
@@ -39,15 +41,17 @@ pub struct Claim {
 pub enum Hold {
     /// Until the request is decided.
     Decision = 0,
-    /// Until any member reports a response for the counter, or the grant expires. This is for
-    /// gabiond, whose caller may report the response to another member.
+    /// Until any member reports a response for the counter, or the grant expires. This is for a
+    /// rule that charges after the response in gabiond, whose caller may report the response to
+    /// another member.
     Report = 1,
-    /// Until this member knows the response.
+    /// Until this member knows the response, and so what the request has cost.
     Response = 2,
     /// Until the request has its slot. Slots in use count against the claim. spec: slt-7
     Slot = 3,
-    /// As [`Hold::Slot`], but the asking member judges the claim itself, after its peers have
-    /// confirmed which slots they hold. spec: slt-6
+    /// As [`Hold::Slot`], but for a rule without owners whose request is about to be denied. The
+    /// peers' slots may have been freed meanwhile, so the asking member has them confirmed, and
+    /// then judges the claim itself. spec: slt-6
     Confirm = 4,
 }
 
@@ -92,7 +96,7 @@ pub enum Lapse {
     Timeout,
     /// No member is ready to own the key, or gossip is not running.
     NoOwner,
-    /// Too many requests are parked.
+    /// Too many requests are already suspended.
     Overloaded,
 }
 
@@ -105,7 +109,7 @@ pub enum Ending {
     Charged(u64),
     /// As [`Ending::Charged`], for a reservation whose real cost was this many hits.
     Settled(u64, u32),
-    /// The request was admitted under [`Hold::Report`].
+    /// The request was admitted under [`Hold::Report`], so its grant stays until the report.
     Running,
 }
 

@@ -32,7 +32,9 @@ use crate::limits::{
 /// gets new memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GcraPlan {
+    /// The capacity, in hits.
     burst: u32,
+    /// The k for which one hit is 2^k ticks.
     tick_shift: u32,
     depth_ticks: u64,
     /// How far the hits of other members may take the debt past the depth.
@@ -49,6 +51,7 @@ pub struct GcraPlan {
     epochs: Divisor,
     /// The id of a replayed bucket's counters; `None` if the bucket is folded instead.
     lineage: Option<u64>,
+    /// The table rows that one key takes: 1, or 2 after `with_markers`.
     rows_per_key: u8,
 }
 
@@ -88,7 +91,8 @@ impl GcraPlan {
             lineage: None,
             rows_per_key: 1,
         };
-        // The table stores a TAT in 46 bits. The upper bound keeps the maximum debt in that range.
+        // The table stores a TAT in 46 bits. The depth and the overdraft are each below 2^42 ticks,
+        // so this bound keeps the maximum debt below 2^44.
         plan.slack_ticks = plan.ticks(FOLD_SLACK_NS).clamp(1, 1 << 43);
         plan
     }
@@ -143,7 +147,7 @@ impl GcraPlan {
         }
     }
 
-    /// The rows of the table that a key takes while its plan stays the same.
+    /// The rows of the table that a key takes while it stays in one tier.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -175,6 +179,7 @@ impl GcraPlan {
     /// such debts. spec: bkt-11
     pub fn long_slot_ns(&self) -> Option<u64> {
         let fill_ns = self.ticks_to_ns(self.depth_ticks);
+        // These are the slots of an epoch of twice the refill time: up to a quarter of that time.
         let long = self.with_epoch(fill_ns.saturating_mul(2)).in_slots();
         if fill_ns / 2 > self.epoch_ns() {
             Some(long.epoch_ns())
@@ -225,8 +230,9 @@ impl GcraPlan {
         self.burst
     }
 
-    /// The length of a replication epoch, in nanoseconds. A rule's epoch is at least 1 s and at
-    /// least its refill time, so the totals of two epochs ago have drained. spec: adm-17
+    /// The length of a replication epoch, in nanoseconds. A folded bucket's epoch is at least 1 s
+    /// and at least its refill time, so the totals of two epochs ago have drained. A replayed
+    /// bucket's epoch can be shorter. spec: adm-17
     #[inline]
     pub fn epoch_ns(&self) -> u64 {
         self.epochs.by()
@@ -286,9 +292,10 @@ impl GcraPlan {
     /// A TAT beyond [`GcraPlan::debt_max_ticks`] is clamped to that, which avoids both a lockout
     /// and a free refill. The table lifts the clamp for a debt that replay has set.
     ///
-    /// A TAT more than 2 s beyond the clamp means that the clock stepped back. A denial then writes
-    /// the clamped debt to the row, so that it drains from now. A smaller excess is attributed to a
-    /// worker that stalled after it read the clock, and nothing is written.
+    /// A TAT more than 2 s beyond the clamp means that the clock stepped back. The table then
+    /// writes the clamped debt to the row at the next denial, so that it drains from now. A smaller
+    /// excess is attributed to a worker that stalled after it read the clock, and nothing is
+    /// written.
     // defines: adm-13
     #[inline]
     pub fn debt(&self, ahead: i64) -> u64 {
