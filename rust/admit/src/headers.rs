@@ -90,6 +90,7 @@ impl RuleText {
 
     /// Precomputes the header text of a limit with this name and window.
     pub fn named(name: &str, window_ns: u64) -> Self {
+        // A header may hold only printable ASCII, and a quoted string escapes `\` and `"`.
         let name = name.replace(|c: char| c != ' ' && !c.is_ascii_graphic(), "?");
         let quoted = format!("\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\""));
         let window_s = window_ns.div_ceil(SECOND_NS).max(1);
@@ -104,7 +105,7 @@ impl RuleText {
 /// The part of a decision that headers report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shown {
-    /// The counter.
+    /// The counter's limit, usage and time to its reset.
     pub reading: Reading,
     /// For a denial, the nanoseconds until the request can pass.
     pub denied_for_ns: Option<u64>,
@@ -116,7 +117,8 @@ impl Shown {
         self.reading.remaining.min(self.reading.limit)
     }
 
-    /// As [`Shown::remaining`], where the reading's limit is `limit` saturated to 32 bits.
+    /// As [`Shown::remaining`], for a `limit` that may need more than 32 bits. The fields of a
+    /// `Reading` stop at `u32::MAX`, so the caller passes the full limit.
     #[doc(hidden)]
     #[inline]
     pub fn remaining_of(&self, limit: u64) -> u64 {

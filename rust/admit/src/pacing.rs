@@ -1,8 +1,8 @@
 //! Pacing: how members divide a window's limit, as set by a rule's `pace`.
 //!
 //! The members of a cluster learn of each other's hits with a delay, during which they can all
-//! spend the same quota. The counter table checks each charge against `Pacing` and `Crowd` to limit
-//! that.
+//! spend the same quota. To limit that, the counter table checks each charge against `Pacing`, the
+//! rule's setting, and `Crowd`, the live members.
 //!
 //! With `fast`, the default, a member admits while its own hits, the remote hits that it knows and
 //! the new hits fit the limit. Hits that are not replicated yet therefore cause over-admission.
@@ -16,11 +16,12 @@
 //! only in the library's synchronous check. Wherever a request can wait, `paced` instead asks the
 //! one member that grants the key's quota (its *owner*), as `pace: exact` does.
 //!
-//! With `strict`, each member has a fixed share, assigned by its configured ordinal, and needs no
-//! replication. The cluster's hits in the counted epochs then never exceed the limit, despite loss,
-//! delay, partitions, restarts and joins. This assumes that tables have space, and that the clock
-//! of a restarted member is within 250 ms. `tests/strict_model.rs` checks a model of this
-//! exhaustively, and the simulator's `strict` checker runs on every seed.
+//! With `strict`, each member has a fixed share, assigned by its configured *ordinal* (an index
+//! from 0, called `place` in the code), and needs no replication. The cluster's hits in the time
+//! buckets that the window counts then never exceed the limit, despite loss, delay, partitions,
+//! restarts and joins. This assumes that tables have space, and that the clock of a restarted
+//! member is within 250 ms. `tests/strict_model.rs` checks a model of this exhaustively, and the
+//! simulator's `strict` checker runs on every seed.
 // defines: pace-1, pace-9
 
 use gabion_rule::Pace;
@@ -53,7 +54,8 @@ impl Pacing {
         }
     }
 
-    /// The pacing for a rule's `pace` on this member.
+    /// The pacing for a rule's `pace` on this member. Under `strict`, a member without an ordinal
+    /// gets `u32::MAX`, and so no share.
     pub fn of(pace: Pace) -> Pacing {
         match pace {
             Pace::Fast => Pacing::Fast,
@@ -94,7 +96,9 @@ impl Pacing {
 pub struct Crowd {
     /// Live members, including this one. Both 0 and 1 mean that it is alone.
     pub members: u16,
-    /// This member's rank among them, from 0. All members use the same order.
+    /// This member's rank among them, from 0. All members use the same order. Unlike the configured
+    /// ordinal of `strict`, the rank follows from the members' ids, and changes as members come and
+    /// go.
     pub place: u16,
     /// A slice is 2^this nanoseconds: long enough for an update to reach every live member, but at
     /// most about a second.
@@ -122,7 +126,8 @@ impl Crowd {
             | (u64::from(self.slice_shift) << 32)
     }
 
-    /// The inverse of [`Crowd::to_word`].
+    /// The inverse of [`Crowd::to_word`]. The shift is cut to 6 bits, so that any word gives a
+    /// valid shift of a `u64`.
     #[allow(clippy::cast_possible_truncation)] // the fields are those bits
     #[inline]
     pub fn from_word(word: u64) -> Crowd {
@@ -160,6 +165,8 @@ impl Crowd {
         // Half of the quota is divided, because a slice's hits may not reach the other members
         // until the next slice ends. With 3 members and 100 left at the start, each may take 16.
         let parts = 2 * members;
+        // `left` has already fallen by `taken`. Adding that back keeps the share from shrinking as
+        // this member uses it.
         let start = left.saturating_add(taken);
         let wanted = taken.saturating_add(u64::from(hits));
         if wanted.saturating_mul(parts) <= start {

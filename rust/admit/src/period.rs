@@ -25,6 +25,8 @@ pub const DAY_NS: u64 = 86_400 * SECOND_NS;
 /// are the intervals for which the table keeps one count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Periods {
+    /// The window's length. `CALENDAR_MONTH_NS`, the mean length of a month, stands for calendar
+    /// months.
     length_ns: u64,
 }
 
@@ -58,7 +60,7 @@ impl Periods {
         self.start_ns(period)..self.start_ns(period.saturating_add(1))
     }
 
-    /// When the counts of a period are dropped.
+    /// When the counts of a period are dropped: at the end of the next period.
     pub fn kept_until_ns(self, period: u64) -> u64 {
         self.start_ns(period.saturating_add(2))
     }
@@ -89,7 +91,9 @@ pub fn length_ns(plan: &Plan) -> u64 {
 /// above the lowest priority holds *quotas*.
 ///
 /// The table and the store follow the same policy. The *pool* is the memory that the rules share,
-/// and to *take* from a rule is to evict its counts:
+/// and to *take* from a rule is to evict its counts. *Local* hits are this member's, and a *remote
+/// total* is the peers' count for a key. A row is *exhausted* if its key has no quota left, and to
+/// *repair* a count is to fetch it from a peer again:
 ///
 /// - A rule takes nothing from a rule of higher priority, unless that holds more than 82% of the
 ///   pool, alone or with other such rules.
@@ -125,8 +129,8 @@ impl Priority {
         Priority::LongPlans,
     ];
 
-    /// The priority of a rule. A window whose keys have limits of their own is recognised by its
-    /// limit of `u32::MAX`.
+    /// The priority of a rule. If a window's keys have limits of their own (`has_plans`, as in
+    /// customers' price plans), each request brings its limit, and the `Plan` has only `u32::MAX`.
     pub fn of(plan: &Plan) -> Priority {
         let has_plans = plan.as_window().is_some() && plan.limit() == u32::MAX;
         // A token bucket's refill time is rounded up. The extra hour keeps a bucket that refills in

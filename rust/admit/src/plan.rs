@@ -3,7 +3,8 @@
 //! A `Plan` is built once per rule, when a policy loads. The counter table decides charges by it,
 //! and replication asks it how long counts matter. Most callers use the methods here rather than
 //! match on the variants, so they need not know which algorithm a rule has. The arithmetic of each
-//! algorithm is in a module of its own: `window` and `gcra`.
+//! algorithm is in a module of its own: `window`, and `gcra` for the token bucket, which uses the
+//! generic cell rate algorithm.
 //!
 //! Both algorithms divide time into *epochs* of equal length, numbered from 1970. A window keeps
 //! one count per epoch, so its epoch is one of its buckets, and a bucket is *closed* once its epoch
@@ -76,8 +77,9 @@ impl Plan {
         self.as_bucket().map_or(self, |g| Plan::Gcra(change(*g)))
     }
 
-    /// The same plan under `pacing`. Only windows are paced: validation rejects `burst` with a pace
-    /// other than `fast`.
+    /// The same plan under `pacing`, which can restrict each member of a cluster to a share of the
+    /// limit. Only windows are paced: validation rejects a token bucket (`burst`) with a pace other
+    /// than `fast`.
     pub fn paced(self, pacing: Pacing) -> Plan {
         self.map_window(|window| window.with_pacing(pacing))
     }
@@ -87,21 +89,24 @@ impl Plan {
         self.as_window().map_or(Pacing::Fast, |w| w.pacing)
     }
 
-    /// Whether all hits stop counting at the end of their epoch.
+    /// Whether all hits stop counting at the end of their epoch. That is so if the window counts no
+    /// closed bucket.
     #[inline]
     pub fn is_fixed_window(&self) -> bool {
         self.as_window().is_some_and(|w| w.closed == 0)
     }
 
     /// The [`GcraPlan::lineage`] of a token bucket: an id for its counters that stays the same when
-    /// its rate or burst changes.
+    /// its rate or burst changes. Only a bucket that is *replayed*, that is, recomputed from the
+    /// replicated history of its hits, has one.
     #[inline]
     pub fn lineage(&self) -> Option<u64> {
         self.as_bucket()?.lineage()
     }
 
-    /// The longest time for which a hit can count. For a token bucket, the time in which
-    /// [`GcraPlan::debt_max_ticks`] drains.
+    /// The longest time for which a hit can count. A token bucket keeps its used tokens as a
+    /// *debt*, in fractions of a hit called *ticks*. For a bucket this is the time in which the
+    /// largest debt, [`GcraPlan::debt_max_ticks`], is refilled.
     pub fn lifetime_ns(&self) -> u64 {
         match self {
             Plan::Window(_) => self.epoch_ns().saturating_mul(self.live_epochs().into()),
@@ -132,6 +137,7 @@ impl Plan {
     #[inline]
     pub fn epoch_ns(&self) -> u64 {
         match self {
+            // Here `window_ns` is the mean month, whereas `bucket_ns` is the longest.
             Plan::Window(w) if w.is_calendar() => w.window_ns,
             Plan::Window(w) => w.bucket_ns,
             Plan::Gcra(g) => g.epoch_ns(),
@@ -139,8 +145,8 @@ impl Plan {
     }
 
     /// How many epochs still count, the current one included. That is the window's number of
-    /// buckets if it slides as `live`, one more for `strict` and `weighted`, and 2 for token
-    /// buckets and calendar months. spec: adm-4
+    /// buckets if it slides as `live`, one more for `strict` and `weighted`, which also count the
+    /// bucket that is leaving the window, and 2 for token buckets and calendar months. spec: adm-4
     #[inline]
     pub fn live_epochs(&self) -> u32 {
         match self {

@@ -20,8 +20,8 @@ use crate::{Plan, Reading, Verdict};
 pub struct Place {
     /// Its size and timeout.
     pub queue: Queue,
-    /// Whether every request asks the key's owner. Otherwise requests ask only while
-    /// a mark ([`mark_id`]) shows that the key has waiters.
+    /// Whether every request asks the key's owner. Otherwise requests ask only while a *mark*, a
+    /// replicated flag on the key ([`mark_id`]), shows that the key has waiters.
     pub is_exact: bool,
     /// The tenant on whose behalf the request waits: a hash of its value of the rule's `fair_by`.
     /// Tenants are served in turn.
@@ -38,9 +38,13 @@ pub struct Queueing {
     pub places: Vec<Option<Place>>,
     /// When the request arrived, in monotonic time. It sets the order, and the deadlines.
     pub arrived_ns: u64,
-    /// Whether it has been in these queues before.
+    /// Whether it has waited in these queues before, and was given back to its adapter, for example
+    /// after a reload. It then joins as a waiter at once, so that requests that return together
+    /// keep their order.
     pub is_returning: bool,
-    /// Whether its own member found no quota for it at its last turn.
+    /// Whether the owner granted its last turn, but this member's own counter then had no room. The
+    /// owner lacks some of this member's hits and would grant again at once, so the queue pauses
+    /// first.
     pub has_lacked_quota: bool,
 }
 
@@ -97,6 +101,7 @@ impl Exit {
                 Some(Exit::Full)
             }
             Ruling::Denied(_) => Some(Exit::TimedOut),
+            // No owner has decided the claim: none answered, or another claim was denied first.
             Ruling::Local(_) | Ruling::Unasked => None,
         }
     }
@@ -119,7 +124,8 @@ pub fn accrual_ns(
     if let Some(bucket) = plan.as_bucket() {
         let refill_ns =
             |hits: u64| bucket.ticks_to_ns(hits.saturating_mul(1 << bucket.tick_shift()));
-        // The next hit is partly refilled, unless the bucket is full.
+        // A tick is a fraction of a hit, and `short` is the hits that do not fit now. The first of
+        // them is partly refilled and arrives in `reset_ns`, which is 0 for a full bucket.
         return match reading.reset_ns {
             0 => refill_ns(short),
             next_ns => refill_ns(short - 1).saturating_add(next_ns),
@@ -130,8 +136,8 @@ pub fn accrual_ns(
     };
     let limit = u64::from(reading.limit.max(1));
     if plan.is_fixed_window() {
-        // `short` is the hits that do not fit now. Under a limit of 10, the first 10 of them wait
-        // for this window's end, and the next 10 for one more window.
+        // Under a limit of 10, the first 10 hits that do not fit wait for this window's end, and
+        // the next 10 for one more window.
         let later_ns = ((short - 1) / limit).saturating_mul(window.window_ns);
         return plan.epoch_rest_ns(now_ns).saturating_add(later_ns);
     }
@@ -143,10 +149,10 @@ pub fn accrual_ns(
     wait_ns(first).saturating_add(later_ns)
 }
 
-/// The id of a key's *mark* in the slot table. A mark is a pseudo-slot that is held while any
-/// member has waiters for the key, and that replicates like a real slot. New requests then ask the
-/// owner, so that none overtakes a waiter. The XOR only gives the mark an id of its own.
-/// spec: que-3
+/// The id of a key's *mark* in the slot table, which counts the held slots of each key under a
+/// 64-bit id. A mark is a pseudo-slot that is held while any member has waiters for the key, and
+/// that replicates like a real slot. New requests then ask the owner, so that none overtakes a
+/// waiter. The XOR only gives the mark an id of its own. spec: que-3
 #[inline]
 pub fn mark_id(key: Key) -> u64 {
     key.slot_id() ^ u64::from_be_bytes(*b"waiters!")

@@ -24,8 +24,10 @@ pub struct Reading {
     pub remaining: u32,
     /// Nanoseconds until the answer can change; 0 = now.
     pub reset_ns: u64,
-    /// Local and remote hits that count now. For a token bucket, its debt in hits, rounded up. Can
-    /// exceed `limit` after over-admission, an overdraft or a dry run.
+    /// The hits of this member and of its peers that count now. For a token bucket, the tokens that
+    /// have yet to be refilled, rounded up. It can exceed `limit` if members have admitted hits
+    /// before they knew of each other's, under a dry run, or after an *overdraft*, which charges
+    /// hits although they do not fit.
     pub used: u64,
 }
 
@@ -41,7 +43,8 @@ impl Reading {
         }
     }
 
-    /// Whether this member's share is used up although the limit is not reached.
+    /// Whether this member's share is used up although the limit is not reached. Without shares,
+    /// `remaining` is 0 only once `used` has reached `limit`.
     #[inline]
     pub fn is_share_used_up(&self) -> bool {
         self.remaining == 0 && self.used < u64::from(self.limit)
@@ -59,10 +62,11 @@ pub struct Verdict {
     /// The *wait* of a denial: the shortest time until the same hits would fit with no other
     /// traffic, in nanoseconds. It is at least 1 when denied, and 0 when allowed.
     ///
-    /// Hits above the limit never fit, and a counter only knows when its own window ends. The
-    /// pipeline therefore raises such a wait to at least a minute, and sets that of `mode: deny` to
-    /// exactly a minute. nginx reports the longer of the waits of its rules and of
-    /// `gabion_limit_req`, whichever of them denies the request.
+    /// Hits above the limit never fit, and a counter only knows when its own window ends.
+    /// `gabion-pipeline`, which combines the verdicts of a request, therefore raises such a wait to
+    /// at least a minute, and sets that of `mode: deny`, which denies every request, to exactly a
+    /// minute. nginx reports the longer of the waits of its rules and of `gabion_limit_req`,
+    /// whichever of them denies the request.
     // defines: adm-8
     pub retry_after_ns: u64,
 }
@@ -91,10 +95,11 @@ impl Verdict {
     /// Whether this is a *share denial*: the hits fit the limit, but not this member's share of it
     /// under `pace: paced` or `strict`.
     ///
-    /// Such a denial shows `remaining` 0, and its wait lasts to the end of the time slice (`paced`)
-    /// or of the epoch (`strict`). It is counted in `share_denials` and marked in denial logs. A
-    /// check of 0 hits is never denied by a share, but shows `remaining` 0 if one hit would be.
-    /// Under `strict`, `remaining` is always at most the unused share.
+    /// Such a denial shows `remaining` 0, and its wait lasts to the end of the short time slice for
+    /// which a share is given (`paced`), or of the window's current time bucket (`strict`). It is
+    /// counted in `share_denials` and marked in denial logs. A check of 0 hits is never denied by a
+    /// share, but shows `remaining` 0 if one hit would be. Under `strict`, `remaining` is always at
+    /// most the unused share.
     // defines: pace-8
     #[inline]
     pub fn is_on_share(&self) -> bool {

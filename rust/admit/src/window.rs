@@ -38,8 +38,9 @@ pub struct WindowPlan {
     pub closed: u8,
     /// How buckets are summed.
     pub sliding: Sliding,
-    /// How members share the limit.
+    /// How members share the limit. The table applies it; the arithmetic here uses the whole limit.
     pub pacing: Pacing,
+    /// The length of a bucket, prepared for fast division.
     divisor: Divisor,
     /// How much of the oldest bucket is inside the window when the current one starts:
     /// `window - (B - 1) * bucket` for B buckets, in `1..=bucket`.
@@ -50,7 +51,8 @@ pub struct WindowPlan {
 }
 
 impl WindowPlan {
-    /// Zeroes are read as 1, and `bucket_ns` is clamped to `window_ns / 64 ..= window_ns`.
+    /// Zeroes are read as 1, and, so that there are at most 64 buckets, `bucket_ns` is clamped to
+    /// `window_ns / 64 ..= window_ns`.
     pub fn new(limit: u32, window_ns: u64, bucket_ns: u64, sliding: Sliding) -> WindowPlan {
         let window_ns = window_ns.max(1);
         let bucket_ns = bucket_ns
@@ -99,9 +101,9 @@ impl WindowPlan {
         self.unit
     }
 
-    /// Subtracts refunds from hits, both by age. A refund cancels the latest hits that are not
-    /// younger than itself, so it stops counting when they do. With hits of `[2, 5]`, a refund of 3
-    /// at age 0 leaves `[0, 4]`. spec: bud-5
+    /// Subtracts *refunds*, which are hits that were given back, from hits, both by age. A refund
+    /// cancels the latest hits that are not younger than itself, so it stops counting when they do.
+    /// With hits of `[2, 5]`, a refund of 3 at age 0 leaves `[0, 4]`. spec: bud-5
     #[doc(hidden)]
     pub fn cancel(&self, by_age: &mut [u64], refunds: &[u64]) {
         let mut left = 0;
@@ -119,8 +121,8 @@ impl WindowPlan {
         self.window_ns == CALENDAR_MONTH_NS
     }
 
-    /// Epoch of `now_ns`, and the ns since it began. A short calendar month starts above 0, so that
-    /// every epoch ends at `bucket_ns`.
+    /// Epoch of `now_ns`, and the ns since it began. A calendar month of less than 31 days starts
+    /// above 0, so that every epoch ends at `bucket_ns`: April starts at one day.
     #[inline]
     pub fn split(&self, now_ns: u64) -> (u64, u64) {
         if self.is_calendar() {
@@ -144,6 +146,8 @@ impl WindowPlan {
     #[inline]
     pub fn unknown_ns(&self, born_ns: u64, now_ns: u64) -> Option<u64> {
         let (epoch, into_ns) = self.split(now_ns);
+        // The epoch after that of `born_ns - 1`, so that counters which were created exactly at the
+        // start of an epoch have all of that epoch.
         let first_whole_epoch = match born_ns.checked_sub(1) {
             Some(before_ns) => {
                 let (epoch_before, _) = self.split(before_ns);
@@ -191,7 +195,8 @@ impl WindowPlan {
     }
 
     /// Whether `hits` more are admitted: `used + hits <= limit`, where `used` is the sum of local
-    /// and remote hits in the counted epochs. Only [`Pacing`] denies below the limit.
+    /// and remote hits in the counted epochs. Only [`Pacing`], which restricts a member to a share
+    /// of the limit, denies below it.
     // defines: adm-3
     #[inline]
     pub fn fits(&self, used: u64, hits: u32) -> bool {
@@ -236,7 +241,7 @@ impl WindowPlan {
         let closed = usize::from(self.closed);
         let into_ns = into_ns.min(self.bucket_ns - 1);
         // After `step` more buckets have closed, the oldest counted bucket is the one that now has
-        // age `closed - step`. Younger ones count in full.
+        // age `closed - step`. Younger ones count in full, and `rest` is their sum.
         let mut rest: u128 = by_age
             .iter()
             .take(closed + 1)
@@ -266,6 +271,7 @@ impl WindowPlan {
                     .max(1);
             }
         }
+        // The hits fit only once the current bucket has expired too, or they never fit.
         self.until_closed_ns(closed + 1, into_ns).max(1)
     }
 
