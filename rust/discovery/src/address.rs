@@ -90,7 +90,8 @@ impl fmt::Display for PeerAddress {
     }
 }
 
-/// Text of only digits and dots, such as `10.0.0.256`, is a mistyped address and not a name.
+/// Whether `text` is within the DNS limits of 253 bytes for a name and 63 for a label. Text of only
+/// digits and dots, such as `10.0.0.256`, is a mistyped address and not a name.
 fn is_host_name(text: &str) -> bool {
     let name = text.strip_suffix('.').unwrap_or(text);
     let is_numeric = name.bytes().all(|b| b.is_ascii_digit() || b == b'.');

@@ -18,6 +18,7 @@ use crate::{Health, PeerAddress, PeerDiscovery, PeerStream, constant};
 /// A dual-stack member appears twice; `gabion-node` recognizes it by its node id.
 pub struct DnsPeers {
     names: PeerList,
+    /// The resolver, the callback for errors and the statistics.
     source: Source,
 }
 
@@ -32,6 +33,7 @@ impl DnsPeers {
         DnsPeers {
             names: names.into_iter().collect(),
             source: Source {
+                // The reported age of the peer set is the time since a name last resolved.
                 ages_with_dns: true,
                 ..Source::new(Health::new("dns", &ERROR_KINDS))
             },
@@ -55,6 +57,7 @@ impl DnsPeers {
         let plain = name
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
+        // A DNS name has at most 253 bytes, and may end in a dot.
         if name.is_empty() || name.len() > 254 || !plain {
             return Err(no_name());
         }
@@ -85,6 +88,7 @@ impl DnsPeers {
 
 impl PeerDiscovery for DnsPeers {
     fn peers(self: Box<Self>) -> PeerStream {
+        // The list of names never changes; only their addresses do.
         self.source.resolve(constant(self.names))
     }
 

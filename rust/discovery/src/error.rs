@@ -250,10 +250,12 @@ pub(crate) fn to_log() -> Report {
     })
 }
 
-/// Counts every error, and reports those that are new or whose repeat interval has passed.
+/// Counts every error, and reports those that are new or whose repeat interval has passed. Only the
+/// last error is remembered, so two errors that alternate are both reported each time.
 pub(crate) struct ThrottledReporter {
     report: Report,
     health: Health,
+    /// The error that was last reported, and when.
     last: Option<(DiscoveryError, Instant)>,
 }
 

@@ -23,10 +23,11 @@ const BOM: &[u8] = "\u{feff}".as_bytes();
 /// A watched file that lists the peers by address or host name.
 ///
 /// The content is compared every second, so neither the way the file is replaced nor its timestamps
-/// matter. A change is accepted once a second read confirms it. A file that looks incomplete must
-/// stay unchanged for three seconds.
+/// matter. A change is accepted once a second read, 250 ms later, confirms it. A file that looks
+/// incomplete must stay unchanged for three seconds.
 pub struct FilePeers {
     path: PathBuf,
+    /// Resolves the host names in each list, and has the statistics and the callback for errors.
     source: Source,
 }
 
@@ -91,6 +92,7 @@ struct Watch {
     unsettled: Option<(Vec<u8>, Instant)>,
     /// The list that was last yielded.
     last: Option<PeerList>,
+    /// The time to sleep before the next read.
     pause: Duration,
 }
 
@@ -122,6 +124,7 @@ impl Watch {
     fn on_read(&mut self, content: Vec<u8>) -> Option<PeerList> {
         if self.parsed_content.as_ref() == Some(&content) {
             self.unsettled = None;
+            // Unchanged valid content confirms the peer set, which resets its reported age.
             if self.valid {
                 self.health.fresh();
             }
@@ -194,6 +197,7 @@ fn read_bounded(path: &Path) -> Result<Vec<u8>, DiscoveryError> {
     }
     let file = File::open(path).map_err(|e| failed(e.to_string()))?;
     let mut content = Vec::new();
+    // One byte beyond the maximum tells a file that is too large from one that just fits.
     let read = file.take(MAX_FILE_BYTES + 1).read_to_end(&mut content);
     read.map_err(|e| failed(e.to_string()))?;
     if content.len() as u64 > MAX_FILE_BYTES {
@@ -207,6 +211,8 @@ fn read_bounded(path: &Path) -> Result<Vec<u8>, DiscoveryError> {
     Ok(content)
 }
 
+/// Parses the whole file. One bad line rejects it, as does an address that nothing can be sent to,
+/// such as `0.0.0.0`. A lone carriage return also ends a line.
 fn parse(path: &Path, content: &[u8]) -> Result<PeerList, DiscoveryError> {
     let Ok(text) = std::str::from_utf8(content) else {
         return Err(DiscoveryError::NotText {

@@ -1,4 +1,4 @@
-//! Peers from Kubernetes EndpointSlices.
+//! Finds a cluster's members among the pods of Kubernetes Services, by watching EndpointSlices.
 //!
 //! The peer set follows the slices as they change. Each pod is one peer, however many slices,
 //! address families and Services list it. Pods that are not ready are included, because they still
@@ -60,7 +60,8 @@ const KINDS: [&str; 14] = [
 pub struct Watched {
     /// The namespaces; empty means the member's own. At most [`crate::limits::MAX_NAMESPACES`].
     pub namespaces: Vec<String>,
-    /// The Services; empty means all that have the port. At most [`crate::limits::MAX_SERVICES`].
+    /// The Services; empty means all that have the port. A Service without a namespace is looked
+    /// for in every watched namespace. At most [`crate::limits::MAX_SERVICES`].
     pub services: Vec<ServiceName>,
     /// The gossip port.
     pub port: GossipPort,
@@ -116,11 +117,14 @@ impl Watched {
 /// Peers from the endpoints of Kubernetes Services.
 pub struct KubernetesPeers {
     watched: Watched,
+    /// How the API server is reached.
     access: Access,
+    /// This member's addresses, by which its own pod is left out.
     own: OwnAddresses,
     capacity: usize,
     report: Report,
     health: Health,
+    /// Seeds the jitter of retries. Each namespace adds its index, so that they retry apart.
     seed: u64,
 }
 
@@ -178,6 +182,8 @@ impl PeerDiscovery for KubernetesPeers {
             let jitter = Jitter::new(self.seed.wrapping_add(index as u64));
             let services = match &name {
                 Some(name) => names::within(&self.watched.services, name),
+                // The name of the member's own namespace is not known yet, so its watch picks the
+                // Services after connecting.
                 None => self.watched.services.clone(),
             };
             if services.is_empty() && !self.watched.services.is_empty() {

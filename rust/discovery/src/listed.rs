@@ -36,6 +36,7 @@ impl ListedPeers {
     pub fn new(peers: impl IntoIterator<Item = PeerAddress>) -> Self {
         let list: PeerList = peers.into_iter().collect();
         let has_names = list.iter().any(|peer| peer.socket_addr().is_none());
+        // Only a list with names can fail to resolve, so only that gets error counters.
         let health = Health::new("static", if has_names { &ERROR_KINDS } else { &[] });
         let source = Source::new(health);
         Self { list, source }
@@ -67,10 +68,12 @@ impl PeerDiscovery for ListedPeers {
 /// The settings common to every source that accepts host names.
 pub(crate) struct Source {
     pub(crate) resolver: Arc<dyn Resolve>,
+    /// Bounds the names that are resolved at the same time.
     pub(crate) permits: Arc<Semaphore>,
     pub(crate) report: Report,
     pub(crate) health: Health,
-    /// Whether the source's age is the time since a name last resolved.
+    /// Whether a successful resolution resets the reported age of the peer set. Only the DNS source
+    /// sets it: a file's age is the time since it was last read, and a fixed list has none.
     pub(crate) ages_with_dns: bool,
 }
 
@@ -114,6 +117,7 @@ struct WatchedName {
     watch: JoinHandle<()>,
     /// Whether the first resolution has finished, even with a failure.
     attempted: bool,
+    /// The name's last known addresses; `None` until a name server has answered.
     peers: Option<PeerSet>,
 }
 
@@ -131,9 +135,11 @@ struct State {
     /// The literal addresses of the latest list.
     addresses: PeerSet,
     names: BTreeMap<PeerAddress, WatchedName>,
+    /// Each name's task gets a clone, and its results arrive in `resolutions`.
     sender: mpsc::Sender<Resolution>,
     resolutions: mpsc::Receiver<Resolution>,
-    /// A new list waits briefly for its names, so that no peer disappears just to come back.
+    /// The end of the *hold*: a new list waits until then for the first attempt at each of its
+    /// names, so that no peer disappears just to come back.
     hold_until: Option<Instant>,
     /// The set that was last yielded.
     last: Option<PeerSet>,
@@ -197,6 +203,7 @@ impl State {
         if resolution.succeeded && self.source.ages_with_dns {
             self.source.health.fresh();
         }
+        // A result can still be in the channel after its name has left the list.
         let Some(name) = self.names.get_mut(&resolution.name) else {
             return false;
         };
@@ -213,7 +220,8 @@ impl State {
         }
         self.hold_until = None;
         let resolved = self.names.values().filter_map(|name| name.peers.as_ref());
-        // A DNS outage is not an empty cluster.
+        // A DNS outage is not an empty cluster. If the list has only names and none has had an
+        // answer, the last set stays.
         if self.addresses.is_empty() && !self.names.is_empty() && resolved.clone().next().is_none()
         {
             return None;

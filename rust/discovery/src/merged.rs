@@ -48,6 +48,7 @@ impl MergedPeers {
 struct Union {
     /// `None` until the source has yielded a set.
     latest: Vec<Option<PeerSet>>,
+    /// The peers from before a reload. They are dropped once every source has yielded a set.
     remembered: PeerSet,
     /// The union that was last yielded.
     last: Option<PeerSet>,
@@ -81,6 +82,7 @@ impl PeerDiscovery for MergedPeers {
             latest: vec![None; self.sources.len()],
             remembered: self.remembered,
             last: None,
+            // Nobody reads this `Health`, so an overflow is reported but not in the metrics.
             reporter: ThrottledReporter::new(self.report, Health::new("all", &[])),
         };
         // The first set is yielded at once if there is no source to wait for, or if peers are

@@ -81,7 +81,9 @@ pub(crate) trait Resolve: Send + Sync {
 /// Where host names are looked up. The default uses `/etc/hosts` and `/etc/resolv.conf`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolver {
+    /// The name servers; empty means those in `resolv_conf`.
     servers: Vec<SocketAddr>,
+    /// The file with the search list and the options; `None` for neither.
     resolv_conf: Option<PathBuf>,
     hosts: PathBuf,
 }
@@ -122,6 +124,7 @@ pub(crate) struct Resolution {
     pub(crate) name: PeerAddress,
     /// The last known addresses; `None` until a server has answered.
     pub(crate) peers: Option<PeerSet>,
+    /// Whether this attempt had no error to report. `peers` is kept either way.
     pub(crate) succeeded: bool,
 }
 
@@ -150,7 +153,9 @@ struct Watch {
     name: PeerAddress,
     reporter: ThrottledReporter,
     resolver: Arc<dyn Resolve>,
+    /// Shared by the names of one source, to bound the lookups that run at the same time.
     permits: Arc<Semaphore>,
+    /// The time to sleep before the next lookup.
     pause: Duration,
 }
 
@@ -180,7 +185,8 @@ impl Watch {
     fn error_of(&self, answer: &Answer) -> Option<DiscoveryError> {
         let name = self.name.host();
         match (&answer.v4, &answer.v6) {
-            // Many IPv4-only networks drop or refuse AAAA queries.
+            // Many IPv4-only networks drop or refuse AAAA queries. Such a failure matters only if
+            // the name has had IPv6 addresses.
             (Family::Found(..), _) if self.cached.v6.is_empty() => None,
             (Family::Failed(why), _) | (_, Family::Failed(why)) => {
                 let why = why.clone();
@@ -211,7 +217,8 @@ impl Cached {
         let Answer { v4, v6 } = answer;
         if v4 == Family::Nothing && v6 == Family::Nothing {
             // A name server that has just started, or a service in mid-rollout, also answers with
-            // no addresses. The peers are dropped only if that outlasts the grace period.
+            // no addresses. The peers are dropped only if that outlasts the grace period. A first
+            // answer has no peers to protect, so it counts at once.
             let since = *self.empty_since.get_or_insert(now);
             let grace = Duration::from_millis(DNS_NEGATIVE_GRACE_MS);
             if !self.answered || now.duration_since(since) >= grace {
@@ -227,6 +234,7 @@ impl Cached {
             self.empty_since = None;
             return self.retry();
         };
+        // At least one family has addresses, so an empty answer for the other is believed at once.
         for (family, cached) in [(v4, &mut self.v4), (v6, &mut self.v6)] {
             match family {
                 Family::Found(addresses, _) => *cached = addresses,
@@ -241,6 +249,7 @@ impl Cached {
         ttl.clamp(least, Duration::from_millis(DNS_MAX_REFRESH_MS))
     }
 
+    /// Counts a failure, and returns the backoff: 1, 2, 4 and then 5 s.
     fn retry(&mut self) -> Duration {
         let doubled = DNS_MIN_RETRY_MS.saturating_mul(1 << self.failures.min(16));
         self.failures = self.failures.saturating_add(1);

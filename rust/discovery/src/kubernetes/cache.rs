@@ -33,7 +33,8 @@ impl OwnAddresses {
             .map(|ip| canonical(SocketAddr::new(*ip, bind.port())));
         let first = known_as.map(|addr| addr.ip()).or(pod.first().copied());
         OwnAddresses {
-            // An IPv4 socket cannot reach IPv6 addresses.
+            // An IPv4 socket cannot reach IPv6 addresses. An IPv6 socket may be dual-stack, so it
+            // follows the family of the advertised address, or of the pod's primary one.
             v6: bind.is_ipv6() && first.is_none_or(|ip| ip.to_canonical().is_ipv6()),
             addresses: of_pod.chain(known_as).chain([bind]).collect(),
         }
@@ -140,6 +141,7 @@ impl SliceCache {
                 }
                 let is_own = self.own.addresses.contains(&addr);
                 match &endpoint.pod {
+                    // An endpoint that names no pod cannot be grouped, so each address is a peer.
                     None if !is_own => {
                         peers.insert(addr);
                     }

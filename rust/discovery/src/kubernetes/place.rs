@@ -32,11 +32,13 @@ pub struct Place {
     kubeconfig: Vec<PathBuf>,
     /// `~/.kube/config`.
     at_home: Option<PathBuf>,
-    /// Connects using kubeconfig files; `None` if they are disabled.
+    /// Connects using kubeconfig files; `None` unless `with_kubeconfig` has enabled them.
     connector: Option<Connect>,
     /// `POD_NAMESPACE`, which overrides the namespace of the credentials.
     namespace: Option<String>,
+    /// From `POD_IP` and `POD_IPS`. Discovery recognises this member's own pod by them.
     pod_ips: Vec<IpAddr>,
+    /// Warnings about invalid variables, for the caller to log.
     notices: Vec<String>,
 }
 
@@ -106,7 +108,8 @@ impl Place {
         &self.notices
     }
 
-    /// Builds a client and determines the member's own namespace.
+    /// Builds a client and determines the member's own namespace. It uses the first that applies of
+    /// `KUBECONFIG`, the pod's service account and `~/.kube/config`.
     pub(super) async fn connect(&self) -> Result<Connection, DiscoveryError> {
         let mut connection = match (self.connector, &self.server, &self.at_home) {
             (Some(connect), ..) if !self.kubeconfig.is_empty() => {

@@ -55,6 +55,7 @@ pub(super) fn client(
         .with_root_certificates(roots)
         .with_no_client_auth();
     let mut tcp = HttpConnector::new();
+    // The TLS connector wraps this one, and passes it `https` addresses.
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(Duration::from_millis(KUBE_CONNECT_MS)));

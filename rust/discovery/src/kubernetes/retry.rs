@@ -53,7 +53,8 @@ impl Jitter {
         value
     }
 
-    /// `least`, and up to a tenth more.
+    /// `least`, and up to a tenth more. This adds jitter to a server's Retry-After, which must not
+    /// be shortened.
     pub(super) fn beyond(&mut self, least: Duration) -> Duration {
         least + least.mul_f64(self.draw() / 10.0)
     }

@@ -38,6 +38,7 @@ pub(super) struct Slice {
 struct Endpoint {
     #[serde(default)]
     addresses: Option<Vec<String>>,
+    /// The pod behind the addresses.
     #[serde(default)]
     target_ref: Option<Target>,
 }
@@ -181,6 +182,7 @@ fn find(ports: &[Port], wanted: &GossipPort, named: bool) -> Result<u16, Box<str
     found.ok_or_else(|| list(ports))
 }
 
+/// Describes the first eight ports for an error message, such as `http (80 TCP)`.
 fn list(ports: &[Port]) -> Box<str> {
     if ports.is_empty() {
         return "none at all".into();

@@ -5,8 +5,9 @@
 //! retry loop takes its pauses.
 //!
 //! It observes what the watcher does not expose: when the server was last heard from (including
-//! bookmarks), Retry-After, and watches that end early. It also enforces timeouts and response size
-//! limits, and backs off if the server keeps closing watches at once. Payloads pass unchanged.
+//! *bookmarks*, the periodic events of a watch without changes), Retry-After, and watches that end
+//! early. It also enforces timeouts and response size limits, and backs off if the server keeps
+//! closing watches at once. Payloads pass unchanged.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -40,6 +41,7 @@ fn timed_out(after: Duration) -> BoxError {
 
 /// Backoff state and health of one namespace's watch, kept across reconnects.
 pub(super) struct WatchState {
+    /// The statistics of discovery. `fresh` records that the peer set is confirmed as current.
     pub(super) health: Health,
     state: Mutex<State>,
 }
@@ -78,7 +80,8 @@ impl WatchState {
     }
 
     /// The backoff after `failures` consecutive failures, or the server's Retry-After if that is
-    /// longer.
+    /// longer. The header of the last error response, which is used once, takes precedence over
+    /// `retry_after`, which comes from an error's body.
     pub(super) fn pause(&self, failures: u32, retry_after: Option<Duration>) -> Duration {
         let mut state = self.state();
         let retry_after = state.retry_after.take().or(retry_after);
@@ -110,7 +113,8 @@ impl WatchState {
         let mut state = self.state();
         if response.status().is_success() {
             if watching {
-                // The server sends all changes since the requested version at once.
+                // The server sends all changes since the requested version at once, so an open
+                // watch confirms the peer set.
                 state.opened = Some(Instant::now());
                 self.health.fresh();
             }
@@ -187,6 +191,7 @@ pub(super) struct MonitoredBody {
     watch: Arc<WatchState>,
     /// Whether the response has a success status.
     success: bool,
+    /// Whether the request was a watch rather than a list.
     watching: bool,
     began: Instant,
     /// The idle timeout.
@@ -214,6 +219,7 @@ impl MonitoredBody {
             let advice = "name the members' Services (service_allow)";
             return Err(format!("{what} of more than {most} bytes; {advice}").into());
         }
+        // Any data from the server, even a bookmark, shows that the peer set is current.
         if self.success {
             self.watch.health.fresh();
         }
@@ -230,6 +236,8 @@ impl HttpBody for MonitoredBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            // No data is ready. The metrics count a silent connection, like a broken one, as
+            // `reset`.
             std::task::ready!(self.silence.as_mut().poll(context));
             self.watch.health.failed("reset");
             return Poll::Ready(Some(Err(timed_out(SILENCE))));

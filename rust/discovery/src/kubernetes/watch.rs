@@ -67,11 +67,16 @@ pub(super) struct NamespaceWatch {
     access: Access,
     /// `None` for the member's own namespace until its name is known.
     name: Option<String>,
+    /// The configured Services; empty means all.
     services: Vec<ServiceName>,
     port: GossipPort,
     reporter: ThrottledReporter,
+    /// The backoff and the statistics. They are shared with the `Tap`, the HTTP middleware that
+    /// sees when a watch opens and what Retry-After the server sends.
     watch_state: Arc<WatchState>,
+    /// The client; `None` before the first connection, or if it must be rebuilt.
     connection: Option<Connection>,
+    /// kube's watcher; `None` if the slices must be listed again.
     events: Option<Events>,
     /// The slices received so far from a list in progress.
     listed: BTreeMap<Box<str>, CachedSlice>,
@@ -123,6 +128,7 @@ impl NamespaceWatch {
                     let failure = self.classify(error);
                     self.back_off(failure).await;
                 }
+                // The watcher has ended, so the next iteration starts another.
                 None => self.events = None,
             }
         }
@@ -143,7 +149,8 @@ impl NamespaceWatch {
         let names: Vec<&str> = wanted.iter().map(|service| service.name.as_str()).collect();
         // Jitter keeps members from renewing their watches together after a server restart.
         let timeout_s = KUBE_WATCH_S - self.watch_state.random_below(KUBE_WATCH_S / 10);
-        // The server's cached list is recent enough, because the watch continues from its version.
+        // `any_semantic` accepts the server's cached list. That is recent enough, because the watch
+        // continues from its version.
         let mut config = watcher::Config::default().any_semantic().timeout(timeout_s);
         if !names.is_empty() {
             config = config.labels(&format!("{SERVICE_LABEL} in ({})", names.join(",")));
@@ -159,6 +166,7 @@ impl NamespaceWatch {
     /// Turns an event into an update. A list is held back until it is complete, so that no peer
     /// disappears during a relist.
     fn on_event(&mut self, event: Event<Slice>) -> Option<Update> {
+        // A Service that is configured by name need not list a gossip port that is given by number.
         let is_named = !self.services.is_empty();
         match event {
             Event::Init => {
@@ -211,7 +219,9 @@ impl NamespaceWatch {
         tokio::time::sleep(pause).await;
     }
 
-    /// Decides how to report an error of the watcher, and where to restart.
+    /// Decides how to report an error of the watcher, and where to restart. `garbage` is the
+    /// metric's label for a response that cannot be understood, after which the slices are listed
+    /// again.
     fn classify(&self, error: watcher::Error) -> Failure {
         use watcher::Error as E;
         let error = match error {
@@ -269,6 +279,7 @@ impl NamespaceWatch {
             }
             403 => {
                 let namespace = self.name.clone().unwrap_or_default();
+                // The error includes a Role and a RoleBinding that would grant the access.
                 let role = advice::role(&namespace, &status.message);
                 let why = message;
                 let problem = DiscoveryError::Forbidden {
@@ -324,6 +335,7 @@ impl NamespaceWatch {
 
 /// A failed request and how to recover from it.
 struct Failure {
+    /// The `kind` label under which the metrics count it.
     kind: &'static str,
     /// The error to report; `None` if the failure is only counted.
     problem: Option<DiscoveryError>,

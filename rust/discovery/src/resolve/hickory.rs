@@ -42,12 +42,14 @@ impl Resolver {
         let Some(mut text) = self.resolv_conf.as_deref().map(read_text) else {
             return (Config::new(), hosts);
         };
+        // These variables override the file. A later line wins, so they are appended as lines.
         for (variable, keyword) in [("LOCALDOMAIN", "search"), ("RES_OPTIONS", "options")] {
             if let Ok(value) = std::env::var(variable) {
                 text += &format!("\n{keyword} {value}");
             }
         }
         let (mut config, _ignored) = Config::parse_with_errors(text.as_bytes());
+        // Without a search list, glibc searches the domain of the host's own name.
         if config.get_last_search_or_domain().next().is_none() {
             config.set_search(config.get_system_domain().into_iter().collect());
         }
@@ -97,6 +99,7 @@ fn listed_in(hosts: &Hosts, name: &Name, kind: RecordType) -> Family {
 
 fn client(address: SocketAddr, config: &Config) -> Result<TokioResolver, NetError> {
     let mut connections = vec![ConnectionConfig::tcp()];
+    // UDP comes first, unless resolv.conf has `options use-vc`, which means TCP only.
     if !config.use_vc {
         connections.insert(0, ConnectionConfig::udp());
     }
@@ -140,6 +143,8 @@ fn candidates(name: &Name, config: &Config) -> Vec<Name> {
         .filter_map(|domain| Name::from_str_relaxed(domain).ok())
         .filter_map(|domain| name.clone().append_domain(&domain).ok())
         .collect();
+    // A name with at least `ndots` dots, and so more labels than that, is tried as it is before the
+    // search list. Any other name is tried as it is last.
     let has_enough_dots = u32::from(name.num_labels()) > config.ndots;
     names.insert(if has_enough_dots { 0 } else { names.len() }, absolute);
     names
@@ -162,6 +167,7 @@ async fn search(clients: &[TokioResolver], name: &Name, config: &Config) -> Answ
             // Keep the first failure: a failed query must not pass for a name without addresses.
             Ok(Some(answer)) if outcome == Answer::NOTHING => outcome = answer,
             Ok(None) => return outcome,
+            // A later candidate without addresses, or a slow one: start the next.
             Ok(Some(_)) | Err(_) => {}
         }
     }
@@ -209,6 +215,7 @@ async fn query(clients: &[TokioResolver], name: &Name, kind: RecordType) -> Opti
     for (server, client) in clients.iter().enumerate() {
         replies.push(async move { (server, client.lookup(name.clone(), kind).await) });
     }
+    // These name servers by their position. `silent` has those that have yet to reply.
     let mut silent = BTreeSet::from_iter(0..clients.len());
     let mut first_conclusive = clients.len();
     let mut positive = BTreeMap::new();
@@ -237,6 +244,7 @@ async fn query(clients: &[TokioResolver], name: &Name, kind: RecordType) -> Opti
             first_conclusive = first_conclusive.min(server);
             deadline = deadline.min(Instant::now() + STAGGER);
         }
+        // No server that could still override the result is left.
         if silent.range(..first_conclusive).next().is_none() {
             break;
         }
