@@ -41,7 +41,8 @@ impl Bell {
         })
     }
 
-    /// Notes a request, or the end of one. Only a call that ends a rest makes a system call.
+    /// Notes a request, or the end of one. Only a call that ends a rest makes a system call. The
+    /// end of a request can also change counts, when it frees a slot or is charged its cost.
     #[inline(always)]
     pub fn note_request(&self) {
         if self.idle.note_request(monotonic_ns) {
@@ -58,10 +59,12 @@ impl Bell {
     /// Wakes the driver whenever a process rings. Runs as a task on the driver's event loop.
     pub(crate) async fn relay(&self, waker: Arc<HitWaker>) -> io::Result<()> {
         let pipe = Receiver::from_owned_fd(OwnedFd::from(self.reader.try_clone()?))?;
-        // This allows the driver to rest, so it comes only after the pipe has been registered.
+        // This allows the driver to rest, so it comes only after the pipe has been registered. From
+        // now on the driver uses the shared record instead of its own.
         waker.shared_idle.get_or_init(|| self.idle);
         loop {
             pipe.readable().await?;
+            // The bytes mean nothing. Emptying the pipe turns any number of rings into one wake-up.
             while pipe.try_read(&mut [0; 64]).is_ok_and(|read| read > 0) {}
             waker.rouse();
         }

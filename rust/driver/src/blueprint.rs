@@ -5,6 +5,13 @@
 //! the *node* runs the gossip protocol, and the *pump* moves counts between the node and the
 //! counter table. A panic discards both, so the blueprint outlives the loop and builds them again.
 //! A reload replaces the blueprint's rules and settings, but keeps the member's identity.
+//!
+//! Each rule is described twice, in the same order: by a `SubSpec` for the table and the pump, and
+//! by a `LimiterSpec` for the node. A *limiter* is a rule's set of counters as gossip knows it.
+//!
+//! A member's identity has three levels. The *node id* names the member. The *incarnation* names
+//! one run of it, under which peers file its counts. The *session* numbers the nodes within that
+//! run, so that peers know when its sequence numbers start over.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -37,7 +44,7 @@ pub struct DriverConfig {
     /// Numbers the nodes of one incarnation. It must increase whenever another driver takes over
     /// the table's memory, since a new node's sequence numbers start over.
     pub session: u32,
-    /// Cluster tag ([`crate::ClusterId::tag`]).
+    /// Cluster tag ([`crate::ClusterId::tag`]). Frames with another tag are dropped.
     pub cluster: u32,
     /// Signing keys. With `None`, frames are neither signed nor verified.
     pub keys: Option<KeyRing>,
@@ -55,9 +62,11 @@ pub struct DriverConfig {
     pub rng_seed: Option<u64>,
     /// The clock that decisions read. Only the driver adjusts it.
     pub clock: Arc<ClusterClock>,
-    /// Called with the clock's offset in nanoseconds when it changes. nginx stores it in its zone.
+    /// Called when the clock's offset from monotonic time changes, with the new offset in
+    /// nanoseconds. nginx stores it in shared memory for its other workers.
     pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
-    /// Earlier control commands, and the callback for new ones.
+    /// The resets and flag changes that an operator has made earlier, and the callback for new
+    /// ones. Identifiers call such a command an *order*.
     pub orders: StandingOrders,
 }
 
@@ -129,6 +138,7 @@ impl Blueprint {
         }
     }
 
+    /// The pump's tunables, with its capacities lowered to suit the node's memory budget.
     pub(crate) fn pump_tunables(&self) -> gabion_pump::Tunables {
         size_pump(self.pump_tunables, &self.node.tunables)
     }
@@ -136,7 +146,8 @@ impl Blueprint {
     /// A new node in the current session.
     pub(crate) fn node(&self) -> Node {
         let mut node = Node::new(self.node_config(), monotonic_ns());
-        // The place is this member's ordinal for strict pacing, if a rule has one.
+        // Under `pace: strict` each member has a configured ordinal, its *place*, which selects its
+        // share of the limit. The node announces it, so that a duplicate is reported.
         node.set_place(
             self.rules
                 .iter()
@@ -145,7 +156,9 @@ impl Blueprint {
         node
     }
 
-    /// A new pump. Its first pass over the table finds every live row again.
+    /// A new pump. Its first pass over the table finds every live row again. `prepare` tells the
+    /// node about the pump's token buckets and the rules' eviction priorities, before any count
+    /// arrives.
     pub(crate) fn pump(&self, node: &mut Node) -> Pump {
         let pump = Pump::new(&self.rules, self.members_hint, self.pump_tunables());
         pump.prepare(node);

@@ -1,9 +1,10 @@
 //! The cluster clock: local monotonic time plus an offset that the cluster agrees on.
 //!
 //! A reading costs one vDSO call and one atomic load, and setting the wall clock does not step it.
-//! The driver applies the node's corrections at once (a step) or a little in each turn of its loop
-//! (slewing). Cluster time is not strictly monotonic: a step can set it back, and so can slewing,
-//! by one turn's adjustment, which is typically microseconds.
+//! The gossip protocol (the *node*) compares this clock with the peers', and computes corrections.
+//! The gossip thread (the *driver*) applies them at once (a step) or a little in each turn of its
+//! loop (slewing). Cluster time is not strictly monotonic: a step can set it back, and so can
+//! slewing, by one turn's adjustment, which is typically microseconds.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -113,10 +114,15 @@ pub(crate) fn difference_ns(a: u64, b: u64) -> i64 {
 /// Applies the node's clock corrections, by stepping or slewing.
 #[derive(Debug, Clone)]
 pub(crate) struct Steering {
+    /// The offset at the start. The node's corrections are relative to it.
     base_ns: i64,
+    /// The offset that the latest correction asks for.
     target_ns: i64,
+    /// The offset in use, which moves towards `target_ns`.
     current_ns: i64,
+    /// The monotonic time up to which slewing has been applied.
     moved_at_mono_ns: u64,
+    /// The rate of slewing, in parts per million of the time that passes.
     slew_ppm: u64,
 }
 
@@ -132,15 +138,17 @@ impl Steering {
         }
     }
 
-    /// Takes the node's absolute correction, relative to the offset at start.
+    /// Takes the node's whole correction since the start, which replaces the previous one. With
+    /// `step` it applies at once.
     pub(crate) fn correct(&mut self, correction_ns: i64, step: bool, mono_ns: u64) {
         self.advance(mono_ns);
         self.target_ns = self.base_ns.saturating_add(correction_ns);
         if step {
             self.current_ns = self.target_ns;
         }
-        // Aim to arrive in two seconds, within the allowed rates. The base rate could not keep up
-        // while the node moves cluster time back towards the hosts' clocks.
+        // Aim to arrive in two seconds: 4 ms in 2 s is 4,000,000 / 2,000 = 2,000 ppm. The node
+        // moves cluster time back towards the hosts' clocks at up to `DECAY_MAX_PPM` (1%), and
+        // `SLEW_PPM` alone could not keep up with that.
         let needed_ppm = self.target_ns.abs_diff(self.current_ns) / 2_000;
         self.slew_ppm = needed_ppm.clamp(SLEW_PPM, SLEW_PPM + DECAY_MAX_PPM);
     }

@@ -13,6 +13,7 @@ use crate::error::ClusterIdError;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterId {
     text: String,
+    /// The number itself, or the hash of a name.
     hash: u64,
 }
 
@@ -31,6 +32,7 @@ impl ClusterId {
         }
         if let Some(digits) = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
             return match u64::from_str_radix(digits, 16) {
+                // `from_str_radix` accepts a sign, but `0x+1` is not a valid id.
                 Ok(hash) if !digits.starts_with('+') => Ok(Self::from_hash(hash)),
                 _ => Err(ClusterIdError::NotANumber {
                     text: text.to_owned(),

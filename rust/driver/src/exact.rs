@@ -5,7 +5,8 @@
 //! under a number, the *ticket*, and queues a command through [`ExactLink`].
 //!
 //! In each iteration of the loop, a *turn*, [`Exact`] passes the commands to [`Grants`], which asks
-//! the owners. Their decisions, the *rulings*, go to the adapter's callback with the ticket, and
+//! the owners through the gossip state machine (the *node*), and itself grants the keys that this
+//! member owns. Their decisions, the *rulings*, go to the adapter's callback with the ticket, and
 //! the adapter resumes the request.
 //!
 //! Concurrency limits use the same queues. A *slot* is what a request in flight holds under such a
@@ -32,7 +33,9 @@ type OnRulings = Box<dyn Fn(u64, Vec<Ruling>) + Send + Sync>;
 
 /// What the adapter sends to the loop: an instruction for `Grants`, or access to its leases.
 enum Queued {
+    /// A `Command`, or one of the kinds that were added after that enum was released.
     Instruction(Instruction),
+    /// The adapter's store of leases, so that the loop can release them or hand them to a peer.
     Lessor(Box<dyn Lessor + Send>),
 }
 
@@ -42,6 +45,7 @@ struct Common {
     /// The commands in both queues. The channels are unbounded, so the adapter checks this number
     /// before it parks a request.
     queued: AtomicUsize,
+    /// The loop writes this field and the next two; see the `ExactLink` methods of these names.
     round_trip_ns: AtomicU64,
     member: AtomicU64,
     status: ArcSwap<ExactStatus>,
@@ -74,7 +78,8 @@ impl ExactLink {
         self.queue(command, false)
     }
 
-    /// As [`ExactLink::send`]. A command that `may_wait` is taken at the next poll of the table.
+    /// As [`ExactLink::send`]. A command that `may_wait` is taken at the next poll of the table. It
+    /// does not wake the loop, which suits a report that no request is waiting for.
     pub fn queue(&self, command: Command, may_wait: bool) -> bool {
         self.push(Queued::Instruction(Instruction::Command(command)), may_wait)
     }
@@ -98,12 +103,12 @@ impl ExactLink {
         self.common.round_trip_ns.load(Ordering::Relaxed)
     }
 
-    /// This member's id among its peers.
+    /// This member's id among the owners; 0 until the loop has had a command or a peer's message.
     pub fn member(&self) -> u64 {
         self.common.member.load(Ordering::Relaxed)
     }
 
-    /// The state of the exact rules, as old as the driver's snapshot.
+    /// The state of the exact rules, as of the loop's last periodic check.
     pub fn status(&self) -> Arc<ExactStatus> {
         self.common.status.load_full()
     }
@@ -130,10 +135,13 @@ pub(crate) struct Exact {
     pub(crate) grants: Grants,
     urgent: UnboundedReceiver<Queued>,
     deferred: UnboundedReceiver<Queued>,
+    /// `None` unless the adapter gives out leases.
     lessor: Option<Box<dyn Lessor + Send>>,
     common: Arc<Common>,
-    /// Commands that [`Exact::wait`] received.
+    /// The commands that have left the channels, in [`Exact::wait`] or in this turn, and have yet
+    /// to be executed.
     taken: Vec<Queued>,
+    /// `ACTIVE_NS` after the last command or message.
     active_until_ns: u64,
 }
 
@@ -162,6 +170,9 @@ pub(crate) fn pair() -> (ExactLink, Exact) {
 impl Exact {
     /// Executes the queued commands and the messages of peers, and passes the resulting rulings to
     /// the adapter.
+    ///
+    /// `pump` moves counts between `table` and the node. `has_peer_set` says that discovery has
+    /// answered and the socket is bound, or that the member has no cluster.
     pub(crate) fn turn<T: Counters>(
         &mut self,
         table: &T,
@@ -174,6 +185,7 @@ impl Exact {
             let queued = std::iter::from_fn(|| commands.try_recv().ok());
             self.taken.extend(queued.take(PARKED_MAX));
         }
+        // A channel event comes from the connections over which members ask owners.
         if !self.taken.is_empty() || node.has_channel_events() {
             self.active_until_ns = now.mono_ns + ACTIVE_NS;
             self.common
@@ -190,6 +202,8 @@ impl Exact {
             }
         }
         let lessor = self.lessor.as_deref_mut().map(|lessor| lessor as _);
+        // First pass leases and their releases between members. The result of a release goes back
+        // to the adapter like a ruling.
         let mut all = self.grants.deliver(node, lessor, now.mono_ns);
         all.extend(self.grants.turn((table, pump, node), has_peer_set, now));
         for (ticket, rulings) in all {
@@ -197,6 +211,8 @@ impl Exact {
                 receiver(ticket, rulings);
             }
         }
+        // The weight is the sum of the slots, and of the hits reserved for running requests, that
+        // peers held when they fell silent.
         if let weight @ 1.. = self.grants.take_lost_weight() {
             tracing::warn!(
                 event = "peer_slots_dropped",

@@ -9,7 +9,12 @@
 //! An export lacks a peer that is up or listed by discovery, unless its link is caught up and has
 //! carried a frame within 2.5 keepalives, or the peer has announced its stop (spec: use-15). A peer
 //! that has timed out and is no longer listed may still be counting behind a network partition, so
-//! it is missing for an hour too.
+//! it is missing for an hour too. Such a peer has *vanished*.
+//!
+//! The gossip state machine (the *node*) reports each peer as a `Source`, whose `Standing` says
+//! whether this member has the peer's counts. A link is *caught up* once the counts that the peer
+//! already had have arrived. A peer announces its *leave* whenever its gossip shuts down, and its
+//! *stop* only if it has also handed over all its counts and will count no more.
 //!
 //! For each peer this keeps the time up to which its counts have arrived. For a rule's previous
 //! period, such as yesterday for a daily quota, a peer is missing only if it was not caught up at
@@ -109,7 +114,7 @@ struct Peer {
     through_ns: u64,
     /// The monotonic time of its last frame.
     heard_ns: u64,
-    /// Whether it has stopped without announcing that.
+    /// Whether it has timed out without announcing its leave, and so may still be counting.
     has_vanished: bool,
 }
 
@@ -119,6 +124,8 @@ impl Peer {
         let was_up = before.is_some_and(|before| before.source.is_up);
         let has_vanished = match before {
             _ if source.is_up || source.standing == Standing::Stopped => false,
+            // The link has just gone down: by a timeout if the silence was long, or else by a
+            // leave.
             _ if was_up => source.silent_ns >= LEAVE_SILENCE_NS,
             Some(before) => before.has_vanished,
             None => false,
@@ -128,7 +135,9 @@ impl Peer {
                 let behind_ns = source.silent_ns.min(DELIVERY_NS);
                 now.cluster_ns.saturating_sub(behind_ns)
             }
+            // A stopped peer counts nothing more, so its counts stay complete.
             Standing::Stopped => now.cluster_ns,
+            // Its counts are not known to be complete now, so the time does not advance.
             _ => before.map_or(0, |before| before.through_ns),
         };
         Peer {
@@ -139,7 +148,8 @@ impl Peer {
         }
     }
 
-    /// Updates a peer to which the node no longer has a link.
+    /// Updates a peer to which the node no longer has a link. If it was last seen up, a long
+    /// silence means that it has vanished, as in `of`.
     fn unlinked(mut self, now: Now) -> Peer {
         self.has_vanished |=
             now.mono_ns.saturating_sub(self.heard_ns) >= LEAVE_SILENCE_NS && self.source.is_up;
@@ -150,6 +160,10 @@ impl Peer {
     }
 
     /// Why the peer's counts may be missing; `None` if they are current.
+    ///
+    /// A peer of an earlier release does not publish the hits at the very end of a period. A
+    /// stopped peer is listed too, but `status` marks it with `has_stopped`. A peer under another
+    /// secret hashes its keys differently, so its counts match no key here.
     fn lag(&self) -> Option<Lag> {
         match self.source.standing {
             Standing::Current => None,
@@ -165,7 +179,7 @@ impl Peer {
 #[derive(Default)]
 pub(crate) struct Exports {
     peers: BTreeMap<SocketAddr, Peer>,
-    /// The last result of `Billing::exchange`.
+    /// The last result of `Billing::exchange`: what is known of each lookup's former keys.
     pub(crate) former: Vec<KnownKeys>,
     /// The last peer to be neither up nor listed any more, and the cluster time of its last frame.
     departed: Option<(SocketAddr, u64)>,
@@ -187,6 +201,8 @@ impl Exports {
         let up = Vec::from_iter(up.map(|peer| peer.source.node));
         self.peers.retain(|_, peer| {
             let Source { node, .. } = peer.source;
+            // An address that never answered is no departure, nor is a peer that has only moved to
+            // another address. `at_ns` is the time of its last frame, converted to cluster time.
             let was_met = node.is_some() || peer.through_ns > 0;
             let has_left = was_met && !peer.source.is_listed && !up.contains(&node);
             let at_ns = now
@@ -206,9 +222,11 @@ impl Exports {
         self.peers.values().any(|peer| peer.has_vanished)
     }
 
-    /// The `exports` object of the status. The caller knows the two fields that it passes.
+    /// The `exports` object of the status. `is_loading` says that the counter table still lacks
+    /// counts, and `unsettled_lookups` names the lookups in which a peer differs at present.
     pub(crate) fn status(&self, is_loading: bool, unsettled_lookups: Vec<String>) -> ExportStatus {
         let mut peers = Vec::from_iter(&self.peers);
+        // The peer that is furthest behind comes first, and sets the time for the whole export.
         peers.sort_by_key(|(_, peer)| peer.through_ns);
         let behind = peers.iter().filter_map(|(addr, peer)| {
             Some(PeerBehind {

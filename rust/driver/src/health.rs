@@ -5,6 +5,10 @@
 //! to look for conditions that persist: a clock offset, a peer with a different counter secret, a
 //! capacity that is used up, or peers that treat this member as departed. Each of those is logged
 //! at most once a minute.
+//!
+//! Members keep each other's counts by *origin*, which is one run of a member, and by *epoch*,
+//! which is one time bucket of a window. When an origin seems to have departed, its peers *retire*
+//! it: they *compact* its counts into a common total, and stop tracking it.
 
 use std::net::SocketAddr;
 
@@ -16,7 +20,8 @@ use crate::limits::{CLOCK_OFFSET_WARN_NS, WARN_EVERY_NS};
 use crate::stats::RuleName;
 use crate::view::hex;
 
-/// Logs why a member that started `waited_ns` ago may take traffic.
+/// Logs why a member that started `waited_ns` ago may take traffic. It has *caught up* once it has
+/// the counts that its peers had before it started.
 pub(crate) fn log_readiness(readiness: Readiness, waited_ns: u64) {
     let waited_ms = waited_ns / 1_000_000;
     match readiness {
@@ -104,16 +109,19 @@ fn address_of(node: &Node, id: u64) -> Option<SocketAddr> {
     Some(peer.addr)
 }
 
-/// When each warning may be logged again.
+/// When each warning may be logged again. The times are monotonic.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
     clock_ns: u64,
     secret_ns: u64,
     retired_ns: u64,
+    /// The times that a peer did not answer under `pace: exact`, where one member grants each key's
+    /// quota, so that other members took over its keys.
     peer_timeouts: LoggedTotal,
     /// In the order of the list in `check_capacities`.
     capacities: [LoggedTotal; 4],
-    /// The records of keys that have left a lookup, for which the node had no room.
+    /// The records of keys that have left a lookup (a list such as customers), for which the node
+    /// had no room. Release 0.4 needs them for its usage exports.
     former_keys: LoggedTotal,
 }
 
@@ -140,6 +148,10 @@ impl LoggedTotal {
 impl Warnings {
     /// Logs the tables that were full and so have dropped counts, other than those that the node
     /// reports itself. `pump` has the counters of the step between the node and the counter table.
+    ///
+    /// The node has room for a limited number of origins and of epochs (`shelves`). The pump keeps
+    /// the local counts of keys whose rows were evicted (`bases`), and the peers' totals for an
+    /// epoch that is too far ahead of this member's clock (`early`).
     pub(crate) fn check_capacities(&mut self, node: &Node, pump: &PumpStats, now_ns: u64) {
         let refusals = [
             (
@@ -181,7 +193,7 @@ impl Warnings {
     }
 
     /// Logs a clock offset, this member's retirement by its peers, peers that were too slow for
-    /// exact limits, and a peer with another counter secret.
+    /// exact limits, and a peer that hashes its counter keys with another secret.
     pub(crate) fn check(&mut self, node: &Node, clock_offset_ns: i64, now_ns: u64) {
         if clock_offset_ns.unsigned_abs() > CLOCK_OFFSET_WARN_NS && now_ns >= self.clock_ns {
             self.clock_ns = now_ns + WARN_EVERY_NS;

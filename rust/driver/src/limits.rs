@@ -3,6 +3,11 @@
 //! The driver's loop polls the counter table for new hits, and feeds them and the datagrams of
 //! peers to the gossip state machine (the *node*). One iteration of the loop is a *turn*. Each kind
 //! of work has a budget per turn, so that a flood of one kind cannot starve the others.
+//!
+//! A *frame* is one gossip datagram. Names with `ORDERS` concern an operator's control commands,
+//! such as resets. Names with `STAND_IN` concern the *fallback port*, which the kernel chooses
+//! while another process holds the configured one. A starting member *catches up* by fetching the
+//! counts that its peers already have.
 
 /// The table's poll interval after activity.
 pub const POLL_MIN_NS: u64 = gabion_pipeline::wake::POLL_MIN_NS;
@@ -45,7 +50,8 @@ pub const SNAPSHOT_EVERY_NS: u64 = 200_000_000;
 /// Raises [`SNAPSHOT_EVERY_NS`] for very many rules, since a snapshot has an entry for each. With
 /// 50,000 rules a snapshot is kept for 1 s.
 pub const SNAPSHOT_PER_RULE_NS: u64 = 20_000;
-/// The lowest rate at which the cluster clock is slewed: 500 parts per million.
+/// The lowest rate at which the cluster clock is slewed (corrected gradually): 500 parts per
+/// million.
 pub const SLEW_PPM: u64 = 500;
 /// How long the last frames may take to send at a shutdown or reload.
 pub const FAREWELL_NS: u64 = 50_000_000;
@@ -70,5 +76,6 @@ pub const CLOCK_OFFSET_WARN_NS: u64 = 1_000_000_000;
 pub const WARN_EVERY_NS: u64 = 60_000_000_000;
 /// How long after a start a key reset waits for the peers' counts, which it must clear too.
 pub const RESET_CATCH_UP_NS: u64 = gabion_node::limits::WARM_CATCH_UP_NS;
-/// How long [`gabion_node::Node::is_warm`] waits for peers that do not answer.
+/// How long [`gabion_node::Node::is_warm`], and so a key reset after a start, waits for peers that
+/// do not answer.
 pub const RESET_CONNECT_NS: u64 = gabion_node::limits::WARM_CONNECT_NS;

@@ -38,12 +38,14 @@ struct Difference {
 #[derive(Default)]
 pub(crate) struct Comparison {
     differences: BTreeMap<(u32, SocketAddr), Difference>,
-    /// The lookups in which any peer differs at present.
+    /// The lookups in which any peer differs at present, however briefly, for usage exports.
     pub(crate) unsettled: BTreeSet<String>,
+    /// When the next line may be logged.
     quiet_until_ns: u64,
 }
 
-/// One digest for each name of a lookup. A lookup that has not been loaded has the digest 0.
+/// One digest for each name of a lookup. Lookups are among a policy's `attributes`, and `followed`
+/// lists those that read a source. A lookup that has not been loaded has the digest 0.
 ///
 /// Policies of different domains can use one name for different lists. The name then has the sum of
 /// their distinct digests, which does not depend on their order.
@@ -51,7 +53,8 @@ fn digests_of(attributes: &Attributes) -> Vec<(LookupDigest, Followed<'_>)> {
     let mut all = Vec::<(LookupDigest, Followed<'_>)>::new();
     let mut seen = BTreeSet::new();
     for lookup in followed(attributes) {
-        // Peers know a lookup by the upper half of the hash of its name.
+        // Peers know a lookup by the upper half of the hash of its name. `flag_name` only supplies
+        // that hash.
         let name = u32::try_from(flag_name(lookup.name) >> 32).unwrap_or(0);
         let digest = lookup.list.snapshot().map_or(0, |copy| copy.digest());
         if !seen.insert((lookup.name, digest)) {
@@ -66,7 +69,8 @@ fn digests_of(attributes: &Attributes) -> Vec<(LookupDigest, Followed<'_>)> {
 }
 
 impl Comparison {
-    /// Gives the node this member's digests, and returns the differences that have lasted.
+    /// Gives the gossip state machine (`node`) this member's digests to send, and returns the
+    /// differences that have lasted.
     pub(crate) fn run(
         &mut self,
         attributes: &Attributes,
@@ -99,6 +103,7 @@ impl Comparison {
             self.differences.insert((name, peer), difference);
             self.unsettled.insert(lookup.name.to_owned());
             let for_ns = now_ns - difference.since_ns;
+            // A file has no polling interval, so it gets only the grace period.
             if for_ns >= GRACE_NS + 2 * lookup.source.every_ns().unwrap_or(0) {
                 self.log(lookup, peer, now_ns);
                 lasting.push(LookupDifference {

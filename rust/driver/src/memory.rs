@@ -10,7 +10,8 @@ use gabion_table::SubSpec;
 
 /// Table bytes per cell: about two cells for each row of a full table.
 const TABLE_BYTES_PER_CELL: u64 = 40;
-/// The same with sliding windows, where a key needs a cell for each bucket that it was hit in.
+/// The same if any rule keeps more than two epochs. Under a sliding window, for example, a key
+/// needs a cell for each bucket that it was hit in.
 const SLIDING_TABLE_BYTES_PER_CELL: u64 = 16;
 const MIN_CELLS: u64 = 4_096;
 const MAX_CELLS: u64 = 1 << 28;
@@ -46,8 +47,13 @@ pub fn size_tunables(
     tunables.set_cell_budget(cells, rules.iter().map(epochs_kept));
 }
 
-/// The number of epochs that a rule keeps. A token bucket's history is replicated in time slots,
-/// each with one epoch for hits and one for checkpoints; some buckets add a series of long slots.
+/// The number of epochs for which a rule keeps cells: those that count now, and a token bucket's
+/// history.
+///
+/// That history is replicated in time intervals called *slots*. One *series* of slots has the hits,
+/// and another has *checkpoints*, which record how empty the bucket was. If the slots are short
+/// compared with the bucket's refill time, a third series of long slots keeps checkpoints for long
+/// enough.
 ///
 /// Each series counts as `Slot::LIVE + 1` = 17 epochs, so a token bucket adds 34, or 51 with long
 /// slots.
@@ -74,8 +80,9 @@ pub fn memory_bound(table_bytes: u64, rules: &[SubSpec], tunables: &Tunables) ->
 
 /// Lowers the pump's capacities to suit the node's cell budget.
 ///
-/// `bases_max` bounds the counts that the pump remembers apart from the table's rows, and
-/// `early_max` the peers' totals that wait for an epoch too far ahead for the table.
+/// `bases_max` bounds the local counts that the pump remembers after their rows were evicted.
+/// `early_max` bounds the peers' totals that wait because their epoch is too far ahead for the
+/// table.
 pub(crate) fn size_pump(mut pump: gabion_pump::Tunables, node: &Tunables) -> gabion_pump::Tunables {
     let cells = node.max_cells as usize;
     pump.bases_max = pump.bases_max.min(cells);

@@ -43,8 +43,11 @@ const REFUSALS: [(Refusal, &[&str]); 3] = [
 /// Why this member has dropped frames that it received.
 #[derive(Clone, Copy)]
 enum Refusal {
+    /// The signature is missing, unexpected or wrong.
     Signature,
+    /// The frame is of another cluster.
     Cluster,
+    /// The frame has a format that this release cannot read.
     Version,
 }
 
@@ -109,15 +112,17 @@ fn has_lasted(since_ns: u64, now_ns: u64) -> bool {
 /// Watches the snapshots of one driver.
 #[derive(Default)]
 pub(crate) struct Monitor {
+    /// The time of the first snapshot.
     started_ns: Option<u64>,
     /// When the member last had its configured port, or a fallback port while the process that it
     /// replaces was still running.
     bound_ns: u64,
     peers: BTreeMap<SocketAddr, Peer>,
-    /// Whether there ever was a peer, or the lack of one was reported.
+    /// Whether a peer was ever up, or the lack of one was reported.
     had_peers: bool,
     /// In the order of [`REFUSALS`].
     refusals: [Refused; REFUSALS.len()],
+    /// When the next error may be logged.
     quiet_until_ns: u64,
 }
 
@@ -133,10 +138,13 @@ impl Monitor {
         let terms = &hosting.terms;
         let now_ns = driver.taken_mono_ns;
         let started_ns = *self.started_ns.get_or_insert(now_ns);
+        // `stands_in_for` is set while the member uses a fallback port because its own is taken.
+        // That is routine only while the process that it replaces still runs.
         let has_port = match driver.stands_in_for {
             Some(_) => hosting.has_predecessor,
             None => driver.local_addr.is_some(),
         };
+        // The grace period starts at the first snapshot, even if the port was never bound.
         if has_port || now_ns == started_ns {
             self.bound_ns = now_ns;
         }
@@ -186,6 +194,7 @@ impl Monitor {
         let now_ns = driver.taken_mono_ns;
         let members = driver.peers.iter().filter(|p| p.configured || p.up);
         let states = members.map(|peer| {
+            // A peer has an identity once it has been heard, so this one was up a moment ago.
             let announced_leave = !peer.up && peer.identity.is_some();
             let announced_leave = announced_leave && peer.silent_ns < LEAVE_SILENCE_NS;
             // A peer that has announced its leave is not unreachable, although discovery may go on

@@ -1,9 +1,10 @@
 //! Carries an operator's control commands, called *orders* in identifiers, to the gossip thread.
 //!
 //! There are three commands. A key reset clears the counts of some keys. A limiter reset raises the
-//! *era* (reset generation) of a rule's counters. The era is hashed into every key, so all keys
-//! start from zero. A flag change sets a named percentage that rules can depend on. The eras and
-//! flags together are the `Registers`.
+//! *era* (reset generation) of a *limiter*, which is a rule's named set of counters. The era is
+//! hashed into every key, so all keys start from zero. A flag change sets a named percentage that
+//! rules can depend on. The eras and flags together are the `Registers`. Limiters and flags are
+//! named by 64-bit hashes of their names.
 //!
 //! The driver's handle sends a `Command`, and the gossip loop gives it to the gossip state machine
 //! (the *node*), which replicates it and resolves conflicts between members. `CommandCursor` then
@@ -49,6 +50,7 @@ impl Registers {
         flags: impl IntoIterator<Item = FlagEntry>,
     ) -> Registers {
         let mut registers = Registers {
+            // Era 0 is the default, and needs no entry.
             eras: eras.into_iter().filter(|entry| entry.era > 0).collect(),
             flags: flags.into_iter().collect(),
         };
@@ -74,7 +76,8 @@ impl Registers {
             .map_or(0, |entry| entry.era)
     }
 
-    /// The value of a flag (`gabion_rule::flag_name`); `None` if it has its default.
+    /// The percentage of keys for which a flag (`gabion_rule::flag_name`) is on; `None` if it has
+    /// its default.
     pub fn flag(&self, flag: u64) -> Option<Share> {
         let end = self.flags.partition_point(|entry| entry.flag <= flag);
         let last = end.checked_sub(1).and_then(|at| self.flags.get(at));
@@ -97,7 +100,7 @@ impl Registers {
 /// The control commands that a driver starts with, and the callback for changes.
 #[derive(Default)]
 pub struct StandingOrders {
-    /// The state kept in an nginx zone or by the previous driver.
+    /// The eras and flags that nginx has kept in shared memory, or that the previous driver had.
     pub kept: Registers,
     /// Called on the gossip thread for each entry at the start, and for each change. Must not
     /// block.
@@ -123,12 +126,13 @@ pub(crate) enum Command {
     Reset(Reset),
     /// A question for all peers, such as their busiest keys. It only shares the channel.
     Survey(Caller),
-    /// Raises a limiter's era.
+    /// Raises a limiter's era, and answers with the new era.
     Raise {
         limiter: u64,
         answer: oneshot::Sender<Result<u32, OrderError>>,
     },
-    /// Sets a flag.
+    /// Sets a flag, or restores its default with `None`. The answer says whether the change reaches
+    /// all members or, because gossip is unsigned, only this one.
     Set {
         flag: u64,
         share: Option<Share>,
@@ -141,8 +145,10 @@ pub(crate) struct CommandQueue {
     commands: tokio::sync::mpsc::Receiver<Command>,
     /// A command that `wait` has received, and that `serve` has yet to execute.
     next: Option<Command>,
-    /// Key resets that wait until a starting member has its peers' counts.
+    /// Key resets that wait until a starting member has its peers' counts. A reset forgives only
+    /// the hits that this member knows, so an early one would leave the others counting.
     resets: Vec<Reset>,
+    /// Runs the surveys. The loop drives it separately.
     pub(crate) surveyor: Surveyor,
 }
 
@@ -218,7 +224,8 @@ impl CommandQueue {
     }
 }
 
-/// The position in the node's command log up to which the adapter was notified.
+/// The position in the node's command log up to which the adapter was notified. Every change takes
+/// the next position, and `Node::orders_head` is the latest.
 pub(crate) struct CommandCursor {
     position: u64,
 }

@@ -25,8 +25,9 @@ pub(crate) enum Step {
     Nothing,
     /// There is a new socket.
     Bound,
-    /// The configured address is now bound, but frames still use the fallback port. Send the leave
-    /// message through that, then call [`Port::take_wanted`].
+    /// The configured address is now bound, but frames still use the fallback port. Peers know a
+    /// member by its address, so tell them through the fallback port that it leaves, and then call
+    /// [`Port::take_wanted`].
     Freed,
 }
 
@@ -41,6 +42,7 @@ pub(crate) struct Port {
     next: Option<Box<dyn Link>>,
     /// When binding began to fail; `None` if the last attempt succeeded.
     failing_since_ns: Option<u64>,
+    /// The monotonic time of the next attempt to bind.
     retry_at_ns: u64,
     /// The current backoff between attempts to bind.
     pause_ns: u64,
@@ -75,6 +77,7 @@ impl Port {
         self.on_fallback.then_some(self.wanted)
     }
 
+    /// The sizes of the kernel's receive and send buffers, in bytes.
     pub(crate) fn buffers(&self) -> (usize, usize) {
         self.link.as_ref().map_or((0, 0), |link| link.buffers())
     }
@@ -120,6 +123,7 @@ impl Port {
         }
     }
 
+    /// Starts to use a socket on the configured address.
     fn adopt(&mut self, link: Box<dyn Link>, stats: &mut DriverStats) {
         let again = stats.binds > 0 || stats.bind_failures > 0;
         stats.binds += 1;
@@ -154,11 +158,14 @@ impl Port {
                  binding is retried; free the address or configure another"
             );
         }
+        // On a fallback port the attempts do not back off, so that the configured port is taken as
+        // soon as it is free.
         if self.on_fallback {
             return Step::Nothing;
         }
         self.back_off();
         let long = mono_ns.saturating_sub(since_ns) >= STAND_IN_AFTER_NS;
+        // Another port helps only if a particular port is in use, not if the IP address is wrong.
         let taken = error.kind() == std::io::ErrorKind::AddrInUse && self.wanted.port() != 0;
         if !long || !taken {
             return Step::Nothing;
@@ -208,7 +215,8 @@ impl Port {
     }
 
     /// Returns how many frames of a non-empty batch were sent or dropped; 0 if the send buffer is
-    /// full.
+    /// full. Without a socket all frames are dropped. An error concerns the first frame, so only
+    /// that frame is dropped.
     pub(crate) fn send(&mut self, batch: &[Datagram], stats: &mut DriverStats) -> usize {
         let Some(link) = &self.link else {
             return batch.len();

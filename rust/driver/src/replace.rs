@@ -6,9 +6,11 @@
 //!
 //! The caller copies the counts to the new table itself, in one of two ways:
 //!
-//! - It calls `pause`, copies the counts, and calls `resume`. Gossip stops meanwhile.
+//! - It calls `pause`, copies the counts, and calls `resume`. Gossip stops meanwhile. This is the
+//!   older way, which stays because it is public API.
 //! - It calls `switch`, which moves both decisions and gossip to the new table at once. It then
-//!   copies the counts, and calls `end_copy`.
+//!   copies the counts, and calls `end_copy`. Gossip goes on during the copy, so the runtime of
+//!   gabiond, the Envoy module and the library reloads this way.
 //!
 //! In the other direction, the loop reports when the table has the counts of the gossip state
 //! machine (the *node*), and which removed rules still have counts there.
@@ -27,7 +29,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// The configuration that a driver resumes with.
 pub struct Next<T> {
-    /// The counters.
+    /// The new counter table.
     pub table: Arc<T>,
     /// In the order of the table's rules.
     pub rules: Vec<SubSpec>,
@@ -45,8 +47,8 @@ pub struct Next<T> {
     pub discovery: Option<Box<dyn PeerDiscovery>>,
 }
 
-/// Moves a driver to another table in two steps, pause and resume, so that it does not write to the
-/// old table while the counts are copied.
+/// Moves a driver to another table: with `pause` and `resume`, so that it does not write to the old
+/// table while the counts are copied, or with `switch`, without a pause.
 pub struct Replacer<T> {
     requests: UnboundedSender<Request<T>>,
     restored: Arc<Restored>,
@@ -67,9 +69,13 @@ pub(crate) enum Request<T> {
 /// The caller's function that makes requests use the new table.
 type Step = Box<dyn FnOnce() + Send>;
 
-/// The moment at which decisions move to another table. It comes between two turns, so the loop
-/// never works on one table while requests are charged to the other.
+/// The moment at which decisions move to another table.
+///
+/// The loop normally runs the step between two turns, so that it does not work on one table while
+/// requests are charged to the other. If the loop is late, the caller runs the step, and the loop
+/// stays on the old table until it takes this request.
 pub(crate) struct Switch {
+    /// Shared with the caller; `None` once either thread has taken it.
     step: Arc<Mutex<Option<Step>>>,
     /// Receives how long the loop took.
     pub(crate) done: mpsc::Sender<Duration>,
@@ -189,8 +195,12 @@ pub(crate) struct ReloadReceiver<T> {
     /// A request that has been received, but not taken.
     next: Option<Request<T>>,
     restored: Arc<Restored>,
+    /// The configurations that the loop has adopted after its first. It can trail
+    /// `Restored::reloads`, which counts those that were sent.
     reloads: u64,
-    /// [`Node::orders_head`] when the retained limiters were last listed.
+    /// [`Node::orders_head`] when the retained limiters were last listed. That is the position of
+    /// the latest entry in the node's replicated log of resets, flags and removed rules. Peers
+    /// report removed rules through that log, so the list is renewed when the position moves.
     listed_at: Option<u64>,
 }
 
@@ -199,6 +209,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl<T> ReloadReceiver<T> {
     /// Takes the next request. If `wait` returns true for it, the request stays first in the queue.
+    /// The loop uses that to hold back a switch until it has read all rows of the previous reload.
     pub(crate) fn take(&mut self, wait: impl FnOnce(&Request<T>) -> bool) -> Option<Request<T>> {
         self.next = self.next.take().or_else(|| self.requests.try_recv().ok());
         self.next.take_if(|request| !wait(request))
@@ -212,7 +223,8 @@ impl<T> ReloadReceiver<T> {
         self.next.is_some()
     }
 
-    /// Whether [`ReloadReceiver::arrival`] is worth waiting for between turns.
+    /// Whether [`ReloadReceiver::arrival`] is worth waiting for between turns. With a request held
+    /// back or the channel closed, it would resolve at once, and the loop would spin.
     pub(crate) fn is_listening(&self) -> bool {
         self.next.is_none() && !self.requests.is_closed()
     }
@@ -231,8 +243,9 @@ impl<T> ReloadReceiver<T> {
 
     /// Reports the node's state to the [`Replacer`], after a turn that left nothing to do.
     ///
-    /// The table is complete once no state file is being read, no peer is sending its counts, and
-    /// no token bucket waits for those counts (`has_waiting_keys`).
+    /// The table is complete once no state file is being read and no peer is sending its counts.
+    /// The rows of token buckets are computed from those counts afterwards, so none may still be
+    /// waiting either (`has_waiting_keys`).
     pub(crate) fn observe(&mut self, node: &Node, has_waiting_keys: bool) {
         if node.is_restoring() {
             return;
@@ -241,6 +254,7 @@ impl<T> ReloadReceiver<T> {
             self.list_retained(node);
         }
         let done = &self.restored.done;
+        // The first condition means that this configuration has been reported already.
         if done.load(Ordering::Relaxed) > self.reloads || has_waiting_keys {
             return;
         }

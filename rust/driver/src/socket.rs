@@ -111,15 +111,18 @@ impl Link for UdpLink {
             let mut buffers = inbox.buffers.each_mut().map(|b| io::IoSliceMut::new(b));
             count = batcher.recv((&self.socket).into(), &mut buffers, &mut inbox.headers)?;
             // A short batch emptied the queue. `WouldBlock` clears readiness and saves a syscall.
+            // quinn reads at most `BATCH_SIZE` datagrams in a call, which depends on the platform.
             if count < BATCH_FRAMES.min(BATCH_SIZE) {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
             Ok(count)
         });
+        // If datagrams were read, the `WouldBlock` above was only for tokio.
         if count > 0 { Ok(count) } else { result }
     }
 
     fn try_send(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
+        // An IPv6 socket reaches an IPv4 peer at its IPv4-mapped address.
         let to = for_family(to, self.local);
         self.socket.try_send_to(bytes, to).map(|_sent| ())
     }

@@ -78,7 +78,7 @@ impl StateFile {
     }
 }
 
-/// The secret that counter keys are hashed with.
+/// The secret that counter keys are hashed with, also called the *counter secret*.
 ///
 /// Saved keys match clients only under the same secret. So a member with neither gossip nor a
 /// counter secret generates a secret, stores it in the file and reuses it. Any other secret is
@@ -108,7 +108,9 @@ impl KeySecret {
 
 #[derive(Clone)]
 enum Medium {
+    /// A state file, which outlasts restarts.
     Disk(StateFile),
+    /// An anonymous file in memory, which outlasts only reloads.
     Memory(handoff::Handoff),
 }
 

@@ -16,7 +16,7 @@ use gabion_pump::PumpStats;
 pub struct RuleName {
     /// Its name and settings, in configuration syntax.
     pub text: String,
-    /// The digest of its limit, as sent to peers.
+    /// A hash of its limit, which peers compare with theirs to notice a difference.
     pub digest: u64,
 }
 
@@ -65,7 +65,7 @@ pub struct DriverSnapshot {
     pub node: u64,
     /// The id of this run of the member.
     pub incarnation: u64,
-    /// Increases with each restart of the node within that run.
+    /// Increases with each restart of the node within that run, and when its address changes.
     pub session: u32,
     /// The socket's address, or `None` while unbound.
     pub local_addr: Option<SocketAddr>,
@@ -99,8 +99,9 @@ pub struct DriverSnapshot {
 }
 
 impl DriverSnapshot {
-    /// The bound of the limiter at `index`. `None` if none was computed yet, or if `digest` does
-    /// not match because a reload is in progress.
+    /// The entry of `bounds` for the rule at `index`, whose limit the caller knows by `digest`.
+    /// `None` if none was computed yet, or if `digest` does not match because a reload is in
+    /// progress.
     pub fn bound(&self, index: usize, digest: u64) -> Option<&RuleBound> {
         if self.rules.get(index)?.digest != digest {
             return None;

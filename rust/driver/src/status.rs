@@ -11,6 +11,10 @@
 //! During an upgrade the writer can be of an earlier release, so a missing field takes its default
 //! and an unknown field is ignored. Ids and digests are 16 hexadecimal digits, since JSON numbers
 //! would round them. `docs/reference/status.md` describes the fields for users.
+//!
+//! Members do not exchange their rules, only two hashes of each. The *short identity* names a
+//! rule's counters, and the *digest* covers its limit. A *frame* is one gossip datagram, and a
+//! *row* is one key's count in a frame.
 
 use std::collections::BTreeMap;
 
@@ -29,13 +33,13 @@ pub struct GossipStatus {
     pub node: Option<String>,
     /// The id of this run of the member.
     pub incarnation: Option<String>,
-    /// Increases with each restart of the node within that run.
+    /// Increases with each restart of the node within that run, and when its address changes.
     pub session: u32,
     /// False once the driver's thread has ended.
     pub running: bool,
     /// The socket's address; `None` while it is unbound.
     pub bound: Option<String>,
-    /// The configured address, while a fallback port is in use.
+    /// The configured address, while another process holds it and this member uses a fallback port.
     pub fallback_for: Option<String>,
     /// The older name of `fallback_for`.
     pub stands_in_for: Option<String>,
@@ -67,16 +71,19 @@ pub struct GossipStatus {
     pub pump_counters: NamedCounts,
     /// The counters of the loop and its socket.
     pub driver_counters: NamedCounts,
+    /// The lookups that have differed at a peer for some time.
     /// [`crate::DriverHandle::complete_status`] adds this and the next two fields.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lookup_differences: Vec<LookupDifference>,
     /// `None` until the driver has published its first snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exports: Option<ExportStatus>,
-    /// The largest limit of any key, by the short identity of its rule.
+    /// The largest limit that any key has had, by the short identity of its rule. Only rules in
+    /// which a key has had more than the rule's own limit are listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub largest_limits: Option<BTreeMap<String, u64>>,
-    /// [`crate::DriverHandle::problem`], which the adapter adds.
+    /// What has kept limits from being shared, with its remedy. The host of the driver adds it from
+    /// [`crate::DriverHandle::problem`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// The age of the status, which nginx adds because another process has published it.
@@ -243,13 +250,13 @@ pub struct PeerBehind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Lag {
-    /// Its release does not publish the last hits of a period.
+    /// Its release does not publish the last hits of a billing period, such as a day.
     EarlierRelease,
     /// It is still sending them.
     CatchingUp,
     /// It is down or silent.
     Unreachable,
-    /// It counts under another secret.
+    /// It hashes its keys with another secret, so its counts match no key here.
     OtherSecret,
     /// A reason that this release does not know.
     #[default]

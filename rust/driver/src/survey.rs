@@ -15,8 +15,9 @@
 //! at a time, and starts at most ten a second. Callers with the same question share a survey. A
 //! member answers 40 questions a second, with a burst of 8, and drops the rest (spec: srv-2).
 //!
-//! A survey can also carry an *inquiry*, whose bytes only the adapters read. [`desk`] has it
-//! answered (spec: srv-5).
+//! A survey can also carry an *inquiry*, a further question such as a search of the peers' history.
+//! Its bytes are opaque here, and only the admin API at each end reads them. A question gets an
+//! *answer* of keys, and an inquiry gets a *reply*, which [`desk`] has made (spec: srv-5).
 // defines: srv-1, srv-3
 
 mod desk;
@@ -68,7 +69,7 @@ pub enum Gap {
     EarlierRelease,
     /// It does not sample keys.
     NoSamples,
-    /// It counts under another secret.
+    /// It hashes its keys with another secret, so they mean nothing here.
     OtherSecret,
 }
 
@@ -89,6 +90,7 @@ pub struct Survey {
 
 /// A caller that waits for a survey.
 pub(crate) struct Caller {
+    /// Which rule's keys are wanted, and how many at most.
     pub(crate) question: Question,
     /// Empty for none.
     pub(crate) inquiry: Vec<u8>,
@@ -120,7 +122,9 @@ struct Running {
     answers: BTreeMap<u64, Answer>,
     /// The peers that cannot be asked.
     unasked: Vec<(SocketAddr, Gap)>,
+    /// When the peers are next asked.
     repeat_ns: u64,
+    /// When the survey times out.
     end_ns: u64,
 }
 
@@ -129,9 +133,11 @@ struct Running {
 pub(crate) struct Surveyor {
     waiting: VecDeque<Caller>,
     running: Option<Running>,
+    /// The earliest start of the next survey.
     next_start_ns: u64,
     /// The state of the rate limit on this member's answers; see `may_answer`.
     answered_until_ns: u64,
+    /// Replies to the inquiries of peers.
     desk: Desk,
     /// The time of the last turn.
     turned_ns: u64,
@@ -149,6 +155,7 @@ impl Answer {
         }
     }
 
+    /// Whether the peer should be asked again. Any gap but `NoAnswer` is final.
     fn is_awaited(&self) -> bool {
         [self.gap, self.reply_gap].contains(&Some(Gap::NoAnswer))
     }
@@ -156,6 +163,7 @@ impl Answer {
     fn take(&mut self, message: Surveying) {
         match message {
             Surveying::Keys { part, parts, keys } => {
+                // No peer is asked for more than 255 keys, so no more are kept.
                 let room = usize::from(u8::MAX).saturating_sub(self.keys.len());
                 let keys = keys.into_iter().take(room);
                 self.keys
@@ -166,6 +174,7 @@ impl Answer {
                     self.gap = None;
                 }
             }
+            // The peer has answered that it samples no keys.
             Surveying::Untracked => self.gap = Some(Gap::NoSamples),
             Surveying::Reply { part, parts, body } => {
                 self.reply.insert(part, body);
@@ -181,6 +190,7 @@ impl Answer {
 impl Running {
     fn start(callers: Vec<Caller>, node: &impl CarriesSurveys, now_ns: u64) -> Option<Running> {
         let mut running = Running {
+            // Surveys start at different times, so the time serves as a token.
             token: now_ns,
             question: callers.first()?.question,
             inquiry: callers.first()?.inquiry.clone(),
@@ -196,6 +206,7 @@ impl Running {
                     let reply_gap = (!running.inquiry.is_empty()).then_some(Gap::NoAnswer);
                     running.answers.insert(member, Answer::new(addr, reply_gap));
                 }
+                // Its release answers questions, but must not be sent an inquiry.
                 Respondent::WithoutInquiries(member) => {
                     let answer = Answer::new(addr, Some(Gap::EarlierRelease));
                     running.answers.insert(member, answer);
@@ -266,6 +277,7 @@ impl Running {
                     continue;
                 };
                 sum.hits = sum.hits.saturating_add(busy.hits);
+                // Hits are estimates, and `hits_error` is how many may belong to other keys.
                 sum.hits_error = sum.hits_error.saturating_add(busy.hits_error);
                 // `sealed` is the key's encrypted text, which some peers may withhold.
                 if sum.sealed.is_empty() {
@@ -284,7 +296,8 @@ impl Running {
 }
 
 impl Surveyor {
-    /// Queues a caller, or drops it if too many wait.
+    /// Queues a caller. It is dropped, which closes its channel, if too many wait or its inquiry
+    /// does not fit in one message.
     pub(crate) fn add(&mut self, caller: Caller) {
         if self.waiting.len() < WAITING_MAX && caller.inquiry.len() <= Surveying::BODY_BYTES_MAX {
             self.waiting.push_back(caller);
@@ -320,6 +333,8 @@ impl Surveyor {
             message,
         }) = node.next_survey_arrival()
         {
+            // A message is a peer's question, a peer's inquiry, or part of an answer to this
+            // member's survey. An answer with the token of an earlier survey is dropped.
             let running = self.running.as_mut().filter(|survey| survey.token == token);
             if let Surveying::Question(question) = message {
                 if self.may_answer(now_ns) {

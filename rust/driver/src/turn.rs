@@ -10,6 +10,18 @@
 //! Each step has a fixed budget, so that none starves the others. Socket errors do not end the
 //! loop, and frames that do not fit in the kernel's buffer are kept until they do.
 //!
+//! Several steps serve features that live in other modules:
+//!
+//! - A *command* resets keys or a *limiter* (a rule's set of counters), or sets a *flag*, a
+//!   percentage that rules can depend on.
+//! - Under an *exact* limit, or in a queue, a request waits until the member that owns its key
+//!   grants it.
+//! - A *survey* asks the peers for their busiest keys.
+//! - A *lookup* is a list such as customers and their plans, and an *export* reports each
+//!   customer's usage for billing.
+//! - The *state thread* loads and saves counts, through closures (*jobs*) that the loop runs on the
+//!   node.
+//!
 //! The submodules have the other methods of `Loop`: `wait` sleeps between turns, `reload` adopts
 //! new rules, `status` publishes health, and `leave` ends the loop.
 
@@ -55,8 +67,11 @@ use crate::stats::DriverStats;
 
 /// State that survives restarts of the loop.
 pub(crate) struct LoopState<T, B> {
+    /// Opens sockets. Tests replace it.
     pub(crate) binder: B,
+    /// Receives new rules and tables.
     pub(crate) reloads: ReloadReceiver<T>,
+    /// The task that finds peers, and its latest set of addresses.
     pub(crate) discovery: Discovery,
     /// Moves the cluster clock towards the peers' time.
     pub(crate) steering: Steering,
@@ -73,10 +88,14 @@ pub(crate) struct LoopState<T, B> {
 
 /// One run of the loop, until a panic or shutdown.
 pub(crate) struct Loop<'a, T: Counters, B> {
+    /// The counter table, which a reload replaces.
     table: &'a mut Arc<T>,
+    /// The configuration, from which each run builds its node and its pump.
     blueprint: &'a mut Blueprint,
     kept: &'a mut LoopState<T, B>,
+    /// What the loop and the adapter's handle exchange: settings, callbacks and status.
     shared: &'a Shared,
+    /// Becomes true, or closes, when the loop must end.
     stopped: watch::Receiver<bool>,
     node: Node,
     /// How far the adapter has been told of limiter resets and flag changes.
@@ -85,6 +104,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     reset_cursor: ResetCursor,
     started_ns: u64,
     pump: Pump,
+    /// The UDP socket, and the attempts to bind it.
     port: Port,
     entropy: Entropy,
     received: Box<Inbox>,
@@ -102,10 +122,15 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     snapshot_due_ns: u64,
     /// Cluster time minus the host's clock at the last reading.
     clock_offset_ns: i64,
+    /// Throttles the log lines about lasting conditions.
     warnings: Warnings,
+    /// Reports a port that stays taken, and peers that stay unreachable.
     monitor: Monitor,
+    /// Compares this member's lookups with its peers'.
     lookups: Comparison,
+    /// Tracks which peers' counts an export may lack.
     exports: Exports,
+    /// Notices the changes that can give a queued request another limit.
     changes: Changes,
     /// The calls that the state thread wants to make on the node.
     state: Option<Jobs>,
@@ -123,9 +148,11 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         kept.discovery.peers.mark_changed();
         kept.discovery.has_ended = false;
         kept.steering = Steering::new(blueprint.clock.offset_ns(), monotonic_ns());
+        // The state of exact limits survives, and must learn that the node and the pump are new.
         kept.exact.grants.restart();
         let mut node = blueprint.node();
         let pump = blueprint.pump(&mut node);
+        // `registers` has the limiter resets and flags from before, which the new node lacks.
         let cursor = CommandCursor::start(&mut node, &shared.registers.load());
         let state = kept.state.as_ref().map(|link| link.connect(&mut node));
         Self {
@@ -163,6 +190,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         loop {
             self.follow_reloads().await;
             if *self.stopped.borrow() || self.stopped.has_changed().is_err() {
+                // Wait until the peers have this member's counts, and then tell them that it
+                // leaves.
                 self.hand_over().await;
                 return self.flush(Some(Input::Leave)).await;
             }
@@ -170,6 +199,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                 // More work is waiting; only let the discovery task run.
                 tokio::task::yield_now().await;
             } else {
+                // Nothing is left to move, so a reload that waits for its counts may be complete.
                 self.kept
                     .reloads
                     .observe(&self.node, self.pump.has_waiting_keys());
@@ -190,6 +220,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             let until_ns = monotonic_ns() + FLUSH_MAX_NS;
             while self.pump_if_due(true) && monotonic_ns() < until_ns {}
         }
+        // The last save must have what exports need: the latest names of customers, and which peers
+        // have stopped for good.
         self.exchange_billing();
         self.node.share_stops();
         let now = self.now();
@@ -230,11 +262,16 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let connection = self.connection();
         self.pump.set_connection(connection);
         self.run_commands();
+        // The node sends a fingerprint of the secret that keys are hashed with, so that members
+        // with different secrets notice.
         let fingerprint = self.shared.key_fingerprint.load(Ordering::Relaxed);
         self.node.set_key_fingerprint(fingerprint);
         let received = self.receive();
+        // The datagrams may have brought the commands of peers.
         self.publish_commands();
         let has_job = self.state.as_mut().is_some_and(Jobs::has_job);
+        // Datagrams may have brought totals for the table, and a job may save the latest hits, so
+        // either forces a poll.
         let pump_busy = self.pump_if_due(received > 0 || has_job);
         self.reset_keys();
         let now = self.now();
@@ -289,6 +326,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 
     /// Whether this member can reach its peers yet, which the pump needs to judge readiness.
+    ///
+    /// It is `Open` with a socket and a peer set, or for a member without a cluster that has loaded
+    /// its counts. It is `Held` while the state file loads, during which the wait for peers does
+    /// not time out.
     fn connection(&self) -> Connection {
         let is_alone = self.kept.state.as_ref().is_some_and(StateLink::is_alone);
         if is_alone || (self.discovered.is_some() && self.port.is_open()) {
@@ -310,6 +351,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             Step::Bound => {}
             Step::Freed => self.move_to_wanted(),
         }
+        // A fallback port, which is used while the configured one is taken, is not remembered.
         if self.port.stands_in_for().is_none() {
             self.kept.bound = self.port.local_addr();
         }
@@ -324,6 +366,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let now = self.now();
         self.node.handle(Input::Leave, now);
         self.transmit();
+        // Unsent frames belong to the old session, and must not leave from the new address.
         self.outgoing.clear();
         self.blueprint.next_session();
         self.node.rejoin(self.blueprint.session(), self.now());
@@ -341,8 +384,9 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         });
     }
 
-    /// Executes queued key resets once the node has caught up. Runs the pump before each, so that
-    /// it covers the latest hits, and after it, to clear the rows.
+    /// Executes queued key resets once the node has its peers' counts, and no reload is copying
+    /// rows. Runs the pump before each reset, so that it covers the latest hits, and after it, to
+    /// clear the rows.
     fn reset_keys(&mut self) {
         for reset in self.kept.commands.take_resets(|| self.pump.takes_resets()) {
             self.pump_if_due(true);
@@ -352,6 +396,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                 .publish(&self.node, &self.shared.reset_listener);
             let _ = reset.answer.send(done.map_err(Into::into));
         }
+        // This reports the resets that have come from peers.
         self.reset_cursor
             .publish(&self.node, &self.shared.reset_listener);
     }
@@ -384,18 +429,23 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if !active && !self.schedule.is_due(now.mono_ns) {
             return false;
         }
+        // The allowance is how much requests may use before they wake the loop, and a poll renews
+        // it. `idle` records requests, so that the loop can suspend polling while there are none.
         let allowance = &self.shared.waker.allowance;
         let peers = self.node.peer_count();
         self.schedule.start_poll(allowance, peers, now.mono_ns);
         if let Some(idle) = self.shared.waker.idle() {
             self.rest.start_poll(idle, now.mono_ns);
         }
-        // A member is retired if its peers took it for departed. The pump then gives it a new id.
+        // A member is *retired* if its peers took it for departed and compacted its counts. The
+        // pump then gives it a new incarnation, the id of one run under which peers file its
+        // counts.
         let was_retired = self.node.is_retired();
         let turn = self.pump.turn(&**self.table, &mut self.node, now);
         if was_retired && !self.node.is_retired() {
             log_renewal();
         }
+        // Counts have moved, so the next save must not be skipped.
         if !turn.idle
             && let Some(jobs) = &mut self.state
         {
@@ -465,6 +515,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             Ok(false) => return,
             Ok(true) => {}
             Err(_ended) if discovery.has_ended => return,
+            // Discovery has just ended. This is counted once, and its last set is still taken.
             Err(_ended) => {
                 discovery.has_ended = true;
                 self.kept.stats.discovery_ended += 1;
@@ -483,7 +534,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.kept.stats.peer_sets += 1;
         self.discovered = Some(others.len());
         if let Some(wanted) = self.port.stands_in_for() {
-            // The address's holder is most likely the instance that this one replaces.
+            // The address's holder is most likely the instance that this one replaces. Gossiping
+            // with it fetches its counts.
             others.push(on_this_host(wanted));
         }
         let now = self.now();

@@ -78,6 +78,7 @@ impl DriverSnapshot {
             session: self.session,
             running: self.running,
             bound: self.local_addr.map(|addr| addr.to_string()),
+            // `stands_in_for` and `peers_left_off` are older names, which are written too.
             stands_in_for: fallback_for.clone(),
             fallback_for,
             receive_buffer_bytes,
@@ -100,7 +101,7 @@ impl DriverSnapshot {
         json!(status)
     }
 
-    /// The bounds of the first `rules_max` limiters as compact arrays. [`unpacked`] decodes one.
+    /// The bounds of the first `rules_max` rules as compact arrays. [`unpacked`] decodes one.
     ///
     /// In nginx, the worker that runs gossip posts these to the other workers through shared memory
     /// of a fixed size, so the arrays leave out the names of the fields.
@@ -118,7 +119,8 @@ impl DriverSnapshot {
         packed.collect()
     }
 
-    /// The rules for which a peer has a different limit.
+    /// The rules for which a peer has a different limit. Members compare *digests*, which are
+    /// hashes of the limits. Each entry has the rule's index here, and the peer's digest.
     fn differences<'s>(&'s self, peer: &'s PeerView) -> impl Iterator<Item = RuleDifference> + 's {
         let differing = peer.differences.differing.iter();
         differing.filter_map(move |(limiter, theirs)| {
@@ -135,6 +137,10 @@ impl DriverSnapshot {
 }
 
 /// A bound as `/snapshot`, `/rules` and `gabion_status` show it with its rule.
+///
+/// `bound_hits` is the sum of the hits that reachable members may hold back before they send them,
+/// the hits in flight between members, and the hits that unreachable members may admit.
+/// `staleness_ns` is the age of the oldest hit that may be missing.
 pub fn bound_json(bound: &RuleBound) -> Value {
     json!({
         "bound_hits": bound.bound_hits,
@@ -166,6 +172,8 @@ fn source_status(source: &HealthView) -> DiscoveryStatus {
 }
 
 fn peer_status(peer: &PeerView) -> PeerStatus {
+    // The peer's rules that this member lacks. Only two hashes of each are known: `short` names its
+    // counters, and `digest` covers its limit.
     let not_here = peer.differences.not_here.iter();
     let not_here = not_here.map(|(short, digest)| UnknownRule {
         short: hex(*short),

@@ -25,6 +25,7 @@ pub struct HitWaker {
     pub(crate) allowance: Allowance,
     /// Signals that the allowance is spent.
     spent: Notify,
+    /// Records whether the driver rests, for the requests of this process.
     idle: Idle,
     /// Replaces `idle` in nginx, where other processes serve requests. It is in shared memory.
     pub(crate) shared_idle: OnceLock<&'static Idle>,
@@ -34,7 +35,8 @@ pub struct HitWaker {
 
 impl HitWaker {
     /// Reports a request after its decision, or the end of one. Only a call that wakes the driver
-    /// makes a system call.
+    /// makes a system call. `weight` is the largest share of a key's remaining quota that the
+    /// request took.
     #[inline]
     pub fn report(&self, weight: HitWeight) {
         if self.allowance.spend(weight) {
@@ -46,7 +48,8 @@ impl HitWaker {
     }
 
     /// The record through which requests end a rest. `None` if requests are not reported, in which
-    /// case the driver must not rest.
+    /// case the driver must not rest. The allowance is *attached* once the host has promised to
+    /// call `report` for every request.
     pub(crate) fn idle(&self) -> Option<&Idle> {
         let shared = self.shared_idle.get().copied();
         shared.or(self.allowance.is_attached().then_some(&self.idle))

@@ -41,13 +41,15 @@ pub(super) struct Moment {
 /// the node, so this says whether the save has the table's latest hits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PumpState {
-    /// The node lacks the rows that the first pass has yet to read.
+    /// The pump is in its first pass over the table, so the node lacks the rows that it has yet to
+    /// read.
     Starting,
     /// There is more to move between the node and the table.
     Busy,
     /// There is nothing to move.
     Idle,
-    /// Another driver reads the table, so the node lacks the latest hits.
+    /// Another gossip thread has taken over the table, as after a reload of nginx, so this node
+    /// lacks the latest hits.
     Superseded,
 }
 
@@ -71,12 +73,17 @@ type Ended = Box<(Node, Moment)>;
 
 /// Connects each run of the driver's loop to the state thread, which ends after this is dropped.
 pub(crate) struct StateLink {
+    /// Sends the state thread an `Access` for each new node.
     pub(super) runs: mpsc::Sender<Access>,
     pub(crate) persistence: Persistence,
 }
 
 impl StateLink {
     /// Announces a new node. The file is merged into it before it is saved.
+    ///
+    /// Until then the node is marked as restoring, so that it compacts no counts of departed
+    /// members. A *standalone* member has no cluster, so its node need not wait for peers to do
+    /// that.
     pub(crate) fn connect(&self, node: &mut Node) -> Jobs {
         node.set_restoring(true);
         if self.persistence.standalone {
@@ -112,8 +119,11 @@ impl StateLink {
 /// The loop's side of the connection, which runs the jobs. At most one job waits at a time.
 pub(crate) struct Jobs {
     queue: UnboundedReceiver<Job>,
+    /// A job that has left the queue, and has yet to run.
     next: Option<Job>,
+    /// Gives the node away when the loop ends.
     end: mpsc::Sender<Ended>,
+    /// The polls of the table that found work; the first part of a `Revision`.
     changes: u64,
 }
 
@@ -123,6 +133,7 @@ impl Jobs {
         self.changes += 1;
     }
 
+    /// Whether a job waits. Call it before `run`, which takes only the job that this has received.
     pub(crate) fn has_job(&mut self) -> bool {
         self.next = self.next.take().or_else(|| self.queue.try_recv().ok());
         self.next.is_some()
@@ -167,6 +178,7 @@ impl Jobs {
 pub(super) struct Access {
     jobs: UnboundedSender<Job>,
     ending: mpsc::Receiver<Ended>,
+    /// The node, once it has arrived through `ending`. Jobs then run on this thread.
     ended: Option<Ended>,
 }
 

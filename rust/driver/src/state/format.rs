@@ -5,8 +5,9 @@
 //!
 //! 1. A `Header`.
 //! 2. Records that each start with a tag byte: counts, tombstones (records of what was deleted,
-//!    such as a key's reset), reset generations of whole rules (*eras*), and flags. They are read
-//!    and written in batches, so that a large file is never in memory as a whole.
+//!    such as a key's reset), reset generations of whole rules (*eras*), and flags (named
+//!    percentages that rules can depend on). They are read and written in batches, so that a large
+//!    file is never in memory as a whole.
 //! 3. An end tag, at which release 0.2 stops reading.
 //! 4. The `Trailer`, whose records later releases have added. Each release stops at the first tag
 //!    that it does not know, so the file stays readable after a rollback.
@@ -36,14 +37,15 @@ const FLAG: u8 = 3;
 const TOMBSTONES: u8 = 4;
 /// The bans and exemptions of keys that an operator has set.
 const MANUAL: u8 = 5;
-/// What usage exports must know about the past, such as the keys that have left a lookup.
+/// What usage exports must know about the past, such as the *former* keys of a lookup, which is a
+/// list such as customers and their plans.
 const FORMER: u8 = 6;
 /// The bans and exemptions of whole clients, and the reasons that operators gave. Release 0.3 does
 /// not read these, so they are apart from `MANUAL`.
 const LATER_MANUAL: u8 = 7;
 /// Encrypted names of customers, for usage exports. There can be several such records.
 const NAMES: u8 = 8;
-/// The percentage of a flag that has its declared default.
+/// Stored in place of the percentage of a flag that has its declared default.
 const DEFAULT_SHARE: u8 = 255;
 
 /// Why a file is not used.
@@ -123,6 +125,7 @@ impl Header {
     }
 
     pub(super) fn read(input: &mut impl Read) -> Result<Self, Rejection> {
+        // Byte by byte, so that a short file of another kind is foreign rather than truncated.
         for expected in MAGIC {
             if array(input)? != [expected] {
                 return Err(Rejection::Foreign);
@@ -141,7 +144,8 @@ impl Header {
         }
     }
 
-    /// The stored secret, if there is one and it is intact.
+    /// The stored secret, if there is one and it is intact. The zeros that stand for no secret do
+    /// not match the fingerprint.
     pub(super) fn secret(&self) -> Option<[u8; 16]> {
         (fingerprint(&KeySecret::Generated(self.secret)) == self.fingerprint).then_some(self.secret)
     }
@@ -157,6 +161,7 @@ impl Header {
 
 /// Checks the header and checksum of a file of `length` bytes; leaves `input` at its first record.
 pub(super) fn verify(input: &mut (impl BufRead + Seek), length: u64) -> Result<Header, Rejection> {
+    // The header comes first, so that a foreign or newer file is not reported as corrupt.
     Header::read(input)?;
     input.rewind()?;
     let mut checksum = SipHasher13::new();
@@ -177,11 +182,13 @@ pub(super) fn verify(input: &mut (impl BufRead + Seek), length: u64) -> Result<H
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Batch {
     pub(super) counts: Vec<Count>,
+    /// The reset generations of whole rules.
     pub(super) resets: Vec<EraEntry>,
     pub(super) flags: Vec<FlagEntry>,
     /// Tombstones end a batch. They apply after its counts, and before the counts of the next
     /// batch.
     pub(super) tombstones: Vec<Tombstone>,
+    /// Whether the end tag has been read, so that the trailer follows.
     pub(super) is_last: bool,
 }
 
@@ -223,6 +230,7 @@ impl Batch {
             node: read_u64(input)?,
             incarnation: read_u64(input)?,
         };
+        // No member has the node id 0.
         if origin.node == 0 {
             return Err(Rejection::Corrupt);
         }
@@ -243,8 +251,10 @@ impl Batch {
 /// The optional records that follow the end tag.
 #[derive(Default)]
 pub(super) struct Trailer {
+    /// The bans and exemptions of both `MANUAL` and `LATER_MANUAL`.
     pub(super) manual: Vec<ManualEntry>,
     pub(super) former: Vec<FormerKey>,
+    /// The content of each `NAMES` record, still encrypted.
     pub(super) names: Vec<Vec<u8>>,
 }
 
@@ -254,6 +264,7 @@ impl Trailer {
         let mut all = Vec::new();
         input.read_to_end(&mut all)?;
         let mut trailer = Trailer::default();
+        // The last 8 bytes are the checksum. Each record is a tag, a 64-bit length and its bytes.
         let mut records = all
             .split_last_chunk::<8>()
             .map_or(&[][..], |(records, _)| records);
@@ -276,6 +287,8 @@ impl Trailer {
     }
 }
 
+/// Reads a flag: the hash of its name, the version and the writer's node id, by which the latest
+/// change wins, and its percentage.
 fn read_flag(input: &mut impl Read) -> Result<FlagEntry, Rejection> {
     let flag = FlagEntry {
         flag: read_u64(input)?,
@@ -337,6 +350,7 @@ impl<W: Write> Encoder<W> {
         }
     }
 
+    /// Appends a tag, 64-bit fields and further bytes to `pending`.
     fn record(&mut self, tag: u8, words: &[u64], rest: &[u8]) {
         self.pending.push(tag);
         self.pending
@@ -400,7 +414,8 @@ impl<W: Write> Encoder<W> {
         let ManualBytes { keys, later } = std::mem::take(&mut self.manual);
         let former = std::mem::take(&mut self.former);
         let names = std::mem::take(&mut self.names).into_iter();
-        // Release 0.3 reads only the first, and release 0.4 stops at the names.
+        // Release 0.3 reads only the first, and release 0.4 stops at the names. The records are in
+        // this order so that each release gets all that it knows.
         let earlier = [(MANUAL, keys), (FORMER, former), (LATER_MANUAL, later)].into_iter();
         for (tag, bytes) in earlier.chain(names.map(|sealed| (NAMES, sealed))) {
             if !bytes.is_empty() {

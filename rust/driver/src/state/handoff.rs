@@ -39,20 +39,25 @@ impl Handoff {
 
     /// Merges what earlier leaders have left into `node`, until the gossip loop ends. Then writes
     /// the node's counts for the next leader.
+    ///
+    /// This runs on the state thread, and `Access::call` runs a closure on the node in the gossip
+    /// loop. While the node is marked as restoring, it compacts no counts of departed members.
     pub(super) fn serve(&self, header: &Header, node: &mut Access) {
         let _ = self.locked(|file| take(file, header, node));
         let _ = node.call(|node, _| node.set_restoring(false));
-        // In nginx the previous leader may still be writing when this one starts. That becomes
-        // less likely with time, so the pause grows.
+        // In nginx the previous leader may still be writing when this one starts. That becomes less
+        // likely with time, so the pause grows from 100 ms to 1 s.
         let started = Instant::now();
         while !node.ends_within((started.elapsed() / 10).clamp(POLL, POLL * 10)) {
             let _ = self.locked(|file| take(file, header, node));
         }
         let left = self.locked(|mut file| {
+            // Merge first, or the write would replace what another leader has left.
             take(file, header, node)?;
             file.rewind()?;
             transfer::write(file, header, node)
         });
+        // `Interrupted` means that the loop has panicked, so there is no node to write.
         if let Some(error) = left.err().filter(|error| error.kind() != Interrupted) {
             tracing::warn!(
                 event = "reload_handoff_failed",
@@ -78,8 +83,10 @@ fn take(mut file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
     if file.metadata()?.len() > 0 {
         file.rewind()?;
         node.call(|node, _| node.set_restoring(true))?;
+        // `false` says that this is a reload and not a start.
         let read = transfer::read(file, header, false, node);
         node.call(|node, _| node.set_restoring(false))?;
+        // The content may be good, so it is kept for another attempt.
         if let Err(Rejection::Unreadable(error)) = read {
             return Err(error);
         }

@@ -46,18 +46,24 @@ pub(super) enum Word {
     SavedAt,
     /// The size of the last saved file.
     Bytes,
-    /// This word and the next five count errors by their cause.
+    /// This word and the next five count errors by their cause. Here the file is damaged.
     Corrupt,
+    /// It is not a state file, or its keys were hashed with another secret.
     Foreign,
+    /// It has the format of a later release.
     Newer,
+    /// It is dated too far in the future.
     Future,
+    /// It could not be read, or the load timed out.
     Read,
+    /// A save failed.
     Write,
     /// 1 if a file was read at the start.
     Loaded,
     /// When the newest file that was loaded had been written, in seconds since 1970.
     LoadedUntil,
-    /// When a save had last failed before the start.
+    /// When a save had last failed before the start, in seconds since 1970; 0 if none had, or if a
+    /// later save succeeded.
     UnsavedUntil,
 }
 
@@ -102,9 +108,9 @@ impl StateStatus {
     /// Blocks until the expected load has reached the table or failed, for at most 30 seconds.
     ///
     /// At start-up, requests and gossip wait for this, or they would see empty quotas. Connections
-    /// wait in the listen queue meanwhile. After a reload or a change of nginx's leader the table
-    /// is intact, so no load is expected: the file is merged in the background, always before the
-    /// next save.
+    /// wait in the listen queue meanwhile. After a reload or a change of nginx's leader (the worker
+    /// that runs gossip) the table is intact, so no load is expected: the file is merged in the
+    /// background, always before the next save.
     // defines: state-4
     pub fn wait_until_loaded(&self) {
         let started = Instant::now();
@@ -123,7 +129,7 @@ impl StateStatus {
         }
     }
 
-    /// The metrics that both adapters export.
+    /// The metrics of the state file, for the metrics pages.
     pub fn metrics(&self) -> [StateMetric; 5] {
         let causes = [
             ("corrupt", Word::Corrupt),
@@ -196,7 +202,8 @@ impl StateStatus {
         self.get(Word::Failing) > 0
     }
 
-    /// Whether a state file was rejected or could not be read.
+    /// Whether a state file was rejected or could not be read. A file that is dated in the future
+    /// does not count here. Its live counts have been merged.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -227,6 +234,7 @@ impl StateStatus {
         self.0.set(word as usize, value);
     }
 
+    /// Adds 1. This is a read and a write, so concurrent increments can be lost.
     pub(super) fn increment(&self, word: Word) {
         self.set(word, self.get(word) + 1);
     }

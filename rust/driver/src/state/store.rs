@@ -8,7 +8,8 @@
 //! - `FILE.lock` excludes other writers, and records when a save has failed.
 //! - `FILE.recovery` and `FILE.recovery2` receive the saves while `FILE` cannot be loaded, so that
 //!   a damaged or foreign file is not overwritten.
-//! - `FILE.old1` and so on are files that were written under another counter secret.
+//! - `FILE.old1` and so on are files that were written under another *counter secret*, the secret
+//!   with which keys are hashed, and so match no client.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, BufReader};
@@ -27,7 +28,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The configured file, then the files that are used while those before them are rejected.
 pub(super) fn candidates(path: &Path) -> [PathBuf; 3] {
-    // Renaming over a symbolic link would replace the link instead of its target.
+    // Renaming over a symbolic link would replace the link instead of its target, so one link is
+    // followed.
     let path = fs::read_link(path).map_or_else(|_| path.to_owned(), |to| directory(path).join(to));
     ["", ".recovery", ".recovery2"].map(|suffix| with_suffix(&path, suffix))
 }
@@ -78,6 +80,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
     inode: u64,
+    /// The inode's time of change, in seconds and nanoseconds.
     changed: (i64, i64),
     pub(super) bytes: u64,
 }
@@ -167,7 +170,8 @@ pub(super) fn mark_unsaved(lock: &File, unix_s: u64) -> io::Result<()> {
     lock.set_modified(UNIX_EPOCH + Duration::from_secs(unix_s))
 }
 
-/// When a save failed, unless a later one has succeeded.
+/// When a save failed, unless a later one has succeeded. It is in seconds since 1970, from the
+/// latest record that `mark_unsaved` has left in any of the lock files.
 pub(super) fn unsaved_s(path: &Path) -> Option<u64> {
     let locks = candidates(path).map(|file| fs::metadata(with_suffix(&file, ".lock")));
     let marked = locks.into_iter().flatten().filter(|lock| lock.len() > 0);

@@ -26,7 +26,9 @@ pub(super) const POLL: Duration = Duration::from_millis(100);
 /// Verifies a file and merges it into the node. Returns its header, its number of counts, and how
 /// many of those the node has accepted.
 ///
-/// `ours` is the header that this member would write. `is_start` is false for a reload.
+/// `ours` is the header that this member would write. `is_start` is true only for the load at a
+/// member's start, and false for a reload or a later merge. The node accepts a count, which is then
+/// *live*, if it knows the count's rule and the count has not expired.
 pub(super) fn read(
     file: &File,
     ours: &Header,
@@ -47,6 +49,8 @@ pub(super) fn read(
         counts += batch.counts.len();
         done = batch.is_last;
         live += node.call(move |node, moment| {
+            // These are the reset generations of whole rules, and the flags that operators have
+            // set.
             node.remember(&batch.resets, &batch.flags);
             // The writer may still be running, so its counts must not be compacted as those of a
             // departed member.
@@ -58,11 +62,14 @@ pub(super) fn read(
     }
     let mut trailer = Trailer::read(&mut input)?;
     if is_start {
-        // Drop the saved announcements that peers have stopped. Such a peer may have served again
-        // while this member was down. spec: use-15
+        // `former` also has the announcements that peers have stopped for good, under the name
+        // `STOPS`. Drop those, since such a peer may have served again while this member was down.
+        // spec: use-15
         trailer.former.retain(|register| register.lookup != STOPS);
     }
     node.call(move |node, _| {
+        // An operator's bans and exemptions, and then what usage exports need: the keys that have
+        // left a list of customers, and the customers' encrypted names.
         node.merge_manual(trailer.manual);
         node.merge_former_keys(trailer.former);
         node.load_names(trailer.names);
@@ -91,6 +98,9 @@ fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejec
 
 /// Writes the node's state in batches. The loop runs between them, so each batch is preceded by the
 /// tombstones that have appeared since the last.
+///
+/// `orders_head` is the position of the latest entry in the node's log, which has the tombstones.
+/// `export` returns a batch of counts, and the cursor of the next unless it was the last.
 pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
     let mut encoder = Encoder::new(file, header);
     let mut cursor = Some(0);
@@ -112,6 +122,8 @@ pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Resu
     encoder.tombstones(&node.call(|node, _| node.file_tombstones())?);
     encoder.manual(&node.call(|node, _| Vec::from_iter(node.manual_since(0).cloned()))?);
     encoder.former(&node.call(|node, _| Vec::from_iter(node.former_keys().cloned()))?);
+    // Customers' names are kept by a store outside the node (`source`). `waiting` has those that
+    // the node has received, and that store has yet to take.
     let (waiting, source) = node.call(|node, _| node.names_to_save())?;
     encoder.names = waiting;
     encoder

@@ -3,14 +3,16 @@
 //! The counts are in the *node*, the gossip state machine, which this thread reaches through short
 //! calls to the gossip loop. The *pump* is the step of that loop that moves counts between the node
 //! and the counter table. The thread merges the file into each new node, and saves that node.
-//! Without a state file, it runs [`super::handoff`] instead.
+//! Without a state file, it runs [`super::handoff`] instead, which carries counts over a reload in
+//! memory.
 //!
 //! A save happens after each load, once the pump has made its first pass over the table. After that
 //! it happens at each interval, reload and shutdown, if anything has changed. A key reset waits for
 //! the next interval like a hit, and SIGKILL loses the hits since the start of the last completed
 //! save. The thread takes about 2,048 counts from the loop per turn, and [`store::replace`] makes
-//! the save atomic. A save by an nginx leader that has been replaced lacks the latest hits, so it
-//! does not advance `gabion_state_file_saved_timestamp_seconds`.
+//! the save atomic. In nginx one worker, the *leader*, runs gossip. A save by a leader that has
+//! been replaced lacks the latest hits, so it does not advance
+//! `gabion_state_file_saved_timestamp_seconds`.
 //!
 //! Several processes may share a file, so a save first locks it and merges what the others have
 //! saved (spec: state-6).
@@ -24,9 +26,10 @@
 //!
 //! - `corrupt` (truncated, or a wrong checksum), `foreign` (not a state file, or under another
 //!   secret) and `newer` (a higher version) are retried when the file changes.
-//! - `clock` (dated over an hour ahead, with counts that are not live; the live counts are merged),
-//!   `read` (an I/O error, or the timeout at start-up) and `write` (an I/O error such as a full
-//!   disk, after which the previous file stays) are retried at each interval.
+//! - `clock` (dated over an hour ahead, with counts that are not *live*, because their rule is
+//!   unknown or their time is not current; the live counts are merged), `read` (an I/O error, or
+//!   the timeout at start-up) and `write` (an I/O error such as a full disk, after which the
+//!   previous file stays) are retried at each interval.
 // defines: state-3, state-7, state-9
 
 use std::collections::BTreeSet;
@@ -48,13 +51,16 @@ use super::{Medium, Persistence, StateStatus};
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 const LOG_EVERY: Duration = Duration::from_secs(60);
 /// A file dated further ahead than this is rejected if the node did not accept all its counts,
-/// since they may belong to future epochs.
+/// since they may belong to time buckets that have yet to begin.
 const FUTURE_MAX_S: u64 = 3_600;
 /// Bounds the set of other writers, which starts afresh when it is full.
 const WRITERS_MAX: usize = 4_096;
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// Starts the thread. The receiver disconnects after the last save.
+///
+/// `cluster` is the cluster's tag, and `incarnation` is the id of this run of the member, which
+/// files name as their *writer*. A *standalone* member has no cluster, and writes the tag 0.
 pub(crate) fn start(
     persistence: Persistence,
     cluster: u32,
@@ -88,7 +94,9 @@ pub(crate) fn start(
 /// The state file or one of its recovery files, as last seen.
 struct Candidate {
     path: PathBuf,
+    /// The file's inode, time of change and size; `None` if it is absent, or must be read again.
     stamp: Option<Stamp>,
+    /// Why it could not be loaded. A save never overwrites such a file.
     rejection: Option<Rejection>,
 }
 
@@ -105,14 +113,18 @@ impl Candidate {
 /// Serves one node, from a start or reload until the next reload or the shutdown.
 struct Worker {
     node: Access,
+    /// The header that this member writes.
     header: Header,
     status: StateStatus,
     /// The state file and its two recovery files, in the order in which a save tries them.
     files: [Candidate; 3],
-    /// The node's revision that is on disk.
+    /// The node's revision that is on disk, by which a save without changes is skipped. `None`
+    /// forces the next save.
     saved: Option<Revision>,
+    /// Whether this worker has completed a save.
     has_saved: bool,
     save_failed: bool,
+    /// Whether the member has no gossip, so that only the file brings other writers' counts.
     standalone: bool,
     /// The other processes whose files were merged.
     other_writers: BTreeSet<u64>,
@@ -145,6 +157,7 @@ impl Worker {
         if self.load().is_ok() {
             self.status.set(Word::Loading, 0);
         }
+        // The first save is due at once. `ends_within` sleeps, and is true once the loop has ended.
         let mut due = Instant::now();
         while !self
             .node
@@ -164,8 +177,10 @@ impl Worker {
         self.save();
     }
 
-    /// Merges what other processes have saved, and returns whether one of them is new. Gossip
-    /// already brings the counts of known writers, so with gossip theirs wait for the next save.
+    /// Merges what other processes have saved, and returns whether one of them is new.
+    ///
+    /// Gossip already brings the counts of a known writer. So a member with gossip only reads the
+    /// header of such a writer's file, and leaves the merge to the next save.
     fn finds_new_writer(&mut self) -> bool {
         let known = self.other_writers.len();
         if self.standalone
@@ -183,12 +198,14 @@ impl Worker {
     /// which are awaited for at most [`PREDECESSOR_TIMEOUT`].
     fn load(&mut self) -> io::Result<()> {
         let _ = self.merge_changed_files();
+        // The previous run may have failed to save its last hits, which usage exports report.
         if self.status.is_loading() {
             let unsaved_s = store::unsaved_s(&self.files[0].path);
             self.status.set(Word::UnsavedUntil, unsaved_s.unwrap_or(0));
         }
         let has_predecessor =
             self.status.is_loading() && self.status.get(Word::HasPredecessor) != 0;
+        // There is no wait unless a file was merged. Any further merge is taken as the answer.
         if has_predecessor && self.merges > 0 {
             self.save();
             let merges = self.merges;
@@ -201,11 +218,14 @@ impl Worker {
                 let _ = self.merge_changed_files();
             }
         }
+        // The node has all saved counts now, so it may compact those of departed members again.
         self.node.call(|node, _| node.set_restoring(false))?;
+        // Each call waits for an iteration of the gossip loop, so this does not spin.
         loop {
             match self.node.call(|_, moment| moment.pump)? {
                 // The next save must include the rows that an earlier driver left unsaved.
                 PumpState::Starting => {}
+                // At a start, requests wait until the pump has moved the counts into the table.
                 PumpState::Busy if self.status.is_loading() => {}
                 _ => return Ok(()),
             }
@@ -226,6 +246,8 @@ impl Worker {
                 Ok(())
             };
             let rejection = match merged {
+                // `Interrupted` means that the gossip loop has ended, which is no fault of the
+                // file.
                 Err(Rejection::Unreadable(error)) if error.kind() == Interrupted => {
                     return Err(error);
                 }
@@ -306,10 +328,13 @@ impl Worker {
                     );
                 }
                 self.update_health();
+                // In the other states the node lacks some of the table's hits, so the file is not
+                // current.
                 if let PumpState::Busy | PumpState::Idle = moment.pump {
                     self.status.set(Word::SavedAt, moment.wall_ns / SECOND_NS);
                 }
             }
+            // The gossip loop ended during the save, which is no failure of the disk.
             Err(error) if error.kind() == Interrupted => {}
             Err(error) => {
                 self.save_failed = true;
@@ -351,6 +376,8 @@ impl Worker {
             .as_ref()
             .is_err_and(|error| error.kind() != Interrupted)
         {
+            // The lock file records the failure, so that the next start knows that hits are
+            // missing.
             let _ = store::mark_unsaved(&lock, moment.now.cluster_ns / SECOND_NS);
         }
         written?;

@@ -20,7 +20,8 @@ use gabion_wire::internal::Surveying;
 /// The most inquiries that wait, and the most replies that are kept for a repetition.
 const HELD_MAX: usize = 16;
 
-/// Gives the reply to an inquiry, in about that many bytes at most. It may take its time.
+/// Gives the reply to an inquiry, in at most about as many bytes as its second argument says. It
+/// may take its time.
 pub type Responder = Box<dyn Fn(&[u8], usize) -> Vec<u8> + Send + Sync>;
 
 /// The member that asks, and the token of its survey.
@@ -39,8 +40,10 @@ struct Inquiry {
 
 #[derive(Default)]
 pub(super) struct Desk {
+    /// `None` until the host has set one. Replies are empty until then.
     pub(super) responder: Option<Arc<Responder>>,
     waiting: VecDeque<Inquiry>,
+    /// The asker whose reply is being made, and the thread that makes it.
     working: Option<(Asker, JoinHandle<Vec<u8>>)>,
     /// The latest replies, newest first. A repeated inquiry must get the same bytes, since the
     /// asker combines the parts that it receives from several attempts.
@@ -79,6 +82,7 @@ impl Desk {
     /// Sends the reply that is ready, and starts on the next.
     pub(super) fn turn(&mut self, node: &mut impl CarriesSurveys) {
         if let Some((asker, thread)) = self.working.take_if(|(_, thread)| thread.is_finished()) {
+            // A responder that has panicked gives an empty reply.
             let reply = thread.join().unwrap_or_default();
             send(node, asker, &reply);
             self.replies.truncate(HELD_MAX - 1);

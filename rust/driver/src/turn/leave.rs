@@ -6,7 +6,9 @@
 //!
 //! In this file the *node* is the gossip state machine, and the *pump* moves counts from the
 //! counter table into it. A *lease* is what a request in flight holds under a concurrency limit in
-//! gabiond. A peer must take it over, since the caller releases it later.
+//! gabiond. A peer must take it over, since the caller releases it later. Under `pace: exact` this
+//! member is also the *owner* of some keys, and grants their quota to the others. `grants` has the
+//! state of both.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -43,6 +45,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         }
         let until_ns = monotonic_ns() + (patience_ns / 2).min(HAND_OVER_MAX_NS);
         let until_ns = until_ns.min(end_ns - reserve_ns / 2);
+        // Having no peer is worth a warning only if one fell silent without announcing its leave.
         if self.node.peers_up() == 0 && self.exports.has_lost_peer() {
             tracing::warn!(
                 event = "hand_over_timed_out",
@@ -54,15 +57,19 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             return;
         }
         while self.pump_if_due(true) && monotonic_ns() < until_ns {}
+        // This gives the node the latest names of customers, which the peers' usage exports need.
         self.exchange_billing();
         let has_read_all = monotonic_ns() < until_ns && self.pump.has_read_table();
-        // Only a member that has read its last hit may tell its peers that it has stopped for good.
-        // Their usage exports then do not report it as missing.
+        // `is_last` says that no other gossip thread follows this one, as one does at a reload of
+        // nginx. Only then, and with its last hit read, may a member tell its peers that it has
+        // stopped for good. Their usage exports then do not report it as missing.
         if has_read_all && self.shared.is_last.load(Ordering::Relaxed) {
             self.node.hand_over_for_good(self.now());
         } else {
             self.node.hand_over(self.now());
         }
+        // Stop being an owner. `has_left` is true once no peer takes this member for one, and no
+        // grant waits for its request's response.
         self.kept.exact.grants.leave();
         while !self.node.has_handed_over() || !self.kept.exact.grants.has_left() {
             if monotonic_ns() >= until_ns {
@@ -100,6 +107,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         let now = self.now();
         match leave {
             Some(leave) => self.node.handle(leave, now),
+            // Before a pause, send even the hits that would normally wait for a later batch.
             None => self.node.publish_all(),
         }
         let until_ns = monotonic_ns().saturating_add(FAREWELL_NS);

@@ -26,9 +26,10 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// Carries out the requests of the [`crate::Replacer`].
     pub(super) async fn follow_reloads(&mut self) {
         loop {
-            // A switch waits until the pump has passed over the rows of the last reload, or it
-            // would announce them all at once. It cannot wait if the caller has already switched
-            // alone.
+            // After a reload the pump reads the whole table again, a little at a time. A switch
+            // waits for the end of that pass, or the pump would give the node all remaining rows at
+            // once. It cannot wait if the caller has timed out and has moved the requests to the
+            // new table by itself.
             let is_rereading = self.pump.is_rereading();
             let request = self.kept.reloads.take(|request| match request {
                 Request::Switch(_, switch) => is_rereading && !switch.has_run(),
@@ -37,6 +38,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             match request {
                 None => return,
                 Some(Request::Pause(paused)) => {
+                    // Send the pending counts first, since nothing is sent during the pause.
                     self.flush(None).await;
                     let _ = paused.send(()); // the caller may have stopped waiting, but resumes
                     self.rest().await;
@@ -45,6 +47,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
                 Some(Request::Resume(Some(next))) => self.adopt(*next, false),
                 Some(Request::Switch(next, switch)) => {
                     let started = Instant::now();
+                    // This runs the caller's function, which makes requests use the new table.
                     switch.run();
                     self.adopt(*next, true);
                     let _ = switch.done.send(started.elapsed());
@@ -71,6 +74,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         // so that they are renumbered below.
         self.run_commands();
         if let Some(source) = next.discovery.take() {
+            // The known peers stay until the new source has answered.
             let known = self.kept.discovery.peers.borrow().clone();
             self.kept.discovery = Discovery::start(source, known, &Handle::current());
         }
@@ -89,12 +93,13 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             node_tunables: config.tunables,
         };
         let now = self.now();
+        // `grants` has the requests that wait or hold quota under exact limits and queues.
         let grants = &mut self.kept.exact.grants;
         let renumbering = self.pump.reload(reload, &mut self.node, grants, now);
         self.kept.commands.renumber(&renumbering);
         self.kept.reloads.count_reload(&self.node);
         self.schedule.wake();
-        // The adapter reads the status by the new indexes from now on.
+        // Readers of the status use the new indexes from now on, so publish a snapshot at once.
         self.snapshot_due_ns = 0;
         self.review_if_due(now.mono_ns);
     }

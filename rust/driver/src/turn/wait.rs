@@ -1,14 +1,15 @@
 //! Sleeps between the iterations (*turns*) of the gossip loop.
 //!
-//! The loop finds new hits by polling the counter table. It sleeps until the next poll or the next
-//! deadline of the gossip protocol, unless a datagram or another thread ends the sleep. There are
-//! two special cases:
+//! The loop's *pump* finds new hits by polling the counter table. The loop sleeps until the next
+//! poll or the next deadline of the gossip protocol (the *node*), unless a datagram or another
+//! thread ends the sleep. There are two special cases:
 //!
 //! - While requests are rare, the loop *rests*: it polls far less often, and the next request wakes
 //!   it.
 //! - In a burst of hits the next poll is due too soon for tokio's timers, which count whole
 //!   milliseconds, so the thread blocks instead. It does not block while requests may be waiting
-//!   for it under an exact limit, because nothing could wake it.
+//!   for it under an exact limit, where a request needs a grant from its key's owner, because
+//!   nothing could wake it.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -43,14 +44,20 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             && let Some(idle) = self.shared.waker.idle()
         {
             let mono_ns = monotonic_ns();
-            // A pause of this thread widens the reported bound on excess hits. No hits wait during
-            // a rest, so only the time since the request that ended it counts as a pause.
+            // The node takes a long gap between turns for a stall, and widens the bound that it
+            // reports on excess hits. No hits wait during a rest, so only the time since the rest
+            // should have ended, by its timer or by a request, counts as a stall.
             let late_ns = self.rest.end(idle, mono_ns).unwrap_or(0);
             self.node.rested_until(mono_ns - late_ns);
         }
     }
 
     /// Chooses the end of the sleep, and begins a rest if requests are able to end one.
+    ///
+    /// The schedule polls at full speed until the pump has made one pass over the table (`passes`),
+    /// and follows the node's rounds of urgent updates (`rounds`). `grants` has the timeouts of
+    /// requests that wait under exact limits. `idle` is the record through which a request ends a
+    /// rest, and is `None` if the host does not report its requests.
     fn plan_sleep(&mut self, mono_ns: u64) -> Sleep {
         let passes = self.pump.stats().scrub_passes;
         let rounds = self.node.stats().rounds;
@@ -74,6 +81,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// step of a survey. Except in a rest it is shortened, since tokio rounds timers up.
     fn pause(&self, until_ns: u64, mono_ns: u64) -> Duration {
         let mut due_ns = until_ns;
+        // While gossip is held, for the state file or for lack of a cluster, no bind is attempted.
         if let Some(retry_ns) = self.port.retry_at_ns()
             && !self.holds_gossip()
         {
@@ -89,11 +97,13 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             TIMER_EARLY_NS
         };
         let pause_ns = due_ns.saturating_sub(mono_ns).saturating_sub(early_ns);
+        // At least 0.1 ms, which tokio rounds up to its next tick, so the loop never spins.
         Duration::from_nanos(pause_ns.max(POLL_MIN_NS - TIMER_EARLY_NS))
     }
 
     /// Waits for the timer or for any new work. `is_wakeable` lets many new hits end the sleep
-    /// early.
+    /// early (`woken`). The first request of a rest, or a reader of the status, always can
+    /// (`roused`).
     async fn wait_for_event(&mut self, pause: Duration, is_wakeable: bool) {
         let held = self.holds_gossip();
         let Discovery {
@@ -119,6 +129,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             first_of([(true, roused), (is_wakeable, woken), (true, timer)]).await;
             self.schedule.wake();
         };
+        // Each flag says whether its event is awaited. A turn takes no peer set while gossip is
+        // held, so a new set must not end the sleep then. `Jobs` come from the state file's thread.
         first_of([
             (true, pin!(stop)),
             (!*has_ended && !held, pin!(discovered)),
