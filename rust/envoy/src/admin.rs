@@ -52,6 +52,7 @@ impl Admin {
                 service.clone().call(request)
             });
             let mut server = http1::Builder::new();
+            // hyper needs a timer for its timeout on reading request headers.
             let server = server.timer(TokioTimer::new());
             connections.spawn(server.serve_connection(TokioIo::new(socket), service));
         }

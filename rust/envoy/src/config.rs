@@ -28,7 +28,8 @@ use crate::costs::{self, Costs, Prices};
 use crate::ffi;
 use crate::source::{Purpose, Source};
 
-/// The keys in which the filters of one member may differ.
+/// The keys that concern only their own filter, and are part of neither the policy nor the member's
+/// settings.
 const OWN_KEYS: [&str; 9] = [
     "owner",
     "domain",
@@ -76,11 +77,14 @@ pub(crate) struct Route {
     /// The filter names no domain, so `domain` is the only one in its policy, or is empty if the
     /// policy has no rules.
     pub(crate) is_implied: bool,
+    /// The bindings. An *attribute* is a named value of a request, such as its API key.
     pub(crate) bind: Arc<Bindings>,
-    /// Where a request's cost is found, for all rules.
+    /// Where a request's cost is found, for all rules. `hits` is charged on arrival. A rule with
+    /// `reserve: true` instead holds `estimate`, and is charged `cost` when the request ends.
     pub(crate) prices: Prices,
     /// Overrides `prices` for single rules.
     pub(crate) costs: Option<Arc<Costs>>,
+    /// The HTTP status of a denial.
     pub(crate) reject_status: Option<u16>,
     /// Which responses get rate-limit headers, and which families of headers they get.
     pub(crate) headers: Option<(When, Families)>,
@@ -146,6 +150,7 @@ impl Route {
 
     fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
         let mut bind = BTreeMap::new();
+        // `map` reports a value that is not a map. The entries are then read from the node itself.
         let entries = map.map("bind").and(map.node("bind")).and_then(Node::as_map);
         for entry in entries.unwrap_or_default() {
             let path = format!("bind.{}", entry.key);
@@ -176,6 +181,7 @@ impl Config {
             ));
         }
         parse(&origin(name), text, |root, mut map, problems| {
+            // The token is read only to reject a file that is unusable.
             file_of(&mut map, "admin_token_file", gabion::files::admin_token);
             Self::read(root, map, problems, RuleFiles::new())
         })
@@ -203,7 +209,8 @@ impl Config {
         mut files: RuleFiles,
     ) -> Self {
         let mut member = proxy::Config::read_settings(&mut map);
-        // Each reload takes these from `Config::settings`, since a key file's mode can change.
+        // Drop the notices about the settings. Each reload gets those afresh from
+        // `Config::settings`, since a key file's permissions can change.
         member.notices.clear();
         member.read_policy(&mut map, problems, &mut files);
         let mut route = Route::read(&mut map, problems);
@@ -224,11 +231,15 @@ impl Config {
             settings_fingerprint: fingerprint(root, &[&OWN_KEYS[..], &POLICY_KEYS].concat()),
             frame_fingerprint: fingerprint(root, &POLICY_KEYS),
         };
+        // These checks compare the parts, so they run only if every part was read. The policies of
+        // a member's filters are joined, and `set_supplied` keeps an attribute that another policy
+        // derives from replacing one that this filter binds.
         if problems.is_empty() {
             config.member.set_supplied(config.route.supplied());
             config.check_domains(&map);
             config.check_costs(&map);
         }
+        // This reports every key that nothing has read.
         map.finish();
         config
     }
@@ -261,6 +272,7 @@ impl Config {
             }
         }
         let prices = &self.route.prices;
+        // Warn of a constant cost that can never fit a rule's limit. `holds` is `reserve: true`.
         let warnings =
             of_domain.filter_map(|(rule, holds)| costs::warning(rule, *holds, costs, prices));
         let mut warnings = Vec::from_iter(warnings);
@@ -287,6 +299,7 @@ impl Config {
                     names.join(", ")
                 ),
             ),
+            // Without rules any name is accepted, since a rule file may bring its domain later.
             (Some(Some(name)), [_, ..]) if !names.contains(&&**name) => {
                 unknown(map, "domain", name, &[&names])
             }
@@ -315,6 +328,8 @@ impl Config {
                 }
             }
         }
+        // `peer` is the address at the other end of the connection. An older Envoy cannot give it,
+        // so the client's address is used, which may come from `x-forwarded-for`.
         let reads_peer = self
             .member
             .domains()

@@ -65,6 +65,7 @@ fn read_source(
 }
 
 impl Costs {
+    /// Reads the key `costs`; `None` if it is absent or not a map.
     pub(crate) fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Self> {
         // This reports a value that is not a map. The entries are then read from the node itself.
         map.map("costs")?;
@@ -99,6 +100,8 @@ impl Costs {
     pub(crate) fn check(&self, rules: &[(&Rule, bool)], map: &MapReader<'_, '_>) {
         let names = Vec::from_iter(rules.iter().map(|(rule, _)| &*rule.name));
         for (name, prices) in &self.0 {
+            // Rules of different domains can share a name, and one that can use the entry is
+            // enough.
             let named: Vec<_> = rules
                 .iter()
                 .filter(|(rule, _)| rule.name == *name)
