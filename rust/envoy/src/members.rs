@@ -14,8 +14,9 @@
 //!   configuration, a *version*, then overrides older ones. Its [`Gate`] holds that request until
 //!   the member has reloaded.
 //!
-//! Envoy's main thread only registers filters here, and `keeper` does what takes time. Envoy may
-//! destroy a filter inside any call to it, so no lock is held during one.
+//! Envoy's main thread registers filters here, and starts a member for the first filter of a name.
+//! Reloads and stops, which can block, are left to the *keeper*, a thread that also runs once a
+//! second. Envoy may destroy a filter inside any call to it, so no lock is held during one.
 
 mod gate;
 mod keeper;
@@ -38,8 +39,8 @@ use crate::stats::{Reported, Stats};
 pub(crate) use gate::Gate;
 use versions::{Arrival, Selection, Transition, Version};
 
-/// How long a hot restart is held back for the counts. The old process serves meanwhile, and must
-/// not exit before it has handed them over.
+/// How long a hot restart, in which a new Envoy process replaces a running one, is held back for
+/// the counts. The old process serves meanwhile, and must not exit before it has handed them over.
 const HAND_OVER: Duration = Duration::from_secs(5);
 
 /// By `filter_name`. Requests never take this lock.
@@ -48,10 +49,12 @@ static HOSTED: Mutex<BTreeMap<String, Hosted>> = Mutex::new(BTreeMap::new());
 /// A filter of one listener.
 pub(crate) struct Filter {
     name: String,
+    /// Its key in `Hosted::filters`.
     id: u64,
     /// `None` while Envoy only validates its configuration.
     pub(crate) member: Option<Member>,
     pub(crate) gate: Arc<Gate>,
+    /// The filter's defaults for the settings that a route can override, such as the domain.
     pub(crate) route: Arc<Route>,
     stats: Stats,
 }
@@ -59,21 +62,23 @@ pub(crate) struct Filter {
 /// A member, and the filters that share it.
 #[derive(Default)]
 struct Hosted {
+    /// `None` until a filter has started it.
     member: Option<Member>,
-    /// Oldest first.
+    /// By id. Ids rise, so the oldest filter comes first.
     filters: BTreeMap<u64, Entry>,
     /// The latest version of each text, so that an update parses only what has changed.
     known: BTreeMap<Arc<[u8]>, Weak<Version>>,
     last_id: u64,
     /// How many updates Envoy has accepted.
     updates: u64,
-    /// The candidate configurations that the keeper last saw, so that it can skip a pass in which
-    /// nothing has changed.
+    /// The combinations of versions that the keeper chose from in its last pass, so that it can
+    /// skip a pass in which nothing has changed.
     transition: Transition,
-    /// The versions that the member was last given.
+    /// The versions whose rules the member was last given.
     applied: Selection,
     /// The settings of the admin API, and the task that serves it.
     admin: Option<(Admin, Task)>,
+    /// The totals that Envoy's statistics have been given so far.
     reported: Reported,
     /// When a filter last came or went. The keeper stops a member some time after its last filter
     /// has gone, but not while this is `None`, which means that a filter is joining.
@@ -82,7 +87,7 @@ struct Hosted {
 
 impl Hosted {
     /// The filters that a new filter must be checked against, newest first. `is_change` says that
-    /// the member does not run the new filter's version yet.
+    /// the member does not run the new filter's version yet, and then all filters are returned.
     ///
     /// An update makes all filters of a listener again, most of them unchanged. An unchanged filter
     /// already fits the running ones, so it is checked only against the changes in the same update.
@@ -95,6 +100,7 @@ impl Hosted {
         recent.filter(|entry| entry.is_change).cloned().collect()
     }
 
+    /// Lets later filters with the same text reuse this version instead of parsing it.
     fn remember(&mut self, version: &Arc<Version>) {
         self.known
             .insert(Arc::clone(&version.text), Arc::downgrade(version));
@@ -145,6 +151,7 @@ impl Filter {
             hosted.changed_at = None;
             (hosted.arrival(is_change), hosted.member.clone())
         });
+        // Validation checks a filter like any other, but starts no member and schedules no event.
         let is_running = !ffi::is_validating();
         let is_new = is_running && member.is_none();
         let mut started = versions::check(&version, &arrival);
@@ -156,6 +163,8 @@ impl Filter {
         } else if started.is_ok() && !is_running {
             started = log_notices(&version);
         }
+        // This comes before the error is returned, or a rejected filter would keep an unused member
+        // running for ever.
         with_hosted(name, |hosted| hosted.changed_at = Some(Instant::now()));
         started?;
         let entry = Entry {
@@ -216,6 +225,7 @@ impl Filter {
             };
             (was_accepted, reported)
         });
+        // The member may have to reload for the filters that are now accepted.
         if !was_accepted {
             keeper::wake();
         }
@@ -238,6 +248,7 @@ impl Drop for Filter {
         // Dropping the entry can delete its scheduler, which calls Envoy. So the entry is returned,
         // and dropped after the lock is released.
         let _entry = with_hosted(&self.name, |hosted| {
+            // `None` must stay, because it protects a filter that is joining.
             if hosted.changed_at.is_some() {
                 hosted.changed_at = Some(Instant::now());
             }
@@ -271,6 +282,8 @@ fn log_notices(version: &Arc<Version>) -> Result<(), String> {
 fn start(name: &str, version: &Arc<Version>) -> Result<Member, String> {
     let selection = Selection::of([version]);
     let config = selection.join()?;
+    // The files' state is noted before the member starts, so that an edit during the start still
+    // causes a reload.
     let watch = Watch::new(config.watched.clone());
     keeper::start().map_err(no_thread)?;
     let has_predecessor = is_hot_restart();
@@ -279,6 +292,8 @@ fn start(name: &str, version: &Arc<Version>) -> Result<Member, String> {
                     storage.state_file";
         tracing::warn!(event = "counts_not_handed_over", "{text}");
     }
+    // `source` builds the configuration at each reload. `false` says that the member runs this
+    // selection already.
     let source = versions::source(name, selection, false);
     let member = Member::start(config, source, has_predecessor).map_err(|why| why.to_string())?;
     member.follow(watch).map_err(no_thread)?;

@@ -34,7 +34,7 @@ pub(crate) struct LimitHeaders {
 }
 
 impl LimitHeaders {
-    /// `None` if no enforced rule has applied.
+    /// `None` if no rule has applied, or only dry runs, since there are then no figures to report.
     #[inline(always)]
     pub(crate) fn of(decision: &Decision<'_>, families: Families) -> Option<Self> {
         let figures = decision.figures()?;
@@ -67,7 +67,7 @@ impl LimitHeaders {
     }
 }
 
-/// True for the mark of a denial, and for every header that an admission can get.
+/// True for the header that marks a denial, and for every header that an admitted request can get.
 #[inline(always)]
 fn is_about_limits(name: &[u8]) -> bool {
     let rest = name.strip_prefix(b"x-").unwrap_or(name);
@@ -91,6 +91,8 @@ pub(crate) fn rejection(
     headers.extend(of_rule.map(|(name, value)| (name.clone().into(), value.clone().into_bytes())));
     // An Envoy in front of this one does not retry a response that has this header.
     headers.push((RATE_LIMITED.into(), "true".into()));
+    // A gRPC client reads the outcome from `grpc-status`, so it does not get the rule's content
+    // type.
     let content_type = host.header(Headers::Request, "content-type");
     if content_type.is_some_and(is_grpc) {
         // 8 is `RESOURCE_EXHAUSTED`.

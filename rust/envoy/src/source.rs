@@ -30,6 +30,7 @@ pub(crate) enum Source {
         of: Metadata,
         space: String,
         key: String,
+        /// The type that the value last had, which the next read tries first.
         last_type: LastType,
         /// Whether the key is one of [`token_usage::KEYS`]. If plain metadata lacks such a key, it
         /// is read from the typed message in which Envoy reports an LLM response's tokens.
@@ -39,6 +40,7 @@ pub(crate) enum Source {
     FilterState(String),
     /// A header or, failing that, a trailer.
     ResponseHeader(String),
+    /// The size of the response, as Envoy has counted it.
     ResponseBytes,
 }
 
@@ -47,7 +49,8 @@ pub(crate) enum Source {
 pub(crate) enum Purpose {
     /// A value under `bind`.
     Attribute,
-    /// `hits` or `estimate`, which is read on arrival, and so cannot be a response header.
+    /// `hits`, which is charged at once, or `estimate`, which is held until the real cost is known.
+    /// Both are read on arrival, and so cannot be a response header.
     Hits,
     /// `cost`, which is read when the request ends.
     FinalCost,
@@ -98,6 +101,7 @@ impl Source {
             if let Some(space) = map.text(key) {
                 let key = map.required_text("key").unwrap_or_default();
                 let may_be_usage = token_usage::KEYS.contains(&key);
+                // The keys of this namespace are known, so a misspelt one can be reported.
                 if space == token_usage::NAMESPACE && !may_be_usage {
                     gabion::config::unknown(&map, "key", key, &[&token_usage::KEYS]);
                 }
@@ -120,6 +124,8 @@ impl Source {
         if found.len() == 1 {
             return found.pop();
         }
+        // An earlier problem, such as a misspelt key, may be the cause. This one would only repeat
+        // it.
         if problems.is_empty() {
             let why = "name exactly one source, such as {header: NAME}";
             problems.at(node.pos, path, why);
@@ -140,6 +146,7 @@ impl Source {
         }
     }
 
+    /// The source's value for this request; `None` if the request has none.
     #[inline]
     pub(crate) fn read<'s>(&'s self, host: &'s HostStream<'_>) -> Value<'s> {
         // The usual source stays inline, so that a request does not load the code of the others.
@@ -190,7 +197,8 @@ fn header(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<String> {
     Some(name.to_ascii_lowercase())
 }
 
-/// An attribute that needs no binding.
+/// Reads an attribute that needs no binding. `Peer` is the other end of the connection, whereas
+/// `RemoteAddress` is the client as Envoy sees it, perhaps from `x-forwarded-for`.
 #[inline(always)]
 pub(crate) fn standard<'s>(field: Field, host: &'s HostStream<'_>) -> Value<'s> {
     let name = match field {

@@ -12,7 +12,7 @@ use gabion::stats::Cause;
 
 use crate::ffi::{HostFilter, Metric};
 
-/// The most rules that get statistics of their own.
+/// The most rules that get statistics of their own. Later rules count only in the totals.
 const RULES_MAX: usize = 512;
 /// The names of each rule's counters, in the order of the totals in `Stats::report`.
 const OF_RULES: [&str; 4] = ["allowed", "denied", "dry_run_denied", "near_limit"];
@@ -25,6 +25,7 @@ pub(crate) struct Reported(HashMap<Vec<String>, u64>);
 /// The metrics of one filter.
 pub(crate) struct Stats {
     requests: Metric,
+    /// Requests that were admitted without being counted, by cause.
     fail_open: Metric,
     of_rules: [Metric; OF_RULES.len()],
     members: Metric,
@@ -43,12 +44,14 @@ impl Stats {
         }
     }
 
+    /// Adds to Envoy's counters what the member has counted since `reported`, and sets the gauges.
     pub(crate) fn report(&self, host: &HostFilter<'_>, member: &Member, reported: &mut Reported) {
         // The map is rebuilt, which forgets the rules that are gone.
         let before = std::mem::take(&mut reported.0);
         let mut report = |metric, name: &str, labels: &[&str], total: u64| {
             let key = Vec::from_iter([name].iter().chain(labels).map(|part| part.to_string()));
-            // A rule that was removed and restored counts from zero again.
+            // A total that has fallen belongs to a rule that was removed and restored, and so
+            // counts from zero again. All of that total is new.
             let known = before.get(&key).copied().filter(|known| *known <= total);
             host.add(metric, labels, total - known.unwrap_or(0));
             reported.0.insert(key, total);
@@ -58,6 +61,7 @@ impl Stats {
         report(self.requests, "requests", &["denied"], tally.denied.get());
         for cause in Cause::ALL {
             let total = tally.of_cause(cause);
+            // A cause gets its series only once it has occurred.
             if total > 0 {
                 report(self.fail_open, "fail_open", &[cause.name()], total);
             }

@@ -13,6 +13,11 @@
 //!
 //! A call to Envoy can run another hook before it returns. So a [`Stream`] is only ever borrowed
 //! immutably, and keeps its state in cells.
+//!
+//! Rules are grouped in *domains*, and a request uses the domain that its route or filter names.
+//! Rules read named values of the request, called *attributes*, and a *binding* says where one is
+//! found, for example in a header. An admitted request may hold a *slot* of a concurrency limit, or
+//! a *reservation*: an estimated cost that counts against a rate until the real cost is known.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -37,7 +42,8 @@ use crate::members::{Filter, Gate};
 use crate::response::{LimitHeaders, Rejection, rejection};
 use crate::source::{Source, standard};
 
-/// The namespace of the dynamic metadata.
+/// The namespace of the dynamic metadata in which the filter describes its verdict, for access
+/// logs.
 const METADATA: &str = "gabion";
 
 /// What Envoy does with the request next.
@@ -46,6 +52,7 @@ pub(crate) enum Step {
     Reject(Box<Rejection>),
     /// Nothing: Envoy has answered the request already.
     Answered,
+    /// Holds the request until `wake` is called.
     Wait,
 }
 
@@ -62,6 +69,7 @@ enum Next {
 pub(crate) struct Stream {
     /// `None` for the common request, which holds nothing.
     admitted: Cell<Option<Box<Admitted>>>,
+    /// The rate-limit headers, from the decision until the response.
     headers: Cell<Option<LimitHeaders>>,
     waiting: Cell<Option<Waiting>>,
 }
@@ -83,12 +91,12 @@ struct Admitted {
     awaits_status: bool,
     /// That status, once it is known.
     status: Option<u16>,
-    /// Where the real cost is found.
+    /// Where the real cost is found, by the route's or filter's setting `cost`.
     cost: Option<Arc<Source>>,
-    /// Overrides `cost` for single rules.
+    /// The setting `costs`, which overrides `cost` for single rules.
     costs: Option<Arc<Costs>>,
     /// Where attributes are found, by the route and then by the filter. Empty unless a rule has a
-    /// `cost` option, which reads attributes at the end.
+    /// `cost` option of its own, a formula over attributes that are read at the end.
     bindings: Vec<Arc<Bindings>>,
 }
 
@@ -125,7 +133,9 @@ impl<'s> Settings<'s> {
     }
 
     /// Asks the member for a decision, which replaces `attempt`. The member reads attributes
-    /// through a closure, so only the attributes that it needs are fetched from Envoy.
+    /// through a closure, so only the attributes that it needs are fetched from Envoy. `is_implied`
+    /// says that the configuration named no domain, so the policy's only domain applies even if a
+    /// reload has renamed it.
     #[inline(always)]
     fn attempt<'m>(
         &self,
@@ -146,6 +156,7 @@ impl<'s> Settings<'s> {
             estimate: estimate.and_then(|source| number(source, host, "estimate")),
         };
         let costs = self.get(|route| route.costs.as_deref());
+        // The member gets this closure only if `costs` is set, since it rules out the fast path.
         let prices = |rule: &str, reserves| costs?.on_arrival(rule, reserves, host);
         let request = &request;
         member.attempt_in(
@@ -160,6 +171,7 @@ impl<'s> Settings<'s> {
                     None
                 }
             },
+            // A sampled request's headers are searched for addresses that proxies have forwarded.
             &|visit| host.each_header(visit),
         );
     }
@@ -175,6 +187,9 @@ impl Drop for Waker {
 }
 
 impl Stream {
+    /// Decides a new request. If it must wait, Envoy is allowed to buffer its body. Under HTTP/2,
+    /// an unread body would use up the connection's flow-control window, and so block the admitted
+    /// requests on that connection.
     pub(crate) fn start(&self, filter: &Filter, host: &mut HostStream<'_>) -> Step {
         let step = self.decide(filter, host, None);
         if matches!(step, Step::Wait) {
@@ -184,7 +199,8 @@ impl Stream {
         step
     }
 
-    /// Keeps the raised buffer limit while the request waits, and restores the limit otherwise.
+    /// Keeps the raised buffer limit, `room`, while the request waits, and restores the limit
+    /// otherwise.
     #[inline(never)]
     fn keep_room(&self, room: Option<Box<BodyRoom>>, host: &HostStream<'_>) {
         if let Some(waiting) = self.waiting.take() {
@@ -238,6 +254,7 @@ impl Stream {
         let mut attempt = parked.map_or(Attempt::UnknownDomain, Attempt::Parked);
         settings.attempt(member, domain, is_implied, &mut attempt, host);
         match &attempt {
+            // A *plain* admission has not waited in a queue, holds nothing and has nothing to log.
             Attempt::Decided(admission) if admission.is_plain() => {
                 if let Some(families) = settings.families(false) {
                     self.headers.set(LimitHeaders::of(admission, families));
@@ -270,6 +287,7 @@ impl Stream {
                 let wait = async move { Next::Decide(Some(member.wait(parked).await)) };
                 return self.wait(host, wait);
             }
+            // `decide` has dealt with this case.
             Attempt::UnknownDomain => return Step::Pass,
         };
         let families = settings.families(!admission.is_allowed());
@@ -287,6 +305,7 @@ impl Stream {
         self.headers.set(headers);
         let bindings = settings.bindings_for(&admission);
         let guard = admission.into_guard();
+        // A guard is running if the request holds anything, or has yet to be charged.
         if guard.is_running() {
             self.admitted.set(Some(Box::new(Admitted {
                 awaits_status: guard.awaits_status(),
@@ -297,6 +316,7 @@ impl Stream {
                 bindings,
             })));
         }
+        // A rule with `delay` has admitted the request, but slows it down.
         let Some(delay) = decision.delay() else {
             return Step::Pass;
         };
@@ -340,6 +360,8 @@ impl Stream {
         }
     }
 
+    /// Gives the response's status to the rules that charge by it. An unreadable status counts as
+    /// 500.
     #[inline(never)]
     fn respond_to(&self, mut admitted: Box<Admitted>, host: &HostStream<'_>) {
         if admitted.awaits_status {
@@ -366,6 +388,7 @@ impl Stream {
 
     #[inline]
     pub(crate) fn complete(&self, host: &HostStream<'_>) {
+        // The client may have left during a wait, which this cancels.
         self.waiting.take();
         if let Some(admitted) = self.admitted.take() {
             Self::end(admitted, host);
@@ -376,7 +399,8 @@ impl Stream {
     #[inline(never)]
     #[allow(clippy::boxed_local)] // unboxed, it would be copied and dropped in the hook
     fn end(mut admitted: Box<Admitted>, host: &HostStream<'_>) {
-        // A request that ends without a status counts as closed by its client.
+        // A request that ends without a status counts as closed by its client. `respond` ignores a
+        // second status, and returns false if the request holds nothing any more.
         let status = admitted.status.unwrap_or(CLIENT_CLOSED);
         if !admitted.guard.respond(status) {
             return;
@@ -391,12 +415,15 @@ impl Stream {
         };
         let costs = |rule: &str, has_cost: bool| {
             // A rule's entry in `costs` comes first, then its `cost` option, then the route's cost.
+            // With `None`, the guard applies that option if the rule `has_cost`, or else the
+            // estimate.
             let source = match admitted.costs.as_ref().and_then(|costs| costs.cost(rule)) {
                 None if !has_cost => admitted.cost.as_deref()?,
                 of_rule => of_rule?,
             };
             if is_unserved {
-                // Nobody has sent the cost of such a request, which is no error.
+                // No upstream has sent the cost of such a request, so the warning of `number` about
+                // a missing cost is left out. Without a cost, the request is charged nothing.
                 costs::parse(&source.read(host)?)
             } else {
                 number(source, host, "cost")

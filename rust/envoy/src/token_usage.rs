@@ -28,6 +28,7 @@ pub(crate) const KEYS: [&str; 10] = [
     "provider_total_tokens",
 ];
 
+/// The message `TokenUsage`. The tags are its field numbers.
 #[derive(Message)]
 struct Usage {
     #[prost(string, tag = "2")]
@@ -40,12 +41,16 @@ struct Usage {
     of_input: Option<OfInput>,
     #[prost(message, optional, tag = "7")]
     of_output: Option<OfOutput>,
+    /// The total that the provider has stated, as opposed to the sum of `input` and `output`.
     #[prost(message, optional, tag = "8")]
     provider_total: Option<u64>,
+    /// Whether Envoy could extract all counts. See `COMPLETE`.
     #[prost(int32, tag = "9")]
     status: i32,
 }
 
+/// Parts of the input tokens: those read from the provider's cache, those written to it, and those
+/// of tool calls.
 #[derive(Clone, Copy, Message)]
 struct OfInput {
     #[prost(message, optional, tag = "1")]
@@ -56,6 +61,7 @@ struct OfInput {
     tool_use: Option<u64>,
 }
 
+/// The part of the output tokens that the model spent on reasoning.
 #[derive(Clone, Copy, Message)]
 struct OfOutput {
     #[prost(message, optional, tag = "1")]
@@ -99,6 +105,7 @@ pub(crate) fn read(type_url: &[u8], message: &[u8], key: &str) -> Option<Vec<u8>
     }
     let usage = Usage::decode(message).ok()?;
     match key {
+        // The model's name is no count, so it does not depend on the status.
         "model" => Some(usage.model.into_bytes()),
         _ if usage.status == COMPLETE => Some(usage.count(key)?.to_string().into_bytes()),
         _ => None,

@@ -97,7 +97,7 @@ callbacks! {
         http_get_buffer_limit(Object) -> u64;
         http_set_buffer_limit(Object, u64);
         http_add_header(Object, u32, Buffer, Buffer) -> bool;
-        // Envoy 1.40 has added the last three, and deprecated the first.
+        // Envoy 1.40 has deprecated `log`, and added the three callbacks that follow it.
         log(u32, Buffer);
         log_v2(u32, Buffer, Buffer, u32);
         http_get_downstream_direct_remote_address(Object, *mut Buffer) -> bool;

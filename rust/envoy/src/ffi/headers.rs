@@ -35,15 +35,18 @@ pub(super) type Room = MaybeUninit<[[Buffer; 2]; LISTED_MAX]>;
 /// the array were a field, the compiler would zero it along with the other fields.
 pub(super) struct Listing<'r> {
     state: Cell<State>,
+    /// The first element of the `Room`, or null if there is none.
     room: *mut [Buffer; 2],
     borrowed: PhantomData<&'r mut Room>,
 }
 
 #[derive(Clone, Copy)]
 enum State {
+    /// Envoy has not been asked for the headers yet.
     Unread,
+    /// The room holds this many headers.
     Listed(usize),
-    /// There are too many headers, or Envoy has none of this kind.
+    /// There is no room, there are too many headers, or Envoy has none of this kind.
     Unavailable,
 }
 
@@ -105,7 +108,7 @@ impl<'l> Listed<'l> {
 
     #[inline(always)]
     fn first(self, name: &str) -> Option<&'l [u8]> {
-        // Most names differ in length.
+        // Most names differ in length, so that test saves reading their bytes.
         let alike = self.0.iter().filter(|[key, _]| key.len() == name.len());
         for header in alike {
             let [key, value] = Self::bytes(header);
@@ -123,6 +126,7 @@ impl HostStream<'_> {
     pub(crate) fn header(&self, of: Headers, name: &str) -> Option<&[u8]> {
         let of = of as u32;
         let name = Buffer::of(name);
+        // 0 is the index of the value, and the null pointer declines the number of values.
         self.get(|to| call!(http_get_header(self.object, of, name, to, 0, null_mut())))
     }
 
@@ -139,7 +143,8 @@ impl HostStream<'_> {
         if let Some(value) = listed.and_then(|listed| listed.first(name)) {
             return Some(value);
         }
-        // Envoy lists `host` as `:authority`.
+        // A name that a complete list lacks is absent, except for `host`. Envoy lists that header
+        // as `:authority`, and only its own lookup knows both names.
         if listed.is_some() && name != "host" {
             return None;
         }
@@ -155,7 +160,8 @@ impl HostStream<'_> {
         }
     }
 
-    /// Whether the response surely has no header whose name `is_wanted`.
+    /// Whether the response surely has no header whose name `is_wanted`. It is false if the headers
+    /// cannot be listed, since one of them might be wanted.
     #[inline]
     pub(crate) fn response_lacks(&self, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
         let mut room = Room::uninit();

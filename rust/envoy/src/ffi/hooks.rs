@@ -54,6 +54,7 @@ fn configured<T>(read: impl FnOnce() -> Result<T, String>) -> *mut T {
     }
 }
 
+/// Frees a box that a `_new` hook has given to Envoy.
 unsafe fn destroy<T>(boxed: *mut T) {
     if !boxed.is_null() {
         // SAFETY: it is from a `_new` hook, and is destroyed once.
@@ -102,6 +103,8 @@ extern "C" fn envoy_dynamic_module_on_program_init() -> *const c_char {
     // SAFETY: `dladdr` fills in the name that `dlopen` reads, or leaves it null.
     unsafe {
         let mut module = std::mem::zeroed();
+        // The version string lies in this library, so its address gives the library's path. Opening
+        // the loaded library again with `RTLD_NODELETE` pins it in memory.
         libc::dladdr(abi::version().as_ptr().cast(), &mut module);
         libc::dlopen(
             module.dli_fname,
@@ -175,6 +178,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_request_headers(
     let mut room = Room::uninit();
     // SAFETY: as in the module's comment.
     match unsafe { on_stream((host, stream), Some(&mut room), Stream::start) } {
+        // `None` means that the step has panicked, which admits the request.
         Some(Step::Pass) | None => CONTINUE,
         Some(Step::Answered) => STOP,
         Some(Step::Reject(rejection)) => {
@@ -201,6 +205,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_scheduled(
     match step {
         Some(Step::Pass) | None => host.resume(),
         Some(Step::Reject(rejection)) => host.reject(&rejection),
+        // Envoy has answered the request itself, or another wait has begun.
         Some(Step::Answered | Step::Wait) => {}
     }
 }

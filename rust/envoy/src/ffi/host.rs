@@ -60,6 +60,7 @@ pub(crate) fn is_validating() -> bool {
 
 /// Writes a line to Envoy's log. Any thread may call it.
 pub(crate) fn log(level: Level, line: &[u8]) {
+    // Envoy's levels are 4 for errors, 3 for warnings and 2 for information.
     let level = match level {
         Level::ERROR => 4,
         Level::WARN => 3,
@@ -81,6 +82,7 @@ pub(crate) fn knows_peer() -> bool {
     envoy().http_get_downstream_direct_remote_address.is_some()
 }
 
+/// Has `handler` run when the process exits.
 pub(crate) fn on_exit(handler: extern "C" fn()) {
     // SAFETY: the module is never unloaded.
     unsafe { libc::atexit(handler) };
@@ -89,6 +91,8 @@ pub(crate) fn on_exit(handler: extern "C" fn()) {
 /// A request, for the duration of one hook. What it returns is valid until a setter is called.
 pub(crate) struct HostStream<'h> {
     pub(super) object: Object,
+    /// The list of the request's headers, which is fetched at the first read. It has a `Room`, an
+    /// array on the hook's stack, only in the hooks that decide a request.
     pub(super) request_headers: Listing<'h>,
 }
 
@@ -103,7 +107,8 @@ impl<'h> HostStream<'h> {
         }
     }
 
-    /// Runs a callback that writes its result to a `Buffer`, and returns false if it has none.
+    /// Runs a callback that writes its result to a `Buffer`. The callback returns false if it has
+    /// no result, which gives `None`.
     pub(super) fn get(&self, call: impl FnOnce(*mut Buffer) -> bool) -> Option<&[u8]> {
         let mut result = Buffer::of("");
         if !call(&mut result) {
@@ -113,7 +118,8 @@ impl<'h> HostStream<'h> {
         Some(unsafe { result.bytes() })
     }
 
-    /// The string, number or boolean under `key` in the namespace `space`, as text.
+    /// The string, number or boolean under `key` in the namespace `space`, as text. The type in
+    /// `last` is tried first, and `last` is updated if the value has another type.
     pub(crate) fn metadata(
         &self,
         of: Metadata,
@@ -183,6 +189,7 @@ impl<'h> HostStream<'h> {
     pub(crate) fn typed_metadata(&self, of: Metadata, space: &str) -> Option<(&[u8], &[u8])> {
         let read = envoy().http_get_typed_metadata?;
         let mut message = None;
+        // One call fills in two buffers, so one `get` is nested in the other.
         let type_url = self.get(|type_url| {
             // SAFETY: as in `call`.
             message = self
@@ -216,7 +223,8 @@ impl<'h> HostStream<'h> {
         self.get(|to| call!(http_filter_get_attribute_string(self.object, id, to)))
     }
 
-    /// Whether the request was given a connection to an upstream.
+    /// Whether the request was given a connection to an upstream. Only then does Envoy have a local
+    /// address for that connection.
     pub(crate) fn has_reached_upstream(&self) -> bool {
         let id = ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS;
         let address = self.get(|to| call!(http_filter_get_attribute_string(self.object, id, to)));
@@ -270,7 +278,8 @@ impl<'h> HostStream<'h> {
         ))
     }
 
-    /// Answers the request. Envoy may destroy the stream before this returns.
+    /// Answers the request, with `request_rate_limited` as the reason that Envoy's access log
+    /// shows. Envoy may destroy the stream before this returns.
     pub(super) fn reject(self, rejection: &Rejection) {
         let headers: Vec<[Buffer; 2]> = rejection
             .headers
@@ -344,6 +353,8 @@ impl HostFilter<'_> {
         Metric(id)
     }
 
+    /// Adds `count` to the counter with these label values, which are in the order of its label
+    /// names.
     pub(crate) fn add(&self, counter: Metric, labels: &[&str], count: u64) {
         let labels = Vec::from_iter(labels.iter().map(Buffer::of));
         call!(http_filter_config_increment_counter(
@@ -378,6 +389,7 @@ impl HostFilter<'_> {
 /// owns it. Nothing happens if the stream or filter is gone by then.
 pub(crate) struct Scheduler {
     object: Object,
+    /// Posts the event. Streams and filters have different callbacks for this and for `delete`.
     commit: unsafe extern "C" fn(Object, u64),
     delete: unsafe extern "C" fn(Object),
 }
@@ -388,6 +400,7 @@ unsafe impl Send for Scheduler {}
 unsafe impl Sync for Scheduler {}
 
 impl Scheduler {
+    /// Posts the event. Its id is always 0, since the `scheduled` hooks do not read it.
     pub(crate) fn schedule(&self) {
         // SAFETY: the object is valid until it is deleted.
         unsafe { (self.commit)(self.object, 0) }

@@ -12,7 +12,15 @@
 //! the second.
 //!
 //! Versions are compared by *fingerprints*, hashes of parts of their text. `fingerprint` covers the
-//! rules and the member's settings, and `frame_fingerprint` covers everything but the policy.
+//! policy and the member's settings, and `settings_fingerprint` covers only those settings.
+//! `frame_fingerprint` covers the *frame*, which is everything but the policy. None of them covers
+//! the contents of a `rules_file`.
+//!
+//! Rules read named values of a request, called *attributes*. A filter *supplies* an attribute by
+//! binding it to a source such as a header, and a policy *derives* one from other attributes, for
+//! example by a lookup. A policy can read an attribute that another filter's policy derives. A
+//! filter's *owner* is a name that the operator gives it, to keep other filters from taking its
+//! domains.
 
 mod conflicts;
 mod edits;
@@ -124,10 +132,15 @@ impl Version {
 /// have had a request.
 ///
 /// A filter that has had no request may belong to a listener that is still warming, for example
-/// while it waits for its routes. So it displaces no filter that has, except in a [`joint`]
-/// change. An [`unchanged`] one counts as having had its predecessor's requests.
+/// while it waits for its routes. So it displaces no filter that has had one, and is thus
+/// *reached*. Two kinds of filter count as reached without a request. An [`unchanged`] filter
+/// succeeds a reached filter with the same text. A follower in a [`joint`] change must apply
+/// together with a reached filter, because one of the two reads an attribute that the other has
+/// changed.
 pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
-    // Each gate is read once, so that none opens before the rest of its change applies.
+    // A filter's *gate* records its first request, and holds that request until the member has
+    // reloaded. Each gate is read only once here, so that no gate opens before the rest of its
+    // change applies.
     let mut are_reached = Vec::from_iter(accepted.iter().map(|entry| entry.gate.is_reached()));
     let successors = unchanged::successors(accepted, &are_reached);
     let followers = joint::followers(accepted, &are_reached);
@@ -158,9 +171,9 @@ pub(super) struct Selection {
     /// The *standbys*: versions with a `rules_file` that contribute no rules now. They are kept
     /// because they share that file with a selected version, or an edit may yet give them a domain.
     standbys: Vec<Arc<Version>>,
-    /// The derived attributes that are on their way out, because only outgoing versions derive
-    /// them. They are listed by the fingerprint of each newest version that reads them. That
-    /// version no longer takes those attributes from other policies.
+    /// The derived attributes that only the filters of an earlier update still derive, listed by
+    /// the fingerprint of each newest version that reads them. That version no longer takes those
+    /// attributes from other policies, just as it would not after a restart.
     retired: BTreeMap<u64, BTreeSet<String>>,
     /// A warning that the newest filters have different member settings or declarations.
     disagreement: Option<String>,
@@ -168,7 +181,9 @@ pub(super) struct Selection {
 
 impl Selection {
     /// Selects from versions in order of precedence. It takes the first, each later one that adds a
-    /// domain, and each one whose `rules_file` has no rules yet.
+    /// domain, and each one whose `rules_file` has no rules yet, since an edit may add some. Any
+    /// other version with a `rules_file` becomes a standby, unless one with the same text is
+    /// listed.
     pub(super) fn of<'v>(all: impl IntoIterator<Item = &'v Arc<Version>>) -> Self {
         let mut domains = BTreeSet::new();
         let mut selection = Selection::default();
@@ -199,7 +214,8 @@ impl Selection {
         self.versions.iter().chain(&self.standbys)
     }
 
-    /// Whether it has the same rules and settings, in whatever order.
+    /// Whether it would give the member the same configuration and warnings as `other`, so that no
+    /// reload is needed. The order of the versions may differ.
     pub(super) fn is_like(&self, other: &Selection) -> bool {
         self.shares == other.shares
             && self.settings() == other.settings()
@@ -227,6 +243,7 @@ impl Selection {
             .collect()
     }
 
+    /// The fingerprint of the member's settings, which come from the first version.
     fn settings(&self) -> Option<u64> {
         Some(self.versions.first()?.config.settings_fingerprint)
     }
@@ -270,7 +287,7 @@ impl Selection {
         Footprint::disagreement(&self.footprints())
     }
 
-    /// Its [`Selection::disagreement`], unless `earlier` had that too.
+    /// Its [`Selection::disagreement`], unless `earlier` had that too, so that it is logged once.
     pub(super) fn disagreement_since(&self, earlier: &Selection) -> Option<&str> {
         if self.disagreement == earlier.disagreement {
             return None;

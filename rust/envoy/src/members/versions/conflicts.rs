@@ -21,8 +21,9 @@ use crate::members::Entry;
 pub(in crate::members) struct Arrival {
     /// The filters to check it against, newest first.
     pub(in crate::members) others: Vec<Entry>,
-    /// Envoy can apply several updates before it runs any event. So only at a start is it certain
-    /// that two filters are meant to run together.
+    /// Whether Envoy is starting. Later on, Envoy can apply several updates before the module
+    /// learns that the first is over. So only at a start is it certain that two filters are meant
+    /// to run together.
     pub(in crate::members) is_starting: bool,
 }
 
@@ -62,8 +63,9 @@ fn together<'v>(new: &'v Arc<Version>, others: impl Iterator<Item = &'v Entry>) 
     Selection::of(once(new).chain(others.map(|other| &other.version)))
 }
 
-/// Checks that the filters declare their flags and derived attributes alike. That is required only
-/// at a start, because in an update the other filters may be about to change too.
+/// Checks that the filters declare their flags (switches for operators) and their derived
+/// attributes (values that a policy computes from a request) alike. That is required only at a
+/// start, because in an update the other filters may be about to change too.
 fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), String> {
     if !arrival.is_starting {
         return Ok(());
@@ -100,10 +102,12 @@ fn conflict(name: &str, what: &str) -> String {
     )
 }
 
-/// Whether `other` has another owner than `new`.
+/// Whether `other` has another owner than `new`. A filter lists several names while its owner is
+/// renamed, so one shared name makes the owners the same.
 fn is_foreign(other: &Version, new: &Version, is_starting: bool) -> bool {
     if other.config.owners.is_empty() {
-        // An update may give a listener its first owner.
+        // An update may give a listener its first owner, so `new` may be replacing `other`. At a
+        // start, nothing is replaced.
         is_starting && !new.config.owners.is_empty()
     } else {
         other.config.owners.is_disjoint(&new.config.owners)

@@ -33,8 +33,10 @@ pub(in crate::members) fn source(name: &str, selection: Selection, is_new: bool)
 }
 
 struct Reloader {
-    /// The keeper's selection, in which each accepted edit has taken its old version's position.
+    /// The selection that the keeper thread has chosen from the filters. Each accepted edit has
+    /// taken its old version's position.
     selection: Selection,
+    /// Whether the member has yet to get this selection. The first reload clears it.
     is_new: bool,
 }
 
@@ -53,7 +55,8 @@ impl Reloader {
                 Err(why) => errors.push(why),
             }
         }
-        // No rules of a standby are in effect, so its errors refuse nothing.
+        // No rules of a standby are in effect, so its errors refuse nothing. They earn a warning
+        // only if a selected version has the same policy, and so reads the same file.
         for version in &mut new.standbys {
             match version.with_present_files() {
                 Ok(edited) => *version = edited,
@@ -107,7 +110,8 @@ fn edited_files(old: &Selection, new: &Selection) -> RuleFiles {
     edits
 }
 
-/// Replaces each version that can be parsed with these texts.
+/// Gives each version the edited texts of its files. A version that cannot be parsed with them
+/// stays as it is.
 fn with_edits(mut selection: Selection, edits: &RuleFiles) -> Selection {
     for version in selection.versions.iter_mut().chain(&mut selection.standbys) {
         let mut files = RuleFiles::new();
@@ -145,7 +149,9 @@ fn check(old: &Selection, new: &Selection) -> Result<Config, String> {
             continue;
         }
         for (other_before, other) in old.all().zip(new.all()) {
-            // Filters that already overlap were accepted because one replaces the other.
+            // A version with the same fingerprint has the same policy, so it is no rival. Nor is a
+            // version that shared a domain before the edit, since those two were accepted because
+            // one replaces the other.
             let is_rival = before.config.fingerprint != other.config.fingerprint
                 && before.domains.is_disjoint(&other_before.domains);
             if is_rival {
@@ -155,13 +161,16 @@ fn check(old: &Selection, new: &Selection) -> Result<Config, String> {
     }
     // An edit can give a standby, which had no rules in effect, a domain of its own.
     let mut running = Selection::of(new.all());
+    // The keeper has worked these two out from all filters, so `Selection::of` leaves them empty.
+    // They are the attributes that are no longer shared, and a warning for the operator.
     running.retired.clone_from(&new.retired);
     running.disagreement.clone_from(&new.disagreement);
     running.join()
 }
 
-/// Gives each filter the latest version of its text, which can call for another selection. That is
-/// done before the edit applies, since the next update must be checked against the edit.
+/// Gives each filter the latest version of its text, and wakes the keeper thread, since the edit
+/// can call for another selection. That is done before the edit applies, since Envoy's next update
+/// must be checked against the edit.
 fn give_to_filters(name: &str, selection: &Selection) {
     let with_file = selection.all().filter(|version| version.config.has_file);
     let latest = BTreeMap::from_iter(with_file.map(|version| (version.text_id(), version)));

@@ -32,6 +32,7 @@ pub(in crate::members) struct Transition {
 }
 
 impl Transition {
+    /// Both arguments list the same filters, in different orders.
     pub(in crate::members) fn new(by_precedence: &[Entry], newest_first: &[Entry]) -> Self {
         let of = |filters: &[Entry]| Selection::of(filters.iter().map(|entry| &entry.version));
         Transition {
@@ -47,8 +48,10 @@ impl Transition {
         is_same(&self.by_precedence, &other.by_precedence) && is_same(&self.newest, &other.newest)
     }
 
-    /// The attributes that an outgoing filter still derives and no newest filter does, by the
-    /// fingerprint of each newest version that reads them. See [`Selection::retired`].
+    /// The *retired* attributes: those that an outgoing filter still derives (computes from a
+    /// request) and no newest filter does. They are listed by the fingerprint, a hash of the text,
+    /// of each newest version that would take them from another policy. Such a version stops
+    /// getting them now, as it would after a restart. See [`Selection::retired`].
     fn retired(&self) -> BTreeMap<u64, BTreeSet<String>> {
         let names = &derived_by(&self.by_precedence) - &derived_by(&self.newest);
         let mut retired = BTreeMap::<_, BTreeSet<_>>::new();
@@ -74,7 +77,8 @@ impl Transition {
         Some(format!("{what}. {WHILE_THEY_DIFFER}"))
     }
 
-    /// The selection to run.
+    /// The selection to run. `fits` says whether the member's counter table and its number of
+    /// attributes suffice for a selection.
     pub(in crate::members) fn choose(self) -> Selection {
         let disagreement = self.disagreement();
         let retired = self.retired();
@@ -89,7 +93,8 @@ impl Transition {
     }
 }
 
-/// What the versions were parsed from.
+/// What the versions were parsed from: the hashes of each filter's text, and the contents of its
+/// rule files.
 fn texts(selection: &Selection) -> BTreeSet<((u64, u64), &RuleFiles)> {
     let all = selection.versions.iter();
     all.map(|version| (version.text_id(), &version.config.files))

@@ -15,6 +15,9 @@ use crate::members::Entry;
 
 /// The positions of the idle filters whose first request could change nothing: a filter with the
 /// same text has had one, and no change of their domains is pending.
+///
+/// `accepted` has the filters whose update Envoy has finished, and `are_reached` has an entry for
+/// each. The *member settings* are those of the shared limiter, such as its gossip address.
 pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> {
     if !are_reached.contains(&false) {
         return Vec::new();
@@ -48,7 +51,9 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
             if accepted[first].version.text_id() == entry.version.text_id() {
                 continue;
             }
-            // A change of a derived attribute can affect the filters of other domains too.
+            // A *derived attribute* is a value that a policy computes from a request, and that
+            // other policies may read. So a change of one can affect the filters of other domains
+            // too.
             let footprint = accepted[first].version.footprint();
             if !footprint
                 .attributes_unlike(entry.version.footprint())
