@@ -97,6 +97,7 @@ impl Limiter {
     #[inline]
     pub fn check_n(&self, attributes: &[(&str, impl AsRef<[u8]>)], hits: u64) -> Decision<'_> {
         match (attributes, hits) {
+            // One attribute and one hit have a faster path.
             ([(name, value)], 1) => self.0.decide_one((name.as_bytes(), value.as_ref())),
             _ => self
                 .0
@@ -134,6 +135,7 @@ impl Limiter {
             &*entries(attributes),
         ]
         .concat();
+        // `all` is what rules with `match: request` see, and `pairs` is what other rules see.
         // Without `pairs`, this is a charge for a response, and is not counted as another request.
         let attributes = Attributes {
             domain: None,

@@ -35,8 +35,10 @@ pub(crate) use guard::{OwnedRequest, owned_descriptor};
 pub struct Admission<'l> {
     decision: Decision<'l>,
     guard: Guard,
+    /// How the request's time in a queue ended, if it had any.
     queued: Option<Queued>,
-    /// The rule whose delay has passed already.
+    /// The rule whose delay has passed already. A request that also needs a slot or a queue waits
+    /// out its delay inside the check, so its decision shows none.
     delayed_by: Option<&'l str>,
 }
 
@@ -62,6 +64,8 @@ impl<'l> Admission<'l> {
         }
     }
 
+    /// Moves the slots, reservations and pending charges, which are the request's `flight`, into a
+    /// guard.
     #[inline(never)]
     fn of_open(
         limiter: &Limiter,
@@ -133,7 +137,7 @@ impl<'l> Admission<'l> {
         self.decision.is_plain() && !has_waited && !self.guard.is_running()
     }
 
-    /// Whether [`Guard::end`] will ask for attributes.
+    /// Whether a rule computes its cost from attributes, for which [`Guard::end`] will then ask.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -250,11 +254,14 @@ impl Limiter {
         self.admit(&[attributes], 1, Estimate::Hits, amounts).await
     }
 
+    /// Logs a warning if an amount has the name of no rule.
     fn warn_of_unknown(&self, amounts: Amounts<'_>) {
         let policy = self.0.runtime.engine().policy();
         amounts::warn_of_unknown(amounts, &policy.ruleset.rules, &policy.domain);
     }
 
+    /// Decides a request, and again after each wait. `estimate` is what the rules that reserve
+    /// hold, and `amounts` overrides the hits or the estimate of single rules.
     async fn admit(
         &self,
         descriptors: &[&[(&str, impl AsRef<[u8]>)]],

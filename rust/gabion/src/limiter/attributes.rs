@@ -74,8 +74,9 @@ impl<'r> Attributes<'r> {
         }
     }
 
-    /// Describes it for the warning about requests that match no rule. A proxy's request is
-    /// reported by all its attributes.
+    /// Describes it for the warning about requests that match no rule. `Sender::Attributes` is a
+    /// proxy that gives all attributes of a request, and its request is reported by all of them.
+    /// Any other is reported by its `pairs`.
     #[inline]
     pub(super) fn unmatched<'u>(&'u self, sender: Sender, domain: &'u [u8]) -> Unmatched<'u> {
         let all = self.all.entries();

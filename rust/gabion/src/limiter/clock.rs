@@ -12,7 +12,7 @@ use gabion_driver::monotonic_ns;
 /// For how long one reading of the system clock is used. This also bounds the error.
 const READING_LIFE_NS: u64 = 1_000_000;
 
-/// Reads the system clock instead on a CPU without a steady counter.
+/// The CPU's counter. On a CPU without a steady counter, this type reads the system clock instead.
 pub(super) type CpuCounter = quanta::Clock;
 
 /// One thread's last reading of both clocks.
@@ -32,6 +32,7 @@ impl Default for Stopwatch {
 }
 
 impl Stopwatch {
+    /// The present time. Without a counter, every call reads the system clock.
     #[inline(always)]
     pub(super) fn monotonic_ns(&mut self, counter: Option<&CpuCounter>) -> u64 {
         match counter {

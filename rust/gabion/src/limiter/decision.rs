@@ -26,10 +26,14 @@ pub struct Decision<'l> {
     outcome: Outcome,
     /// Rules are indices into these, so that a caller who wants only the verdict looks up none.
     labels: &'l Labels,
+    /// The rule that the figures describe.
     enforced: Option<Enforced>,
-    /// The enforced rule's limit if its reading may have saturated, and otherwise 0.
+    /// The enforced rule's limit in 64 bits, since its reading saturates at 32. It stays 0 unless
+    /// `with_options` runs, and `figures` then takes the limit from the reading.
     full_limit: u64,
+    /// The label of a dry-run rule that would have denied the request.
     would_deny: Option<usize>,
+    /// Whether a rule that applied is charged only after the response.
     charges_response: bool,
     /// The longest delay that any of its rules asks for.
     delay: Delay,
@@ -49,7 +53,9 @@ enum Outcome {
 /// The rule that a decision describes.
 #[derive(Clone, Copy)]
 struct Enforced {
+    /// Its index in `Labels`.
     label: usize,
+    /// Its counter's reading, and for a denial the time until the request can pass.
     shown: Shown,
 }
 
@@ -81,7 +87,8 @@ impl<'l> Decision<'l> {
         }
     }
 
-    /// Makes an admission describe the tightest rule of both decisions.
+    /// Makes an admission describe the rule with the fewest remaining hits in both decisions. A
+    /// denial goes on describing the rule that denied.
     pub(super) fn follow(&mut self, earlier: &Earlier) {
         if !self.is_allowed() {
             return;
@@ -122,6 +129,7 @@ impl<'l> Decision<'l> {
         }
     }
 
+    /// The verdict and the figures of a summary. `with_options` adds the rest.
     #[inline(always)]
     pub(super) fn new(policy: &Policy, labels: &'l Labels, summary: &Summary<'_>) -> Self {
         Decision {
@@ -144,7 +152,8 @@ impl<'l> Decision<'l> {
         }
     }
 
-    /// Adds what a plain admission does not have: a cost above a limit, `charge` and `delay`.
+    /// Adds what the fast path never needs: the limit in 64 bits, whether the cost exceeds a limit,
+    /// whether a rule charges the response, and any delay.
     #[inline]
     pub(super) fn with_options(mut self, policy: &Policy, summary: &Summary<'_>) -> Self {
         self.full_limit = summary.enforced.map_or(0, Finding::limit);
@@ -160,8 +169,11 @@ impl<'l> Decision<'l> {
         let rules = &policy.ruleset.rules;
         for found in summary.findings() {
             let rule = found.check.rule;
-            // A rule that has only read its counter, and holds nothing, charges after the response.
+            // A rule that has only read its counter, and holds no slot or reservation, charges
+            // after the response.
             self.charges_response |= found.check.counted == Counted::Read && !found.check.holds();
+            // `after` is the number of excess requests that the rule serves without a delay. The
+            // rule's plan has the rate of its token bucket, from which the delay follows.
             if let (Some(after), Mode::Enforce) = (rules.extensions(rule).delay, found.check.mode) {
                 self.delay = self.delay.max(Delay {
                     ns: found.delay_ns(&policy.plans[usize::from(rule)], after),
@@ -177,6 +189,7 @@ impl<'l> Decision<'l> {
         self.delay.ns > 0
     }
 
+    /// Whether the request is allowed without a delay, and no dry run would have denied it.
     #[cfg(feature = "exact")]
     #[inline]
     pub(super) fn is_plain(&self) -> bool {
@@ -273,7 +286,7 @@ impl<'l> Decision<'l> {
 #[derive(Clone, Copy)]
 pub struct Figures {
     enforced: Enforced,
-    /// Before it was saturated to 32 bits.
+    /// The rule's limit, before it was saturated to 32 bits.
     limit: u64,
 }
 

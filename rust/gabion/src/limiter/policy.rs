@@ -32,13 +32,18 @@ const OWN_STATS_RULES_MAX: usize = 64;
 /// A policy that has been compiled, but is not yet bound to counters.
 pub(super) struct Rules {
     pub(super) table: Arc<RuleTable>,
+    /// The declared switches, which operators set at run time.
     pub(super) flags: Vec<FlagSpec>,
+    /// The group of rules that a program's checks use. It is empty for a proxy, whose requests each
+    /// name their domain.
     pub(super) domain: String,
+    /// For each domain of a proxy, the attributes (named values) to read from a request.
     pub(super) needs: Arc<BTreeMap<String, Needs>>,
+    /// The arithmetic of each rule's window or token bucket.
     pub(super) plans: Vec<Plan>,
 }
 
-/// The active configuration. All lists are in the order of the rules.
+/// The active configuration. `plans`, `states` and `labels` are in the order of the rules.
 pub(crate) struct Policy {
     pub(super) ruleset: Ruleset,
     pub(super) domain: String,
@@ -47,14 +52,16 @@ pub(crate) struct Policy {
     pub(super) sole: Option<(Box<[u8]>, Sole)>,
     /// The domains of a proxy, sorted by name.
     pub(super) domains: Arc<[Domain]>,
-    /// The fields of a request that any rule or derived attribute reads.
+    /// The standard fields of an HTTP request, such as its path, that any rule or derived attribute
+    /// reads. The tower layer usually reads only these.
     #[cfg_attr(not(feature = "tower"), allow(dead_code))]
     pub(crate) fields: Vec<Field>,
     pub(super) plans: Vec<Plan>,
     pub(super) states: Vec<Arc<RuleState>>,
     /// Indices into [`Labels`].
     pub(super) labels: Vec<usize>,
-    /// Whether a rule with `charge` may have a condition on the status.
+    /// Whether a rule that is charged after the response may have a condition on the status. Such a
+    /// request must be matched again once its status is known.
     #[cfg_attr(not(feature = "exact"), allow(dead_code))]
     pub(super) tests_status: bool,
 }
@@ -62,8 +69,10 @@ pub(crate) struct Policy {
 /// What a rule keeps over reloads.
 #[derive(Default)]
 pub(super) struct RuleState {
+    /// The statistics that any thread may add to.
     stats: RuleStats,
-    /// The counts that each worker keeps apart from `stats`.
+    /// The counts that each worker keeps apart from `stats`, by seat. They are allocated on first
+    /// use.
     of_workers: OnceLock<Box<[OnceLock<Arc<RuleStats>>]>>,
     /// Throttles the rule's denial log.
     pub(super) denials: Gate,
@@ -88,6 +97,8 @@ impl RuleState {
 }
 
 impl Policy {
+    /// Binds rules to the counters in `resources`. A rule takes over the state of the rule with its
+    /// domain and name in `before`, the policy that this one replaces.
     pub(super) fn new(
         rules: Rules,
         labels: &Labels,
@@ -144,12 +155,16 @@ impl Policy {
     }
 }
 
+/// The only rule of a domain, with the name of its key. `None` if there are several rules, or the
+/// rule needs more than a count for each value of one attribute.
 fn sole_rule(table: &RuleTable, domain: &str) -> Option<(Box<[u8]>, Sole)> {
     let all = table.rules().iter().zip(0..=RuleIdx::MAX);
     let mut rules = all.filter(|(rule, _)| rule.domain == domain);
     let (Some((rule, index)), None) = (rules.next(), rules.next()) else {
         return None;
     };
+    // A limiter has one counter table, number 0, in which the rule has its own index. `None` keeps
+    // the rule's own limit.
     let sole = Sole::of(table, index, (0, index), None)?;
     Some((rule.descriptors.first()?.key.as_slice().into(), sole))
 }
@@ -179,6 +194,7 @@ impl runtime::Policy for Policy {
         state.map(|state| state.counts()).unwrap_or_default()
     }
 
+    /// The same configuration and statistics, on another counter table.
     fn moved_to(&self, resources: Resources) -> Self {
         Self {
             ruleset: self.ruleset.moved_to(resources),
@@ -198,12 +214,14 @@ impl runtime::Policy for Policy {
 #[derive(PartialEq)]
 pub(super) struct Label {
     pub(super) name: String,
+    /// What the rate-limit headers say about the rule.
     pub(super) text: RuleText,
+    /// The rule's own response to a denied request.
     pub(super) denial: Option<Denial>,
 }
 
 /// Every distinct label that a limiter has had. They stay until the limiter is dropped, because a
-/// decision may be held across a reload.
+/// decision may be held across a reload. The list grows without a lock, and never moves its items.
 #[derive(Default)]
 pub(super) struct Labels(boxcar::Vec<Label>);
 

@@ -8,6 +8,10 @@
 //! traits `Store` and `Host`, through which the pipeline asks for the counters and for facts such
 //! as the client's address. It also records findings for operators, in the samples, the history and
 //! the denial log, and answers the admin API's `explain`. The module `run` has the decision itself.
+//!
+//! A `Batch` is the list of a request's checks, and a `Selector` fills it. The *samples* have the
+//! keys and latencies of a small share of requests, and the *history* has recent denials, delays
+//! and clients. The admin API shows both.
 
 use std::time::Instant;
 
@@ -43,6 +47,7 @@ const DENIALS_PER_SECOND: u16 = 10;
 
 /// What a limiter needs to describe its decisions. It outlives reloads.
 pub(super) struct Reporter {
+    /// The names and response texts of all rules so far, which decisions borrow.
     pub(super) labels: Labels,
     pub(super) samples: Samples,
     /// Whether a program or a proxy makes the requests, for the warning about unmatched ones.
@@ -57,6 +62,7 @@ pub(super) struct Reporter {
 pub(super) struct Request<'r> {
     pub(super) policy: &'r Policy,
     pub(super) descriptors: &'r [Attributes<'r>],
+    /// What the request costs.
     pub(super) hits: u64,
     /// When its decision began, if its time and keys are recorded for the admin API.
     pub(super) sampled_at: Option<Instant>,
@@ -65,7 +71,7 @@ pub(super) struct Request<'r> {
     pub(super) frame: Option<&'r dyn Frame>,
 }
 
-/// Adds the checks of one descriptor.
+/// Adds the checks of the descriptor with this index, and says whether any rule has matched it.
 pub(super) trait SelectOne {
     fn add(
         &self,
@@ -77,7 +83,7 @@ pub(super) trait SelectOne {
 /// Selects the rules for descriptors whose values are listed.
 pub(super) struct Listed<'l> {
     pub(super) descriptors: &'l [Attributes<'l>],
-    /// For the descriptors that name none.
+    /// The domain (group of rules) of the descriptors that name none.
     pub(super) domain: &'l [u8],
 }
 
@@ -91,6 +97,8 @@ impl SelectOne for Listed<'_> {
         let descriptor = &self.descriptors[index];
         let domain = descriptor.domain.unwrap_or(self.domain);
         let all = Descriptor(descriptor.all.entries());
+        // Rules with `match: request` pick attributes from `all`. Other rules must match `pairs` as
+        // a whole.
         selector.request(domain, descriptor.pairs.map(Descriptor), all)
     }
 }
@@ -101,7 +109,8 @@ impl Request<'_> {
         self.sampled_at.is_some()
     }
 
-    /// How the request would be decided in `domain`. Charges and counts nothing.
+    /// How the request would be decided in `domain`. Charges and counts nothing. `bound` describes
+    /// how far the cluster may exceed a rule's limit.
     pub(super) fn explain(
         &self,
         domain: &[u8],
@@ -120,7 +129,8 @@ impl Request<'_> {
         explain(&preview, domain, entries, bound)
     }
 
-    /// Selects the rules, and counts nothing.
+    /// Selects the rules, and counts nothing. `skipped` learns of each rule that does not apply.
+    /// `Scan::All` reports every such rule, whereas `Scan::Indexed` may pass over some.
     fn select(&self, batch: &mut Batch, domain: &[u8], scan: Scan, skipped: Skip<'_>) {
         let listed = Listed {
             descriptors: self.descriptors,
@@ -136,7 +146,8 @@ impl Request<'_> {
         });
     }
 
-    /// The entries that may name the client.
+    /// For each descriptor, the entries that may have the client's address: all its attributes, or
+    /// its `pairs` if it has only those.
     pub(super) fn client_descriptors(&self) -> impl Iterator<Item = &[Entry<'_>]> + Clone {
         self.descriptors
             .iter()
@@ -155,7 +166,8 @@ impl Request<'_> {
         }
     }
 
-    /// Calls `f` with the entries of a check's key. A frame has derived them already.
+    /// Calls `f` with the names and values that were hashed into a check's key. A proxy's `Frame`
+    /// has derived them already, and otherwise they are derived again from the descriptor.
     pub(super) fn with_key<T>(
         &self,
         check: &Check,
@@ -183,7 +195,9 @@ impl Request<'_> {
         samples.latency.record(started.elapsed());
     }
 
-    /// Records a finding if the request is sampled or denied, and reports any `notify` threshold.
+    /// Records a finding if the request is sampled, or the rule has denied it or would have in a
+    /// dry run. Also reports any `notify` threshold, a share of the limit at which the rule raises
+    /// an event.
     #[inline(always)]
     pub(super) fn observe(&self, finding: Finding<'_>, samples: &Samples, now_ns: u64) {
         if self.is_sampled() || finding.said() != Said::Allowed {
@@ -219,6 +233,8 @@ impl Request<'_> {
             if said == Said::Allowed {
                 return;
             }
+            // This is set only if a ban of the client's network has caused the denial. `None` below
+            // says that the check has no limit override, which only gabiond's requests can bring.
             let client = check.banned_client(self, now_ns);
             ruleset.record_denial(samples, client, (finding, None), key, now_ns);
             let Some(line) = &rule.log else {
@@ -254,7 +270,8 @@ impl Request<'_> {
     }
 
     /// Fills in `caller` with every address that a ban would be compared with, and with the
-    /// addresses that proxies have forwarded.
+    /// addresses that proxies have forwarded. The first source that gives an address wins: a
+    /// forwarded address in a rule's key, then the proxy's client, then the descriptors.
     fn describe(&self, checks: &[Check], caller: &mut Caller) {
         let rules = &self.policy.ruleset.rules;
         for check in checks {
@@ -297,11 +314,13 @@ impl Request<'_> {
             key: check.key,
             now_ns,
             name: &|| {
+                // Without sampling, the text of a key is not kept.
                 samples.keys.as_ref()?;
                 self.with_key(check, |key| samples.name(key))
             },
         };
         let history = self.policy.ruleset.history();
+        // `true` says that the rule is enforced, and the delay is in milliseconds.
         history.note_delay(occasion, true, delay_ns / 1_000_000);
     }
 }
@@ -309,6 +328,7 @@ impl Request<'_> {
 impl Store for Request<'_> {
     type Mem = RawMem;
 
+    /// Only nginx has several counter tables (zones), so the zone is ignored.
     #[inline(always)]
     fn counters(&self, _zone: u16) -> Option<&Counters> {
         self.policy.ruleset.counters.as_deref()
@@ -324,10 +344,12 @@ impl Store for Request<'_> {
         self.policy.ruleset.slots()
     }
 
+    /// The rule's `ban` option, under which a denied key stays denied for a while.
     fn ban(&self, check: &Check) -> Option<Ban> {
         Ban::of(&self.policy.ruleset, check)
     }
 
+    /// The request's client, if an operator has banned or exempted its network.
     fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         let rules = &self.policy.ruleset.rules;
         match self.frame.and_then(Frame::client) {
@@ -336,6 +358,7 @@ impl Store for Request<'_> {
         }
     }
 
+    /// As `client`, for a forwarded address that is part of the check's key.
     fn client_in_key(&self, check: &Check, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         let rules = &self.policy.ruleset.rules;
         if !counts_by_forwarded(rules, check.rule) {
@@ -344,6 +367,8 @@ impl Store for Request<'_> {
         forwarded_in_key(self.descriptor(check)?, rules, check.rule, keys, now_ms)
     }
 
+    /// Whether the check's key has an address. If the client's address may be forged, its exemption
+    /// lifts only such checks.
     fn counts_by_address(&self, check: &Check) -> bool {
         let descriptor = self.descriptor(check);
         descriptor.is_some_and(|descriptor| {

@@ -50,6 +50,7 @@ pub(crate) struct OpenRequest {
 pub(crate) struct AsyncContext<'s> {
     /// `None` until the request needs it, which most never do.
     pub(crate) open: &'s mut Option<OpenRequest>,
+    /// What the rules that *reserve* hold against their limits until the real cost is known.
     pub(crate) estimate: Estimate,
     pub(crate) prices: Option<Prices<'s>>,
 }
@@ -62,7 +63,8 @@ pub(crate) type Prices<'p> = &'p dyn Fn(&str, bool) -> Option<u64>;
 /// Adds the checks of a request. This is a trait because the selector's type is generic, which a
 /// closure's parameter cannot be.
 pub(super) trait Select {
-    /// Whether the rules that a descriptor skips are counted.
+    /// Whether the rules that do not apply to a descriptor (one list of the request's attributes)
+    /// are counted as skipped in the statistics.
     fn counts_skipped(&self, descriptor: usize) -> bool;
 
     fn add(&self, selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>);
@@ -73,6 +75,7 @@ struct EachDescriptor<'e, S> {
     request: &'e Request<'e>,
     engine: &'e Engine<Policy>,
     reporter: &'e Reporter,
+    /// Selects the rules of a single descriptor.
     one: &'e S,
     /// False for a request that resumes after a wait. Its skipped rules and unmatched descriptors
     /// were reported in the first attempt, and must not count twice.
@@ -85,7 +88,7 @@ struct EachDescriptor<'e, S> {
 impl<S: SelectOne> Select for EachDescriptor<'_, S> {
     #[inline(always)]
     fn counts_skipped(&self, descriptor: usize) -> bool {
-        // A charge for a response is no request.
+        // A descriptor without `pairs` is the charge for a response, which is no request.
         self.is_first && self.request.descriptors[descriptor].pairs.is_some()
     }
 
@@ -118,7 +121,8 @@ impl OpenRequest {
         open.as_ref().is_some_and(|open| open.flight.is_parked())
     }
 
-    /// Whether the caller must decide the request again, at once or after a wait.
+    /// Whether the caller must decide the request again: after a wait if it is parked, or at once
+    /// if only its rules with `delay` have been decided so far.
     #[inline(always)]
     pub(crate) fn is_unfinished(open: &Option<OpenRequest>) -> bool {
         let Some(open) = open else {
@@ -130,6 +134,8 @@ impl OpenRequest {
 }
 
 impl Turn<'_> {
+    /// The cluster's time. It takes parts of a turn, because the turn's batch is borrowed
+    /// meanwhile.
     #[inline(always)]
     pub(super) fn now_ns(
         engine: &Engine<Policy>,
@@ -180,7 +186,8 @@ impl Turn<'_> {
         Progress::Admitted(Decision::admitted(policy, &reporter.labels, enforced))
     }
 
-    /// Follows every decision: logs any evictions, and wakes gossip if the hits are urgent.
+    /// Follows every decision: logs any keys that a full table has evicted, and wakes gossip if the
+    /// hits are urgent. There is no waker without a gossip thread.
     #[inline(always)]
     pub(super) fn end(&self, weight: HitWeight) {
         if let Some(counters) = &self.policy.ruleset.counters {
@@ -201,12 +208,16 @@ fn count_skipped(
     rule: RuleIdx,
     why: Dropped,
 ) {
+    // A rule that is not about such requests at all has no counter for them.
     let Some(counter) = Counter::of_skipped(why) else {
         return;
     };
+    // A reason has a cause if the rule should have counted the request, but could not.
     if let Some(cause) = counter.cause() {
         engine.warnings.fail_open(cause, 1);
     }
+    // The request lacks the rule's key. `note_absent` counts that, and warns if the key seems
+    // misspelt.
     if counter == Counter::Absent {
         cold_path();
         return note_absent(policy, rule);
@@ -257,7 +268,10 @@ impl Request<'_> {
         self.conclude_run(turn, reporter, progress, context)
     }
 
-    /// Samples an admission, or continues with any other result of [`Turn::run`].
+    /// Samples an admission, or continues with any other result of [`Turn::run`]. `Charged` means
+    /// that the table has denied the request or could not count it, and `Selected` that the request
+    /// is rare. A few requests are *sampled*, which records their keys and latency for the admin
+    /// API.
     #[inline(always)]
     pub(super) fn conclude_run<'l>(
         &self,
@@ -299,6 +313,7 @@ impl Request<'_> {
             None => self.finish_rare(turn, reporter, context.as_deref_mut(), weight),
         };
         turn.end(*weight);
+        // Only the attempt that gives the final decision records a latency.
         let is_unfinished = context.is_some_and(|context| OpenRequest::is_unfinished(context.open));
         if let Some(started) = self.sampled_at
             && !is_unfinished
@@ -308,6 +323,8 @@ impl Request<'_> {
         decision
     }
 
+    /// Warns that a descriptor matched no rule, or had forwarded headers from an untrusted peer.
+    /// The charge for a response, which has no `pairs`, is not reported.
     #[cold]
     #[inline(never)]
     pub(super) fn report_match(
@@ -328,6 +345,10 @@ impl Request<'_> {
     }
 
     /// Continues with a request that needs more than a charge of its counters.
+    ///
+    /// `may_wait` says that some rule of the policy is exact, has a queue, or holds a slot or a
+    /// reservation. An asynchronous check then goes through the life cycle. A synchronous check
+    /// cannot, so it is decided from local counts, with a warning if that weakens a rule.
     #[inline(never)]
     fn finish_rare<'l>(
         &self,
@@ -338,6 +359,7 @@ impl Request<'_> {
     ) -> Decision<'l> {
         let engine = turn.engine;
         let batch = &mut turn.worker.batch;
+        // The batch is reused, and may still have the rulings and slots of an earlier request.
         batch.forget_life_cycle();
         let mut estimate = context
             .as_ref()
@@ -409,7 +431,8 @@ impl Request<'_> {
         (decision, Decided::of(&summary, now_ns))
     }
 
-    /// Gives each check the hits or the estimate that the caller has set for its rule.
+    /// Gives each check the hits or the estimate that the caller has set for its rule. A check of a
+    /// concurrency rule takes one slot, whatever the request costs.
     #[cold]
     fn price(&self, batch: &mut Batch, estimate: Estimate, prices: Prices<'_>) {
         let rules = self.policy.ruleset.rules.rules();
@@ -443,6 +466,8 @@ impl Request<'_> {
         estimate: Estimate,
         now_ns: u64,
     ) {
+        // A request must not hold a slot while it is delayed, so its rules with `delay` may be
+        // decided first.
         if self.policy.ruleset.rules.any_delays() || open.delayed.is_some() {
             self.put_delay_first(batch, open, estimate, now_ns);
         }
@@ -463,6 +488,8 @@ impl Request<'_> {
     ) {
         warn_if_slot_is_skipped(batch, &self.policy.ruleset.rules);
         open.flight.conclude(batch, self, decided);
+        // If this decision covered only the rules with `delay`, the request goes on to its other
+        // rules.
         if let Some(delayed) = &mut open.delayed {
             delayed.follow(decision, &mut open.flight);
         }
@@ -480,6 +507,7 @@ impl Request<'_> {
     ) {
         let rules = &self.policy.ruleset.rules;
         let counters = &self.policy.ruleset.counters;
+        // The *crowd* is the size of the cluster, as the gossip thread last wrote it to the table.
         let members = u32::from(counters.as_ref().map_or(0, |table| table.crowd().members));
         if let Some(check) = batch.checks.iter().find(|check| takes_slot(check))
             && reporter.local_checks.pass(now_ns)
@@ -491,6 +519,8 @@ impl Request<'_> {
             );
         }
         for check in &batch.checks {
+            // Nothing is lost if the rule asks no owner, or this member's own table is the only
+            // one.
             if rules.exact_name(check.rule).is_none() || !engine.owners.is_asking() {
                 continue;
             }
@@ -516,6 +546,7 @@ impl Request<'_> {
     }
 }
 
+/// Whether the check is of a concurrency rule. A check `holds` either a slot or a reservation.
 fn takes_slot(check: &Check) -> bool {
     check.holds() && !check.reserves()
 }

@@ -28,12 +28,13 @@ use crate::specs::TableSpecs;
 
 /// A policy that is ready to be activated.
 pub(super) type Loaded = (Rules, Setup);
-/// Reads a policy from where it came.
+/// Reads a policy again from its origin, such as its file.
 pub(super) type Loader = Arc<dyn Fn(&mut Settings) -> Result<Loaded, Error> + Send + Sync>;
 
 /// The text of a policy.
 pub(super) struct Source {
-    /// Empty for a generated policy, whose positions mean nothing to the caller.
+    /// What errors call the policy. It is empty for a generated policy, as that of `per_key`, whose
+    /// positions mean nothing to the caller.
     pub(super) name: String,
     pub(super) text: String,
     pub(super) path: Option<PathBuf>,
@@ -59,6 +60,7 @@ impl Source {
         })
     }
 
+    /// What reads the file again at a reload; `None` if the policy is not from a file.
     pub(super) fn loader(&self) -> Option<Loader> {
         let path = self.path.clone()?;
         Some(Arc::new(move |settings| {
@@ -70,10 +72,13 @@ impl Source {
 /// The settings that apply to every policy of a limiter.
 #[derive(Default)]
 pub(super) struct Settings {
+    /// The domain that checks use. It may be left out if the policy has only one.
     pub(super) domain: Option<String>,
+    /// The size of the counter table, in bytes.
     pub(super) memory: usize,
     /// This member's index in the cluster, which selects its share of a rule with `pace: strict`.
     pub(super) ordinal: Option<u32>,
+    /// How long a request waits for the member that owns its key, under `pace: exact`.
     pub(super) exact_timeout: Timeout,
     /// The first `Setup` takes its sources of peers, and the gossip thread then keeps them.
     pub(super) cluster: Option<Cluster>,
@@ -107,6 +112,8 @@ impl Settings {
     /// Compiles a parsed policy, and sizes gossip for it.
     pub(super) fn prepare(&mut self, mut policy: Policy, domain: String) -> Result<Loaded, Error> {
         for Rule { name, pace, .. } in &mut policy.rules {
+            // Only a strict pace has a number of members. It divides the limit into that many
+            // shares, and `at` gives the rule this member's share.
             if pace.members().is_some() && self.ordinal.is_none() {
                 let problem = format!("rule {name} has pace: strict; set Builder::ordinal");
                 return Err(Error::Policy(problem));
@@ -117,6 +124,8 @@ impl Settings {
         // Token buckets get keys that do not depend on their rate or burst, so that their counts
         // survive a change of either.
         let table = table.map_err(invalid)?.with_replayed_buckets();
+        // The specs describe each rule to the counter table, to gossip, and to the *pump*, which
+        // moves counts between those two.
         let specs = TableSpecs::of(&table);
         let mut cluster = self.cluster.as_mut().map(Cluster::take_peers);
         if let Some(Cluster { tunables, .. }) = &mut cluster {
@@ -125,11 +134,13 @@ impl Settings {
             let cells = Some(tunables.max_cells).filter(|n| *n != Tunables::default().max_cells);
             size_tunables(tunables, self.memory as u64, &specs.pump, cells);
         }
+        // A lookup may need a feature that this build lacks, such as `lookup-url`.
         lookups::check_support(&table).map_err(Error::Policy)?;
         let rules = Rules {
             table: Arc::new(table),
             flags: policy.flags,
             domain,
+            // Only a proxy needs the lists of attributes to read, and fills them in afterwards.
             needs: Arc::default(),
             plans: specs.table.iter().map(|spec| spec.plan).collect(),
         };

@@ -41,10 +41,12 @@ impl Store for OneEntry<'_> {
         self.ruleset.counters(zone)
     }
 
+    /// A check that needs its key from release 0.1 leaves this path, so this is never needed here.
     fn legacy_key(&self, _check: &Check) -> Option<Key> {
         None
     }
 
+    /// The client, if the attribute is an address whose network an operator has banned or exempted.
     fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         let descriptors = std::iter::once([self.entry]);
         Client::among(&self.ruleset.rules, descriptors, keys, now_ms)
@@ -52,7 +54,8 @@ impl Store for OneEntry<'_> {
 }
 
 impl Inner {
-    /// Charges one hit for a request with one attribute.
+    /// Charges one hit for a request with one attribute. `turn` is the thread's use of the policy
+    /// and its buffers for this decision.
     #[inline]
     pub(super) fn decide_one(&self, (name, value): Entry<'_>) -> Decision<'_> {
         let sampled_at = self.begin_sample();
@@ -98,9 +101,13 @@ impl Inner {
         let worker = &mut *turn.worker;
         let ruleset = &policy.ruleset;
         let table = ruleset.counters.as_deref()?;
+        // The generation is hashed into the key. An operator resets the rule's counters by raising
+        // it.
         let generation = ruleset.generation(sole.rule);
         let check = worker.batch.sole_check(ruleset, sole, generation, value)?;
         table.prefetch_key(check.index, check.key); // while the clock is read
+        // The weight is the share of the key's remaining quota that this hit takes. By that,
+        // `turn.end` decides whether to wake the gossip thread.
         let mut weight = HitWeight::default();
         let progress = worker.batch.run_sole(
             (&OneEntry { ruleset, entry }, table),

@@ -1,10 +1,10 @@
 //! Gives each thread what it needs for a decision: the policy, a buffer for the request's matching
 //! rules (a `Batch`), and statistics of its own.
 //!
-//! A decision thus writes no memory that other threads use, apart from its counters. A [`Worker`]
-//! is that set of buffers, and not a thread. It lives in one of [`WORKERS`] array elements, called
-//! *seats*. A thread picks a seat by its own number, and locks it for one decision, which is a
-//! [`Turn`].
+//! A typical decision thus writes no memory that other threads use, apart from its counters. A
+//! [`Worker`] is that set of buffers, and not a thread. It lives in one of [`WORKERS`] array
+//! elements, called *seats*. A thread picks a seat by its own number, and locks it for one
+//! decision, which is a [`Turn`].
 //!
 //! Each seat caches the active policy. A reload therefore *closes* all seats, which waits for their
 //! running decisions, and opens them again with the new policy. If a thread finds its seat closed,
@@ -61,6 +61,7 @@ struct Active {
 #[derive(Default)]
 struct Requests {
     counted: AtomicU64,
+    /// How much of `counted` has been added to the *tally*, the totals that metrics read.
     passed_on: AtomicU64,
 }
 
@@ -70,7 +71,8 @@ impl Requests {
         self.counted.store(self.counted.load(Relaxed) + 1, Relaxed);
     }
 
-    /// The requests since the last call.
+    /// The requests since the last call. If two threads flush at once, `fetch_max` lets only one of
+    /// them take each request.
     fn take(&self) -> u64 {
         let counted = self.counted.load(Relaxed);
         counted.saturating_sub(self.passed_on.fetch_max(counted, Relaxed))
@@ -81,6 +83,7 @@ impl Requests {
 pub(super) struct Worker {
     pub(super) batch: Batch,
     pub(super) stats: OwnStats,
+    /// Gives the time with few reads of the system clock.
     pub(super) stopwatch: Stopwatch,
 }
 
@@ -88,13 +91,16 @@ impl Worker {
     #[cold]
     fn new(policy: &Policy, seat: usize) -> Box<Worker> {
         let mut worker = Box::<Worker>::default();
+        // The batch may cache the start of each key's hash, because a worker lasts for only one
+        // policy.
         worker.batch.cache_key_states();
         worker.stats = OwnStats(policy.stats_of_worker(seat));
         worker
     }
 }
 
-/// A worker's part of each rule's statistics. Without it, the worker adds to the shared ones.
+/// A worker's part of each rule's statistics, by the rule's index. It is empty for a spare worker
+/// and under a large policy, and the worker then adds to the shared statistics.
 #[derive(Default)]
 pub(super) struct OwnStats(Box<[Arc<RuleStats>]>);
 
@@ -110,7 +116,8 @@ impl OwnStats {
         }
     }
 
-    /// Counts a finding that [`Batch::run`] has admitted.
+    /// Counts a finding, which is one rule's verdict, for a request that [`Batch::run`] has
+    /// admitted.
     #[inline(always)]
     pub(super) fn count_admitted(&self, policy: &Policy, finding: Finding<'_>, now_ns: u64) {
         let rule = finding.check.rule;
@@ -173,11 +180,13 @@ pub(crate) struct Turn<'t> {
     pub(super) engine: &'t Engine<Policy>,
     pub(crate) policy: &'t Policy,
     pub(super) worker: &'t mut Worker,
+    /// `None` for a spare worker.
     seat: Option<&'t Seat>,
 }
 
 impl Turn<'_> {
-    /// The count reaches the tally with the next [`Workers::flush`].
+    /// Counts a request. A seat's count reaches the tally with the next [`Workers::flush`]. A spare
+    /// worker has no seat, and adds to the tally at once.
     #[inline(always)]
     pub(super) fn count_request(&self, is_allowed: bool) {
         match self.seat {
@@ -196,7 +205,8 @@ impl Workers {
         Workers(Box::new(std::array::from_fn(|_| Seat::default())))
     }
 
-    /// Runs one decision. It never waits for another.
+    /// Runs one decision. It never waits for a seat. A spare worker can wait briefly, while a
+    /// reload moves the counters to a new table.
     #[inline(always)]
     pub(super) fn with<T>(
         &self,

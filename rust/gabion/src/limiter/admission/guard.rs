@@ -23,19 +23,24 @@ use crate::pipeline::{Check, Descriptor, Entry};
 /// Names and values that outlive the caller's.
 type OwnedDescriptor = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// A copy of a request, for rules with a `cost`, or a condition on its status.
+/// A copy of a request's attributes (its named values), for rules with a `cost`, or a condition on
+/// its status.
 #[derive(Default)]
 pub(crate) struct OwnedRequest {
+    /// The group of rules that applied. `None` stands for the limiter's configured domain.
     pub(crate) domain: Option<Vec<u8>>,
     pub(crate) descriptors: Vec<OwnedDescriptor>,
 }
 
 impl OwnedRequest {
-    /// Computes the request's cost from the `cost` option of a check's rule. Attributes from the
-    /// end of the request come first, and so override those of its arrival. See [`late_cost`].
+    /// Computes the request's cost from the `cost` option of a check's rule, which is a formula
+    /// over attributes. Attributes from the end of the request come first, and so override those of
+    /// its arrival. See [`late_cost`].
     fn cost(&self, policy: &Policy, check: &Check, late: Late<'_>) -> Option<u64> {
         let table = &*policy.ruleset.rules;
         let price = Price::of(table.extensions(check.rule), Kind::Cost)?;
+        // The formula may name an attribute that the policy derives from others. `late` is asked
+        // for the raw attributes behind each name.
         let derived = table.scope(table.rule(check.rule)?);
         let mut newer = OwnedDescriptor::new();
         for name in price.names().flat_map(|name| derived.sources_of(name)) {
@@ -45,6 +50,7 @@ impl OwnedRequest {
         }
         let all = newer.iter().chain(self.descriptors.iter().flatten());
         let all = Vec::from_iter(all.map(|(name, value)| (&**name, &**value)));
+        // `true` says that the values decide a real charge, and not an explanation.
         Descriptor(&all).with_attributes_of(table, true, |values| {
             late_cost(&policy.ruleset, check, values)
         })
@@ -63,15 +69,20 @@ pub(crate) fn owned_descriptor(entries: &[Entry<'_>]) -> OwnedDescriptor {
 #[must_use = "dropping a guard ends its request"]
 pub struct Guard(Option<Box<Running>>);
 
+/// A request that still holds something, or has yet to be charged.
 struct Running {
     limiter: Limiter,
+    /// Its slots, reservations and pending charges. `flight.life` is the state machine that has
+    /// them.
     flight: Flight,
     /// Empty unless a rule needs it.
     request: OwnedRequest,
     /// Whether no upstream has received the request yet, so that a hang-up costs no estimate.
     is_unserved: bool,
-    /// Whether a rule has a `cost`. The status then waits for the end, when that is known.
+    /// Whether a rule has a `cost` option. `respond` then only stores the status, since the
+    /// attributes for that cost are known only at the end.
     has_costs: bool,
+    /// The status that `respond` has stored. It overrides the status that `end` gets.
     status: Option<u16>,
 }
 
@@ -86,7 +97,7 @@ fn has_cost(policy: &Policy, rule: gabion_rule::RuleIdx) -> bool {
 }
 
 impl Guard {
-    /// That of a request which holds nothing.
+    /// The guard of a request that holds nothing.
     pub(super) const EMPTY: Guard = Guard(None);
 
     /// `copy_request` is called only if a rule needs the copy.
@@ -100,6 +111,9 @@ impl Guard {
         }
         let mut has_costs = false;
         let mut needs_request = false;
+        // This holds for reservations too, so it is false if the request has only slots.
+        // `tests_status` says that a rule's condition may depend on the status, so that it must be
+        // matched again.
         if flight.life.awaits_status() {
             let policy = limiter.0.runtime.engine().policy();
             has_costs = flight
@@ -119,6 +133,7 @@ impl Guard {
     }
 
     /// Ends the request, and charges the rules with `charge: {after: response}` for this status.
+    /// Each reservation is charged its estimate.
     pub fn finish(mut self, status: u16) {
         self.respond(status);
     }
@@ -171,7 +186,8 @@ impl Guard {
         self.0.as_ref().is_some_and(|running| running.has_costs)
     }
 
-    /// Charges for the response, and returns whether the request still holds anything.
+    /// Gives the response's status to the rules, and returns whether the request still holds
+    /// anything. Only the first status counts.
     #[doc(hidden)]
     #[inline]
     pub fn respond(&mut self, status: u16) -> bool {
@@ -214,7 +230,8 @@ impl Guard {
             .is_some_and(|running| running.flight.life.awaits_status())
     }
 
-    /// Ends the request. `is_unserved` if no upstream received the request.
+    /// Ends the request. `is_unserved` says that no upstream received it, so a reservation is
+    /// charged only a cost that `costs` gives, and not its estimate.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -226,7 +243,8 @@ impl Guard {
 }
 
 impl Running {
-    /// Out of line, so that dropping an empty guard is one comparison.
+    /// Ends the request of a dropped guard. It is out of line, so that dropping an empty guard is
+    /// one comparison.
     #[inline(never)]
     fn abandon(mut self: Box<Self>) {
         self.end(CLIENT_CLOSED, self.is_unserved, &|_, _| None, &|_| None);
@@ -251,6 +269,8 @@ impl Running {
             pairs: None,
         }));
         let engine = self.limiter.0.runtime.engine();
+        // `step` runs this under the active policy. `charging` has the time, and counts the
+        // charges.
         engine.step(&mut self.flight, |life, policy, charging| {
             let cost = |check: &Check| request.cost(policy, check, late);
             let request = Request {
@@ -282,6 +302,8 @@ impl Running {
             let cost = |check: &Check| {
                 let name = &ruleset.rules.rule(check.rule)?.name;
                 match costs(name, has_cost(policy, check.rule)) {
+                    // The rule's formula is skipped for an unserved request, which has used
+                    // nothing.
                     None if !is_unserved => request.cost(policy, check, late),
                     given => given,
                 }

@@ -13,6 +13,10 @@
 //!
 //! The lifetimes nest. `'v` is that of the proxy's values, `'r` that of the values and copies that
 //! this request has read, and `'x` that of the resolver of derived attributes.
+//!
+//! A `Turn` is the thread's use of the policy and its buffers for one decision. A `Selector`
+//! collects one *check* for each rule that applies. A few requests are *sampled*, which records
+//! their keys and their latency for the admin API.
 
 use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;
@@ -51,6 +55,8 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> SelectOne for Values<'_, 'x, '_, 'r, R> {
         _index: usize,
     ) -> Matched {
         let mut matched = Matched::default();
+        // The program is the domain's compiled rules, and is absent if all of them are disabled.
+        // The empty list says that no rule is left out.
         if let Some(program) = &self.inputs.domain.program {
             matched.any = selector.program(program, self.resolver, &[]);
         }
@@ -69,14 +75,19 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Store for Values<'_, 'x, '_, 'r, R> {
         self.policy.ruleset.counters(zone)
     }
 
+    /// A check that needs its key from release 0.1 leaves the fast path, so this is never needed
+    /// here.
     fn legacy_key(&self, _check: &Check) -> Option<Key> {
         None
     }
 
+    /// The request's client, if an operator has banned or exempted its network. The hits of the
+    /// temporary request do not matter to that.
     fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         self.as_request(1, None, |request| request.client(keys, now_ms))
     }
 
+    /// As `client`, for a forwarded address that is part of the check's key.
     fn client_in_key(&self, check: &Check, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         self.as_request(1, None, |request| {
             request.client_in_key(check, keys, now_ms)
@@ -113,6 +124,7 @@ struct FirstAttempt<'f, V> {
 }
 
 impl<V: SelectOne> Select for FirstAttempt<'_, V> {
+    /// This is the first attempt, so no skipped rule has been counted yet.
     #[inline(always)]
     fn counts_skipped(&self, _descriptor: usize) -> bool {
         true
@@ -127,6 +139,7 @@ impl<V: SelectOne> Select for FirstAttempt<'_, V> {
             self.unusual.set(Some(matched));
         }
         if self.is_priced {
+            // This makes the run stop before it charges anything.
             selector.mark_rare();
         }
     }
@@ -226,16 +239,17 @@ impl Member {
         }
     }
 
-    /// Counts a request directly in the shared tally. The proxy reads that through
-    /// [`Member::warnings`], without a flush of the workers.
+    /// Counts a request directly in the totals that all threads share, and not in the thread's own
+    /// count. The proxy reads those totals through [`Member::warnings`], which does not add up the
+    /// threads' counts first.
     #[inline(always)]
     fn count(turn: &Turn<'_>, decision: &Decision<'_>) {
         let tally = &turn.engine.warnings.tally;
         tally.requests(!decision.is_allowed()).add(1);
     }
 
-    /// The slow path. It continues from the fast path's result `so_far`, or decides the request
-    /// from its start if there is none.
+    /// The slow path. It continues from the fast path's result `so_far`, which has its progress and
+    /// any match to report, or decides the request from its start if there is none.
     #[cold]
     #[inline(never)]
     fn finish<'m, 'x, 'r: 'x, 'v: 'r>(
@@ -247,6 +261,7 @@ impl Member {
         attempt: &mut Attempt<'m>,
     ) {
         let reporter = &self.0.reporter;
+        // `open` is the state that a request keeps while it waits, or after its admission.
         let mut open = match std::mem::replace(attempt, Attempt::UnknownDomain) {
             Attempt::Parked(parked) => Some(*parked.0),
             Attempt::Decided(_) | Attempt::UnknownDomain => None,
@@ -279,6 +294,8 @@ impl Member {
             }
         };
         Self::count(turn, &decision);
+        // The closure copies the attributes, and runs only if a rule reads them at the request's
+        // end.
         *attempt = Attempt::Decided(Admission::new(self, decision, &mut open, || OwnedRequest {
             domain: Some(values.inputs.domain.name.as_bytes().into()),
             descriptors: vec![owned_descriptor(values.entries())],

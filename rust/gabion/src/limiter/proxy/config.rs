@@ -39,6 +39,7 @@ pub struct Config {
     policy: Policy,
     /// For each domain (group of rules), the attributes that must be read from a request.
     needs: Arc<BTreeMap<String, Needs>>,
+    /// What the policy uses of the counter table, flags and attributes that joined policies share.
     footprint: Footprint,
     pub(super) gossip: Option<Gossip>,
     pub(super) state_file: Option<StateFile>,
@@ -47,11 +48,13 @@ pub struct Config {
     /// Why a part of this configuration was refused, if it was. See `Config::refuse_part`.
     pub(super) refused_part: Option<String>,
     table_bytes: u64,
+    /// The limits on gossip's memory from the section `storage`.
     tuning: Tuning,
+    /// How long a request waits for the member that owns its key, under `pace: exact`.
     exact_timeout: Timeout,
     /// The member's index in the cluster, which rules with `pace: strict` need.
     ordinal: Option<u32>,
-    /// What the operator should know.
+    /// Warnings for the operator, about settings that are valid but doubtful.
     pub notices: Vec<String>,
     /// The files whose changes call for a reload.
     pub watched: Vec<PathBuf>,
@@ -61,6 +64,7 @@ pub struct Config {
 /// and its current sources of peers.
 pub(crate) struct Started {
     fixed: StartupSettings,
+    /// `None` if the member started without gossip.
     discovery: Option<Discovery>,
 }
 
@@ -129,9 +133,12 @@ impl Config {
         if policy.rules.is_empty() {
             notices.push(NO_RULES.into());
         }
+        // The policy's notices and files go before those of the settings.
         self.notices.splice(..0, notices);
         self.watched.splice(..0, watched);
         config::check_ordinal(&policy.rules, self.ordinal, map);
+        // The *error budget* is the share of a limit, in parts per million, that gossip may hold
+        // back. The member's budget is the default for each rule that sets none.
         if let Some(ppm) = self
             .gossip
             .as_ref()
@@ -146,6 +153,7 @@ impl Config {
         }
         self.needs = needs(&policy).into();
         self.policy = policy;
+        // A policy with errors is incomplete, so compiling it would only add misleading errors.
         if problems.is_empty() {
             match self.check() {
                 Ok((rules, setup)) => {
@@ -189,7 +197,8 @@ impl Config {
         Ok((rules, setup))
     }
 
-    /// Reads the files of its lookups, and returns what is wrong or doubtful in them.
+    /// Reads the files of its lookups, which are the lists by which a policy maps one value to
+    /// another. Returns what is wrong or doubtful in them.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -223,7 +232,8 @@ impl Config {
             tracing::warn!(event = "config_warning", "{notice}");
         }
         // A running cluster takes new keys, tunables and peers, unless a gossip setting that needs
-        // a restart has changed too. Without a cluster, a driver is still needed for a state file.
+        // a restart has changed too. A member that started without gossip still needs that thread
+        // for a state file, with an address that is never bound. `None` leaves the thread as it is.
         settings.cluster = match (self.gossip, &started.discovery) {
             (Some(gossip), Some(_)) if !changed.iter().any(|name| is_of_gossip(name)) => {
                 Some(gossip.into_cluster(true))
@@ -234,6 +244,7 @@ impl Config {
         if let (Some(cluster), Some(cells)) = (&mut settings.cluster, self.tuning.max_cells) {
             cluster.tunables.max_cells = cells;
         }
+        // There is no default domain, since each of a proxy's requests names its own.
         let (mut rules, mut setup) = settings.prepare(self.policy, String::new())?;
         rules.needs = self.needs;
         setup.notices = self.notices;
@@ -245,7 +256,8 @@ impl Config {
         Ok((rules, setup))
     }
 
-    /// Each rule, with whether it reserves.
+    /// Each rule, with whether it reserves: whether it holds an estimate until the real cost is
+    /// known.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -268,8 +280,8 @@ impl Config {
         ours == other
     }
 
-    /// The request's own attributes from which a rule computes a cost or an estimate, before the
-    /// request is admitted.
+    /// The attributes from which a rule computes its hits or its estimate, before the request is
+    /// admitted. An attribute that the policy derives is replaced by its inputs from the request.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -310,6 +322,7 @@ impl Config {
     }
 }
 
+/// Reads `observe.values`.
 fn disclosure(map: &mut MapReader<'_, '_>) -> Option<Disclosure> {
     let mut observe = map.map("observe")?;
     let disclosure = observe

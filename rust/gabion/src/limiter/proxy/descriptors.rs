@@ -29,6 +29,7 @@ use crate::runtime::Ruleset;
 /// request is passed to `of_request` instead.
 struct WithDescriptors<'d, S> {
     of_request: &'d S,
+    /// The domain's compiled rules; `None` if all of them are disabled.
     program: Option<&'d Program>,
     descriptors: &'d [Attributes<'d>],
 }
@@ -40,6 +41,7 @@ impl<S: SelectOne> SelectOne for WithDescriptors<'_, S> {
         selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
         index: usize,
     ) -> Matched {
+        // An assembled descriptor has `All::Listed`, and the whole request has `All::Framed`.
         match self.descriptors[index] {
             Attributes {
                 all: All::Listed(_),
@@ -53,6 +55,10 @@ impl<S: SelectOne> SelectOne for WithDescriptors<'_, S> {
 
 impl Member {
     /// Decides a request with each of its domain's descriptors whose keys all have a value.
+    ///
+    /// `turn` has the policy and the thread's buffers, and `values` reads the request's attributes.
+    /// `sampled_at` is set if the decision is timed for the admin API, and `context` keeps the
+    /// state of a request that must wait.
     #[inline(never)]
     pub(super) fn decide_descriptors<'x, 'r: 'x, 'v: 'r>(
         &self,
@@ -84,6 +90,8 @@ impl Member {
         for &end in &ends {
             descriptors.push(Attributes {
                 domain: Some(domain.name.as_bytes()),
+                // `all` is what rules with `match: request` see. It is empty, so that those rules
+                // are not charged again for this descriptor.
                 all: All::Listed(&[]),
                 pairs: Some(&entries[start..end]),
             });
@@ -105,7 +113,8 @@ impl Member {
     }
 }
 
-/// The descriptor that rules with `match: request` see.
+/// The descriptor that rules with `match: request` see. Its `pairs` are empty, so that no other
+/// rule matches. They are not `None`, which would mark a charge for a response.
 pub(super) fn as_a_whole<'d>(domain: &'d Domain, frame: &'d dyn Frame) -> Attributes<'d> {
     Attributes {
         domain: Some(domain.name.as_bytes()),

@@ -25,14 +25,18 @@ use crate::runtime::{Counters, Setup};
 /// What a configuration takes of the things that all domains of a member share.
 #[derive(Default)]
 pub struct Footprint {
+    /// The switches that it declares, which operators set at run time.
     flags: Vec<FlagSpec>,
+    /// Its derived attributes.
     attributes: Attributes,
-    /// The raw attributes that its proxy supplies.
+    /// The raw attributes that its filter binds to a source, such as a header.
     pub supplied: BTreeSet<String>,
-    /// The counters of each domain.
+    /// For each domain, the description of each rule's part of the counter table.
     counters: BTreeMap<String, Vec<SubSpec>>,
-    /// The names of its raw attributes.
+    /// The names of the raw attributes that its rules read, whether or not its filter supplies
+    /// them.
     sources: Vec<Vec<u8>>,
+    /// The size of the member's counter table, according to this configuration.
     table_bytes: usize,
 }
 
@@ -120,6 +124,7 @@ impl Footprint {
         None
     }
 
+    /// Words the conflict. A policy has no name, so each is named by its first domain.
     fn difference_from(&self, other: &Footprint, kind: &str, name: &str) -> String {
         let [one, other] = [self, other].map(|footprint| match footprint.counters.keys().next() {
             Some(domain) => format!("the domain {domain}"),
@@ -146,6 +151,8 @@ impl Footprint {
                 declaring.push(Part {
                     attributes: &part.attributes,
                     supplied: &part.supplied,
+                    // The join only tests whether the derived attributes fit together, so it needs
+                    // no domains.
                     domains: Vec::new(),
                 });
             }

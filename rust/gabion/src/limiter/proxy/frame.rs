@@ -43,13 +43,15 @@ pub(super) struct Known<'r> {
     seen: usize,
 }
 
-/// Room for the values that an adapter has had to copy, by the index of their attribute.
+/// Room for the values that the proxy has had to copy, by the index of their attribute. It is
+/// allocated for the first such value.
 pub(super) type Copies = OnceCell<Box<[OnceCell<Vec<u8>>]>>;
 
 /// The raw attributes of a request.
 pub(super) struct Inputs<'k, 'r, R> {
     pub(super) domain: &'r Domain,
-    /// One for each of the domain's attributes.
+    /// One for each attribute that the rules of the request's *domain* (its group of rules) read.
+    /// It is `None` until the attribute has been read.
     pub(super) known: &'k [Cell<Option<Known<'r>>>],
     pub(super) copies: &'r Copies,
     pub(super) read: R,
@@ -82,7 +84,8 @@ impl<'r, 'v: 'r, R: Read<'v>> Inputs<'_, 'r, R> {
         self.copies.get_or_init(cells)[index].get_or_init(|| value)
     }
 
-    /// The attribute with this index, unless its value is missing or empty.
+    /// The attribute with this index, unless its value is missing or empty. Unlike `Known::found`,
+    /// it gives a path with its query.
     #[inline(never)]
     pub(super) fn entry(&self, index: usize) -> Option<Entry<'r>> {
         let name = self.domain.attributes[index].name.as_bytes();
@@ -93,7 +96,8 @@ impl<'r, 'v: 'r, R: Read<'v>> Inputs<'_, 'r, R> {
         (!value.is_empty()).then_some((name, value))
     }
 
-    /// Any attribute, whether or not the domain's rules name it.
+    /// Any attribute, whether or not the domain's rules name it. Only those that they name are
+    /// cached.
     fn any(&self, name: &str) -> Option<Cow<'r, [u8]>> {
         let mut attributes = self.domain.attributes.iter();
         match attributes.position(|attribute| *attribute.name == *name) {
@@ -115,7 +119,8 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Source<'x> for Inputs<'_, 'r, R> {
         self.found(slot)
     }
 
-    /// Maps the rule table's slot to the domain's attribute. An empty value is absent. spec: pol-1
+    /// Reads the attribute with this *slot*, which is its number among the raw attributes of all
+    /// domains. `by_slot` maps that to the domain's own list. An empty value is absent. spec: pol-1
     #[inline(always)]
     fn found(&self, slot: u16) -> Found<'x> {
         let Some(&Some(index)) = self.domain.by_slot.get(usize::from(slot)) else {
@@ -133,8 +138,10 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Source<'x> for Inputs<'_, 'r, R> {
 pub(super) struct Values<'f, 'x, 'k, 'r, R> {
     pub(super) policy: &'x Policy,
     pub(super) inputs: &'x Inputs<'k, 'r, R>,
+    /// Computes and caches the derived attributes.
     pub(super) resolver: &'f Resolver<'x, Inputs<'k, 'r, R>>,
     pub(super) headers: EachHeader<'f>,
+    /// All raw attributes that have a value, once something has asked for that list.
     pub(super) entries: OnceCell<Vec<Entry<'r>>>,
 }
 
@@ -151,6 +158,8 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Frame for Values<'_, 'x, '_, 'r, R> {
 
     fn client(&self) -> Option<IpAddr> {
         let attributes = self.policy.ruleset.rules.attributes().attributes();
+        // The scope has the derived attributes that this domain can read. If a rule has derived the
+        // client's address already, nothing more is read.
         let scope = attributes.scope(&self.inputs.domain.name);
         let known = self.resolver.known_client_address(scope);
         known.or_else(|| {
@@ -160,6 +169,8 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Frame for Values<'_, 'x, '_, 'r, R> {
         })
     }
 
+    /// Shows `caller` every list of forwarded addresses in a sampled request. That reveals whether
+    /// the supposed client is itself a proxy, so that an operator can be warned before banning it.
     fn compare_forwarded(&self, caller: &mut Caller) {
         // The forwarded list may be bound to a header of any name.
         let attributes = self.policy.ruleset.rules.attributes().attributes();
@@ -175,7 +186,8 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Frame for Values<'_, 'x, '_, 'r, R> {
     }
 }
 
-/// The most raw attributes that are read for a `client_address`, which has two inputs.
+/// The most raw attributes that are read for a `client_address`. That has two inputs, the peer and
+/// the forwarded list, so this leaves room to spare. A further read fails.
 const READS_MAX: usize = 4;
 
 /// The client's address: that of the policy's `client_address` attribute, or else the address that
@@ -191,7 +203,8 @@ fn client_address<'v>(
         .or_else(|| names.find_map(|name| address_in(&value(name)?)))
 }
 
-/// Resolves the policy's `client_address`, whose inputs the domain's rules may not read.
+/// Resolves the policy's `client_address`; `None` if the domain has no such attribute. It has a
+/// resolver of its own, because the request's resolver reads only the inputs of the domain's rules.
 fn derived_address<'v>(
     table: &RuleTable,
     scope: Scope<'_>,

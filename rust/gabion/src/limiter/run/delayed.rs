@@ -29,9 +29,10 @@ pub(super) struct Delayed {
 enum Stage {
     /// The rules with `delay` have yet to be decided.
     Undecided,
-    /// They have admitted the request, whose other rules are next.
+    /// The rules with `delay` have admitted the request, whose other rules are next. `Earlier` has
+    /// the figures of that decision.
     Admitted(Earlier),
-    /// The request is decided.
+    /// The request is decided. It is `None` if the first decision has denied the request.
     Done(Option<Earlier>),
 }
 
@@ -54,9 +55,14 @@ impl Request<'_> {
                 .retain(|check| keys.contains(&check.key) == is_first);
             return;
         }
+        // The order is chosen only at the first attempt, and matters only for a request that has
+        // both a rule with `delay` and a slot or a queue.
         if open.flight.is_resumed() || !batch.may_delay_first(self) {
             return;
         }
+        // `delay_first` previews the verdicts without charging, so it needs the estimates of the
+        // rules that reserve a cost. `false` says that the request has no queue outside this batch.
+        // With `First::Delay`, it has left only the rules with `delay` in the batch.
         estimate.apply(batch);
         if delay_first(batch, self, false, now_ns) == First::Delay {
             open.delayed = Some(Box::new(Delayed {
@@ -73,6 +79,7 @@ impl Delayed {
     pub(super) fn follow(&mut self, decision: &mut Decision<'_>, flight: &mut Flight) {
         self.stage = match self.stage {
             Stage::Undecided if decision.is_allowed() => {
+                // This suspends the request for its delay, if it has one.
                 flight.go_on(decision.delay());
                 Stage::Admitted(decision.earlier())
             }

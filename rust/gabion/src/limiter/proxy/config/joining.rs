@@ -21,6 +21,8 @@ use crate::http_request::Needs;
 /// The domains that have been taken so far.
 struct Joined {
     policy: Policy,
+    /// For each domain, the attributes to read from a request. Its keys are the domains that are
+    /// taken.
     needs: BTreeMap<String, Needs>,
     notices: Vec<String>,
 }
@@ -53,6 +55,7 @@ impl Config {
         joined.notices.append(&mut self.notices);
         let mut noticed = BTreeSet::new();
         for notice in joined.notices {
+            // One policy may have warned that it has no rules, although the joined policy has some.
             let is_outdated = notice == NO_RULES && !joined.policy.rules.is_empty();
             if !is_outdated && noticed.insert(notice.clone()) {
                 self.notices.push(notice);
@@ -97,6 +100,8 @@ impl Joined {
         }
         for rule in &policy.rules {
             if !self.needs.contains_key(&rule.domain) {
+                // A rule's further options, its *extensions*, are stored with the policy's
+                // attributes, so they must be copied separately.
                 let options = policy.attributes.extensions(rule).clone();
                 all.attributes
                     .set_extensions(&rule.domain, &rule.name, options);
@@ -104,6 +109,7 @@ impl Joined {
             }
         }
         self.notices.extend_from_slice(&config.notices);
+        // This marks the domains as taken, so it must come after the loop over the rules.
         for (domain, needs) in &*config.needs {
             if !self.needs.contains_key(domain) {
                 self.add_needs(domain, needs, &policy.attributes);
@@ -118,9 +124,12 @@ impl Joined {
         let attributes = &self.policy.attributes;
         let mut needs = domain_needs.clone();
         for name in &domain_needs.attributes {
+            // A domain's *scope* has the derived attributes that its rules can read.
             let Some(derived) = attributes.scope(domain).named(name) else {
                 continue;
             };
+            // The inputs of the policy's own attributes are listed already, and only rules with
+            // `match: request` see derived attributes.
             if declared.is_derived(name) || !domain_needs.has_request_rules {
                 continue;
             }
