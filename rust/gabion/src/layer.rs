@@ -43,7 +43,9 @@ use crate::limiter::{Decision, Limiter};
 use crate::pipeline::Entry;
 
 type BoxFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, E>> + Send>>;
+/// Makes the response to a denied request.
 type Handler = dyn Fn(&Decision<'_>, &Parts) -> Response<String> + Send + Sync;
+/// The type of the function with which `per_peer` reads a request's one attribute.
 type PeerKey = fn(&Parts) -> Option<(&'static str, String)>;
 
 /// Answers requests over a limit with 429, or gRPC calls with `RESOURCE_EXHAUSTED`, and adds
@@ -71,7 +73,9 @@ type PeerKey = fn(&Parts) -> Option<(&'static str, String)>;
 #[derive(Clone)]
 pub struct RateLimitLayer<F, M = FromString> {
     settings: Settings,
+    /// Gives the named values of a request that rules count by.
     attributes: F,
+    /// A marker that selects the implementation of `ResponseBody`.
     body: PhantomData<M>,
 }
 
@@ -200,6 +204,8 @@ where
         Box::pin(async move {
             let mut admitted = match passed {
                 Passed::Admitted(admitted) => admitted,
+                // A *parked* request must wait and be decided again. That wait is boxed, so that it
+                // does not enlarge the future of every other request.
                 Passed::Parked(parked) => match Box::pin(parked.wait()).await {
                     Ok(admitted) => admitted,
                     Err(denial) => return Ok(denial.map(Out::denied)),

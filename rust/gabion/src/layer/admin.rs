@@ -29,6 +29,7 @@ use crate::{Error, Limiter};
 #[derive(Clone, Debug)]
 pub struct AdminService {
     limiter: Limiter,
+    /// Who can connect. Without a token, it decides whether writes are allowed.
     exposure: Exposure,
     token: Option<Arc<AdminToken>>,
 }
@@ -77,6 +78,7 @@ impl<B> Service<http::Request<B>> for AdminService {
         let access = Access {
             exposure: self.exposure,
             token: self.token.as_deref(),
+            // A refusal names this as the way to set a token.
             setting: "AdminService::token_file",
         };
         let inner = Arc::clone(&self.limiter.0);

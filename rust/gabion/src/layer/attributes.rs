@@ -22,7 +22,8 @@ pub(super) const FIELDS: [Field; 5] = [
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// Some fields of a request. They borrow from it where its spelling is that of the attribute.
+/// The fields that have been read from a request. A value borrows from the request unless
+/// normalization has had to copy it.
 #[derive(Default)]
 pub(super) struct Standard<'p> {
     method: Option<&'p [u8]>,
@@ -44,6 +45,7 @@ impl<'p> Standard<'p> {
                 Field::Host => self.host = Some(host(parts)),
                 Field::Forwarded => self.forwarded = Some(forwarded(parts)),
                 Field::Peer => self.peer = peer_ip(parts).map(AddressText::of),
+                // Only a proxy has this field. The layer gives the connection's address as `peer`.
                 Field::RemoteAddress => {}
             }
         }
@@ -66,6 +68,8 @@ impl<'p> Standard<'p> {
     }
 }
 
+/// The normalized host without its port, from the URI if that has one, as in HTTP/2, or else from
+/// the `Host` header. It is empty if there is neither.
 fn host(parts: &Parts) -> Cow<'_, [u8]> {
     if let Some(authority) = parts.uri.authority() {
         return Field::Host.value(authority.host().as_bytes(), Router::Library);
@@ -76,7 +80,7 @@ fn host(parts: &Parts) -> Cow<'_, [u8]> {
     value.into_owned().into()
 }
 
-/// All lines of the header, as one list.
+/// All lines of `X-Forwarded-For`, as one list.
 fn forwarded(parts: &Parts) -> Cow<'_, [u8]> {
     let mut lines = parts.headers.get_all(&FORWARDED_FOR).iter();
     let mut list = Cow::from(lines.next().map_or(&[][..], |line| line.as_bytes()));

@@ -51,6 +51,8 @@ pub trait Keeps {
     /// A body with the same frames and size hint.
     type Keeping;
     /// Keeps the guard until the result is dropped.
+    ///
+    /// The result cannot watch for trailers, so a request that has no status yet is given 200 now.
     fn keeping(self, guard: Option<Guard>) -> Self::Keeping;
 }
 
@@ -68,6 +70,7 @@ impl<B: BodyExt> Keeps for B {
 /// A function for `map_err` that changes nothing. The body that owns it thereby owns the guard.
 fn holding<E>(guard: Option<Guard>) -> impl FnMut(E) -> E + Send + Sync + 'static {
     move |error| {
+        // Naming the guard makes the closure capture it.
         let _held = &guard;
         error
     }
@@ -128,6 +131,8 @@ impl<B: From<String> + Any> ResponseBody<FromString> for B {
     #[cfg_attr(not(feature = "axum"), allow(unused))] // no other such type is known to stream
     fn allowed(mut self, guard: &mut Option<Guard>) -> B {
         #[cfg(feature = "axum")]
+        // axum's body has `From<String>`, so it cannot have an implementation of its own, and is
+        // recognized at run time. Any other body leaves the guard with the caller.
         if let Some(body) = (&mut self as &mut dyn Any).downcast_mut::<axum::body::Body>() {
             use axum::body::Body;
             match guard.take() {

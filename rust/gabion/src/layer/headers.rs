@@ -19,7 +19,8 @@ pub(super) struct HeaderList {
 }
 
 impl HeaderList {
-    /// `None` if there are no headers.
+    /// `None` if there are no headers: no family of headers is selected, or no enforced rule
+    /// applied.
     pub(super) fn of(decision: &Decision<'_>, families: Families) -> Option<Box<HeaderList>> {
         if families == Families::NONE || decision.remaining().is_none() {
             return None;

@@ -34,14 +34,15 @@ pub(super) struct Settings {
     pub(super) on_denied: Arc<Handler>,
 }
 
-/// A request that local counts do not deny.
+/// A request that its first attempt has not denied.
 #[allow(clippy::large_enum_variant)] // boxing the common variant would allocate for every request
 pub(super) enum Passed {
     Admitted(Admitted),
     Parked(Box<Parked>),
 }
 
-/// A request that needs grants from the owners of its keys.
+/// A request that must wait and be decided again: for its turn in a queue, for the owners of its
+/// keys, or for a delay that comes before its other rules.
 pub(super) struct Parked {
     settings: Settings,
     /// The attributes that the program has given.
@@ -55,7 +56,9 @@ pub(super) struct Parked {
 pub(super) struct Admitted {
     headers: Option<Box<HeaderList>>,
     guard: Guard,
+    /// How long a rule with `delay` holds the request back before the inner service gets to run.
     pub(super) delay: Option<Duration>,
+    /// The remaining hits that `headers` show. `None` if no enforced rule applied.
     remaining: Option<u32>,
     queue_time: Option<QueueTime>,
 }
@@ -73,7 +76,8 @@ type Denial = Box<Response<String>>;
 #[derive(Clone)]
 struct Remaining(Option<u32>);
 
-/// The guards that a response's body cannot hold. They are dropped with its head.
+/// The guards that a response's body cannot hold. They are kept as an extension, and so are dropped
+/// with its head. Stacked layers each add one, in an `Arc` because an extension must be `Clone`.
 #[derive(Clone, Default)]
 struct Guards(Vec<Arc<Guard>>);
 
@@ -105,13 +109,17 @@ impl Settings {
         let sampled_at = inner.begin_sample();
         let mut standard = Standard::default();
         let decision = inner.with_worker(|turn| {
-            // Samples and bans go by the client's address, whether or not a rule reads that.
+            // A few requests are sampled for the admin API, and operators can ban or exempt
+            // networks (`holds_clients`). Both go by the client's address, whether or not a rule
+            // reads that, so all fields are read. `turn` is this thread's use of the policy and its
+            // buffers.
             if sampled_at.is_some() || turn.policy.holds_clients() {
                 standard.read(parts, &FIELDS);
             } else {
                 standard.read(parts, &turn.policy.fields);
             }
             let mut all = SmallVec::<[Entry<'_>; 12]>::new();
+            // The program's attributes come first, so they override standard ones of the same name.
             all.extend_from_slice(given);
             standard.each(|entry| all.push(entry));
             let descriptor = Attributes {
@@ -121,6 +129,7 @@ impl Settings {
             };
             let context = AsyncContext {
                 open,
+                // The request costs one hit, which is also what a rule with `reserve` holds.
                 estimate: Estimate::Hits,
                 prices: None,
             };
@@ -130,7 +139,9 @@ impl Settings {
             return None;
         }
         Some(Admission::new(&self.limiter, decision, open, || {
-            // After a reload, the rules may read other fields.
+            // This copy is made only for a rule that reads attributes when the request ends. A
+            // reload may come first, after which the rules may read other fields, so it has all
+            // fields.
             standard.read(parts, &FIELDS);
             let mut all = given.to_vec();
             standard.each(|entry| all.push(entry));
@@ -187,7 +198,8 @@ impl Parked {
 }
 
 impl Admitted {
-    /// Holds the request back. A client that leaves meanwhile has used nothing.
+    /// Holds the request back. A client that leaves meanwhile has used nothing, so the guard is
+    /// marked as *unserved*, and dropping it charges no estimate.
     pub(super) async fn sleep(&mut self, delay: Duration) {
         self.guard.set_unserved(true);
         tokio::time::sleep(delay).await;
@@ -199,6 +211,8 @@ impl Admitted {
         mut self,
         response: Result<Response<B>, E>,
     ) -> Result<Response<B::Output>, E> {
+        // A guard is running if it holds anything, or has a charge left. The status may settle all
+        // of that. The guard is then dropped now, and the body needs no wrapper.
         let mut is_held = self.guard.is_running();
         if is_held && let Some(status) = status_of(&response) {
             is_held = self.guard.respond(status);
@@ -211,6 +225,7 @@ impl Admitted {
         };
         let mut response = response?.map(|body| body.allowed(&mut guard));
         let remaining = self.remaining;
+        // The guard is still here if the body's type could not take it.
         if let Some(mut guard) = guard {
             guard.respond(200); // its body shows no trailers
             let outer = response.extensions_mut().get_or_insert_default::<Guards>();
@@ -232,7 +247,8 @@ impl Admitted {
     }
 }
 
-/// The status that rules see, or `None` if the response's trailers will tell.
+/// The status that rules see, or `None` if the response's trailers will tell. An error of the inner
+/// service counts as 500.
 fn status_of<B, E>(response: &Result<Response<B>, E>) -> Option<u16> {
     let Ok(response) = response else {
         return Some(500);
