@@ -86,6 +86,7 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
             .push(rule);
     }
     let mut found = Vec::new();
+    // A rule also changes if a derived attribute or a flag that it reads has changed.
     let mut dependencies = Comparison::new(
         before.attributes().attributes(),
         after.attributes().attributes(),
@@ -100,6 +101,8 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
                 found.push(Change::new(rule, What::Added(description)));
             }
             Some(was) => {
+                // A rule's further options, its *extensions*, are stored apart from the rule
+                // itself.
                 let extensions = before.attributes().attributes().extensions(was);
                 let mut parts = differences((was, extensions), (rule, after.extensions(index)));
                 parts.extend(dependencies.differences(was, rule));
@@ -113,6 +116,8 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
             }
         }
     }
+    // The rules are taken from `before`, and not from `old`, so that they are listed in their
+    // order.
     let gone = before.rules().iter().filter(|rule| {
         let left = old.get(&(rule.domain.as_str(), rule.name.as_str()));
         left.is_some_and(|left| left.iter().any(|other| std::ptr::eq(*other, *rule)))

@@ -23,7 +23,9 @@ use crate::stats::Said;
 
 /// The `tracing` target of the log of all decisions, whose level is `debug`.
 pub const DECISIONS_TARGET: &str = "gabion::decisions";
-/// The event field that holds a rule's own fields, as a JSON list of pairs.
+/// The event field that holds a rule's own fields, as a JSON list of pairs. They share one field
+/// because `tracing` needs the names of fields at compile time. gabiond's log writer splits them up
+/// again.
 pub const CUSTOM_FIELDS: &str = "shown";
 
 type Fields = ArrayVec<(ArrayString<MAX_LOG_NAME_BYTES>, Text), MAX_LOG_FIELDS>;
@@ -55,6 +57,8 @@ impl<'a> OwnWords<'a> {
         if self.line.is_some_and(|line| !line.fields.is_empty()) {
             (self.values)(&mut |field, value| {
                 let masked = masked_value(formatter, (field.as_bytes(), value));
+                // If the formatter hashes all values, that comes first, since a mask leaves the
+                // start of a value readable.
                 let text = match masked {
                     Some(masked) if formatter.shows_values() => masked,
                     _ => formatter.value(value),
@@ -85,6 +89,7 @@ pub struct VerdictLine {
     domain: ArrayString<64>,
     /// With space for `#` and the 24 digits of an id.
     key: ArrayString<{ TEXT_BYTES + 25 }>,
+    /// Whether a credential in `key` is masked, so that the text no longer identifies the counter.
     is_masked: bool,
     message: ArrayString<MAX_LOG_MESSAGE_BYTES>,
     fields: Fields,
@@ -93,6 +98,7 @@ pub struct VerdictLine {
     hits: u64,
     /// The counter's usage and limit.
     reading: Reading,
+    /// How long a denied request must wait before it can pass.
     wait_ns: u64,
 }
 
@@ -107,7 +113,9 @@ impl VerdictLine {
         let (key, is_masked) = logged_key(formatter, key);
         Self {
             rule: name(rule),
-            // With a limit override, the domain is the client's text.
+            // A request that brings its own limit (an *override*) also chooses its domain, so the
+            // domain can be a client's text. It is therefore escaped like a value, by a formatter
+            // that never hashes. `name` cuts a text to the size of its buffer.
             domain: name(&Formatter::new(true).value(domain.as_bytes())),
             key: name(&key),
             is_masked,
@@ -153,7 +161,8 @@ impl VerdictLine {
             used = self.reading.used,
             limit = self.reading.limit,
             reset_s = gabion_admit::retry_after_seconds(self.wait_ns.max(1)),
-            // Set if this member's share of the limit is used up, and not the whole limit.
+            // Under `pace: paced` or `strict`, a member may use only its share of a limit. This is
+            // set if that share is used up, and not the whole limit.
             on_share = self.reading.is_share_used_up().then_some(true),
             suppressed,
             event = self.event(event),

@@ -21,7 +21,8 @@ use super::warnings::Warnings;
 use crate::exact::Owners;
 use crate::stats::Cause;
 
-/// The longest wait of a reload for the last decision under the old policy.
+/// The longest wait of a reload for the last decision under the old policy. A new decision waits
+/// for up to twice as long, since the reload has yet to run its `handover` after that.
 pub const SWITCH_PATIENCE: Duration = Duration::from_millis(20);
 /// A wait usually lasts microseconds, so it starts with this many yields.
 const YIELDS: u32 = 64;
@@ -32,7 +33,8 @@ const SLEEP: Duration = Duration::from_micros(50);
 #[derive(Debug)]
 pub struct Engine<P> {
     active: ArcSwap<Active<P>>,
-    /// Earlier policies on the active table, under which decisions may still be running.
+    /// Earlier policies on the active table, under which decisions may still be running. A reload
+    /// that moves the counters must wait for those decisions too.
     earlier: Mutex<Vec<Weak<Active<P>>>>,
     /// The cluster's clock.
     pub clock: Arc<ClusterClock>,
@@ -40,6 +42,7 @@ pub struct Engine<P> {
     pub warnings: Warnings,
     /// Asks the members that own the keys of exact rules for quota.
     pub owners: Owners,
+    /// What the running requests of gabiond's callers hold, such as concurrency slots.
     #[cfg(feature = "exact")]
     pub(crate) leases: crate::in_flight::leases::Leases,
     /// Wakes the gossip thread. It is set once that thread has started.
@@ -117,7 +120,8 @@ impl<P> Engine<P> {
     }
 
     /// Switches to `policy`. If there is a `handover`, it runs after the last decision under the
-    /// old policy, and new decisions wait for it.
+    /// old policy, and new decisions wait for it. A reload passes one if the counters move to a new
+    /// table. If the old decisions do not end in time, it runs all the same.
     pub(super) fn replace(&self, policy: P, handover: Option<impl FnOnce()>) {
         let next = Arc::new(Active {
             policy: Arc::new(policy),
@@ -130,7 +134,8 @@ impl<P> Engine<P> {
             earlier.push(Arc::downgrade(&before));
             return;
         };
-        // The swap turned each running decision's guard into a reference.
+        // The swap turned each running decision's guard into a counted reference, so `get_mut`
+        // succeeds once the last of those decisions has ended.
         let ended = wait(SWITCH_PATIENCE, || {
             Arc::get_mut(&mut before).is_some() && !earlier.iter().any(is_in_use)
         });
@@ -144,6 +149,7 @@ impl<P> Engine<P> {
         }
     }
 
+    /// Holds a new decision back during a handover. After a timeout the decision goes ahead.
     #[cold]
     fn wait_until_open(&self, active: &Active<P>) {
         if !wait(2 * SWITCH_PATIENCE, || active.open.load(Ordering::Acquire)) {

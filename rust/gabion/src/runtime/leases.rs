@@ -24,7 +24,8 @@ use crate::stats::Cause;
 
 impl<P: Policy> Engine<P> {
     /// Keeps what a request holds for at most `life_ns`. Its cost is accepted after that too. If
-    /// there is no room for the lease, the request ends at once and this returns `None`.
+    /// there is no room for the lease, the request ends at once, is charged its estimates, and this
+    /// returns `None`.
     pub fn lease(&self, held: Held, life_ns: u64) -> Option<LeaseId> {
         let Held(mut flight) = held;
         let lease = self.leases.next_number();
@@ -39,6 +40,8 @@ impl<P: Policy> Engine<P> {
             is_record: !flight.life.holds_any(),
             request: flight.into(),
             expiry_ns: monotonic_ns().saturating_add(life_ns),
+            // `Issued` is a lease of this member's own, as opposed to one taken over from a member
+            // that stopped.
             custody: Custody::Issued,
         };
         shard.insert(lease, entry);
@@ -52,7 +55,8 @@ impl<P: Policy> Engine<P> {
     }
 
     /// Ends a lease at whichever member has it, and returns whether that member has confirmed it in
-    /// time. If no member has the lease, that is counted and logged.
+    /// time. If no member has the lease, that is counted and logged. An `id` of `None` counts as
+    /// such an unknown lease.
     pub async fn end_lease(&self, id: Option<LeaseId>, cost: Option<u64>) -> bool {
         self.release_lease(id, Report::costing(cost), None).await == Some(true)
     }
@@ -73,13 +77,16 @@ impl<P: Policy> Engine<P> {
             if self.end_here(id.lease, &report) {
                 return Some(true);
             }
+            // Only gabiond's policy has leases, and so a gossip thread that can pass a release on.
             if P::HAS_LEASES {
                 let release = Release {
                     issuer: id.member,
                     lease: id.lease,
+                    // The token tells a retransmission of this release from a second release.
                     token: self.leases.next_number(),
                     report: report.clone(),
                 };
+                // `None` means that no gossip thread took the release, which then counts as missed.
                 if let Some(result) = self.owners.deliver(release, patience).await {
                     return result;
                 }
@@ -106,13 +113,15 @@ impl<P: Policy> Engine<P> {
         for mut shard in self.leases.shards() {
             shard.expire(mono_ns, |_, entry| {
                 let mut flight = entry.request.into_flight();
-                // This lease came from a member that stopped, and some peer sends releases only to
-                // that member. The release may never arrive, so the estimate is charged now.
+                // This lease came from a member that stopped, and a peer of release 0.2 sends
+                // releases only to that member. The release may never arrive, so the estimate is
+                // charged now.
                 if entry.custody == Custody::Unreachable {
                     self.settle(&mut flight, &Report::default());
                     return None;
                 }
                 flight.life.expire(slots);
+                // This tells the owners of exact keys that the request no longer holds their quota.
                 flight.send_endings(slots);
                 self.leases.count(End::Expired);
                 // The slots are free. A reservation stays as a record, since its cost may yet come.

@@ -38,6 +38,7 @@ pub(super) struct Lessor<P> {
     /// Weak, so that the driver does not keep the engine alive.
     engine: Weak<Engine<P>>,
     state_file: Option<PathBuf>,
+    /// The monotonic time of the last search for saved leases.
     looked_ns: u64,
     /// The leases that are on offer to peers, by number.
     packed: HashMap<u64, Lease<Leased>>,
@@ -64,6 +65,8 @@ impl<P: Policy> Lessor<P> {
         };
         for parcel in saved::take(state_file) {
             match parcel {
+                // A file has two kinds of parcel: `Offer` is a lease, and `Entrust` is a release
+                // that was not delivered. A lease for which there is no room is dropped.
                 Parcel::Offer(transfer) => {
                     self.take_over(&transfer);
                 }
@@ -85,12 +88,14 @@ impl<P: Policy> Lessor<P> {
         let now_ns = engine.clock.now_ns();
         let (adopted, claims) = Lease::adopt(transfer, engine.policy().ruleset(), now_ns);
         let mut flight = Flight::of(adopted.request);
-        // The request has quota from the owners of exact keys, which this member now holds for it.
+        // Under `pace: exact`, one member owns each key and grants its quota. The claims are the
+        // request's grants, which this member now holds for it.
         if !claims.is_empty() {
             flight.permit = Some(engine.owners.hold(claims).into());
         }
         let entry = Lease {
             request: flight.into(),
+            // `adopt` never gives an expiry before `now_ns`, so the difference is not negative.
             expiry_ns: monotonic_ns().saturating_add(adopted.expiry_ns - now_ns),
             is_record: adopted.is_record,
             custody: adopted.custody,
@@ -108,7 +113,10 @@ impl<P: Policy> Lessor<P> {
     }
 }
 
+/// The trait through which the driver delivers releases and moves leases.
 impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
+    /// Ends a lease, and returns whether this member had it, perhaps in a file that it had not
+    /// read.
     fn release(&mut self, lease: u64, report: &Report) -> bool {
         let Some(engine) = self.engine.upgrade() else {
             return false;
@@ -122,6 +130,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         engine.end_here(lease, report)
     }
 
+    /// Counts a release for which no member had a lease.
     fn miss(&mut self, report: &Report) {
         if let Some(engine) = self.engine.upgrade() {
             engine.leases.miss(report);
@@ -132,10 +141,13 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let Some(engine) = self.engine.upgrade() else {
             return false;
         };
-        // A lease is refused if none of its rules counts at this member.
+        // A lease is refused if none of its rules counts at this member, since its cost would
+        // vanish.
         !Lease::is_foreign(transfer, engine.policy().ruleset()) && self.take_over(transfer)
     }
 
+    /// Frees the slots of the leases that this member has taken over. The driver calls it if a peer
+    /// runs release 0.2, which sends a release only to the member that issued the lease.
     fn free_adopted(&mut self) {
         let Some(engine) = self.engine.upgrade() else {
             return;
@@ -166,6 +178,8 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         gabion_pump::Leases::is_empty(self)
     }
 
+    /// Sets all leases aside in `packed`, and describes each for a peer. They keep their slots
+    /// until `unpack`. A lease that is past its expiry gets the expiry 0.
     fn pack(&mut self) -> Vec<Transfer> {
         let Some(engine) = self.engine.upgrade() else {
             return Vec::new();
@@ -186,6 +200,12 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         transfers.collect()
     }
 
+    /// Disposes of packed leases by their `fate`, and frees their slots here.
+    ///
+    /// `Moved` means that a peer has them. `Stranded` means that no peer took them, so they are
+    /// saved. `RolledBack` is the same while a peer runs release 0.2. The next process may be of
+    /// that release too, which reads no saved leases, so they are not saved. `Uncertain` means that
+    /// a peer may have them, but has not answered.
     fn unpack(&mut self, transfers: &[Transfer], fate: Fate) {
         if transfers.is_empty() {
             return;
@@ -217,8 +237,8 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
                 if !is_kept && fate != Fate::Uncertain {
                     engine.settle(&mut flight, &Report::default());
                 } else if transfer.parts.len() < held {
-                    // Only some parts have moved. The other reservations are charged their
-                    // estimates.
+                    // A transfer has one part for each slot or reservation, up to `PARTS_MAX`. Only
+                    // some parts have moved, so the other reservations are charged their estimates.
                     too_large += u64::from(held > Transfer::PARTS_MAX);
                     engine.step(&mut flight, |life, policy, charging| {
                         charge_unmoved(life, &transfer.parts, policy.ruleset(), charging);
@@ -263,6 +283,8 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
     }
 }
 
+/// The trait through which the driver expires leases, and ends one by a cost alone, without a full
+/// report.
 impl<P: Policy> gabion_pump::Leases for Lessor<P> {
     fn settle(&self, lease: u64, cost: Option<u64>) -> bool {
         let engine = self.engine.upgrade();

@@ -76,35 +76,44 @@ pub use warnings::note_absent;
 /// A running member: its policy, counters, clock and gossip.
 pub struct Runtime<P> {
     engine: Arc<Engine<P>>,
-    /// Fixed for the life of the process, since another secret would restart every counter.
+    /// Hashes a request's values into counter keys. It is fixed for the life of the process, since
+    /// another secret would restart every counter.
     hasher: KeyHasher,
     /// The counter resets and flag overrides that operators have commanded, and the member's
     /// events.
     registry: Arc<Registry>,
+    /// `None` while no driver is needed. A reload can start one.
     driver: ArcSwapOption<DriverHandle>,
-    /// Answers peers' surveys of the busiest keys. It is kept for a driver that starts later.
+    /// Answers a peer that asks for this member's busiest keys, for its admin API. It is kept for a
+    /// driver that starts later.
     reporter: ArcSwapOption<Reporter>,
-    /// Answers peers' admin inquiries, and is kept likewise.
+    /// Answers the other questions that a peer's admin API puts to all members, and is kept
+    /// likewise.
     responder: ArcSwapOption<Responder>,
     /// Whether there is no cluster.
     is_alone: bool,
+    /// The state file, in which counts are saved over a restart, if there is one.
     persistence: Option<Persistence>,
-    /// The state file, beside which leases are saved.
+    /// The state file's path. Beside it, gabiond saves its *leases*: what its callers' running
+    /// requests hold.
     #[cfg(feature = "exact")]
     state_path: Option<std::path::PathBuf>,
     /// Whether the process that this process replaces was still running at the start.
     has_predecessor: bool,
-    /// How long a start or a reload waits for the lists of the policy's lookups to load.
+    /// How long a start or a reload waits for the policy's *lookups* to load. Those are lists from
+    /// files or URLs, by which a policy maps one value of a request to another.
     lookup_patience: Duration,
-    /// See [`Options::hides_values`].
+    /// Whether the keys of customers are kept out of gossip. See [`Options::hides_values`].
     hides_values: bool,
     /// Locked for the whole of a reload.
     installed: Mutex<Installed>,
     reloads: Mutex<ReloadRecord>,
     notices: ArcSwap<Vec<String>>,
     started: Instant,
-    /// Whether it has reported [`State::Ready`]. It publishes no other memory.
+    /// Whether it has ever reported [`State::Ready`]. The flag guards no other memory, so its
+    /// accesses are relaxed.
     was_ready: AtomicBool,
+    /// Whether a shutdown has begun, so that readiness probes fail.
     draining: AtomicBool,
 }
 
@@ -127,6 +136,7 @@ struct Link {
     replacer: Replacer<Counters>,
     keys: Option<KeyRing>,
     tunables: Tunables,
+    /// How many peers to expect before discovery has answered.
     members_hint: u32,
 }
 
@@ -137,7 +147,8 @@ impl<P: Policy> Runtime<P> {
         &self.engine
     }
 
-    /// The driver, which without a cluster only keeps the state file and counts requests in flight.
+    /// The driver, which without a cluster only keeps the state file, the queues and the requests
+    /// in flight.
     pub fn driver(&self) -> Option<Arc<DriverHandle>> {
         self.driver.load_full()
     }
@@ -171,12 +182,14 @@ impl<P: Policy> Runtime<P> {
         self.persistence.iter().any(Persistence::is_durable)
     }
 
-    /// Carries out control commands, given [`Runtime::driver`].
+    /// What carries out the operators' commands, such as resets and flag changes. Pass it the
+    /// result of [`Runtime::driver`], which it borrows.
     pub fn controller<'a>(&'a self, driver: Option<&'a DriverHandle>) -> Controller<'a> {
         Controller::new(&*self.registry, driver, self.gossip().is_some())
     }
 
-    /// Its events.
+    /// The member's events, such as reloads and reached thresholds, which can be posted to a
+    /// webhook.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -237,12 +250,14 @@ impl<P: Policy> Runtime<P> {
         self.draining.store(true, Ordering::Relaxed);
     }
 
-    /// Hands the counts to the peers and leaves the cluster. Blocks for up to `timeout`, then for
-    /// the last save of the state file, and for up to as long again, but at most 2 s, for the
-    /// receiver of events. Returns whether it left in time.
+    /// Hands the counts to the peers and leaves the cluster. Returns whether it left in time.
+    ///
+    /// This blocks for up to `timeout` to leave, and then until the state file is saved. Last, it
+    /// waits for the remaining events to be posted, for up to `timeout` again but at most 2 s.
     pub fn shutdown(&self, timeout: Duration) -> bool {
         self.start_draining();
         let left = self.leave(timeout);
+        // Saves the keys that requests have sought in stale lookup lists, for the next process.
         lock(&self.installed).followers.hand_over();
         self.events().flush(timeout);
         left
@@ -255,8 +270,10 @@ impl<P: Policy> Runtime<P> {
         };
         #[cfg(feature = "exact")]
         self.engine.owners.close_queues(Duration::ZERO);
+        // Tells the driver that no more hits follow, so that usage exports do not miss this member.
         driver.stop_counting();
         let left = driver.shutdown(timeout);
+        // No answer can come any more for the requests that wait for other members.
         self.engine.owners.end_waits();
         if !left && !self.is_alone {
             tracing::warn!(
