@@ -28,7 +28,7 @@ pub struct Discovery {
     /// Static addresses.
     pub addresses: Vec<SocketAddr>,
     /// Names that are re-resolved periodically: a comma-separated list of `name:port`, split at its
-    /// last colon. [`Discovery::names`] lists them.
+    /// last colon. So `a:1,b:2` is stored as `("a:1,b", 2)`. [`Discovery::names`] lists them.
     pub dns: Option<(String, u16)>,
     /// A file with one address per line.
     pub file: Option<PathBuf>,
@@ -40,14 +40,15 @@ pub struct Discovery {
 
 /// Discovery through Kubernetes EndpointSlices. It needs the feature `kubernetes`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// Without the feature nobody can make one, so enabling it breaks no code.
+// Without the feature no other crate can construct this struct, so the field that the feature adds
+// breaks no code.
 #[cfg_attr(feature = "kubernetes", derive(Default))]
 #[cfg_attr(not(feature = "kubernetes"), non_exhaustive)]
 pub struct Kubernetes {
     /// Namespaces, Services and the port.
     #[cfg(feature = "kubernetes")]
     pub watched: Watched,
-    /// The most endpoints to use as peers; `None` uses the node's capacity.
+    /// The most endpoints to use as peers; `None` for as many as gossip supports.
     pub peers_max: Option<usize>,
 }
 
@@ -69,7 +70,8 @@ impl Discovery {
 }
 
 /// Reads the section `discovery`, and reports any errors to `map`. Returns `None` if the section is
-/// absent.
+/// absent. `peers_max` is the limit on peers from the section `storage`, which bounds the endpoints
+/// that are taken from Kubernetes.
 pub fn discovery(map: &mut MapReader<'_, '_>, peers_max: Option<usize>) -> Option<Discovery> {
     let mut map = map.map("discovery")?;
     let mut found = Discovery::default();
@@ -120,7 +122,7 @@ fn kubernetes(map: &mut MapReader<'_, '_>, peers_max: Option<usize>) -> Option<K
     Some(Kubernetes { watched, peers_max })
 }
 
-/// Reports the keys that would enable it.
+/// Without the feature, settings that would enable Kubernetes discovery are an error.
 #[cfg(not(feature = "kubernetes"))]
 fn kubernetes(map: &mut MapReader<'_, '_>, _peers_max: Option<usize>) -> Option<Kubernetes> {
     let switch = map.bool("kubernetes");
@@ -184,6 +186,8 @@ pub(super) fn peers(config: Discovery, bind: SocketAddr) -> Peers {
 /// Builds the source that finds peers in Kubernetes.
 #[cfg(feature = "kubernetes")]
 fn pods(config: Kubernetes, bind: SocketAddr, self_addr: Option<SocketAddr>) -> KubernetesPeers {
+    // `Place` is what the environment says about the pod, and about how to reach the Kubernetes
+    // API.
     let place = Place::here().with_kubeconfig();
     for notice in place.notices() {
         tracing::warn!(event = "config_warning", "{notice}");

@@ -27,15 +27,16 @@ use crate::settings::{Missing, SETTINGS, Syntax, Tuning};
 pub struct Gossip {
     /// Where the one UDP socket is bound.
     pub bind: SocketAddr,
-    /// The cluster.
+    /// The cluster's id. Members share counts only if they have the same id.
     pub cluster: ClusterId,
-    /// The keys that authenticate frames; `None` disables authentication.
+    /// The keys that authenticate gossip packets; `None` disables authentication.
     pub keys: Option<KeyRing>,
     /// The secret for hashing counter keys; `None` derives it from the cluster id.
     pub key_secret: Option<[u8; 16]>,
     /// Protocol parameters.
     pub tunables: gabion_node::Tunables,
-    /// The default error budget of rules, in parts per million.
+    /// The default error budget of rules, in parts per million. A smaller budget makes gossip send
+    /// a changed count sooner, so that the cluster exceeds a limit by less.
     pub error_budget_ppm: Option<u32>,
     /// How peers are found.
     pub discovery: Discovery,
@@ -43,7 +44,7 @@ pub struct Gossip {
 
 impl Gossip {
     /// Converts these settings to the form that starts gossip. Without `with_peers`, the result has
-    /// no source of peers.
+    /// no source of peers. That serves a reload in which the running sources of peers are kept.
     #[doc(hidden)]
     pub fn into_cluster(self, with_peers: bool) -> Cluster {
         Cluster {
@@ -62,7 +63,8 @@ impl Gossip {
     }
 }
 
-/// Reads the section `gossip`, and adds the files that should be watched to `watched`.
+/// Reads the section `gossip`, and adds the files that should be watched to `watched`. Returns
+/// `None` if the section is absent.
 pub fn gossip(
     map: &mut MapReader<'_, '_>,
     discovery: Option<Discovery>,
@@ -108,6 +110,7 @@ pub fn gossip(
     let discovery = discovery.unwrap_or_default();
     let alone =
         discovery.members_hint() == 0 && discovery.file.is_none() && discovery.kubernetes.is_none();
+    // These settings are optional, but leaving one out can earn a notice, depending on the address.
     let missing = Missing {
         cluster_id: cluster.is_none().then_some("gossip.cluster_id"),
         peers: alone.then_some("discovery.static, dns, file or kubernetes"),

@@ -46,14 +46,15 @@ impl When {
     }
 }
 
-/// The header families that are sent by default.
+/// The header families that are sent by default: `X-RateLimit-*` and `Retry-After`.
 pub const FAMILIES: Families = Families {
     x: true,
     retry_after: true,
     ..Families::NONE
 };
 
-/// Which responses carry headers, and of which families.
+/// Which responses carry headers, and of which families. Naming any family replaces the default
+/// families instead of adding to them.
 pub fn response_headers(map: &mut MapReader<'_, '_>) -> (When, Families) {
     let words = map.texts("response_headers").unwrap_or_default();
     let mut when = None;

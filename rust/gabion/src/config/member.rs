@@ -28,7 +28,8 @@ pub struct Storage {
 
 impl Storage {
     /// Reads the section from a document. A relative path starts at `base`. `read_adapter_keys`
-    /// reads the keys that only one adapter has.
+    /// reads the keys of this section that only the calling program has. Warnings are added to
+    /// `notices`.
     pub fn read(
         document: &mut MapReader<'_, '_>,
         base: &Path,

@@ -78,6 +78,9 @@ pub fn file_of<T>(
 /// Reads `exact_timeout_min` and `exact_timeout_max`, which bound how long a request under
 /// `pace: exact` waits for the member that owns its key. Returns `None` if neither is set.
 ///
+/// The wait is the minimum plus a multiple of the measured round-trip time, up to the maximum.
+/// Neither bound may be below 1 ms.
+///
 /// If only one bound is set, it overrides a default of the other that conflicts with it.
 pub fn exact_timeout(map: &mut MapReader<'_, '_>, default_min_ns: u64) -> Option<Timeout> {
     let [min_ns, max_ns] = ["exact_timeout_min", "exact_timeout_max"]
@@ -94,7 +97,8 @@ pub fn exact_timeout(map: &mut MapReader<'_, '_>, default_min_ns: u64) -> Option
     Some(Timeout::new(min_ns, max_ns))
 }
 
-/// Reads the state file's settings. A relative path starts at `base`.
+/// Reads the state file's settings. A relative path starts at `base`. The state file keeps the
+/// counts over a restart. Returns `None` if it is not set, or is `off`.
 pub fn state_file(
     storage: &mut MapReader<'_, '_>,
     base: &Path,
@@ -130,6 +134,7 @@ pub fn ordinal(runtime: &mut MapReader<'_, '_>) -> Option<u32> {
 /// Reports a rule with `pace: strict` if there is no ordinal. Such a rule splits its limit into
 /// fixed shares, and the ordinal says which share belongs to this member.
 pub fn check_ordinal(rules: &[Rule], ordinal: Option<u32>, map: &MapReader<'_, '_>) {
+    // Only a strict pace has a number of members.
     let strict = rules.iter().find(|rule| rule.pace.members().is_some());
     if let Some(rule) = strict
         && ordinal.is_none()

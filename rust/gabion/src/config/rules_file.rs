@@ -65,6 +65,8 @@ pub(crate) fn policy_with(
     for error in join(&mut all, from_files) {
         map.problem("rules_file", error);
     }
+    // An attribute that is looked up in a JSON list may select its entries with a JSONPath. The
+    // policy's parser cannot check that syntax, so it is checked here.
     for error in check_paths(&all.attributes) {
         problems.add(error);
     }
@@ -72,7 +74,7 @@ pub(crate) fn policy_with(
 }
 
 /// Reports two policies that name different receivers. A *receiver* is the webhook to which events
-/// are posted, and a member has only one.
+/// are posted, and a member has only one. A policy stores it with its attributes.
 fn check_receivers(map: &MapReader<'_, '_>, one: &Policy, other: &Policy) {
     let receivers = [one, other].map(|policy| Receiver::of(&policy.attributes));
     if matches!(receivers, [Some(one), Some(other)] if one != other) {
@@ -86,6 +88,7 @@ enum ReadError {
     Invalid(Vec<PolicyError>),
 }
 
+/// Parses one rule file. Its text is taken from `texts`, or else read and added to `texts`.
 fn read(path: &Path, texts: &mut RuleFiles) -> Result<Policy, ReadError> {
     if !texts.contains_key(path) {
         let bytes = files::read(path, MAX_DOCUMENT_BYTES as u64).map_err(ReadError::Unreadable)?;
