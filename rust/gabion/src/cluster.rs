@@ -28,7 +28,8 @@ use gabion_wire::KeyRing;
 
 use crate::specs::TableSpecs;
 
-/// The address of a driver that only keeps a state file. It is never bound.
+/// The address of a driver without a cluster, which only keeps a state file, queues or requests in
+/// flight. It is never bound.
 pub const STANDALONE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// The default cluster id.
@@ -45,8 +46,9 @@ pub fn hasher(id: &ClusterId, secret: Option<[u8; 16]>) -> KeyHasher {
     }
 }
 
-/// Chooses a member's key secret: its cluster's, or else the secret in its state file, or else
-/// `random`. Saved counts can be found only under the secret that hashed their keys.
+/// Chooses the secret with which a member hashes counter keys: its cluster's, or else the secret in
+/// its state file, or else `random`. Saved counts can be found only under the secret that hashed
+/// their keys.
 pub fn key_secret(
     shared: Option<KeyHasher>,
     file: Option<&StateFile>,
@@ -61,7 +63,7 @@ pub fn key_secret(
 /// The sources of a member's peers. Their answers are combined.
 #[derive(Default)]
 pub struct Peers {
-    /// Addresses and host names.
+    /// Single peers, by address or by host name.
     pub listed: Vec<PeerAddress>,
     /// Names that resolve to any number of peers.
     pub dns: Vec<PeerAddress>,
@@ -94,6 +96,7 @@ impl Peers {
         if sources.is_empty() && self.listed.iter().all(|peer| peer.socket_addr().is_some()) {
             self.remembered.clear(); // there is no answer to wait for
         }
+        // With no source at all, an empty list is added, which answers that there are no peers.
         if !self.listed.is_empty() || sources.is_empty() {
             sources.push(Box::new(ListedPeers::new(self.listed)));
         }
@@ -117,7 +120,7 @@ pub struct Cluster {
     pub tunables: Tunables,
     /// Where to find the other members.
     pub peers: Peers,
-    /// Fixes the node id.
+    /// A text from which the member's id is derived, so that the id is the same after a restart.
     pub node_id_seed: Option<String>,
     /// Makes the protocol's random choices reproducible.
     pub rng_seed: Option<u64>,
@@ -125,25 +128,30 @@ pub struct Cluster {
 
 /// The state that a driver shares with the process that hosts it.
 pub struct Host {
-    /// The node id, unless [`Cluster::node_id_seed`] is set.
+    /// The id by which peers know this member, unless [`Cluster::node_id_seed`] is set.
     pub node: u64,
-    /// Identifies this run of the member to its peers. It lasts as long as the table's memory.
+    /// Identifies this run of the member to its peers. It lasts as long as the table's memory, so a
+    /// new value tells them that the member has restarted.
     pub incarnation: u64,
-    /// Rises whenever another driver takes over the same table.
+    /// Rises whenever another driver takes over the same table, as when nginx moves gossip to
+    /// another worker. The incarnation then stays the same, but the sequence numbers of its packets
+    /// start over.
     pub session: u32,
     /// The clock that decisions read.
     pub clock: Arc<ClusterClock>,
-    /// Receives each change of the clock's offset, in nanoseconds.
+    /// Receives each change of the offset by which the driver aligns that clock with the cluster,
+    /// in nanoseconds.
     pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
     /// The operators' commands (counter resets and flag changes) that are known so far, and the
-    /// callback that receives new commands.
+    /// callback that receives new commands. The driver calls them *orders*.
     pub control: StandingOrders,
     /// Where counts are saved.
     pub persistence: Option<Persistence>,
 }
 
 impl Host {
-    /// A process with a new table, whose decisions read `clock` and `registry`.
+    /// A process with a new table, whose decisions read `clock` and `registry`. The registry has
+    /// the operators' commands, and gets those that arrive from peers.
     pub fn new(clock: &Arc<ClusterClock>, registry: &Arc<Registry>) -> Self {
         let registry = Arc::clone(registry);
         Self {
@@ -216,6 +224,9 @@ impl Cluster {
 
     /// Starts replicating `table` on a new thread. An address that is in use is retried.
     ///
+    /// Returns the handle of that thread, and the `Replacer` through which a reload gives it new
+    /// rules and a new table.
+    ///
     /// # Errors
     /// The system provides no thread or event loop.
     #[doc(hidden)]
@@ -247,6 +258,8 @@ impl Cluster {
             on_offset: host.on_offset,
             orders: host.control,
         };
+        // The driver has two parts, and each has its own description of the rules. The *pump* moves
+        // counts between the table and gossip, and gossip knows each rule as a *limiter*.
         let rules = specs.pump.clone();
         let limiters = specs.limiters.clone();
         let (driver, replacer) =
@@ -279,6 +292,7 @@ impl Cluster {
         host: Host,
         has_predecessor: bool,
     ) -> Result<(DriverHandle, Replacer<T>), DriverError> {
+        // Only a file on disk needs to be waited for. The other kind of persistence is in memory.
         let status = match &host.persistence {
             Some(persistence) if persistence.is_durable() => Some(persistence.status.clone()),
             _ => None,

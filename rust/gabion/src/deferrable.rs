@@ -22,8 +22,11 @@ pub fn deferrable(rules: &RuleTable) -> BTreeSet<u64> {
     let mut may_wait = BTreeSet::new();
     let mut may_not_wait = BTreeSet::new();
     for (index, rule) in (0..=RuleIdx::MAX).zip(rules.rules()) {
-        // A rule has a meter unless it only counts hits. `is_deferred` is unrelated to deferred
-        // updates: it finds rules whose limit is worked out for each request.
+        // `Pace::Fast` is the default, under which each member decides from the counts that it has.
+        // A rule has an `exact_name` if its requests ask a key's owner, a meter unless it only
+        // counts hits, and `tiers` if its limit depends on the customer. `is_deferred` is unrelated
+        // to deferred updates: it finds rules whose limit is worked out for each request. `notify`
+        // reports thresholds, and `billed` has the rules of usage exports.
         let only_counts = rule.pace == Pace::Fast
             && rules.exact_name(index).is_none()
             && rules.meter(index).is_none()

@@ -13,8 +13,9 @@
 //! holds one request's rulings until its claims have ended. The life cycle in [`crate::pipeline`]
 //! has the steps of such a decision.
 //!
-//! An enforced rule asks owners if it has `pace: exact` or `paced`, or is a rate with a queue,
-//! wherever the adapter can wait. Its counters, digest and replication remain those of `fast` or
+//! An enforced rule asks owners if it has `pace: exact` or `paced` (under which each member may use
+//! only a share of what is left), or is a rate with a queue, wherever the adapter can wait. Its
+//! counters, its digest (the hash of its settings) and its replication remain those of `fast` or
 //! `paced`, so members that do not ask still share the counts. These do not ask:
 //!
 //! - The library's synchronous check, which cannot wait. It decides `exact` as `fast`, keeps to its
@@ -56,11 +57,13 @@ pub fn names(rules: &RuleTable) -> BTreeSet<u64> {
     all.filter_map(|rule| rules.exact_name(rule)).collect()
 }
 
-/// Whether an exact rule is charged after the response. Only then does a member without a cluster
-/// need a driver, which counts the requests in flight.
+/// Whether an exact rule is charged after the response. Its grants then last until that response,
+/// so even a member without a cluster needs a driver, which counts the requests in flight.
 pub fn holds_grants(rules: &RuleTable) -> bool {
     let mut all = (0..=RuleIdx::MAX).zip(rules.rules());
     all.any(|(index, rule)| {
+        // A rule that `holds` has `concurrency` or `reserve`, and counts its running requests by
+        // slots.
         rule.charge.is_some() && !rules.holds(index) && rules.exact_name(index).is_some()
     })
 }
@@ -86,12 +89,16 @@ pub fn describe(lapse: Lapse) -> &'static str {
 pub struct Owners {
     /// The channel to the driver. The first `configure` sets it.
     link: OnceLock<ExactLink>,
+    /// Whether any rule asks owners, or there are concurrency slots to share with peers.
     is_asking: AtomicBool,
+    /// The bounds of a wait for an owner, between which the wait follows the round-trip time.
     timeout: ArcSwap<Timeout>,
+    /// The requests that are waiting for rulings.
     #[cfg(feature = "exact")]
     parked: Arc<parked::Parked>,
     /// How many waits have ended in each way, by [`Waited::index`].
     waited: [AtomicU64; Waited::ALL.len()],
+    /// Limits how often a lapse is logged.
     throttle: Throttle,
     /// Whether the adapter logs lapses itself.
     is_silent: bool,
@@ -104,7 +111,7 @@ impl std::fmt::Debug for Owners {
 }
 
 impl Owners {
-    /// Owners that log nothing.
+    /// Owners that log nothing, for nginx, which logs lapses itself.
     pub fn silent() -> Self {
         Self {
             is_silent: true,
@@ -136,7 +143,9 @@ impl Owners {
         self.is_asking.load(Ordering::Acquire)
     }
 
-    /// [`Batch::claims`], or none while this member is not asking.
+    /// [`Batch::claims`], or none while this member is not asking. The batch has one check for each
+    /// rule that applies to the request. `names` gives the id of each exact check's counter, and
+    /// `until` says how long the grants of rules that are charged after the response are held.
     pub fn claims(
         &self,
         batch: &mut Batch,
@@ -147,20 +156,22 @@ impl Owners {
         if self.is_asking() {
             return batch.claims(names, until, store, now_ns);
         }
+        // Without rulings, this only marks the exact checks, which the local table then decides.
         batch.apply(names, &[]);
         Vec::new()
     }
 
     /// Reports the response to a request whose grant is held under [`Hold::Report`], which means
-    /// until some member learns of that response. Any member may have admitted the request.
+    /// until some member learns of that response. Any member may have admitted the request. The
+    /// report is dropped if the driver is overloaded, and the grant then lasts until it expires.
     pub fn report(&self, counter: Counter, how: Ending) {
         if let Some(link) = self.link.get().filter(|link| !link.is_overloaded()) {
             link.send(Command::Report(counter, how));
         }
     }
 
-    /// Recalls all queued requests, so that their rules are selected again after a change such as a
-    /// reload. They keep their order of arrival. spec: que-8
+    /// *Recalls* all queued requests: the driver returns each to its adapter, which selects its
+    /// rules again after a change such as a reload. They keep their order of arrival. spec: que-8
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -188,7 +199,8 @@ impl Owners {
         }
     }
 
-    /// See [`report::json`]. Null while this member is not asking.
+    /// The statistics for the admin API, with the present timeout for one claim. See
+    /// [`report::json`]. Null while this member is not asking.
     pub fn json(&self) -> Value {
         let waited = self.waited.each_ref().map(|n| n.load(Ordering::Relaxed));
         match self.link.get() {
@@ -226,8 +238,9 @@ impl Permit {
         }
         self.open[index] = false;
         if let Some(link) = &self.link {
-            // While more than half of the limit is left, no request waits for this charge. The
-            // driver then need not be woken, and takes the command at its next poll.
+            // While more than half of the limit is left, which the two divisions test, no request
+            // waits for this charge. The driver then need not be woken, and takes the command at
+            // its next poll.
             let has_room = matches!(self.rulings.get(index),
                 Some((_, Ruling::Granted(before))) if before.remaining / 2 > before.limit / 4);
             let may_wait = has_room && matches!(how, Ending::Charged(_));
@@ -235,8 +248,12 @@ impl Permit {
         }
     }
 
-    /// Ends a claim. A request under a rule that is charged after the response may hold a slot, its
-    /// *attempt*, which the driver normally frees. Returns that slot if the caller must free it.
+    /// Ends a claim, and returns a slot if the caller must free it.
+    ///
+    /// If a rule is charged after a response that any member may be told of, the running request is
+    /// counted by a slot, its *attempt*. `Instruction::Run` hands that slot and the claim to the
+    /// driver, which frees both when the response is reported. The slot is returned only if no
+    /// driver takes it.
     pub(crate) fn end_attempt(&mut self, ended: Ended) -> Option<Slot> {
         if let (Some(attempt), Some(link)) = (ended.attempt, &self.link) {
             let run = Instruction::Run((self.ticket, ended.index), ended.claim, attempt);
@@ -249,7 +266,8 @@ impl Permit {
         ended.attempt
     }
 
-    /// Ends the claims whose use is known once the request has been decided, at `now_ns`.
+    /// Ends the claims whose use is known once the request has been decided, at `now_ns`. The
+    /// claims of an admitted request that last until its response stay open, for `settle_response`.
     pub fn settle(&mut self, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) {
         for (index, how) in Vec::from_iter(endings(&self.rulings, names, summary, now_ns)) {
             self.end(index, how);
@@ -261,7 +279,8 @@ impl Permit {
         self.open.contains(&true)
     }
 
-    /// Ends the claims that a charge for the response has used.
+    /// Ends the claims that a charge for the response has used. The other claims stay open, and end
+    /// as unused when the permit is dropped.
     pub fn settle_response(&mut self, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) {
         for index in 0..self.rulings.len() {
             let (claim, _) = self.rulings[index];

@@ -39,9 +39,11 @@ pub const CLIENT_CLOSED: u16 = 499;
 /// - gabiond reads the entries `status` and `upstream` beside `gabion_slot`. An empty `upstream`,
 ///   or `-`, means none.
 ///
-/// A check with 0 hits and no estimate pays nothing either. It only reads, and takes no slot and no
-/// grant. If it thus skips a `concurrency` rule while another check of the request reserves or has
-/// hits, the member logs a warning, since the request then runs without that limit.
+/// A *reservation* is an estimated cost that a rule holds until the real cost is known. A check
+/// with 0 hits and no estimate pays nothing either. It only reads, and takes no concurrency slot
+/// and no grant of exact quota. If it thus skips a `concurrency` rule while another check of the
+/// request reserves or has hits, the member logs a warning, since the request then runs without
+/// that limit.
 // defines: slt-13
 pub const UNSERVED_STATUS_MIN: u16 = 300;
 
@@ -50,7 +52,7 @@ const OF_GRPC: [u16; 17] = [
     200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401,
 ];
 
-/// An attribute that every request has.
+/// A standard attribute, which an adapter reads from a request without being told where.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field {
     /// The address at the other end of the connection, without its port.
@@ -98,6 +100,10 @@ impl Field {
     }
 
     /// The attribute's value for the text that the request has. Counter keys depend on it.
+    ///
+    /// A host is put in lower case, and loses any dot at its end. Behind a proxy it also loses its
+    /// port and the brackets of an IPv6 address. The tower layer removes the port itself, and its
+    /// keys keep the brackets. A method is put in upper case only if the router is unknown.
     #[inline]
     pub fn value(self, text: &[u8], router: Router) -> Cow<'_, [u8]> {
         match (self, router) {
@@ -119,7 +125,8 @@ pub fn is_grpc(content_type: &[u8]) -> bool {
     content_type.starts_with(b"application/grpc")
 }
 
-/// gRPC has trailers, but gRPC-Web has them in the body.
+/// Whether the call's status comes in HTTP trailers. That holds for gRPC, but gRPC-Web, whose
+/// content type continues with `-web`, has its trailers in the body.
 fn has_trailers(content_type: &[u8]) -> bool {
     is_grpc(content_type) && !content_type.starts_with(b"application/grpc-")
 }
@@ -137,7 +144,8 @@ pub fn outcome<'h>(status: u16, header: impl Fn(&str) -> Option<&'h [u8]>) -> Op
     }
 }
 
-/// The status that rules see for a gRPC call that ended with this `grpc-status`.
+/// The status that rules see for a gRPC call that ended with this `grpc-status`. A missing or
+/// unknown code gives 200, which is the status of the response itself.
 pub fn outcome_in_trailers(code: Option<&[u8]>) -> u16 {
     let code = code.and_then(|code| std::str::from_utf8(code.trim_ascii()).ok()?.parse().ok());
     let status = code.and_then(|code: usize| OF_GRPC.get(code));

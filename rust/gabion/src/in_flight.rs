@@ -36,14 +36,16 @@ pub use leases::LeaseId;
 
 /// The least memory for slots, which has rows for 170,000 keys.
 const BYTES_MIN: usize = 4 << 20;
-/// With a larger counter table, the slots get the table's size divided by this, in addition to the
-/// table. A table of 256 MiB thus has 16 MiB of slots.
+/// With a counter table above 64 MiB, the slots get the table's size divided by this, in addition
+/// to the table. A table of 256 MiB thus has 16 MiB of slots.
 const TABLE_FRACTION: usize = 16;
 
 /// The slot table of a process. It is allocated for the first rule that needs it, and then kept.
 #[derive(Debug, Default)]
 pub struct SlotMemory {
+    /// The size of the counter table, from which the size of the slot table follows.
     table_bytes: usize,
+    /// Unset until a rule needs it. `None` if the allocation has failed, which is not tried again.
     table: OnceLock<Option<Arc<SlotTable>>>,
 }
 
@@ -63,7 +65,8 @@ impl SlotMemory {
         memory.bytes_for(rules).unwrap_or(0) as u64
     }
 
-    /// `None` if no rule needs slots.
+    /// `None` if no rule needs slots. Besides `concurrency`, the table also holds reservations, and
+    /// counts the running requests of exact rules that are charged after the response.
     fn bytes_for(&self, rules: &RuleTable) -> Option<usize> {
         let is_needed = rules.any_holds() || crate::exact::holds_grants(rules);
         is_needed.then(|| BYTES_MIN.max(self.table_bytes / TABLE_FRACTION))
@@ -95,12 +98,14 @@ impl From<Flight> for Held {
 }
 
 impl Held {
-    /// Takes the slots and reservations of a batch that was admitted.
+    /// Takes the slots and reservations of an admitted request. Its `Batch` has one check for each
+    /// rule that applied.
     pub fn of(batch: &mut Batch) -> Self {
         Held(Flight::of(Lifecycle::of_admitted(batch)))
     }
 
-    /// Keeps the grants that last until the response.
+    /// Keeps the grants that last until the response. A `Permit` has a request's grants, and is
+    /// open while any of them has yet to be reported as used or unused.
     pub fn keep(&mut self, permit: Permit) {
         if permit.is_open() {
             let claims = Vec::from_iter(permit.rulings().iter().map(|(claim, _)| *claim));

@@ -31,12 +31,14 @@ use super::{Claim, Lapse, Owners, Permit, Ruling, Waited};
 #[derive(Default)]
 pub(super) struct Parked {
     requests: DashMap<u64, Request>,
+    /// The next ticket.
     tickets: AtomicU64,
 }
 
 #[derive(Default)]
 struct Request {
     waker: Option<Waker>,
+    /// `None` until the wait is over. An error says why all claims have lapsed.
     rulings: Option<Result<Vec<Ruling>, Lapse>>,
 }
 
@@ -101,6 +103,7 @@ impl Parked {
         instruction: Instruction,
         timeout_ns: u64,
     ) -> Result<Timeout<Waiting<'_>>, Lapse> {
+        // The request is registered first, since the driver may answer before it is polled.
         self.requests.insert(ticket, Request::default());
         let waiting = Waiting {
             parked: self,
@@ -116,8 +119,9 @@ impl Parked {
 /// Waits for the rulings on these claims, in their queues if they have any, and for at most
 /// `patience` if the caller has a deadline.
 ///
-/// A request that starts over ends its `previous` permit only once it has asked again, so that the
-/// driver can keep its position in the queue. spec: que-8
+/// A `Permit` holds a request's rulings, and gives its grants back when it is dropped. A request
+/// that starts over, as after a reload, ends its `previous` permit only once it has asked again, so
+/// that the driver can keep its position in the queue. spec: que-8
 pub async fn acquire(
     owners: &Owners,
     claims: Vec<Claim>,
@@ -126,7 +130,7 @@ pub async fn acquire(
     previous: Option<Box<Permit>>,
 ) -> Permit {
     let mut permit = owners.permit(&claims);
-    // Awaiting inside the `match` would keep room for the wait twice.
+    // Awaiting inside the `match` would store the wait twice in this future.
     let rulings = 'rulings: {
         let wait = match owners.ask(&claims, queueing, &mut permit, nanoseconds(patience)) {
             Ok(wait) => wait,
@@ -171,7 +175,9 @@ impl Owners {
         }
     }
 
-    /// Takes over the grants of a request that was admitted under an earlier driver.
+    /// Takes over the grants of a request that was admitted under an earlier driver: that of a
+    /// member that has stopped, or of another nginx worker. No owner is asked, so each ruling is
+    /// `Unasked`.
     pub fn hold(&self, claims: Vec<Claim>) -> Permit {
         let mut permit = self.permit(&claims);
         permit.rulings = claims
@@ -186,6 +192,7 @@ impl Owners {
         permit
     }
 
+    /// A permit with a new ticket, which has no rulings yet and is unknown to the driver.
     fn permit(&self, claims: &[Claim]) -> Permit {
         Permit {
             rulings: Vec::new(),
@@ -195,6 +202,8 @@ impl Owners {
         }
     }
 
+    /// Sends the claims to the driver, and returns the wait for their rulings. `queueing` is set if
+    /// the request may wait in a queue. Fails at once if there is no driver, or it is overloaded.
     fn ask(
         &self,
         claims: &[Claim],
@@ -207,7 +216,8 @@ impl Owners {
             return Err(Lapse::Overloaded);
         }
         permit.link = Some(link.clone());
-        // The driver keeps the deadline. This one is for a driver that is paused or stalled.
+        // The driver normally ends the wait itself. This longer timeout is for a driver that is
+        // paused or stalled. It also allows for the request's remaining time in a queue.
         let timeout_ns = self
             .timeout
             .load()
@@ -216,6 +226,8 @@ impl Owners {
             .as_ref()
             .map_or(0, |queueing| queueing.time_left_ns(monotonic_ns()));
         let timeout_ns = (timeout_ns + queue_ns).min(patience_ns);
+        // The driver gets an earlier deadline than the caller's, so that its ruling arrives in
+        // time.
         let patience_ns = nanoseconds(Some(with_margin(Duration::from_nanos(patience_ns))));
         let ask = match queueing {
             None => Instruction::AskWithin(permit.ticket, claims.to_vec(), patience_ns),
@@ -229,12 +241,14 @@ impl Owners {
         self.parked.ask(link, permit.ticket, ask, timeout_ns)
     }
 
-    /// This member's id among its peers.
+    /// This member's id among its peers, or 0 if there is no driver.
     pub(crate) fn member(&self) -> u64 {
         self.link.get().map_or(0, ExactLink::member)
     }
 
-    /// Has the driver deliver the release of a lease to the member that holds it.
+    /// Has the driver deliver a release to the member that holds its lease. A *lease* keeps the
+    /// slots and reservations of a request that gabiond has admitted, and a *release* is the
+    /// caller's message that ends the lease.
     ///
     /// Returns whether some member had the lease, `Some(None)` if that is not known in time, and
     /// `None` if there is no driver to take the release.

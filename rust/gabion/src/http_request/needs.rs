@@ -25,6 +25,8 @@ impl Needs {
     /// The needs of all rules in `table`.
     pub fn of(table: &RuleTable) -> Needs {
         let mut attributes = Vec::new();
+        // `sources` are the attributes that come straight from the request, as opposed to those
+        // that the policy computes. Only rules with `match: request` read them singly.
         if table.any_requests() {
             for name in table.sources().iter().filter(|name| name != b"status") {
                 intern(&mut attributes, name);

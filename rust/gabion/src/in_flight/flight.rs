@@ -17,7 +17,8 @@ use gabion_table::in_flight::Slots;
 use crate::exact::{Claim, Owners, Permit};
 use crate::pipeline::Batch;
 
-/// A [`Lifecycle`] whose claims go to the driver. Dropping it returns its grants, not its slots.
+/// A [`Lifecycle`] whose claims go to the driver. Dropping it returns its grants to their owners.
+/// It does not free its slots, for which a step needs the slot table.
 #[derive(Default)]
 pub struct Flight {
     pub(crate) life: Lifecycle,
@@ -27,6 +28,8 @@ pub struct Flight {
     delay: Option<Duration>,
     /// The owners' answers (*rulings*) from its last wait.
     pub(crate) permit: Option<Box<Permit>>,
+    /// Whether it has waited for owners, or has passed its rules with `delay`. Its rules have then
+    /// been selected and reported before.
     has_waited: bool,
 }
 
@@ -45,6 +48,10 @@ impl Flight {
     }
 
     /// See [`Lifecycle::begin`]. The batch can be decided unless the request is then parked.
+    ///
+    /// `owners` is the member's connection to the driver, and `host` has the active rules and
+    /// counters. `end` says how the adapter will learn that the request has ended, and `estimate`
+    /// is what the rules that reserve a cost will hold.
     pub fn begin(
         &mut self,
         owners: &Owners,
@@ -62,7 +69,8 @@ impl Flight {
             .life
             .begin(batch, host, terms, now_ns)
             .unwrap_or_default();
-        // After the wait, the rules need no rulings any more, so any grants are returned.
+        // The request has waited, but its rules now need neither the old rulings nor new claims, as
+        // after a reload. Dropping the permit returns any grants.
         if self.has_waited && !self.life.is_ruled() && self.claims.is_empty() {
             self.permit = None;
         }
@@ -97,14 +105,14 @@ impl Flight {
         self.has_waited
     }
 
-    /// See [`Lifecycle::queued`].
+    /// How its time in a queue ended, if it had any. See [`Lifecycle::queued`].
     #[inline]
     pub fn queued(&self) -> Option<Queued> {
         self.life.queued()
     }
 
-    /// Waits for the owners, for at most `patience` if the caller has a deadline. Needs a tokio
-    /// runtime with timers.
+    /// Waits out the delay if there is one. Otherwise waits for the owners, for at most `patience`
+    /// if the caller has a deadline. Needs a tokio runtime with timers.
     #[cfg(feature = "exact")]
     pub async fn wait(&mut self, owners: &Owners, patience: Option<Duration>) {
         if let Some(delay) = self.delay.take() {
@@ -112,6 +120,8 @@ impl Flight {
         }
         let claims = std::mem::take(&mut self.claims);
         let queueing = self.life.queueing(gabion_driver::monotonic_ns());
+        // An earlier permit is dropped only after the new claims are sent, so that the request
+        // keeps its position in a queue.
         let previous = self.permit.take();
         let permit =
             crate::exact::parked::acquire(owners, claims, queueing, patience, previous).await;
@@ -121,13 +131,14 @@ impl Flight {
         self.permit = Some(Box::new(permit));
     }
 
-    /// See [`Lifecycle::conclude`].
+    /// Takes over what the decided batch holds, and ends the claims that the verdict settles. See
+    /// [`Lifecycle::conclude`].
     pub fn conclude(&mut self, batch: &mut Batch, host: &impl Host, decided: Decided) {
         self.life.conclude(batch, host, decided);
         self.send_endings(host.slots());
     }
 
-    /// See [`Lifecycle::is_over`].
+    /// Whether the request holds nothing, and has no charge left. See [`Lifecycle::is_over`].
     #[inline]
     pub fn is_over(&self) -> bool {
         self.life.is_over()

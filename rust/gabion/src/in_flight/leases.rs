@@ -33,6 +33,7 @@ const SHARDS: usize = 16;
 pub struct LeaseId {
     /// The member that issued it.
     pub(crate) member: u64,
+    /// Its random number, by which a member stores it.
     pub(crate) lease: u64,
 }
 
@@ -58,8 +59,9 @@ impl fmt::Display for LeaseId {
 }
 
 /// The state of a request ([`Flight`]) between its decision and its release. A member can have a
-/// million, so the common case is stored compactly. That is a [`Single`], which waits for the
-/// report on only one rule, with no grant from a key's owner.
+/// million, so the common case is stored compactly. That is a [`Single`], which waits for its
+/// release under only one rule, and has no `permit`: no quota from the member that owns an exact
+/// key.
 pub(crate) enum Leased {
     Single(Single),
     Whole(Box<Flight>),
@@ -82,6 +84,7 @@ impl Leased {
         }
     }
 
+    /// One part for each slot or reservation, from which another member can take the request over.
     /// See [`Lifecycle::parts`].
     pub(crate) fn parts(&self) -> Vec<Part> {
         match self {
@@ -91,7 +94,7 @@ impl Leased {
     }
 }
 
-/// The leases of a member. Their times are monotonic.
+/// The leases of a member. Their expiries are times of the monotonic clock.
 pub(crate) struct Leases {
     shards: [Mutex<LeaseBook<Leased>>; SHARDS],
     /// Hashes `serial` into lease numbers. It is keyed at random, so that one id does not reveal
@@ -129,6 +132,7 @@ impl fmt::Debug for Leases {
 pub(crate) enum End {
     Released,
     Expired,
+    /// A release has found no lease.
     Unknown,
 }
 
@@ -137,6 +141,8 @@ impl Leases {
         self.ended.each_ref().map(|(count, _)| count.load(Relaxed))
     }
 
+    /// Locks the shard of a lease. Lease numbers are random, so their lowest byte spreads them
+    /// evenly.
     pub(crate) fn shard(&self, lease: u64) -> MutexGuard<'_, LeaseBook<Leased>> {
         lock(&self.shards[usize::from(lease.to_le_bytes()[0]) % SHARDS])
     }

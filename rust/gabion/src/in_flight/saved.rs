@@ -53,6 +53,7 @@ fn write_through(unfinished: &Path, path: &Path, parcels: &[Parcel]) -> io::Resu
 /// Removes the files beside `state_file`, and returns their parcels.
 pub(crate) fn take(state_file: &Path) -> Vec<Parcel> {
     let prefix = with_suffix(Path::new(state_file.file_name().unwrap_or_default()), INFIX);
+    // The parent of a bare file name is empty, which stands for the working directory.
     let directory = state_file.parent().filter(|path| *path != Path::new(""));
     let Ok(entries) = fs::read_dir(directory.unwrap_or(Path::new("."))) else {
         return Vec::new();
@@ -66,6 +67,8 @@ pub(crate) fn take(state_file: &Path) -> Vec<Parcel> {
     parcels
 }
 
+/// Whether a name is the prefix and exactly 16 digits, which leaves out `.tmp` and `.rejected`
+/// files.
 fn is_lease_file(name: &OsStr, prefix: &OsStr) -> bool {
     let digits = name
         .as_encoded_bytes()
@@ -73,7 +76,8 @@ fn is_lease_file(name: &OsStr, prefix: &OsStr) -> bool {
     digits.is_some_and(|all| all.len() == 16 && all.iter().all(u8::is_ascii_hexdigit))
 }
 
-/// Renames a file that cannot be used to `.rejected`, so that it is kept but not tried again.
+/// Takes the parcels of one file. A file that cannot be used gets the suffix `.rejected`, so that
+/// it is kept but not tried again.
 fn take_one(path: &Path) -> Vec<Parcel> {
     match read_and_remove(path) {
         Ok(parcels) => parcels,
