@@ -46,8 +46,12 @@ pub struct Tuning {
 
 #[derive(Debug)]
 enum Effect {
+    /// Stores the value as this function says.
     Set(fn(&mut Tuning, u64)),
+    /// The peers that each round of gossip goes to, which forward it. 0 and `mesh` send directly to
+    /// all members, and `auto` leaves the choice to Gabion.
     Fanout,
+    /// Sets `Tuning::peers_max`. A value above `MAX_PEERS` is lowered, with a notice.
     PeerCapacity,
     /// Accepted for compatibility, with the reason why it is not needed.
     Ignored(&'static str),
@@ -160,7 +164,7 @@ impl Setting {
             Effect::Fanout => to.tunables.fanout = Fanout::of_number(value),
             Effect::Ignored(reason) => return Some(format!("accepted and not needed: {reason}")),
             Effect::PeerCapacity => {
-                // Other limiters write 0 for "no limit".
+                // Other limiters write 0 for "no limit", so 0 keeps the default.
                 let count = usize::try_from(value).ok().filter(|count| *count > 0)?;
                 to.peers_max = Some(count.min(MAX_PEERS));
                 let notice = format!("above the maximum of {MAX_PEERS} peers; {MAX_PEERS} is used");
@@ -171,7 +175,8 @@ impl Setting {
     }
 }
 
-/// Parses `127.0.0.1:7946`, `[::1]:7946`, `localhost:7946`, `:7946` or `*:7946`.
+/// Parses `127.0.0.1:7946`, `[::1]:7946`, `localhost:7946`, `:7946` or `*:7946`. An empty host is
+/// the IPv4 wildcard, and `*` is the IPv6 wildcard.
 pub fn parse_address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.rsplit_once(':')?;
     let ip: IpAddr = match host {
@@ -183,7 +188,8 @@ pub fn parse_address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port.parse().ok()?))
 }
 
-/// The advisable settings that a cluster member lacks, each by the adapter's name for it.
+/// The advisable settings that a cluster member lacks, each by the name that the host program, such
+/// as gabiond or nginx, has for it. `None` means that a setting is not missing.
 #[derive(Clone, Copy, Debug)]
 pub struct Missing {
     /// The cluster id.

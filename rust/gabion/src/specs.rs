@@ -63,6 +63,7 @@ impl TableSpecs {
         let mut specs = Self::default();
         for (index, rule) in order.filter_map(|index| Some((index, rules.rule(index)?))) {
             let extensions = rules.extensions(index);
+            // The two differ for a rule with *tiers*, whose limit depends on the key. See `pump`.
             let [table, pump] = [SubSpec::of(rule), SubSpec::least(rule)].map(|mut spec| {
                 if !needs_rows(rule.mode) {
                     spec.cardinality = Some(1);
@@ -70,8 +71,14 @@ impl TableSpecs {
                 if let Some(backlog_ns) = dry_run_backlog_ns(rule, extensions) {
                     spec.plan = spec.plan.map_bucket(|plan| plan.with_backlog(backlog_ns));
                 }
+                // `extended` lets a token bucket go into debt if the rule has `overdraft` or
+                // `reserve`. `replayed` makes a bucket replicate the times of its hits instead of
+                // totals. Its *lineage* is an id that stays the same when its rate or burst
+                // changes.
                 spec.extended(extensions).replayed(rules.lineage(index))
             });
+            // `short` names the counters in gossip. Members compare `digest` to find out whether
+            // they have the same configuration.
             specs.limiters.push(LimiterSpec {
                 short: pump.identity.short(),
                 digest: rules.digests()[usize::from(index)].0,
@@ -82,19 +89,22 @@ impl TableSpecs {
             });
             specs.table.push(table);
             specs.pump.push(pump);
+            // A rule can match a credential, which must not reach the log.
             specs.names.push(masked_rule(rule, extensions));
         }
         specs
     }
 
     /// Counts the rule at index `at` on this member alone. Its counts are not replicated or saved,
-    /// and its over-admission bound is 0.
+    /// and its over-admission bound is 0. Do not also call `set_least_burst` for this rule, which
+    /// would give it a limit in gossip again.
     pub fn keep_local(&mut self, at: usize) {
         self.pump[at].identity = gabion_pump::LOCAL;
         let limiter = &mut self.limiters[at];
         // `short` is the id of the counters in gossip. Inverting it gives another id, so peers that
         // share a rule of the same identity cannot add to these counters.
         limiter.short = !limiter.short;
+        // An unlisted limiter is not compared with the peers' configurations.
         limiter.digest = LimiterSpec::UNLISTED;
         limiter.limit = 0;
     }
@@ -106,6 +116,7 @@ impl TableSpecs {
         let Some(&plan) = self.pump[at].plan.as_bucket() else {
             return;
         };
+        // Only a burst below the rule's own needs a change.
         if !(1..plan.burst()).contains(&burst) {
             return;
         }

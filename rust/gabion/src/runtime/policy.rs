@@ -7,6 +7,10 @@
 //! The pipeline, which matches and charges rules, is in a lower crate and knows only traits. The
 //! ruleset implements them: `Rules` for the rules, `Store` for the counters, and `Host` for
 //! requests that wait. It also records denials and `notify` thresholds for operators.
+//!
+//! A *slot* is what an admitted request holds while it runs, as under a concurrency limit. A
+//! *check* is one counter that a request must pass, and a *finding* is a check with its verdict. A
+//! *limit override* is a limit that a request states for itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,13 +42,14 @@ pub type Counters = Table<RawMem>;
 
 /// One configuration: a [`Ruleset`], and what an adapter derives from it.
 pub trait Policy: Send + Sync + 'static {
-    /// Whether the adapter keeps slots for callers, who may never release them.
+    /// Whether the adapter keeps slots for remote callers, who may never release them. Each such
+    /// slot is kept under a *lease*, which expires.
     const HAS_LEASES: bool = false;
 
     /// The rules and their counters.
     fn ruleset(&self) -> &Ruleset;
 
-    /// The statistics of a rule, or of one of the overrides that follow the rules.
+    /// The statistics at an index. The rules come first, and then the limit overrides.
     fn stats(&self, rule: usize) -> Option<&RuleStats>;
 
     /// The decisions so far, by the index of [`Policy::stats`].
@@ -52,7 +57,7 @@ pub trait Policy: Send + Sync + 'static {
         self.stats(rule).map(RuleStats::counts).unwrap_or_default()
     }
 
-    /// The units of the limit overrides that requests may bring.
+    /// The time units, such as a minute, of the limit overrides that requests may bring.
     fn overrides(&self) -> &[OverrideUnit] {
         &[]
     }
@@ -100,12 +105,14 @@ pub struct Ruleset {
     pub denied_keys: Option<Arc<DeniedKeys>>,
     /// The registry's reset generations and flag overrides, indexed for these rules.
     switches: Arc<Switches>,
+    /// The member's events, such as bans and thresholds, and its history. They outlive reloads.
     pub(crate) events: Arc<Events>,
 }
 
 impl Ruleset {
     /// Binds rules to a runtime.
     pub fn new(rules: Arc<RuleTable>, flags: Vec<FlagSpec>, resources: Resources) -> Self {
+        // The memory for slots is allocated only when a configuration first needs it.
         resources.slot_memory.allocate_for(&rules);
         if let (Some(counters), Some(keys)) = (&resources.counters, &resources.denied_keys) {
             counters.set_denied_keys(Arc::clone(keys));
@@ -188,6 +195,7 @@ impl Rules for Ruleset {
 
     #[inline]
     fn generation(&self, rule: RuleIdx) -> u32 {
+        // `era` is the registry's name for the reset generation.
         self.switches.era(rule.into())
     }
 
@@ -214,7 +222,8 @@ impl Store for Ruleset {
         self.counters.as_deref()
     }
 
-    /// The key of release 0.1 is computed from a request's values, which a ruleset does not have.
+    /// During a rolling upgrade, members of release 0.1 count a token bucket under another key.
+    /// That key is computed from a request's values, which a ruleset does not have.
     fn legacy_key(&self, _check: &Check) -> Option<Key> {
         None
     }
@@ -236,6 +245,10 @@ impl Host for Ruleset {
 }
 
 impl DenialRecorder for Ruleset {
+    /// Adds a denial to the denied keys, which peers also learn of, and from which bans follow.
+    ///
+    /// `banned_client` is the banned network, if one caused the denial. `override_name` is the id
+    /// of the counters of a limit override, which has no rule to supply one.
     fn record_denial(
         &self,
         samples: &Samples,

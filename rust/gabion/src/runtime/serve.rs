@@ -39,11 +39,14 @@ pub fn serve_checked<A: Adapter>(
 ) -> impl Future<Output = http::Response<String>> + use<A> {
     let mut request = Request::from_http(head);
     if let Some(address) = crate::http_request::peer_ip(head) {
+        // An operator is asked to confirm a ban that would cover this address.
         request.note_operator(address);
     }
     // HTTP/2 has no `Host` header.
     let host = request.host.as_deref().or(head.uri.host());
-    // Under a public host name, a reader without the token sees keys only by their ids.
+    // Under a public host name, a reader without the token sees keys only by their ids. That reader
+    // may be a web page that has pointed its own DNS name at this member. Browsers let no page set
+    // `OWN_HOST_HEADER`, so a request with that header is not from such a page.
     let is_own_host =
         host.is_none_or(is_private_host) || head.headers.contains_key(OWN_HOST_HEADER);
     let reader = match access.refusal(&request) {
@@ -101,9 +104,11 @@ async fn respond<A: Adapter>(adapter: Arc<A>, request: Request, reader: Reader) 
 async fn write<A: Adapter>(adapter: Arc<A>, view: View<Arc<A>>, request: Request) -> Response {
     let command = async move {
         let runtime = adapter.runtime();
+        // The driver is the gossip thread, which spreads the command to the other members.
         let driver = runtime.driver();
         admin::write(&view, runtime.controller(driver.as_deref()), &request).await
     };
+    // A library user's server may run without Tokio, and then has no blocking threads to use.
     let Ok(tokio) = tokio::runtime::Handle::try_current() else {
         return command.await;
     };
@@ -125,6 +130,8 @@ async fn read<A: Adapter>(
         drop(view);
         let taken = driver.survey(asked.question, asked.inquiry).await;
         view = View::of(adapter);
+        // No survey can be taken while gossip is busy or restarting. The page is still rendered,
+        // without the peers' answers.
         survey = taken.unwrap_or_else(|| unanswered(&view));
     }
     // Rendering takes longer the more rules there are, so it also runs on a blocking thread.

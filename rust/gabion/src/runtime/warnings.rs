@@ -35,8 +35,11 @@ pub struct Warnings {
     pub tally: Arc<Tally>,
     /// `None` if nothing is logged.
     remedy: Option<Remedy>,
+    /// One log throttle for each cause, so that a frequent cause cannot hide another.
     throttles: [Throttle; Cause::ALL.len()],
+    /// Throttles the line about evicted keys.
     evictions: Throttle,
+    /// The state of the warning about requests that match no rule.
     unmatched: Seen,
     /// The table's statistics at the last report of evictions.
     reported: Mutex<TableStats>,
@@ -74,6 +77,7 @@ impl Warnings {
     /// `key=value` pairs). Returns true if the descriptor was valid, but matched no rule.
     #[inline]
     pub fn report_match(&self, matched: Matched) -> bool {
+        // A private address that is no trusted proxy sent a forwarded header, which was ignored.
         if let Some(peer) = matched.untrusted_peer {
             self.untrusted_peer(peer);
         }
@@ -120,6 +124,7 @@ impl Warnings {
         let exhausted = now
             .evicted_exhausted
             .saturating_sub(before.evicted_exhausted);
+        // The totals may also have fallen, as with a new table. Only the baseline changes then.
         if rows > 0 {
             let remedy = self.remedy(Cause::TableFull);
             tracing::warn!(
@@ -130,7 +135,8 @@ impl Warnings {
         }
     }
 
-    /// Returns whether a line is due. Uses the monotonic clock, since a bad clock is one cause.
+    /// Adds to the metric of `cause`, and returns whether a log line is due. Uses the monotonic
+    /// clock, since a bad clock is one cause.
     fn count(&self, cause: Cause, count: u64) -> bool {
         self.tally.cause(cause, count);
         self.remedy.is_some() && self.throttles[cause as usize].pass(monotonic_ns())
@@ -165,6 +171,7 @@ pub fn note_absent(policy: &impl Policy, index: RuleIdx) {
     };
     let ruleset = policy.ruleset();
     let count = stats.note_absent();
+    // The history takes a sample of these requests rather than each one.
     if count.is_multiple_of(History::ABSENT_STEP) {
         let history = ruleset.events.history();
         history.note_absent(&ruleset.rules, index, stats.last_match_s());

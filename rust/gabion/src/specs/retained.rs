@@ -7,6 +7,9 @@
 //! A retained rule follows the configured rules in the table. It is not enforced or charged, but is
 //! still replicated and saved. It is retained for a day, or until its hits have expired if that is
 //! sooner. The first reload after that frees its memory.
+//!
+//! `TableSpecs` describes each rule in parallel lists: for the counter table, for the *pump*, which
+//! moves counts between the table and gossip, and for gossip, which calls a rule a *limiter*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +38,9 @@ pub struct Retained {
 struct Removed {
     /// Its index in the earlier table.
     index: usize,
+    /// Its `counter_name`.
     name: u64,
+    /// The end of its retention.
     until_ns: u64,
 }
 
@@ -57,6 +62,7 @@ impl Retained {
         let mut removed = Vec::new();
         for (index, spec) in before.table.iter().enumerate() {
             let name = counter_name(spec);
+            // A rule that was already retained keeps its deadline, so reloads do not extend it.
             let known_ns = self.until_ns.get(&name).copied();
             let until_ns = known_ns.unwrap_or_else(|| now_ns + retention_ns(&spec.plan));
             if now_ns < until_ns && !configured.contains(&name) && wanted(name) {
@@ -89,6 +95,8 @@ impl Retained {
         removed.truncate(kept);
 
         for rule in &removed {
+            // Pacing divides a limit among the members. A retained rule enforces no limit, so it
+            // gets `Fast`, which has no shares.
             let mut pump = before.pump[rule.index].clone();
             pump.plan = pump.plan.paced(Pacing::Fast);
             specs.pump.push(pump);
