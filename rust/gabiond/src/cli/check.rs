@@ -58,6 +58,7 @@ impl Check {
     pub(super) fn run_as(self, alias: &Alias) -> Result<String, String> {
         let file = self.config.as_deref();
         let directory = self.reference.as_deref();
+        // `process` has envoyproxy/ratelimit's environment variables, if those are in use.
         let process = reference_process(self.reference_env, alias)?;
         let loaded = load(file, directory, process, &self.how);
         let FullConfig { config, state } = loaded.map_err(|error| with_file_advice(file, error))?;
@@ -74,6 +75,7 @@ impl Check {
                 load(Some(old), None, None, &self.how)?
             };
             let old = prepare(before.config, old)?.config;
+            // The changed settings that a reload cannot apply.
             let restart = startup_settings(&old, &before.state)
                 .differences(&startup_settings(&config, &state));
             return Ok(difference(&old, &config, &restart));
@@ -84,6 +86,7 @@ impl Check {
         let mut lines = notes(&config);
         lines.extend(masked_labels(&config.rules, state.disclosure));
         lines.extend(lookups(&config));
+        // The receiver is the webhook to which events are sent.
         lines.extend(receiver_problem(&config.rules).map(|why| format!("warning: {why}")));
         lines.extend(missing_directories(&config, state.forward_auth.as_deref()));
         lines.extend(descriptions(&config.rules, state.disclosure));
@@ -116,8 +119,11 @@ fn notes(config: &Config) -> Vec<String> {
     lines
 }
 
-/// A warning for each key of `metric_values` whose name masks every value, and else a note, since
-/// only a request shows whether its value looks like a credential.
+/// One line for each key of `metric_values`, whose values become metric labels, if credentials are
+/// masked.
+///
+/// A key that is named like a credential has all its values masked, and gets a warning. Any other
+/// key gets a note, since only a request shows whether its value looks like a credential.
 fn masked_labels(rules: &RuleTable, disclosure: Disclosure) -> Vec<String> {
     const REMEDY: &str =
         "if they are no secrets, set observe.values (GABION_OBSERVE_VALUES) to shown";
@@ -160,8 +166,8 @@ pub(super) fn descriptions(
     })
 }
 
-/// Loads the lookups that are in files. A failure is only a warning, since a member starts with a
-/// bad source, on its last good copy.
+/// Loads the lookups (lists of keys that rules consult) that are in files. A failure is only a
+/// warning, since a member starts with a bad source, on its last good copy.
 fn lookups(config: &Config) -> Vec<String> {
     let mut lines = Vec::new();
     for result in load_once(&config.rules, Sources::Files) {
@@ -197,6 +203,7 @@ fn missing_directories<'c>(
     })
 }
 
+/// Lays out the counter table without allocating it, which fails if the rules do not fit.
 fn prepare(config: Config, path: &Path) -> Result<Prepared, String> {
     Prepared::new(config, None)
         .map_err(|error| format!("{}: storage.table_bytes: {error}", path.display()))

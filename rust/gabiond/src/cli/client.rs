@@ -79,6 +79,7 @@ impl std::fmt::Display for Target {
 struct Url {
     target: Target,
     https: bool,
+    /// The path under which the API is served, such as `/gabion`; empty for the root.
     prefix: String,
     /// The `Authorization` header for its `USER:PASSWORD@`.
     login: Option<HeaderValue>,
@@ -266,6 +267,7 @@ impl Member {
         if query.is_private() {
             let path = format!("{}?{QUERY_IN_HEADER}", query.path);
             let response = self.request(method.clone(), &path, Some(&query.parameters))?;
+            // A release without that header refuses the URL's `query` parameter in these words.
             let is_earlier_release =
                 response.status() == 400 && response.body().contains("`query` is not known");
             if !is_earlier_release {
@@ -279,14 +281,16 @@ impl Member {
     }
 
     /// Whether a response comes straight from gabiond's or the Envoy module's own listener, which
-    /// has no access log. Unlike nginx and most proxies, that does not name itself.
+    /// has no access log. That listener sends no `Server` or `Via` header, unlike nginx and most
+    /// proxies. TLS, a path prefix or a login may mean a proxy, so those count as logged.
     fn is_unlogged(&self, response: &Response<String>) -> bool {
         let headers = response.headers();
         let is_plain = !self.url.https && self.url.prefix.is_empty() && self.url.login.is_none();
         is_plain && !headers.contains_key("server") && !headers.contains_key("via")
     }
 
-    /// Reads a page. Returns it as `T` and as it was sent, with fields that this release lacks.
+    /// Reads a page. Returns it as `T`, and also as raw JSON, which keeps any fields that `T`
+    /// lacks.
     pub(super) fn read_with_json<T: DeserializeOwned>(
         &self,
         query: Query,
@@ -330,6 +334,7 @@ impl Member {
                 "{error}\nThis is the console's URL. Give --member the URL without /ui/"
             );
         }
+        // If the member did not know a rule or a key, list its rules to choose from.
         let is_about_rules = text.starts_with("no rule") || text.contains(" is not an entry;");
         if !is_about_rules {
             return error.to_string();
@@ -365,6 +370,7 @@ impl Member {
         let failure = Failure::deserialize(&json).ok();
         let hint = "this response is not from the admin API; --member must name gabiond's \
                     admin_bind, or a gabion_admin location that allows this client";
+        // A 200 that is not JSON, a 404 and an HTML page all suggest some other web server.
         let is_plain = !matches!(status, 200 | 404) && !body.is_empty() && !body.starts_with('<');
         let other = if is_plain { body.trim_end() } else { hint };
         let option = match status {
@@ -405,7 +411,9 @@ impl Member {
     ) -> Result<Response<String>, ClientError> {
         let uri = format!("{}{path}", self.url.prefix);
         let mut request = Request::builder().method(method).uri(uri);
-        // Tells the member that the operator has chosen this host name.
+        // Tells the member that the operator has chosen this host name. Otherwise a member that is
+        // called by a public name suspects a web page, and hides keys from a reader without the
+        // token.
         request = request.header(OWN_HOST_HEADER, "1");
         if let Some(query) = query_in_header {
             request = request.header(QUERY_HEADER, query);

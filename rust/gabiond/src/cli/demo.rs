@@ -41,12 +41,13 @@ fn until_signal() -> Fallible<()> {
             result = show() => result,
         }
     });
-    // The members hold nothing that is worth a drain.
+    // The members hold nothing worth saving, so there is no graceful shutdown.
     runtime.shutdown_background();
     result
 }
 
-/// Returns only after an error.
+/// Starts the members, reports on the first round of traffic, and keeps sending. Returns only after
+/// an error.
 async fn show() -> Fallible<()> {
     say(&format!(
         "This demo starts {MEMBERS} gabiond members on this machine. They share one limit:\n\

@@ -67,6 +67,7 @@ impl Denied {
             return Ok(format!("{json:#}\n"));
         }
         let minutes = page.denied_within_s / 60;
+        // A client is an address or a network that is banned under all rules, unlike a rule's key.
         let clients = client_table(page.clients.as_deref().unwrap_or_default());
         Ok(match (clients, table(&page, self.bans, usize::MAX)) {
             (Some(clients), Some(keys)) => format!("{clients}\n{keys}"),
@@ -90,6 +91,7 @@ pub(super) fn all_keys(page: &KeyList) -> Vec<(&RuleKeys, &ListedKey)> {
 /// Up to `most` keys of a `/denied` or `/bans` page, with bans first; `None` if it has none. Keys
 /// are never shortened, so that they can be pasted.
 pub(super) fn table(page: &KeyList, only_bans: bool, most: usize) -> Option<String> {
+    // The totals include the keys that the page left out.
     let total: u64 = page
         .rules
         .iter()
@@ -105,6 +107,7 @@ pub(super) fn table(page: &KeyList, only_bans: bool, most: usize) -> Option<Stri
         return None;
     }
     let mut keys = all_keys(page);
+    // `over_limit` is the key's number of recent denials.
     keys.sort_by_key(|(_, key)| Reverse((key.banned_s.is_some(), key.over_limit)));
     keys.truncate(most);
     let mut domain_width = "DOMAIN".len();

@@ -3,6 +3,10 @@
 //! The explanation is JSON, which comes from a running member's `/explain`, or from a member that
 //! is started in this process on a configuration file. The rest of this module renders that JSON as
 //! text.
+//!
+//! An explanation also has each rule's *over-admission bound*: how many hits the cluster may admit
+//! beyond the limit, because members learn of each other's hits late. An *exact* rule avoids that
+//! by asking the key's *owner*, the one member that decides the key.
 
 mod unmatched;
 
@@ -78,7 +82,8 @@ impl Explain {
     }
 
     fn of_member(&self) -> Result<Value, String> {
-        // A member also takes a key as it shows it, which need not be a descriptor.
+        // The descriptors are sent unparsed. A member also accepts a key in the form in which its
+        // listings show it, such as a masked one, which need not parse as a descriptor.
         let query = Query::new(Route::Explain)
             .with("domain", [&self.domain])
             .with("descriptor", &self.descriptors)
@@ -107,7 +112,9 @@ impl Explain {
             limiter: None,
             rule: description,
         }));
+        // The temporary member must not load or write the real member's state file.
         let mut config = full.without_state();
+        // Rules can consult lookups, which are lists of keys, so those are loaded first.
         for loaded in load_once(&config.rules, Sources::All) {
             for warning in loaded?.warnings {
                 eprintln!("warning: {warning}");
@@ -140,6 +147,7 @@ fn counter_note(rule: &AppliedRule) -> String {
         "" => "one counter for all".to_owned(),
         entries => format!("counter of {entries}"),
     };
+    // A rule with tiers takes its limit from an attribute, such as the customer's plan.
     match &rule.tier_by {
         Some(Some(tier)) => format!("{by}, limit by {tier}"),
         _ => by,
@@ -151,9 +159,11 @@ fn members_of(gossip: Option<&Gossip>) -> u64 {
     let Some(gossip) = gossip else { return 1 };
     let peers = &gossip.discovery.addresses;
     let own = gossip.discovery.self_addr;
+    // All members may share one list of peers, so this member's own address is not counted twice.
     let others = peers
         .iter()
         .filter(|peer| Some(**peer) != own && **peer != gossip.bind);
+    // Each DNS name counts as one member, since names are not resolved here.
     1 + (others.count() + gossip.discovery.names().count()) as u64
 }
 
@@ -168,6 +178,7 @@ fn exactness(exact: &Exactness) -> String {
             node,
             address: Some(address),
         }) => format!("{address} (node {node})"),
+        // An owner without an address is this member, as is a missing owner of an active rule.
         None if !exact.active => "none yet".to_owned(),
         _ => "this member".to_owned(),
     };
@@ -188,6 +199,7 @@ fn over_admission(bound: &Value) -> serde_json::Result<Option<String>> {
             field::<u64>(bound, "at_worst_hits")?,
         ),
         None => {
+            // "Held back" are hits that peers have not sent yet, because they batch their updates.
             let bound = Bound::deserialize(bound)?;
             #[allow(clippy::cast_precision_loss)] // only displayed
             let stale_ms = bound.staleness_ns as f64 / 1e6;
@@ -205,6 +217,7 @@ fn over_admission(bound: &Value) -> serde_json::Result<Option<String>> {
 }
 
 fn usage(rule: &AppliedRule) -> String {
+    // This value stands for no limit.
     if rule.limit == u64::from(u32::MAX) {
         return "no limit".to_owned();
     }

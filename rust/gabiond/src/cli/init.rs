@@ -88,6 +88,7 @@ impl Init {
 
 /// A path as it must be typed, so that neither the shell nor gabiond takes it for something else.
 fn argument_for(path: &str) -> String {
+    // A leading dash would be taken for an option, and a bare word may be a subcommand.
     let is_ambiguous = path.starts_with('-') || !path.contains(['.', '/']);
     let prefix = if is_ambiguous { "./" } else { "" };
     let is_plain = |c: char| c.is_alphanumeric() || "_-./".contains(c);

@@ -102,15 +102,16 @@ fn write_files(directory: &Path) -> Fallible<String> {
     Ok(report)
 }
 
-/// Creates the Secret in this pod's namespace, unless it exists. It is a copy of a peer namespace's
-/// if there is one. It is empty if members already run without keys, since members with keys could
-/// not gossip with them.
+/// Creates the Secret in this pod's namespace, unless it exists. If one of the `peers` namespaces
+/// has the Secret, that is copied. Otherwise the new Secret has new keys, or is empty if members
+/// already run without keys, since members with keys could not gossip with them.
 async fn create_secret(name: &str, cluster: &str, peers: &[String]) -> Fallible<String> {
     let client = kube::Client::try_from(kube::Config::incluster()?)?;
     let own = client.default_namespace().to_owned();
     let members = ListParams::default().labels(&format!("gabion/cluster={cluster}"));
     let mut found = None;
     let mut pods = Vec::new();
+    // The first Secret that is found wins, so this pod's own namespace comes first.
     for namespace in std::iter::once(&own).chain(peers) {
         let secrets = Api::<Secret>::namespaced(client.clone(), namespace);
         found = found.or(secrets.get_opt(name).await?);
@@ -153,7 +154,8 @@ fn secret_entries() -> Fallible<BTreeMap<String, String>> {
     Ok(entries)
 }
 
-/// Whether a pod needs the Secret to start; `None` if it mounts none.
+/// Whether a pod needs the Secret to start: `Some(false)` if its mount is optional, and `None` if
+/// it mounts no Secret.
 fn requires_keys(pod: &Pod) -> Option<bool> {
     let volumes = pod.spec.as_ref()?.volumes.as_ref()?;
     let keys = volumes.iter().find(|volume| volume.name == "keys")?;

@@ -61,9 +61,12 @@ pub(super) struct Manual {
 /// The routes and words of one of the two commands.
 pub(super) struct Kind {
     command: &'static str,
+    /// Takes the command.
     route: Route,
+    /// Lists the active bans or exemptions.
     listing: Route,
     seconds_left: fn(&ListedKey) -> Option<u64>,
+    /// The adjective for messages.
     state: &'static str,
 }
 
@@ -142,6 +145,7 @@ impl Manual {
         if self.list {
             let query = self
                 .of_rule(Query::new(kind.listing))
+                // `top` is the most keys of each rule, and a listing shows all.
                 .with("top", [u32::MAX]);
             let (page, json) = self.member.read_with_json(query)?;
             return Ok(if self.json {
@@ -182,6 +186,7 @@ impl Manual {
             let _ = writeln!(lines, "client {client}");
         }
         lines += &reply.message;
+        // The text is printed either way, but lifting what was not active exits with 1.
         if reply.found {
             Ok(lines + "\n")
         } else {
@@ -216,6 +221,7 @@ pub(super) fn client_table(clients: &[ListedClient]) -> Option<String> {
 fn key_table(page: &KeyList, kind: &Kind) -> Option<String> {
     let mut rows = Vec::new();
     for (rule, key) in all_keys(page) {
+        // A ban comes from an operator's command, or from a rule that bans the keys that it denies.
         let by = if key.by_hand == Some(true) {
             "hand"
         } else {

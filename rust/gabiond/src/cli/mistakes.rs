@@ -68,6 +68,7 @@ const OPTIONS: &[(&str, &str, &str)] = &[
     (CLIENTS, "-p --port --host --url --address --addr --admin --server", "use --member HOST:PORT"),
     (CLIENTS, "--token", "use --token-file, which keeps the token out of the process list"),
 ];
+/// The subcommands that call a running member.
 const CLIENTS: &str = "explain top denied reset ban exempt usage";
 
 fn has_word(words: &str, word: &str) -> bool {
@@ -87,6 +88,7 @@ fn not_a_command(path: &Path) -> Option<String> {
         return None;
     }
     let mut command = command();
+    // Building adds clap's own `help` subcommand.
     command.build();
     if command.find_subcommand(word).is_some() {
         return Some(misplaced(word));
@@ -109,6 +111,9 @@ fn misplaced(name: &str) -> String {
     .to_owned()
 }
 
+/// Advice for an unknown `word`, from the first of these that fits: another program's command, a
+/// YAML file of that name, a misspelt or shortened subcommand among `names`, or a misspelling of
+/// another program's command.
 fn suggestion(word: &str, names: &[&str]) -> Option<String> {
     let advice_for = |word: &str| {
         let found = COMMANDS.iter().find(|(words, _)| has_word(words, word));
@@ -214,6 +219,7 @@ pub(super) fn usage_error(mut error: clap::Error, words: &[OsString]) -> String 
         _ => String::new(),
     };
     if subcommand.is_none() {
+        // In `gabiond help WORD`, the second word is the one that was meant as a command.
         let topic = words.get(1).filter(|_| first == "help");
         if let Some(message) = not_a_command(Path::new(topic.map_or(first, |word| word))) {
             return message;

@@ -1,8 +1,13 @@
 //! The arguments and subcommands of the `gabiond` binary.
 //!
 //! Results go to standard output and errors to standard error. The exit code is 0 on success, 1 for
-//! an error in a file or from a member, and 2 for a usage error. `--help`, the man page and shell
-//! completions are all generated from [`Arguments`], with the examples of `examples`.
+//! an error in a file or from a member, 2 for a usage error, and 3 for an incomplete export of
+//! `gabiond usage`. `--help`, the man page and shell completions are all generated from
+//! [`Arguments`], with the examples of `examples`.
+//!
+//! In names here, *reference* means envoyproxy/ratelimit, which gabiond can replace. A `Process`
+//! has that service's environment variables, and the `Alias` is set if gabiond was called as
+//! `ratelimit`.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -165,6 +170,8 @@ fn load(
             }
         }
     }
+    // The default `Process` changes nothing. A real one adds the `GABION_*` variables that follow
+    // from its own, and `name_sources` makes errors name the variable that the operator set.
     let none = Process::default();
     let process = process.unwrap_or(&none);
     process.apply(&mut variables);
@@ -197,6 +204,7 @@ fn parse(words: &[OsString]) -> Result<Arguments, String> {
 
 /// Parses the process's arguments and runs the command.
 pub fn main() -> ExitCode {
+    // A command line that was written for envoyproxy/ratelimit is rewritten first.
     let (words, alias) = swap::arguments(std::env::args_os().collect());
     let arguments = match parse(&words) {
         Ok(arguments) => arguments,
@@ -271,7 +279,8 @@ fn print_usage(report: &usage::Report) -> ExitCode {
 }
 
 impl Serve {
-    /// Loads the configuration that the arguments, the file and the environment give.
+    /// Loads the configuration that the arguments, the file and the environment give. The `Origin`
+    /// keeps the files to watch, and repeats the load at each reload.
     fn origin(&self, alias: &Alias) -> Result<(Origin, Config), String> {
         let process = reference_process(self.reference_env, alias)?;
         let file = self.config.clone().or(self.config_option.clone());
@@ -306,6 +315,7 @@ fn serve(arguments: Serve, alias: &Alias) -> ExitCode {
     if let Some(warning) = filter.and_then(mistakes::not_a_level) {
         print_error(&warning);
     }
+    // JSON logs can use envoyproxy/ratelimit's field names.
     let reference_names = origin.process.is_some_and(|process| process.json_log);
     if let Err(error) = crate::logging::start_as(filter.unwrap_or("info"), form, reference_names) {
         print_error(&error);

@@ -1,4 +1,8 @@
 //! `gabiond reset`: clears the counters of a limiter or of one key, and lifts their bans.
+//!
+//! A *limiter* is a rule's set of counters, which has the rule's name unless the rule names
+//! another. The command goes to the admin API of one running member, which spreads it to the
+//! cluster.
 
 use std::fmt::Write as _;
 
@@ -73,6 +77,7 @@ impl Reset {
             );
         }
         text += &reply.message;
+        // The text is printed either way, but a reset that found no such key exits with 1.
         if reply.found {
             Ok(text + "\n")
         } else {

@@ -27,15 +27,18 @@ impl Listed {
             "{name}{limiter} of domain {domain} needs {}",
             self.entries()
         );
+        // The text comes from a member, and must not send control codes to the terminal.
         line.replace(is_unprintable, "?")
     }
 
-    /// The entries that the rule needs, as `explain` takes them.
+    /// The entries that the rule needs, as `explain` takes them. They are parsed out of the rule's
+    /// description: `[user=*, plan=free]` gives `user=VALUE,plan=free`.
     fn entries(&self) -> String {
         let (_, rest) = self.rule.split_once(" [").unwrap_or_default();
         let (patterns, _) = rest.split_once("] ").unwrap_or_default();
         let mut entries = Vec::new();
         for pattern in patterns.split(", ") {
+            // This mark says that the entry's values share one counter. The entry is still needed.
             let pattern = pattern.trim_end_matches(" (shared)");
             // An entry with a fallback may be missing.
             if pattern.is_empty() || pattern.contains("=* or ") {

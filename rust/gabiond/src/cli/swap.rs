@@ -30,7 +30,8 @@ const IMAGE_DEFAULT: [&str; 3] = [
 /// The subcommands whose names release 0.4.0 took for files.
 const LATER_COMMANDS: [&str; 2] = ["demo", "init"];
 
-/// The command line that gabiond should act on, and whether it acts as `ratelimit`.
+/// The command line that gabiond should act on, and whether it acts as `ratelimit`. The `Alias` is
+/// `Some` if it does, with the arguments that were ignored.
 pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
     let second = words.get(1).map(Path::new);
     // `gabiond /bin/ratelimit ...` is treated as `/bin/ratelimit ...`.
@@ -39,6 +40,7 @@ pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
     }
     let mut command = Arguments::command();
     command.build();
+    // Whether the program was called as `ratelimit`.
     let is_named = words.first().map(Path::new).is_some_and(is_alias);
     let has_reference = words
         .iter()
@@ -46,10 +48,12 @@ pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
     let first = words.get(1).map(Path::new);
     let is_later =
         first.is_some_and(|word| LATER_COMMANDS.iter().any(|name| word.as_os_str() == *name));
+    // `gabiond demo` still serves a file named `demo`, if there is one.
     let is_file = is_later && first.is_some_and(is_configuration);
-    // `ratelimit` ignores these words, like its other arguments.
+    // As `ratelimit`, `demo` and `init` are not commands, but are ignored like other arguments.
     let is_command = first.is_some_and(|word| command.find_subcommand(word).is_some())
         && !(is_file || (is_later && is_named));
+    // The command line for gabiond as itself. `--config` keeps clap from seeing a subcommand.
     let mut own_words = words.clone();
     if is_file {
         own_words.insert(1, "--config".into());
@@ -65,7 +69,7 @@ pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
     let has_rules = ["GABION_RULES_FILE", "GABION_REFERENCE_DIRECTORY"].map(text) != [None, None];
     let has_config = config.is_some() || sorted.has_config_option;
     // Under its own name, gabiond stands in only if it has no rules of its own, and the environment
-    // points to the reference service's.
+    // points to the rules of envoyproxy/ratelimit, as `RUNTIME_ROOT` does.
     if !is_named && (has_config || has_rules || source_variable().is_none()) {
         return (own_words, None);
     }
@@ -89,6 +93,7 @@ fn is_option(option: &clap::Arg, name: &str) -> bool {
 /// Arguments, divided into gabiond's and the others.
 #[derive(Default)]
 struct Sorted {
+    /// The first argument that names a configuration file.
     config: Option<OsString>,
     has_config_option: bool,
     /// gabiond's options, with their values.
@@ -137,6 +142,7 @@ fn is_configuration(path: &Path) -> bool {
     {
         return true;
     }
+    // Any other existing file counts, except this program, which `/bin/ratelimit` may link to.
     path.exists() && !path.is_dir() && std::env::current_exe().ok() != path.canonicalize().ok()
 }
 

@@ -3,6 +3,10 @@
 //! After each delay it reads `/snapshot` and prints a page: request rates, the busiest rules and
 //! the peers. The cluster's busiest keys and networks and its denied keys follow, if the member can
 //! list them.
+//!
+//! In the page, a *row* is one key's entry in the counter table. A rule's *bound* is how many hits
+//! the cluster may admit beyond its limit. A peer is *one-way* if this member hears it, but it does
+//! not hear this member.
 
 mod networks;
 
@@ -67,6 +71,7 @@ impl Top {
             if let Some((keys, networks)) = self.keys(Route::Keys, KEYS_MAX)? {
                 text.push_str(&keys_part(&keys));
                 if let Some(list) = networks.filter(|list| !list.busiest.is_empty()) {
+                    // Only the banned networks of this page are needed, so it asks for few keys.
                     let banned = self
                         .keys(Route::Bans, 1)?
                         .and_then(|(page, _)| page.clients);
@@ -115,6 +120,7 @@ struct Snapshot {
     program: &'static str,
     status: Status,
     rules: Vec<RuleStatus>,
+    /// The rows in use in the counter table.
     live_rows: u64,
     /// `None` without gossip.
     peers: Option<Vec<Peer>>,
@@ -131,7 +137,8 @@ impl Snapshot {
             Value::Null => None,
             gossip => Some(field::<Option<_>>(gossip, "peers")?.unwrap_or_default()),
         };
-        // The page does not name its program, but each of these adds fields of its own.
+        // `/snapshot` does not name its program, but only nginx adds `zones`, and only gabiond
+        // `ports`.
         let program = match (json.get("zones"), json.get("ports")) {
             (Some(_), _) => "Gabion for nginx",
             (None, Some(_)) => "gabiond",
@@ -157,6 +164,7 @@ struct Line<'s> {
     rule: &'s RuleStatus,
     allowed: f64,
     denied: f64,
+    /// The requests that the rule would have denied, if it were not a dry run.
     would_deny: f64,
 }
 

@@ -22,6 +22,7 @@ use super::columns::{duration, or_dash, table};
 const ATTEMPTS: usize = 3;
 /// How long an export waits for a member that is still copying counts from its peers.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The pause between two reads during that wait.
 const PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Args)]
@@ -67,12 +68,17 @@ pub(super) struct Report {
 /// What has been read so far, in the form that will be printed.
 #[derive(Default)]
 struct Output {
+    /// The rows as CSV or JSON.
     text: String,
+    /// The rows of the table, if neither of those formats was asked for.
     rows: Vec<[String; 7]>,
+    /// The gaps of all pages, each once.
     missing: Vec<UsageGap>,
+    /// When counting began, by the page that gives the latest time.
     counted_since: Option<String>,
     /// The start of the period of each domain and rule.
     periods: BTreeMap<(String, String), Option<String>>,
+    /// Whether a rule's period changed between two of its rows.
     has_mixed_periods: bool,
 }
 
@@ -88,12 +94,15 @@ impl Usage {
         let deadline = Instant::now() + PATIENCE;
         let mut last = None;
         for _ in 0..ATTEMPTS {
+            // An attempt during which the lookup changed gives `None`, and keeps the earlier
+            // result.
             last = self.read(deadline)?.or(last);
             if last.as_ref().is_some_and(|read| !read.has_mixed_periods) {
                 break;
             }
         }
-        // A window may be shorter than a listing takes. Each row then names its own period.
+        // Mixed periods are accepted after the last attempt, since a window may be shorter than a
+        // listing takes. Each row names its own period.
         let output = last.ok_or("the lookup keeps changing while it is read; try again")?;
         let warnings = output.missing.iter();
         let warnings = warnings.map(|gap| format!("the usage is incomplete: {}", gap.message));
@@ -162,6 +171,8 @@ impl Usage {
         let mut next_offset = Some(0);
         while let Some(offset) = next_offset {
             let (page, json) = self.read_page(offset, deadline)?;
+            // The digest identifies the version of the lookup, and offsets are valid only within
+            // one.
             if *first_digest.get_or_insert_with(|| page.digest.clone()) != page.digest {
                 return Ok(None);
             }
@@ -185,6 +196,7 @@ impl Usage {
     fn cells(&self, row: KeyUsage) -> [String; 7] {
         let is_past = self.previous || row.state.as_deref() == Some("removed");
         let verb = if is_past { "counted as" } else { "shares" };
+        // A state, such as `removed` for a key that has left the lookup, takes the limit's place.
         let limit = match (row.state, row.limit) {
             (Some(state), _) => state,
             (None, None) if row.unlimited => "unlimited".to_owned(),

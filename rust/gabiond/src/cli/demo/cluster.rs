@@ -44,6 +44,7 @@ impl Cluster {
     /// Returns when every member exchanges counts with all others.
     pub(super) async fn start() -> Fallible<Self> {
         // Members pass on the console's bans and resets only if their gossip is signed.
+        // The first of the two new keys is the signing key.
         let [(_, _, keys), _] = new_keys()?;
         let mut members = Vec::new();
         for _ in 0..MEMBERS {
@@ -71,6 +72,7 @@ impl Cluster {
     }
 }
 
+/// Whether a member is ready, and its gossip with each other member works in both directions.
 fn is_connected(member: &Member) -> bool {
     let snapshot = crate::snapshot::of(member);
     let peers = snapshot["gossip"]["peers"].as_array().into_iter().flatten();

@@ -98,6 +98,7 @@ impl Traffic {
         time: Duration,
     ) -> Fallible<Vec<Tally>> {
         let mut tallies = Vec::new();
+        // One entry for each request, with its user's index. They are drawn in random order.
         let mut senders = Vec::new();
         for (index, (user, requests)) in users.iter().enumerate() {
             tallies.push(Tally {

@@ -21,9 +21,11 @@ fn time(unix_s: u64) -> String {
 fn spell_row(spell: &Spell) -> [String; 8] {
     let reason = spell.ban.as_ref().and_then(|ban| ban["reason"].as_str());
     let mut what = spell.what.clone();
+    // The key was denied because this network is banned.
     if let Some(network) = &spell.network {
         what += &format!(" as {network}");
     }
+    // A spell of delays has a mean wait, and a ban may have a reason.
     if let Some(ms) = spell.mean_ms {
         what += &format!(" ({ms} ms each)");
     } else if let Some(reason) = reason {
@@ -55,6 +57,7 @@ fn event_row(event: &Value) -> [String; 6] {
     ]
 }
 
+/// The last column is the time from which nothing is missing for the gap's reason.
 fn gap_row(gap: &PastGap) -> [String; 4] {
     [
         gap.member.clone(),
