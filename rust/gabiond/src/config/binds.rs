@@ -2,8 +2,8 @@
 //!
 //! Each of `envoy_bind`, `admin_bind`, `json_bind` and `forward_auth_bind` is a TCP address, a Unix
 //! socket or `off`. Only the first two have a default. The gRPC port is optional like the others:
-//! readiness, reloads and the drain work the same without it. Listeners are bound once, so a change
-//! takes effect at the next start.
+//! readiness, reloads and the graceful shutdown work the same without it. Listeners are bound once,
+//! so a change takes effect at the next start.
 // defines: conf-2
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -35,7 +35,7 @@ impl Reach {
     }
 }
 
-/// Where each listener is; `None` if it is off.
+/// Where each listener is; `None` if it is off. `envoy` is the gRPC port.
 pub(super) struct Binds {
     pub(super) envoy: Option<Bind>,
     pub(super) admin: Option<Bind>,
@@ -111,8 +111,9 @@ impl Binds {
             .flatten()
     }
 
-    /// The widest reach of the listeners that decide requests, or else that of the admin port. An
-    /// admin port that is open to a metrics scraper does not say who may spend quota.
+    /// The widest reach of the listeners that decide requests, or that of the admin port if there
+    /// are none. The admin port is only the fallback because one that is open to a metrics scraper
+    /// does not say who may spend quota.
     ///
     /// A listener with `json_tls` or `trusted_proxies` is guarded, so it counts as narrower than an
     /// open one even if it is on every interface.

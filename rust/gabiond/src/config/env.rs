@@ -69,6 +69,7 @@ impl Variables {
         let is_empty = root.value == Value::Null && !has_rules;
         for (index, (name, value)) in self.all.iter().enumerate() {
             match setting_of(name) {
+                // Inserting a setting would hide that the file is empty.
                 Some(_) if is_empty => {}
                 Some((section, key)) => put(root, section, key, value, origin(index)),
                 None if OTHERS.contains(&name.as_str()) || is_service_link(name, value) => {}

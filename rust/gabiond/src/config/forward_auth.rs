@@ -4,6 +4,10 @@
 //! HTTP call. gabiond never sees the response, and knows only the standard attributes and those
 //! that `forward_auth.headers` names. So besides reading the settings, this module warns about the
 //! rules that cannot work as they are written.
+//!
+//! *Attributes* are a request's named values, such as its address and path. A rule with `match:
+//! request` picks what it needs from all of them. Any other rule matches a *descriptor*, a fixed
+//! list of attributes, which gabiond has to assemble for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +23,8 @@ use gabion::rule::{Mode, Rule, RuleTable};
 
 use super::{Bind, Tls, WARNING, listen, located_name};
 
-/// The statuses by which gabiond or a proxy says that there is no verdict.
+/// The statuses by which gabiond or a proxy says that there is no verdict. `reject_status` must not
+/// be one of them, so that a proxy can tell a denial from a failure.
 const NO_VERDICT: [u16; 5] = [403, 422, 500, 502, 504];
 
 /// The listener, and how its calls become requests.
@@ -27,10 +32,13 @@ const NO_VERDICT: [u16; 5] = [403, 422, 500, 502, 504];
 pub(crate) struct ForwardAuth {
     pub(crate) bind: Bind,
     pub(crate) tls: Option<Tls>,
+    /// The networks that may call over TCP.
     pub(crate) trusted_proxies: Networks,
+    /// The domain whose rules decide all calls.
     pub(crate) domain: Bytes,
     /// The header of each attribute that has one.
     pub(crate) headers: BTreeMap<Bytes, HeaderName>,
+    /// The status of a denial.
     pub(crate) reject_status: StatusCode,
     /// The keys of each descriptor that rules without `match: request` expect.
     pub(crate) descriptors: Vec<Vec<Vec<u8>>>,
@@ -106,9 +114,11 @@ fn trusted_proxies(map: &mut MapReader<'_, '_>, bind: Option<&Bind>) -> Option<N
 
 /// Reads `forward_auth.headers`, which maps attributes to the headers that hold them.
 fn headers(map: &mut MapReader<'_, '_>, problems: &Problems) -> BTreeMap<Bytes, HeaderName> {
+    // `map` reports a value that is no mapping. The keys are free-form, so the raw node is read.
     let node = map.map("headers").and(map.node("headers"));
     let mut headers = BTreeMap::new();
     for entry in node.and_then(Node::as_map).unwrap_or_default() {
+        // Rules take an entry named `status` for the report of a response, not for a request.
         let why = if entry.key == "status" {
             "a request with a status would skip the rules; remove it"
         } else if let Some(Ok(name)) = entry.value.as_text().map(str::parse) {
@@ -186,12 +196,14 @@ fn missing(table: &RuleTable, rules: &[&Rule], known: &BTreeMap<Bytes, HeaderNam
     for rule in rules {
         let mut options = attributes.extensions(rule).clone();
         if let Some(queue) = Queue::of(&options) {
+            // `None` removes the attribute by which the waiters take turns.
             queue.add_to(None, &mut options);
             without_turns.set_extensions(&rule.domain, &rule.name, options);
         }
     }
     let needed = attributes_of(rules, &without_turns);
     let mut names = attributes_of(rules, attributes);
+    // A `Field` is a standard attribute, which every call has.
     names.retain(|name| !known.contains_key(name.as_bytes()) && Field::named(name).is_none());
     let warnings = names.into_iter().map(|name| {
         let effect = if needed.contains(&name) {

@@ -85,7 +85,7 @@ pub struct Config {
     pub rules: RuleTable,
     /// The attributes that are derived from a request before rules are matched.
     pub attributes: Attributes,
-    /// The flags that rules may name.
+    /// The flags that rules may name, which operators can switch at run time.
     pub flags: Vec<FlagSpec>,
     /// The headers and metadata that responses carry.
     pub answers: Answers,
@@ -161,7 +161,7 @@ pub struct Observe {
     pub keys: bool,
     /// One in this many decisions is sampled.
     pub sample: u32,
-    /// Whether descriptor values are shown, rather than hashed.
+    /// Whether descriptor values are shown, perhaps with credentials masked, rather than hashed.
     pub values_shown: bool,
     /// The most denials logged per rule per second; 0 logs none.
     pub denials_per_second: u16,
@@ -195,7 +195,8 @@ pub struct Runtime {
     pub node_id_seed: Option<String>,
     /// For tests: shifts the clock forward at start-up, by at most an hour.
     pub clock_ahead_ns: u64,
-    /// This member's zero-based ordinal, which selects its share of `pace: strict` rules.
+    /// This member's zero-based ordinal, which selects its share of `pace: strict` rules. Those
+    /// rules divide their limit into a fixed share for each member.
     pub member_place: Option<u32>,
 }
 
@@ -270,6 +271,7 @@ impl FullConfig {
         Self::from_tree(name, Path::new(""), root, variables)
     }
 
+    /// `name` stands for the file in errors, and relative paths start at `base`.
     fn from_tree(
         name: &str,
         base: &Path,
@@ -283,6 +285,7 @@ impl FullConfig {
         match read {
             Some(config) if problems.is_empty() => Ok(config),
             _ => Err(ConfigError::Faults(
+                // An error in a value from the environment names its variable rather than a line.
                 variables.name_origins(problems.into_errors()),
             )),
         }

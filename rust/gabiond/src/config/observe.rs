@@ -45,6 +45,7 @@ fn observe(map: &mut MapReader<'_, '_>) -> (Observe, Disclosure) {
     }
     let word = map.word("values", &Disclosure::WORDS);
     let disclosure = word.and_then(Disclosure::from_word).unwrap_or_default();
+    // `Observe` is released and cannot hold the third choice, so `disclosure` is returned too.
     observe.values_shown = disclosure != Disclosure::Hashed;
     if let Some(rules) = map.u64_in("rule_series", 0..=limits::RULE_SERIES_MAX as u64) {
         observe.rule_series = usize::try_from(rules).unwrap_or(limits::RULE_SERIES_MAX);

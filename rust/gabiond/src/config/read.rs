@@ -38,6 +38,9 @@ const HOUR_NS: u64 = 3_600_000 * MS_NS;
 ///
 /// Relative paths of rules and of the state file start at `base`. `xds` has the resources that
 /// replace the directory of the section `reference`, if rules come from an xDS server.
+///
+/// `check_ordinal` requires this member's ordinal if a rule has `pace: strict`, since the ordinal
+/// selects the member's share of that limit.
 pub(super) fn config(
     mut map: MapReader<'_, '_>,
     base: &Path,
@@ -71,6 +74,7 @@ pub(super) fn config(
     state.exact_timeout = gabion::config::exact_timeout(&mut map, state::EXACT_TIMEOUT_MIN_NS);
     check_ordinal(&policy.rules, runtime.member_place, &map);
     let rules = rule_table(&map, policy.rules, &policy.attributes, problems);
+    // Warnings about rules that will not work as written in gabiond.
     notices.extend(rules.iter().flat_map(shortfalls::warnings));
     let auth = forward_auth::read(
         &mut map,
@@ -126,6 +130,8 @@ fn rule_table(
     problems: &Problems,
 ) -> Option<RuleTable> {
     match RuleTable::with_attributes(rules, attributes) {
+        // This makes the keys of token buckets independent of their rate and burst, so that their
+        // counters survive a change of either.
         Ok(rules) => Some(rules.with_replayed_buckets()),
         Err(_) if !problems.is_empty() => None, // already reported, with a location
         Err(errors) => {
@@ -148,6 +154,7 @@ fn policy(
 ) -> (Policy, Vec<PathBuf>) {
     let has_reference = map.node("reference").is_some();
     let elsewhere = has_reference || map.node("rules_file").is_some();
+    // `has` also sees a `limits:` without a value, which is accepted.
     if !elsewhere && map.node("limits").is_none() && !map.has("limits") {
         map.problem(
             "limits",
@@ -162,6 +169,8 @@ fn policy(
             mask_generated_names(&mut found.policy);
         }
         notices.extend(found.notices);
+        // `Attributes` also holds each rule's further options, its *extensions*, which must follow
+        // the rules.
         policy.attributes.add_extensions(&found.policy.attributes);
         policy.rules.extend(found.policy.rules);
         policy.notices.extend(found.policy.notices);
@@ -203,7 +212,9 @@ fn nanoseconds(duration: Duration) -> u64 {
 
 /// The section `storage`, whose settings go to the table, to gossip and to the state file.
 struct StorageRead {
+    /// The table's size, and the size limits of a call.
     settings: Storage,
+    /// The capacities of gossip, in counts and in peers.
     tuning: Tuning,
     state_file: Option<gabion::driver::StateFile>,
 }
@@ -230,6 +241,8 @@ impl StorageRead {
 
     /// Sets how many counts gossip may hold: `max_cells`, or the default for the table's size.
     fn size(&self, mut gossip: Gossip, rules: &[Rule]) -> Gossip {
+        // Gossip also carries the counters of limit overrides, which requests state for themselves.
+        // `least` describes a rule's counters as replication sees them.
         let overrides = overrides::pump_specs(overrides::cardinality(&self.settings));
         let specs: Vec<SubSpec> = rules.iter().map(SubSpec::least).chain(overrides).collect();
         let table_bytes = self.settings.table_bytes;
@@ -251,6 +264,8 @@ fn storage(map: &mut MapReader<'_, '_>, base: &Path, notices: &mut Vec<String>) 
         max_descriptor_bytes: limits::DESCRIPTOR_BYTES_DEFAULT,
         max_key_bytes: limits::KEY_BYTES_DEFAULT,
     };
+    // The keys that other adapters also have are read by shared code, and the closure reads
+    // gabiond's own.
     let shared = member::Storage::read(map, base, notices, |map, notices| {
         request_limits(map, &mut settings, notices);
     });
@@ -278,6 +293,8 @@ fn request_limits(map: &mut MapReader<'_, '_>, settings: &mut Storage, notices: 
     if let Some(bytes) = map.size_bytes("max_key_bytes", bytes) {
         settings.max_key_bytes = bytes;
     }
+    // A descriptor above `max_key_bytes` is skipped, whereas a call above `max_descriptor_bytes` is
+    // denied. A size between the two therefore escapes the limits.
     if settings.max_key_bytes < settings.max_descriptor_bytes {
         notices.push(
             "storage.max_key_bytes: a client can avoid a limit by sending a longer value; remove \

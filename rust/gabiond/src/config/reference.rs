@@ -63,6 +63,7 @@ fn read(path: &Path, reading: Reading) -> Result<Directory, Vec<PolicyError>> {
         reading,
         ..Walk::default()
     };
+    // Files without a YAML suffix are judged last, since that depends on which YAML files exist.
     walk.directory(path, 0);
     walk.other_files();
     if walk.files.is_empty() {
@@ -100,6 +101,7 @@ pub(super) fn section(
             quota_mode: map.bool("quota_mode").unwrap_or(false),
         },
     };
+    // With this, a month is a calendar month instead of 30 days.
     let calendar_months = map.bool("calendar_months").unwrap_or(false);
     let pace = map.text("pace").unwrap_or("fast");
     if !["fast", "exact"].contains(&pace) {
@@ -161,7 +163,8 @@ fn is_leftover(path: &Path, yaml: &BTreeSet<String>) -> bool {
     is_copy || LEFTOVERS.iter().any(|end| path.ends_with(end))
 }
 
-/// Whether a file's content looks like envoyproxy/ratelimit's configuration.
+/// Whether a file's content looks like envoyproxy/ratelimit's configuration. A top-level `limits:`
+/// marks gabiond's own format, which has the same two keys.
 fn is_configuration(path: &Path) -> bool {
     let bytes = read_config(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes).replace(['"', '\'', ' '], "");
@@ -286,6 +289,7 @@ impl Walk {
                 bytes,
             }),
             Err(error) => {
+                // The error's place will name the file, so the path is removed from the message.
                 let message = error.to_string();
                 let prefix = format!("{}: ", path.display());
                 let why = message.strip_prefix(&prefix).unwrap_or(&message).to_owned();

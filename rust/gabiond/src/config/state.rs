@@ -13,18 +13,23 @@ use gabion_observe::masking::Disclosure;
 
 use super::{Config, Discovery, ForwardAuth, Gossip};
 
-/// The default of the shortest wait for the owner of an exact key. On a LAN, a request whose owner
-/// is silent can then be decided locally within Envoy's default timeout of 20 ms.
+/// The default of the shortest wait for the owner of an exact key, which is the one member that
+/// decides the key. On a LAN, a request whose owner is silent can then be decided locally within
+/// Envoy's default timeout of 20 ms.
 pub(super) const EXACT_TIMEOUT_MIN_NS: u64 = 15_000_000;
 
+/// The settings that a `FullConfig` adds to its `Config`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StateSettings {
+    /// The file in which counters survive a restart.
     pub(crate) file: Option<StateFile>,
-    /// Gossip is not configured, and `Config::gossip` only describes the file's driver.
+    /// Gossip is not configured, and `Config::gossip` only describes the *driver*, the gossip
+    /// thread, which also saves the state file.
     pub(crate) standalone: bool,
     /// `observe.values`, of which `Config` holds only whether values are hashed.
     pub(crate) disclosure: Disclosure,
-    /// `None` unless it is set.
+    /// The range of the wait for a key's owner, under a rule with `pace: exact`; `None` unless it
+    /// is set.
     pub(super) exact_timeout: Option<Timeout>,
     pub(crate) forward_auth: Option<Arc<ForwardAuth>>,
     /// No traces are sent, even if an `OTEL_*` variable names a collector. Only the demo sets it.
