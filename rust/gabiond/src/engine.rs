@@ -10,8 +10,8 @@
 //! it is handed back to the caller, which waits and then *resumes* it by deciding it again.
 //!
 //! A denied request charges only rules with overdraft. Whatever cannot be decided is admitted,
-//! counted and logged. A decision takes no lock, allocates only for an unusually large request, and
-//! waits only while a reload moves counters.
+//! counted and logged. An ordinary decision takes no lock, allocates only for an unusually large
+//! request, and waits only while a reload moves counters.
 //!
 //! `Service` calls the engine for every valid call. These terms recur below:
 //!
@@ -20,6 +20,10 @@
 //! quota from that owner. *Overdraft* records a cost even when it exceeds the limit. A *limit
 //! override* is a limit that a descriptor states for itself. The *reference service* is
 //! envoyproxy/ratelimit, whose configuration and responses gabiond can imitate.
+//!
+//! An entry named `status` makes a call the report of a response, which rules with `charge` count.
+//! A `Watch` says whether a decision is sampled, and an `Open` is the state of a call that can be
+//! parked, with its `flight`: what it waits for and holds.
 
 use std::sync::Arc;
 
@@ -90,6 +94,7 @@ pub struct Engine {
 /// The settings to change when a request is not counted.
 pub(crate) fn remedy(cause: Cause) -> Option<&'static str> {
     Some(match cause {
+        // `Doorkeeper` is a new key's first request in a full table, which may not evict yet.
         Cause::TableFull | Cause::Doorkeeper => {
             "raise the rule's cardinality if it has one, or storage.table_bytes. GET /rules shows \
              which rule is full"
@@ -235,6 +240,7 @@ impl Engine {
             Some(open) if open.flight.is_resumed() => Watch::new(open.is_sampled),
             _ => self.observer.begin(),
         };
+        // The runtime supplies the active policy, and passes `weight` on to the gossip thread.
         self.core.decide(|policy, weight| {
             let call = self.call(policy, request);
             let answer = self.decide(call, open.take(), &mut watch, weight);
@@ -263,6 +269,7 @@ impl Engine {
             &self.silent
         };
         warnings.tally.descriptors.add(descriptors.len() as u64);
+        // With too many descriptors, the response has no statuses, so that it stays small.
         if descriptors.len() > DESCRIPTORS_MAX as usize {
             return self.deny_too_large(policy, 0);
         }
@@ -272,6 +279,8 @@ impl Engine {
         let mut batch = Batch::default();
         let on_skipped =
             |position, rule, why| self.note_skipped(call, is_first, (position, rule), why);
+        // The three closures after `on_skipped` select the rules, read the clock, and record each
+        // finding of a request that all rules admit.
         let progress = batch.run(
             &policy.ruleset,
             &call,
@@ -292,9 +301,11 @@ impl Engine {
         );
         let summary = match progress {
             Progress::Admitted(summary) => summary,
+            // The table denied the request, or could not count it.
             Progress::Charged(charged) => batch.report(&call, charged, |finding, denied| {
                 self.record(call, watch, weight, (finding, denied), charged.now_ns());
             }),
+            // Nothing is charged yet.
             Progress::Selected => return self.finish_rare(call, &mut batch, open, watch, weight),
         };
         if watch.looks() {
@@ -317,7 +328,8 @@ impl Engine {
         let policy = call.policy;
         let request = call.request;
         if self.port == Port::ForwardAuth {
-            // Nobody would release a slot.
+            // Nobody would release a slot, so concurrency rules are dropped. A rule that reserves
+            // an estimate stays, since it can be charged at once.
             let checks = &mut batch.checks;
             checks.retain(|check| !check.holds() || check.reserves());
         }
@@ -337,6 +349,7 @@ impl Engine {
                 batch.apply(&|check| policy.exact_name(check.rule), &[]);
             }
         }
+        // `mode` has the reference service's way of deciding, if its rules are served.
         let summary = batch.decide_in(call.mode(), &call, now_ns, |finding, withheld| {
             self.record(call, watch, weight, (finding, withheld), now_ns);
         });
@@ -356,6 +369,7 @@ impl Engine {
         if policy.may_park
             && let Some(open) = open
         {
+            // Tell the owners of exact keys the outcome, and keep the slots of an admitted request.
             let decided = Decided::of(&summary, now_ns);
             self.conclude(call, batch, open, decided, &mut response);
         }
@@ -396,7 +410,9 @@ impl Engine {
             self.count_skipped(call.policy, rule, why);
         }
         match (why, call.request.descriptors.get(position)) {
+            // The rule charges only other statuses.
             (Dropped::Status, Some(descriptor)) => warn_if_unexpanded(descriptor),
+            // The rule limits requests, and this call was taken for the report of a response.
             (Dropped::Phase, Some(descriptor)) => warn_if_stray_status(call, descriptor),
             _ => {}
         }
@@ -433,7 +449,8 @@ impl Engine {
         }
     }
 
-    /// Adds a finding to the statistics of its rule, and of the engine if it failed open.
+    /// Adds a finding to the statistics of its rule, and of the engine if it failed open. `denied`
+    /// says that the request's hits were not charged.
     fn count(&self, call: Call<'_>, finding: Finding<'_>, denied: bool, now_ns: u64) {
         let policy = call.policy;
         let check = finding.check;
@@ -441,6 +458,7 @@ impl Engine {
         if let Some(cause) = finding.charge.fail_open {
             self.fail_open(cause.into(), 1);
         }
+        // The call gave back more hits than could be given back.
         if finding.is_short_refund() {
             self.fail_open(Cause::NegativeHits, 1);
         }
@@ -523,6 +541,7 @@ impl Engine {
                 domain,
                 identity: &identity,
                 key: check.key,
+                // The reset generation, which each reset by an operator raises.
                 era: policy.ruleset.generation(check.rule),
                 entries,
                 descriptor,
@@ -531,13 +550,16 @@ impl Engine {
                 reading,
                 wait_ns: verdict.retry_after_ns,
                 now_ns,
+                // The throttle of this rule's denial log.
                 gate: tally.gate(),
                 log: OwnWords::new(line, &values),
             };
             self.observer.saw(watch, &seen);
             if said != Said::Allowed {
                 let samples = self.observer.samples();
+                // The id names the counters if they belong to a limit override, which has no rule.
                 let denial = (finding, Some(identity.short()));
+                // The banned network, if that is why the request was denied.
                 let client = check.banned_client(&call, now_ns);
                 policy
                     .ruleset

@@ -110,10 +110,12 @@ impl Previewed for Preview<'_> {
         }
     }
 
+    /// The id of a rule's counters if the rule is exact, which means that it asks a key's owner.
     fn exact_name(&self, rule: RuleIdx) -> Option<u64> {
         self.call.policy.exact_name(rule)
     }
 
+    /// Why gabiond evaluated none of the rules of the descriptor at this position.
     fn why_unselected(&self, descriptor: usize) -> &'static str {
         match self.call.request.descriptors[descriptor].limit {
             Some(_) => "the descriptor has a limit override, which applies instead",

@@ -45,6 +45,7 @@ pub(super) struct Call<'c> {
 impl Store for Call<'_> {
     type Mem = RawMem;
 
+    /// Only nginx has several tables (zones), so the zone is ignored.
     fn counters(&self, _zone: u16) -> Option<&Counters> {
         self.policy.ruleset.counters.as_deref()
     }
@@ -56,6 +57,7 @@ impl Store for Call<'_> {
         Descriptor(&keys_and_values(descriptor)).legacy_key(&self.policy.ruleset, check.rule)
     }
 
+    /// The table of what admitted requests hold while they run, as under a concurrency limit.
     fn slots(&self) -> Option<&dyn Slots> {
         self.policy.ruleset.slots()
     }
@@ -64,10 +66,12 @@ impl Store for Call<'_> {
         Ban::of(&self.policy.ruleset, check)
     }
 
+    /// The request's client, if an operator has banned or exempted its address or network.
     fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         Client::among(self.policy.rules(), self.client_descriptors(), keys, now_ms)
     }
 
+    /// As `client`, for an address that a proxy has forwarded, and that only this check's key has.
     fn client_in_key(&self, check: &Check, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         if !counts_by_forwarded(self.policy.rules(), check.rule) {
             return None;
@@ -82,6 +86,7 @@ impl Store for Call<'_> {
         )
     }
 
+    /// Whether this check's key contains an address.
     fn counts_by_address(&self, check: &Check) -> bool {
         let Some(descriptor) = self.request.descriptors.get(check.descriptor) else {
             return false;
@@ -96,6 +101,7 @@ impl Host for Call<'_> {
         &self.policy.ruleset
     }
 
+    /// The id of the check's counters if they are exact, which means that a key's owner decides.
     fn exact_name(&self, check: &Check) -> Option<u64> {
         self.policy.exact_name(check.rule)
     }
@@ -122,7 +128,8 @@ impl<'c> Call<'c> {
         (mode, self.request.descriptors.len())
     }
 
-    /// Tells `caller` which entries of the request may hold its client's address.
+    /// Tells `caller` which entries of the request may hold its client's address. `caller` collects
+    /// the addresses of a sampled request, for the history of the busiest networks.
     pub(super) fn describe(self, checks: &[Check], caller: &mut Caller) {
         let rules = self.policy.rules();
         let checks = checks.iter();
@@ -148,7 +155,8 @@ impl<'c> Call<'c> {
         descriptors.take(count).map(keys_and_values)
     }
 
-    /// Fills a batch that is only inspected, and never charged.
+    /// Fills a batch that is only inspected, and never charged. `scan` says whether to try every
+    /// rule or only those that the index finds, and `skipped` gets each rule that does not apply.
     pub(super) fn gather(
         self,
         warnings: &Warnings,
@@ -161,6 +169,7 @@ impl<'c> Call<'c> {
             selector.scan = scan;
             self.select(warnings, clock, selector);
         });
+        // As in a real decision, mark the costs that are recorded even beyond the limit.
         overdraft::assign(self.policy, self.request, &mut batch.checks);
     }
 
@@ -257,6 +266,7 @@ impl<'c> Call<'c> {
             rule,
             key,
             limit: call.limit,
+            // An override is charged with the request, and not after the response.
             counted: Counted::Now,
         })
     }

@@ -78,7 +78,8 @@ impl Engine {
         &self.core.owners
     }
 
-    /// Prepares the batch for its decision, or parks the request.
+    /// Prepares the batch for its decision, or parks the request. A rule that reserves an estimate
+    /// holds the request's hits (`Estimate::Hits`).
     #[cold]
     pub(super) fn begin(
         &self,
@@ -114,8 +115,11 @@ impl Engine {
         decided: Decided,
         response: &mut RateLimitResponse,
     ) {
+        // A request with 0 hits takes no slot, and so escapes a concurrency rule.
         warn_if_slot_is_skipped(batch, call.policy.rules());
+        // This returns the unused grants.
         open.flight.conclude(batch, &call, decided);
+        // A request that met a queue reports the outcome and its wait in the metadata.
         if let Some(queued) = open.flight.queued() {
             let fields = &mut response.dynamic_metadata.get_or_insert_default().fields;
             let waited_ms = (queued.waited_ns / 1_000_000) as f64;

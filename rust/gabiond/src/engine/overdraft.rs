@@ -41,6 +41,7 @@ pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, checks: &mut [
             None => policy.override_overdraft,
         };
         if matches!(setting, Setting::Reference) && (has_cost || is_used_as_budget(policy, check)) {
+            // The cost is recorded even where it takes the counter beyond the limit.
             check.overdraft = Some(Overdraft::PastLimit);
         }
     }
@@ -58,6 +59,8 @@ fn is_used_as_budget(policy: &Policy, check: &Check) -> bool {
 /// Remembers a 0-hit check, and warns when a checked rule without `overdraft` drops a cost.
 #[inline]
 pub(super) fn observe(policy: &Policy, tally: &RuleTally, check: &Check, said: Said) {
+    // `checked` marks the rule as a budget. A check that holds a slot or a reservation belongs to
+    // another mechanism, and does not count.
     if check.hits == 0 && !check.refund && !check.holds() {
         tally.checked.store(true, Relaxed);
     } else if said == Said::Denied && check.overdraft.is_none() && tally.checked.load(Relaxed) {
@@ -72,7 +75,8 @@ fn warn(policy: &Policy, tally: &RuleTally, check: &Check) {
     let Some(rule) = rule.filter(|rule| rule.mode == Mode::Enforce) else {
         return;
     };
-    // A price can come to 0 without being a check.
+    // A rule's price computes the cost from the request. That can come to 0 without the caller
+    // having meant a 0-hit check.
     if price::is_set(policy.rules().extensions(check.rule)) {
         return;
     }

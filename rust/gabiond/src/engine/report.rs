@@ -68,6 +68,7 @@ fn is_unserved(descriptor: &RateLimitDescriptor) -> bool {
 }
 
 /// Whether the descriptors are items of a batch that have ended differently, and not one request.
+/// They are if their statuses differ, or if one is unserved while another reached an upstream.
 fn are_mixed(descriptors: &[&RateLimitDescriptor]) -> bool {
     let all = descriptors.iter().copied();
     let mut statuses = all.clone().filter_map(status_of);
@@ -118,6 +119,8 @@ pub(super) fn of(
     // The costs of single keys.
     let of_keys = named.costs_of_keys(rules.table(), descriptors, report.is_unserved);
     costs.extend(of_keys.uniform);
+    // `totals` and `singles` are each key's cost if every descriptor is an item of its own.
+    // `others` are the less likely readings, which are cut first.
     let likeliest = [of_keys.totals, of_keys.singles].concat();
     if costs.len() + likeliest.len() + of_keys.others.len() > Transfer::PARTS_MAX {
         // A key whose cost finds no room pays its estimate, and never another key's cost.
@@ -133,6 +136,7 @@ pub(super) fn of(
             .costs
             .extend(rules.table().counter_name(rule).map(|name| (name, amount)));
     }
+    // Losing any of these is an error, but losing `others` is not.
     report.costs.extend(likeliest);
     if report.costs.len() > Transfer::PARTS_MAX {
         warn_of_too_many();
@@ -227,6 +231,7 @@ fn add_prices(
         warn_of_unknown_domain();
     }
     let mut lacking = Vec::new();
+    // `true` says that the values decide a real charge, rather than an explanation.
     Descriptor(&entries).with_attributes_of(table, true, |values| {
         for index in reserving(table, domain) {
             let amount = price::of_request(table, index, Kind::Cost, values, |name| {

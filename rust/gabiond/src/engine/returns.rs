@@ -114,6 +114,8 @@ impl Engine {
         let mut releases = Vec::new();
         for (id, descriptors) in by_slot {
             let report = report::of(&self.policy().ruleset, request, &descriptors);
+            // A slot can be at another member, so a release may have to wait for that member's
+            // answer.
             releases.push(self.core.release_lease(id, report, time_until(deadline)));
         }
         let mut unknown = 0;
@@ -123,6 +125,7 @@ impl Engine {
                 unknown += 1;
             }
         }
+        // The pauses grow, and end as soon as this member has seen enough hits to give back.
         for ms in REFUND_WAITS_MS {
             if !self.refunds_unseen_hits(request) {
                 break;

@@ -58,6 +58,7 @@ impl<'d> Named<'d> {
             if entries.is_empty() || descriptors.len() == 1 && hits_of(descriptor).is_none() {
                 continue;
             }
+            // Only the keys of this selection are used, and nothing is charged.
             let mut batch = Batch::default();
             batch.select(
                 rules,
@@ -85,7 +86,8 @@ impl<'d> Named<'d> {
     }
 
     /// The costs of single keys, among `all` descriptors of the release. A descriptor that names no
-    /// key of a rule applies to each of that rule's keys.
+    /// key of a rule applies to each of that rule's keys. `is_unserved` says that the request ended
+    /// before any upstream received it, and so has used nothing.
     pub(super) fn costs_of_keys(
         &self,
         table: &RuleTable,
@@ -120,7 +122,8 @@ impl<'d> Named<'d> {
     }
 }
 
-/// Entries of [`Report::costs`].
+/// Entries of [`Report::costs`]. Each `u64` is the name under which the slot's member looks up a
+/// key's cost or a total.
 #[derive(Default)]
 pub(super) struct KeyCosts {
     /// The rules whose keys all cost the same, and so take one entry.
@@ -129,7 +132,7 @@ pub(super) struct KeyCosts {
     pub(super) rules: BTreeSet<RuleIdx>,
     /// The sum for each key that several descriptors name, if each descriptor is an item.
     pub(super) totals: Vec<(u64, Amount)>,
-    /// The cost of each other key.
+    /// The likeliest cost of each other key.
     pub(super) singles: Vec<(u64, Amount)>,
     /// The alternatives that apply if fewer items have reserved. They are the first to be left out
     /// of a full report.
@@ -152,6 +155,8 @@ impl KeyCosts {
             if narrowest.len() < items.len() {
                 candidates.extend(pricing.total(name, key, &narrowest));
             }
+            // For a rule's only key, the cost under the rule already covers this reading, unless
+            // the items have ended differently.
             if keys.len() > 1 || pricing.is_mixed {
                 let cost = pricing.cost(items);
                 candidates.extend(cost.map(|cost| (Report::name_of(name, key), cost)));
@@ -177,7 +182,8 @@ fn narrowest<'d>(descriptors: &[&'d RateLimitDescriptor]) -> Descriptors<'d> {
 struct Pricing<'d> {
     table: &'d RuleTable,
     rule: RuleIdx,
-    /// The descriptors that name none of the rule's keys, and so apply to all of them.
+    /// The descriptors that name none of the rule's keys, and so apply to all of them. Their hits
+    /// are the *shared* hits.
     shared: Descriptors<'d>,
     is_unserved: bool,
     /// Whether any descriptor has hits, which replace those of the call.
@@ -253,6 +259,7 @@ impl Pricing<'_> {
             return None;
         }
         let mut costs = Vec::from_iter(items.chunks(1).filter_map(|item| self.cost(item)));
+        // `AtLeast(0)` leaves the estimate, so such an item counts as unreported.
         costs.retain(|cost| *cost != Amount::AtLeast(0));
         // A request that nobody has served pays no estimate.
         let unreported = if self.is_unserved {
@@ -268,7 +275,8 @@ impl Pricing<'_> {
     }
 }
 
-/// The rule's price, on the attributes of all these descriptors together.
+/// The rule's price, on the attributes of all these descriptors together; `None` if it has none. It
+/// is only a lower bound if an attribute is missing.
 fn price_of(
     table: &RuleTable,
     rule: RuleIdx,
