@@ -52,6 +52,7 @@ impl Remaining {
 pub(super) struct AuthorityMask {
     /// A frame header, and the pad length if there is one.
     header: [u8; HEADER_BYTES + 1],
+    /// How many bytes of `header` have arrived.
     filled: usize,
     left: Remaining,
     fields: Fields,
@@ -119,6 +120,7 @@ impl AuthorityMask {
                 block,
                 after,
             },
+            // Any other frame is skipped, and so is a malformed one, which h2 will refuse.
             _ => Remaining::opaque(length),
         };
     }
@@ -136,8 +138,10 @@ fn split<'b>(bytes: &mut &'b mut [u8], left: &mut usize) -> &'b mut [u8] {
 /// The part of an HPACK field that is being read.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Part {
+    /// The first byte of a field, or the rest of an indexed field or a table size update.
     #[default]
     Start,
+    /// The table index of a literal field's name; 0 means that the name follows as a string.
     NameIndex,
     Name,
     Value,
@@ -150,8 +154,11 @@ struct Fields {
     /// The latest index or string length, and the shift of its next byte while it is incomplete.
     integer: usize,
     shift: Option<u32>,
+    /// The bytes of the current name or value that have not arrived yet.
     string_left: usize,
+    /// Whether the current string is Huffman-coded.
     huffman: bool,
+    /// Whether the current field's name is `:authority`, as far as it has been read.
     is_authority: bool,
     /// Whether the current field is added to the dynamic table.
     is_inserted: bool,
@@ -207,6 +214,7 @@ impl Fields {
     /// Acts on a complete integer: the index of a name, or the length of a string.
     fn end_integer(&mut self) {
         match (self.part, self.integer) {
+            // An indexed field or a size update has no strings, and is complete.
             (Part::Start, _) => {}
             // A literal name follows. It counts as `:authority` until a byte differs.
             (Part::NameIndex, 0) => {
@@ -219,6 +227,7 @@ impl Fields {
                 self.is_authority = index == STATIC_INDEX || is_dynamic_authority;
                 self.part = Part::Value;
             }
+            // An empty string ends at once.
             (_, 0) => self.string(&mut [], 0),
             (_, length) => self.string_left = length,
         }
@@ -240,6 +249,7 @@ impl Fields {
                 };
             }
         }
+        // A complete name is followed by its value, and a complete value ends the field.
         match (self.string_left, self.part) {
             (0, Part::Name) => self.part = Part::Value,
             (0, _) => {

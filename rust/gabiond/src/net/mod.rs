@@ -141,7 +141,9 @@ impl View {
 #[derive(Debug)]
 pub struct Gate {
     listener: Listener,
+    /// The actual address.
     bound: Bind,
+    /// Removes a Unix socket's file when it is dropped.
     file: Option<SocketFile>,
     bounds: Bounds,
     /// One permit for each connection that may be open.
@@ -296,6 +298,7 @@ enum Transport {
 /// An accepted connection. Dropping it frees its slot under the connection limit.
 pub struct Visitor {
     transport: Transport,
+    /// The client's address as text, for log lines.
     peer: String,
     address: Option<SocketAddr>,
     /// The scanners of the input and the output, on HTTP/2 connections.
@@ -428,6 +431,7 @@ impl Visitor {
         let Poll::Ready(accepted) = Pin::new(accept).poll(cx) else {
             return self.poll_idle(cx);
         };
+        // The handshake has verified the client's chain. This checks its name, if one is required.
         let checked = accepted.and_then(|stream| {
             let (_, session) = stream.get_ref();
             source.check_client(session).map_err(io::Error::other)?;
@@ -531,7 +535,8 @@ impl AsyncWrite for Visitor {
     }
 
     fn is_write_vectored(&self) -> bool {
-        // With vectored writes, h2 makes a system call for each message of 256 bytes or more.
+        // With vectored writes, h2 makes a system call for each message of 256 bytes or more. They
+        // are therefore off for HTTP/2, so that h2 gathers the responses in its buffer.
         self.frames.is_none()
     }
 
