@@ -113,7 +113,8 @@ impl Observer {
         }
     }
 
-    /// Stops masking credentials if the setting says so.
+    /// Stops masking credentials if the setting says so. `new` has already chosen between masked
+    /// and hashed values.
     pub(crate) fn disclosing(mut self, disclosure: Disclosure) -> Self {
         if disclosure == Disclosure::Shown {
             self.samples.formatter = disclosure.formatter();
@@ -172,6 +173,7 @@ impl Observer {
         let verdict = (seen.said, seen.hits, seen.reading, seen.wait_ns);
         let counter = (seen.rule, seen.domain, seen.entries);
         let line = VerdictLine::new(counter, verdict, seen.log, &self.samples.formatter);
+        // The id identifies the key even where its values are masked or hashed.
         line.with_id(seen.key)
     }
 
@@ -198,7 +200,8 @@ impl Observer {
         self.samples.every
     }
 
-    /// The busiest keys of a counter set in reset generation `era`; `None` if key sampling is off.
+    /// Up to `most` of the busiest keys of a rule's counters in reset generation `era`; `None` if
+    /// key sampling is off.
     pub fn top(&self, identity: &CounterIdentity, era: u32, most: usize) -> Option<TopKeys> {
         let keys = self.samples.keys.as_ref()?;
         Some(keys.top(identity, era, most, monotonic_ns()))

@@ -59,7 +59,9 @@ struct Cell {
 struct Labels {
     /// Identifies the rule across reloads by address. Holding it prevents the address's reuse.
     rule: Arc<RuleTally>,
+    /// The values as `key=value,key=value`, which may be masked or cut short.
     text: Text,
+    /// A hash of the full text, which keeps apart the labels that were cut short.
     hash: u64,
 }
 
@@ -136,6 +138,7 @@ impl Values {
         let values = Self {
             slots: (0..slots).map(|_| Slot::default()).collect(),
             left: AtomicUsize::new(most),
+            // Inherited slots keep their tags, so the hasher must stay the same.
             hasher: before.map_or_else(RandomState::new, |before| before.values.hasher.clone()),
             overflow: overflow.into(),
         };
@@ -151,6 +154,7 @@ impl Values {
             let tag = slot.tag.load(Ordering::Acquire);
             let rule = slot.cell.labels.get().map(|labels| &labels.rule);
             let stays = rule.is_some_and(|rule| kept.contains(&Arc::as_ptr(rule)));
+            // A slot that is being claimed just now has no labels yet, and is left behind.
             if !stays || *self.left.get_mut() == 0 {
                 continue;
             }
@@ -188,6 +192,7 @@ impl Values {
         };
         let mut hasher = self.hasher.build_hasher();
         hasher.write_usize(Arc::as_ptr(tally) as usize);
+        // The lengths keep `ab`, `c` apart from `a`, `bc`.
         for (key, value) in named(rule, entries) {
             hasher.write_usize(key.len());
             hasher.write(key);
