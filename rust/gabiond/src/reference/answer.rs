@@ -13,6 +13,10 @@
 //! is a limit that a descriptor states for itself. In that service's *shadow mode* a limit is
 //! counted but not enforced, and in its *quota mode* one exceeded limit does not by itself deny the
 //! request.
+//!
+//! `Entry` holds a rule's options in that service's terms, such as `shadow` and `detailed`. A
+//! `Process` is present only if gabiond also runs on that service's environment variables. Without
+//! one, gabiond merely serves the rule files, and changes less of the response.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -43,6 +47,7 @@ type Name = SmallVec<[u8; 512]>;
 #[derive(Clone, Copy)]
 pub(crate) struct Active<'p> {
     pub(crate) rules: &'p RuleTable,
+    /// The precomputed response fields of each rule and unit of limit overrides.
     pub(crate) shown: &'p [Shown],
     pub(crate) process: Option<&'static Process>,
 }
@@ -76,6 +81,7 @@ impl Outcome {
 /// What responses need of a configuration with reference rules.
 #[derive(Debug)]
 pub(crate) struct Reference {
+    /// How the pipeline decides these rules, with the service-wide shadow and quota modes.
     pub(crate) mode: ReferenceMode,
     /// One for each rule and unit of limit overrides; `None` for a native rule.
     limits: Vec<Option<Limit>>,
@@ -90,7 +96,9 @@ struct Limit {
     rule: ReferenceRule,
     /// `None` if the descriptor is unlimited or has no limit.
     plan: Option<Plan>,
+    /// The name that the configuration gives the limit; empty if it has none.
     name: Bytes,
+    /// The rule's own `metadata`, which a response carries if the limit is not exceeded.
     metadata: Option<Struct>,
     /// The statistics under the configured name, once they have been used.
     series: OnceLock<Arc<Series>>,
@@ -128,6 +136,7 @@ impl Reference {
                 continue;
             };
             let entry = &limit.rule.entry;
+            // A rule has its own number of requests, so the argument is only a fallback.
             let shown = match limit.plan {
                 Some(_) => shown.limit(0),
                 None => RateLimit::default(),
@@ -155,6 +164,9 @@ impl Reference {
 
     /// Gives a response the reference service's statuses, headers and metadata, and counts it in
     /// the statistics. The verdict stays.
+    ///
+    /// A descriptor without a limit has no statistics or metadata. `global_shadow_mode` counts the
+    /// requests that only the service-wide shadow mode has admitted.
     #[inline(never)]
     pub(crate) fn adapt(
         &self,
@@ -194,6 +206,7 @@ impl Reference {
                 limit.count(stats, &series, outcome);
             }
             if limit.rule.is_exceeded(outcome.found) {
+                // One exceeded quota does not deny the request.
                 if !limit.rule.is_quota() {
                     denying = Some(outcome.descriptor);
                 }
@@ -204,6 +217,8 @@ impl Reference {
             }
         }
         if let Some(fields) = &mut response.dynamic_metadata {
+            // `exact` means that gabiond was called as `ratelimit`, and must add no fields of its
+            // own.
             metadata::finish_reference(fields, passed, process.is_some_and(|p| p.exact));
         }
         if let Some(process) = process {
@@ -215,6 +230,7 @@ impl Reference {
         if mode.is_shadow() && (denying.is_some() || mode.quotas_exhausted(summary, descriptors)) {
             stats.global_shadow_mode.add(1);
         }
+        // The client chooses the domain, so it is counted under `other` once the names run out.
         if outcomes.is_empty() && !self.knows(&request.domain) {
             let series = stats
                 .dynamic(&request.domain)
@@ -242,6 +258,7 @@ impl Limit {
             Plan::new(&rule.algorithm)
         } else {
             let unit = OverrideUnit::ALL[usize::from(index) - table.rules().len()];
+            // Only the window of this plan is used, so its limit is a placeholder.
             crate::overrides::plan(unit, 1, calendar_months)
         };
         Self {
@@ -276,6 +293,7 @@ impl Limit {
         } else {
             Code::Ok
         });
+        // A dry run's native status has no `current_limit`, but the service always reports one.
         let shown = &policy.shown[usize::from(outcome.rule)];
         let limit = status
             .current_limit
@@ -285,12 +303,14 @@ impl Limit {
             || self.rule.entry.global_shadow
             || self.rule.is_quota()
         {
+            // Report what would remain had the descriptors been charged one by one.
             let used = u32::try_from(outcome.found.used).unwrap_or(u32::MAX);
             status.limit_remaining = outcome.limit.saturating_sub(used);
         }
         if policy.process.is_some() {
             limit.name = self.name.clone();
         }
+        // `zero` marks a configured `requests_per_unit` of 0.
         if self.rule.entry.zero {
             limit.requests_per_unit = 0;
             status.limit_remaining = 0;
@@ -346,7 +366,8 @@ impl Limit {
     }
 }
 
-/// Whether the name of a rule's statistics takes nothing from the descriptor.
+/// Whether the name of a rule's statistics takes nothing from the descriptor. That needs a rule
+/// without `detailed_metric` or `value_to_metric`, and no key that matched by a wildcard.
 fn has_static_name(rule: &Rule, entry: Entry, descriptor: &RateLimitDescriptor) -> bool {
     let mut levels = rule.descriptors.iter().zip(&descriptor.entries);
     !entry.detailed && entry.measured == 0 && levels.all(|(level, sent)| level.key == sent.key)
@@ -371,6 +392,8 @@ fn append_configured(
     level: &DescriptorPattern,
     formatter: &Formatter,
 ) {
+    // The pieces are the key, `_` if a value follows, the value, and `*` for a wildcard. A
+    // configured value that looks random may be an API key.
     let [_, separator, value, star] = composite;
     let masked = random_literal(level).and_then(|value| masked_value(formatter, (b"", value)));
     let value = masked.as_ref().map_or(value, |text| text.as_bytes());
@@ -414,10 +437,13 @@ fn stat_name(
             Some(level) if level.key == sent.key => {
                 append_configured(&mut name, entry.composite(level, depth), level, formatter);
             }
+            // A key that matched by a wildcard is followed by the configured pattern.
             Some(level) if level.key.contains(&b'*') => {
                 append(&mut name, &[b"_", &level.key]);
                 append_configured(&mut name, entry.composite(level, depth), level, formatter);
             }
+            // An empty value adds nothing. The exception is `detailed_metric` without a shared
+            // level, where the next arm leaves a trailing `_`.
             _ if sent.value.is_empty() && (any_shared || !entry.detailed) => {}
             _ => match masked_value(formatter, (&sent.key, &sent.value)) {
                 Some(masked) => append(&mut name, &[b"_", masked.as_bytes()]),

@@ -21,6 +21,7 @@ pub(super) type Labels = BTreeMap<String, String>;
 #[derive(Clone, Debug)]
 pub(super) struct Mapping {
     pattern: Regex,
+    /// Whether the pattern was written as a glob. Those are tried before regular expressions.
     is_glob: bool,
     /// `Some(true)` matches only counters, `Some(false)` only timers, and `None` both.
     counters: Option<bool>,
@@ -93,6 +94,8 @@ pub(super) fn map<'m>(
 /// The mappings that give envoyproxy/ratelimit's default metrics. `time_scale` multiplies response
 /// times, which are recorded in milliseconds.
 pub(super) fn defaults(time_scale: f64) -> Vec<Mapping> {
+    // The groups are the domain, the first key, the second key if there is one, and the counter.
+    // Deeper keys are left out, so their statistics share a series.
     let limit = concat!(
         r"^ratelimit\.service\.rate_limit\.([^.]*)\.([^.]*)(?:\.([^.]*).*)?",
         r"\.(total_(?:negative_)?hits|(?:over|near|within)_limit|shadow_mode)$"
@@ -169,6 +172,7 @@ fn read_one(mut map: MapReader<'_, '_>, node: &Node, defaults: Option<&Node>) ->
     let is_glob = match_type.or_else(|| defaults?.get("match_type")?.as_text()) != Some("regex");
     let mut pattern = map.required_text("match")?.to_owned();
     if is_glob {
+        // Each `*` captures one part of the dotted name.
         pattern = format!("^{}$", regex::escape(&pattern).replace(r"\*", "([^.]*)"));
     }
     let labels = map.map("labels").and_then(|_| node.get("labels")?.as_map());

@@ -31,12 +31,15 @@ pub(crate) struct Process {
     /// Whether the program was called as `ratelimit`. It then uses that service's defaults, and
     /// adds nothing to its responses. This is unrelated to exact limits.
     pub(super) exact: bool,
+    /// The `GABION_*` variables that the reference service's imply.
     settings: Vec<Derived>,
     /// Names the variables that have no effect.
     pub(crate) notes: Vec<String>,
+    /// The tracing filter for `LOG_LEVEL`; `None` leaves gabiond's default.
     pub(crate) log_filter: Option<String>,
     /// Whether JSON log lines use the reference service's field names.
     pub(crate) json_log: bool,
+    /// Whether a month is a calendar month instead of 30 days.
     pub(crate) calendar_months: bool,
     /// The names of the limit, remaining and reset headers, if they are sent.
     pub(super) headers: Vec<Bytes>,
@@ -48,6 +51,7 @@ pub(crate) struct Process {
     pub(super) replaces_dots: bool,
     /// The address of the debug port, if it is served.
     pub(super) debug: Option<SocketAddr>,
+    /// The statistics under the reference service's names; `None` with `DISABLE_STATS`.
     pub(crate) stats: Option<Stats>,
     pub(super) prometheus: Option<Prometheus>,
     pub(super) statsd: Option<Statsd>,
@@ -148,6 +152,7 @@ impl Process {
                     .trim_start_matches('/'),
             );
         }
+        // The setting is required even with xDS, whose resources then replace the directory.
         self.set("REFERENCE_DIRECTORY", directory.display(), "RUNTIME_ROOT");
         for (setting, name) in [
             ("REFERENCE_IGNORE_DOT_FILES", "RUNTIME_IGNOREDOTFILES"),
@@ -205,6 +210,7 @@ impl Process {
                 "{}ns",
                 ns.clamp(CONNECTION_TIME_MIN_NS.into(), CONNECTION_TIME_MAX_NS.into())
             )),
+            // The reference service's default.
             None => self.exact.then(|| "24h".to_owned()),
         };
         if let Some(age) = age {
@@ -255,6 +261,7 @@ impl Process {
             }
         })?;
         let filter = filter.or(self.exact.then_some("warn"));
+        // Start-up warnings have their own target, which no level hides.
         self.log_filter = filter.map(|filter| format!("{filter},{}=warn", super::TARGET));
         match &*env.text("LOG_FORMAT", "text").to_ascii_lowercase() {
             "json" => {
@@ -298,6 +305,8 @@ impl Process {
             .filter_map(|setting| setting.value.parse::<SocketAddr>().ok());
         let prometheus = self.prometheus.as_ref().map(|exporter| exporter.address);
         let mut in_use = listeners.chain(self.debug).chain(prometheus);
+        // The port is taken if one of this process's own listeners will use it. Under the name
+        // `ratelimit`, a trial bind also looks for another process.
         let is_own = in_use.any(|address| address.port() == admin.port());
         if is_own || (self.exact && std::net::TcpListener::bind(admin).is_err()) {
             self.set("ADMIN_BIND", "off", "GABION_ADMIN_BIND");

@@ -126,7 +126,7 @@ impl Stats {
     /// that take a counter from 7 to 12 are two near the limit (the ninth and tenth) and two over
     /// it. None counts as within the limit, since the call as a whole was not.
     pub(super) fn count(&self, series: &Series, hits: u64, used: u64, limit: u32, shadow: bool) {
-        // The service rounds this way.
+        // The service computes the threshold in 32-bit floats and rounds it down.
         #[allow(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
@@ -160,7 +160,8 @@ impl Stats {
 
     /// Every counter's total since the start.
     pub(super) fn counters(&self, tally: &Tally, reloads: &ReloadRecord) -> Totals {
-        // The load at the start counts as a successful one, beside the reloads.
+        // The load at the start counts as a successful one, beside the reloads. A call without a
+        // domain or descriptors is that service's `service_error`.
         let invalid = tally.of_cause(Cause::NoDomain) + tally.of_cause(Cause::NoDescriptors);
         let mut all = BTreeMap::from(
             [
@@ -192,6 +193,7 @@ impl Stats {
                 ("domain_not_found", &series.domain_not_found),
                 ("total_negative_hits", &series.total_negative_hits),
             ];
+            // A series shows these two only once they are above 0, and the others once it has hits.
             counters.retain(|(_, count)| count.get() > 0);
             if series.total_hits.get() > 0 {
                 counters.extend([
@@ -204,6 +206,7 @@ impl Stats {
             }
             let name = sanitize(&name);
             for (counter, count) in counters {
+                // Two names can become the same when they are sanitised, so their counts are added.
                 let total = all
                     .entry(format!("ratelimit.service.rate_limit.{name}.{counter}"))
                     .or_default();

@@ -18,6 +18,7 @@ use super::env::{Env, error};
 use super::mapper::{self, Labels, Mapping};
 use super::stats::{RESPONSE_TIME, Stats, Totals};
 
+/// The longest wait for a connection, and for each write.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The largest datagram, which fits an Ethernet frame.
 const PACKET_BYTES: usize = 1_432;
@@ -29,6 +30,7 @@ pub(super) struct Statsd {
     address: (String, u16),
     protocol: Type,
     interval: Duration,
+    /// The tags of `EXTRA_TAGS`, which every line gets.
     tags: Labels,
     /// Set for DogStatsD.
     mogrifiers: Option<Vec<Mapping>>,
@@ -90,6 +92,7 @@ impl Statsd {
                 .filter(is_open)
                 .map_or_else(|| self.connect(), Ok);
             let result = open.and_then(|open| send(open, self.lines(stats, totals(), &mut sent)));
+            // Only the first failure in a row is logged.
             if let Err(error) = &result
                 && !failing
             {
@@ -112,6 +115,7 @@ impl Statsd {
 
     fn connect(&self) -> io::Result<Socket> {
         let mut addresses: Vec<_> = self.address.to_socket_addrs()?.collect();
+        // IPv4 is tried first.
         addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
         let mut last_error = io::ErrorKind::NotFound.into();
         for address in addresses {
@@ -150,6 +154,8 @@ impl Statsd {
         lines
     }
 
+    /// One line: `name.__tag=text:value` for statsd, or `name:value|#tag:text` for DogStatsD.
+    /// Separators in a tag's text are replaced.
     fn line(&self, name: &str, value: &str) -> String {
         let tags = self
             .tags
