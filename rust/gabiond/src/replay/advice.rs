@@ -25,6 +25,7 @@ set_real_ip_from 192.168.0.0/16;
 set_real_ip_from 127.0.0.1;
 real_ip_header X-Forwarded-For;
 ";
+/// Follows a line about Envoy's connection manager, which is the "it".
 const TRUSTED_HOPS: &str = "# Behind one balancer, it also needs xff_num_trusted_hops: 1.\n";
 /// The prefixes of nginx variables that do not come from a header, separated by spaces.
 const NGINX_VARIABLES: &str = "$arg $cookie_ $ssl_ $remote_user $request_uri $server_ $realip_";
@@ -77,6 +78,8 @@ impl Key {
             Some(prefix) => variable[prefix.trim_end_matches("x_").len()..].to_owned(),
             None => format!("x_{}", name.to_lowercase()),
         };
+        // The variable is kept if nginx really has it, or if the log came with nginx's names.
+        // Otherwise the guessed header is read.
         let is_own = NGINX_VARIABLES.split(' ').any(|p| variable.starts_with(p));
         let nginx_variable = if is_own || rule.has_nginx_names {
             variable
@@ -135,7 +138,7 @@ impl Advice<'_> {
         format!("{before}{{{}}} {CHECK_HEADERS}", entries.join(", "))
     }
 
-    /// The rule, in which `address` names the client's address.
+    /// The rule as YAML, in which `address` names the client's address.
     fn limits(&self, address: &str) -> String {
         let names = self.keys.iter().map(|key| match key.header {
             None => address,
@@ -209,6 +212,7 @@ impl DryRun {
         let mut keys = Vec::<Key>::new();
         for name in rule.keys {
             let key = Key::new(name, rule);
+            // Two spellings, such as `ip` and `remote_addr`, can name the same attribute.
             if keys.iter().all(|known| known.name != key.name) {
                 keys.push(key);
             }

@@ -68,7 +68,8 @@ impl Balancers {
         }
     }
 
-    /// Samples one request, given as its record of attributes.
+    /// Samples one request, given as its record of attributes. The first requests are all examined,
+    /// so that a short log has enough evidence, and later ones at a fixed interval.
     pub(super) fn add(&mut self, record: &[u8]) {
         self.requests += 1;
         if self.requests > SAMPLED_FIRST_REQUESTS && self.requests % SAMPLED_ONE_IN != 0 {
@@ -92,7 +93,8 @@ impl Balancers {
         }
     }
 
-    /// A warning, if the addresses seem to be proxies. `keys` are those of a rule given by options.
+    /// A warning, if the addresses seem to be proxies. `keys` are the `--key` options, if the rule
+    /// came from the command line. The advice then uses the operator's name for the address.
     pub(super) fn note(&self, policy: &Policy, keys: &[String]) -> Option<String> {
         let read = &policy.attributes[self.address_at?];
         let name = keys.iter().find(|key| is_address(key)).unwrap_or(read);

@@ -24,12 +24,13 @@ pub(super) struct Client {
     pub(super) client: String,
     pub(super) requests: u64,
     pub(super) denied: u64,
+    /// How many times a rule began to ban it.
     pub(super) bans: u64,
     pub(super) first_denial: Time,
     pub(super) last_denial: Time,
     /// The smallest limit or burst that admits all its requests.
     pub(super) peak: u64,
-    /// The limit or burst that it had then.
+    /// The limit or burst that it had at that peak.
     pub(super) limit: u64,
 }
 
@@ -60,6 +61,7 @@ impl Client {
 /// The totals of all clients.
 #[derive(Default)]
 pub(super) struct Clients {
+    /// The totals in memory, since the last spill.
     resident: HashMap<(RuleIdx, Key), Client>,
     /// Empty until memory first fills up. A record has the ten numbers that `spill` lists.
     spools: Vec<Spool<10>>,
@@ -105,6 +107,7 @@ impl Clients {
 
     /// Passes each client to `take` once, in no particular order.
     pub(super) fn drain(mut self, mut take: impl FnMut(RuleIdx, Client)) -> Result<(), String> {
+        // Once there are files, a client's totals may be in both places, so all go to the files.
         if !self.spools.is_empty() {
             self.spill()?;
         }

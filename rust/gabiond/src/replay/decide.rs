@@ -10,6 +10,9 @@
 //! A log line has both a request and its response, so it is decided in two steps: first without its
 //! `status`, as a live request is, and then with it, for the rules that charge by status. A
 //! *record* is a request's attributes, packed in the order of `Policy::attributes`.
+//!
+//! `Policy::written` has the rules as they were configured. A replay has the rules of only one
+//! domain.
 
 use gabion::admit::{GcraPlan, Plan};
 use gabion::pipeline::bans::{Ban, BanState};
@@ -82,7 +85,8 @@ fn select(
             }
         }
     });
-    // A logged request has ended, so it pays its cost at once.
+    // A live request would reserve an estimate. A logged one has ended, so it pays its cost at
+    // once.
     for check in batch.checks.iter_mut().filter(|check| check.reserves()) {
         let cost =
             Descriptor(request).with_attributes(&policy.table, |all| late_cost(policy, check, all));
@@ -98,12 +102,14 @@ pub(super) fn key_of(policy: &Policy, batch: &mut Batch, record: &[u8]) -> Optio
 
 /// The values that a check counts by.
 fn client_name(policy: &Policy, check: &Check, request: &[Entry<'_>]) -> String {
+    // Descriptor 0 is the whole request, and has no list of keys.
     let index = check.descriptor.checked_sub(1);
     let entries = index.and_then(|index| descriptor(&policy.descriptors[index], request));
     let parts = &policy.written[usize::from(check.rule)].descriptors;
     Descriptor(entries.as_deref().unwrap_or(request)).with_key(&policy.table, check.rule, |key| {
         let mut values = Vec::new();
         for (name, value) in key {
+            // All values of a shared entry have one counter, so they name no client.
             if !parts.iter().any(|part| part.key == *name && part.shared) {
                 values.push(printable(value));
             }
@@ -128,6 +134,7 @@ impl Store for Counts<'_> {
         Some(self.counters)
     }
 
+    /// Such keys are only for peers of release 0.1, and a replay has no peers.
     fn legacy_key(&self, _check: &Check) -> Option<Key> {
         None
     }
@@ -181,6 +188,7 @@ impl<'p> Decider<'p> {
         }
         let policy = self.policy;
         let all = entries(policy, record);
+        // The policy lists `status` last, if any rule reads it.
         let has_status = all.last().is_some_and(|(name, _)| *name == b"status");
         let request = if has_status {
             &all[..all.len() - 1]
@@ -209,7 +217,8 @@ impl<'p> Decider<'p> {
     }
 
     /// Decides the selected checks, and returns whether the request is denied. Unless `is_real`,
-    /// they only add to the demand.
+    /// they only add to the demand. Concurrency rules are left out, since a replay does not follow
+    /// requests in flight.
     fn charge(
         &mut self,
         request: &[Entry<'_>],
@@ -221,6 +230,7 @@ impl<'p> Decider<'p> {
         self.batch
             .checks
             .retain(|check| !policy.written[usize::from(check.rule)].is_concurrency());
+        // Both tables free their expired keys and grow as needed, so that no key is evicted.
         self.table.prepare(self.batch.checks.len(), now_ns)?;
         self.demand.prepare(self.batch.checks.len(), now_ns)?;
         let counts = Counts {
@@ -237,7 +247,8 @@ impl<'p> Decider<'p> {
             let is_denied = finding.said() != Said::Allowed;
             let rule = &mut self.report.rules[usize::from(check.rule)];
             let mut client = Client::default();
-            // The same hits go to the demand table, whose level is the limit that they need.
+            // The same hits go to the demand table, whose level is the limit that they need. A
+            // `Read` check is charged only in the second step.
             if check.mode.counts() && check.counted != Counted::Read {
                 let hits = u32::try_from(check.hits).unwrap_or(u32::MAX);
                 let mut charges = [Charge::new(check.index, check.key, hits, Mode::Enforce, 0)];

@@ -68,6 +68,7 @@ fn figure(class: &str, caption: &str, marks: &str) -> String {
 /// left corner.
 fn bar(class: &str, from: f64, to: f64, top: f64, title: &str) -> String {
     let x = LEFT + from * WIDTH;
+    // The minimum sizes keep every bar visible.
     let width = ((to - from) * WIDTH).max(0.5);
     let height = (top * HEIGHT).max(1.0);
     let title = elements("title", [title]);
@@ -185,6 +186,7 @@ pub(super) fn page(report: &Report) -> String {
         page += "<section>";
         page += &(elements("h2", [&rule.name]) + &elements("code", [&rule.rule]));
         page += &elements("p", report.summary_of(rule));
+        // A rule that decided no request has nothing to chart.
         if rule.replayed {
             page += &(denials(report, rule) + &peaks(rule));
         }

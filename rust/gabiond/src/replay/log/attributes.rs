@@ -144,6 +144,7 @@ fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<Candid
     let binding = bindings.iter().rfind(|(bound, _)| bound == name);
     match (binding, kind_of(name)) {
         (Some((_, field)), Some(kind)) => {
+            // A bound field is read in the same way as the attribute's usual field.
             let (_, part) = kind.fields[0];
             // A client can forge all addresses of a forwarded header except the last.
             if matches!(part, Part::Address) && is_forwarded(field) {
@@ -229,6 +230,7 @@ impl Attributes {
         let names = std::iter::once("time").chain(names.iter().map(String::as_str));
         let all = Vec::from_iter(names.map(|name| candidates(name, bindings)));
         let wanted = all.iter().flatten().map(|candidate| candidate.field);
+        // These fields are always parsed, to find the client that a proxy has logged.
         let wanted = wanted.chain(client::FIELDS);
         let mut fields = Vec::from_iter(wanted.map(|name| Vec::from_iter(significant(name))));
         fields.sort_unstable();
@@ -316,6 +318,7 @@ impl Part {
                 [b'[', address @ .., b']'] | address => address.into(),
             },
             Part::Host => without_last_port(field).into(),
+            // A URL that is only a path has no host.
             Part::UrlHost if field.starts_with(b"/") => Cow::default(),
             Part::UrlHost => {
                 let authority = field.split(|byte| b"/?".contains(byte)).nth(2);
@@ -328,6 +331,8 @@ impl Part {
             }
             Part::Method => words.next().unwrap_or_default().into(),
             Part::Path if field.starts_with(b"/") => path(field),
+            // The target is the second word of a request line, or else the whole field. Without a
+            // slash, as in `OPTIONS *`, it has no path.
             Part::Path => match words.nth(1).unwrap_or(field) {
                 target if target.contains(&b'/') => path(target),
                 _ => Cow::default(),

@@ -59,7 +59,8 @@ impl LoggedClient {
         }
     }
 
-    /// Whether an attribute has had a logged client in the place of a peer.
+    /// Whether a peer was replaced, and an attribute reads that field first. The report then says
+    /// so.
     pub(super) fn was_used(&self, attributes: &Attributes) -> bool {
         let [address, ..] = self.slots;
         self.has_replaced && attributes.prefers(address)
@@ -83,6 +84,7 @@ impl LoggedClient {
         } else if first_address(fields[traefik_hops]).is_some() {
             fields[hops] = fields[traefik_hops];
         }
+        // The policy finds the client itself, from the peer and `logged_hops`.
         if self.from == ClientFrom::Policy {
             return;
         }

@@ -25,6 +25,7 @@ const COMMON: &str = concat!(
     r#"$remote_addr $ident $remote_user [$time_local] "$request" $status $body_bytes_sent"#,
     r#" "$http_referer" "$http_user_agent" "$http_x_forwarded_for""#
 );
+/// How many of the last fields a line may lack.
 const COMMON_OPTIONAL_FIELDS: usize = 3;
 const ENVOY: &str = concat!(
     r#"[$start_time] "$request" $status $response_flags $bytes_received $bytes_sent $duration"#,
@@ -42,6 +43,7 @@ const ELB: &str = concat!(
 /// What an Application Load Balancer adds, up to the time at which the request began.
 const ALB_END: &str =
     r#"$ssl_cipher $ssl_protocol $target_group "$trace_id" "$sni" "$cert" $priority $start_time "#;
+/// A line may lack any of the fields of `ALB_END`.
 const ALB_OPTIONAL_FIELDS: usize = 8;
 const ALB_TYPES: [&[u8]; 6] = [b"http", b"https", b"h2", b"grpcs", b"ws", b"wss"];
 const AWS_NAME: &str = "AWS load balancer";
@@ -74,6 +76,7 @@ impl Columns {
 
 /// Whether a cloud service wrote this request. Such logs can be far out of order.
 pub(super) fn is_from_cloud(format: &str, line: &[u8]) -> bool {
+    // JSON keys of Google Cloud (the first two), Azure, Cloudflare and W3C-style logs.
     let keys = [
         "httpRequest",
         "textPayload",
@@ -112,6 +115,7 @@ fn starts_with_client(line: &[u8]) -> bool {
 /// Whether a line starts with a host, its port and a client.
 fn starts_with_host(line: &[u8]) -> bool {
     let host = words(line).next().unwrap_or_default();
+    // A timestamp before the line, as in `2024-01-01T...`, has colons too, but is no host.
     let is_time = matches!(host, [_, _, _, _, b'-', _, _, b'-', _, _, b'T', ..]);
     !is_time && line.get(host.len() + 1..).is_some_and(starts_with_client)
 }
@@ -199,8 +203,12 @@ impl Parser {
     }
 
     /// The built-in format that a line of text seems to have, and its name.
+    ///
+    /// Envoy's starts with a bracketed time, and HAProxy's has one as its second word. An
+    /// Application Load Balancer's starts with its type.
     fn template(&self, line: &[u8]) -> Option<(&Template, &'static str)> {
-        // A syslog priority would be taken for the start of an address.
+        // A syslog priority, such as `<13>`, would be taken for the start of an address. The caller
+        // removes that prefix and tries again.
         if line.is_empty() || line.starts_with(b"<") {
             None
         } else if line.starts_with(b"[") {
@@ -265,6 +273,7 @@ impl Parser {
             let date = fields[attributes.slot(b"date")?];
             self.times.parse(&[date, b" ", time].concat())
         })?;
+        // A proxy may have logged the real client, which then replaces the peer's address.
         self.client.apply(fields);
         attributes.pack(fields, record);
         Some((time_ns, format))

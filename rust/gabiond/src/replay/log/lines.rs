@@ -17,6 +17,7 @@ pub(super) enum Line {
     Request(u64, &'static str),
     /// Blank, a header, or a piece that a later line completes.
     Nothing,
+    /// Longer than `LINE_BYTES`.
     Oversize,
     Unrecognised,
 }
@@ -26,6 +27,7 @@ pub(super) struct Lines {
     /// Whether the last request had a wrapper. The next is first read in the same way, so a plain
     /// log never pays for wrappers.
     is_wrapped: bool,
+    /// The columns of the last W3C `#Fields` header.
     columns: Option<Columns>,
     /// The start of an unfinished line of each stream.
     stdout_pieces: Vec<u8>,
@@ -73,6 +75,7 @@ impl Lines {
         if let Some((time_ns, format)) = parser.parse(line, self.columns.as_ref(), record) {
             return Line::Request(time_ns, format);
         }
+        // Several lines that are separated by bare carriage returns must not pass for one header.
         if line.contains(&b'\r') {
             return Line::Unrecognised;
         }

@@ -48,7 +48,7 @@ pub(in crate::replay) struct File {
     /// The format of its first request.
     pub(in crate::replay) format: Option<&'static str>,
     pub(in crate::replay) requests: u64,
-    /// Whether any timestamp has a fraction of a second.
+    /// Whether any timestamp has a fraction of a second. Such a log is never spread.
     subsecond: bool,
     /// Why it could not be read to its end.
     error: Option<String>,
@@ -100,6 +100,7 @@ struct Open {
 pub(in crate::replay) struct Logs {
     parser: Parser,
     paths: Vec<PathBuf>,
+    /// The bytes read from all logs, for the progress display.
     read_bytes: Rc<Cell<u64>>,
     /// Known if all logs are regular files.
     total_bytes: Option<u64>,
@@ -195,6 +196,8 @@ impl Logs {
             let least_ns = unfinished.iter().map(|open| open.reached_ns).min();
             self.furthest_ns = self.furthest_ns.max(least_ns.unwrap_or(0));
             let ready_s = least_ns.map_or(u64::MAX, |ns| ns.saturating_sub(reorder_ns) / SECOND_NS);
+            // If too much is pending, seconds are passed on early. That bounds the memory, but may
+            // make later lines late.
             while self.pending.oldest_s().is_some_and(|at_s| at_s < ready_s)
                 || self.pending.bytes() > PENDING_BYTES
             {
@@ -257,6 +260,7 @@ impl Logs {
                 self.close(open);
                 return Ok(());
             };
+            // A byte order mark is no part of the line.
             let line = buffer.strip_prefix("\u{feff}".as_bytes());
             let line = line.unwrap_or(&buffer);
             let located = || locate(&file.name, open.source.line, line.trim_ascii());
@@ -288,6 +292,7 @@ impl Logs {
                         self.pending.push(time_ns, open.log, &record);
                         continue;
                     }
+                    // The report suggests a `--reorder` that would have kept this line.
                     let behind_ns = self.furthest_ns.saturating_sub(time_ns);
                     self.input.skipped.needs_reorder(behind_ns / SECOND_NS + 1);
                     Cause::Late
@@ -367,6 +372,7 @@ impl Logs {
             input.notes.push("the logs hold no requests".to_owned());
             return Err(input.notes.join("\n"));
         }
+        // A log without any request, such as an error log, is reported as a whole.
         let mut unread = Vec::new();
         for file in &input.files {
             if file.format.is_none()
