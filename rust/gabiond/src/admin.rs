@@ -4,7 +4,8 @@
 //! modules. This module routes every request there, with the caller's address and the conditions of
 //! access. The shared code calls back through the `Adapter` trait for what only gabiond has: its
 //! metrics, its fields of `/snapshot`, the explanation of a protobuf request, and reloads. A
-//! `Member` is this process's running rate limiter.
+//! `Member` is this process's running rate limiter, and a `Gate` is a listener with a connection
+//! limit and timeouts.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -77,6 +78,8 @@ impl Adapter for Member {
         Some(self.observer().samples())
     }
 
+    /// The metrics page: the shared metrics, with a bounded number of series for rules and for
+    /// peers, and then gabiond's own.
     fn scrape(self: &Arc<Self>, view: &impl Instance) -> Scrape {
         let member = Arc::clone(self);
         Scrape::of(view, member.observe().rule_series, PEER_SERIES_MAX)
@@ -87,6 +90,8 @@ impl Adapter for Member {
         snapshot::own_fields(self)
     }
 
+    /// Explains a request without charging it. `bound` gives, for a rule and its index, how many
+    /// hits the cluster may admit beyond the rule's limit.
     fn explain(
         &self,
         domain: &str,

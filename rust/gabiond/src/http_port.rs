@@ -96,6 +96,7 @@ impl Refusals {
             self.report(Cause::TooLarge, peer, &why);
         } else {
             let why = format!("{error}; use HTTP/1.1");
+            // This cause covers every call that yields no valid request.
             self.report(Cause::NoDescriptors, peer, &why);
         }
     }

@@ -42,7 +42,9 @@ const RESPONSE: &str = "envoy.service.ratelimit.v3.RateLimitResponse";
 struct Caller {
     /// `None` on a Unix socket.
     address: Option<SocketAddr>,
+    /// The calls that wait for an answer, during which the connection is not idle.
     calls: OpenCalls,
+    /// The leases in answers that have not been written yet.
     unsent: delivery::Unsent,
 }
 
@@ -118,6 +120,7 @@ pub(crate) fn health_of(member: &Member) -> Response {
 
 /// A call whose body holds no request.
 struct Unreadable {
+    /// Its label in the metrics. `NoDescriptors` covers every call without a valid request.
     cause: Cause,
     /// For the operator. Only the caller's `response` may quote the body.
     why: &'static str,

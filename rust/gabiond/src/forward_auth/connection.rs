@@ -55,6 +55,7 @@ async fn connection(
         let _open = open_calls.open();
         Ok::<_, Infallible>(endpoint.answer(peer, call.map(drop)).await)
     });
+    // This block ends hyper's borrow of the socket, which is used again below.
     let ended = {
         let mut calls = pin!(builder.serve_connection(TokioIo::new(&mut visitor), service));
         tokio::select! {

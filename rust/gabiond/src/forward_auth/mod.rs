@@ -87,7 +87,9 @@ impl Endpoint {
         }
     }
 
-    /// Reports a call that gets no verdict, and tells the caller why.
+    /// Reports a call that gets no verdict, and tells the caller why. `cause` is its label in the
+    /// metrics, which all ports share: `NoDomain` stands for missing settings here, and
+    /// `NoDescriptors` for any call that yields no valid request.
     fn refuse(
         &self,
         peer: Option<SocketAddr>,
@@ -106,6 +108,7 @@ fn response(settings: &ForwardAuth, answer: RateLimitResponse) -> Response {
     if answer.overall_code() != Code::OverLimit {
         return headers.into_response();
     }
+    // `Retry-After` has only whole seconds, so the exact wait is added if the metadata has it.
     if headers.contains_key(header::RETRY_AFTER)
         && let Some(wait_ms) = retry_after_ms(&answer)
     {

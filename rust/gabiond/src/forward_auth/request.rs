@@ -120,6 +120,8 @@ fn standard(headers: &HeaderMap) -> Result<[(Bytes, Bytes); 6], &'static str> {
             Field::Host => last_value(headers, "x-forwarded-host").unwrap_or_default(),
             Field::Path => uri,
         };
+        // This normalises the value. The server behind the proxy is unknown, and is assumed to read
+        // a path as nginx does.
         let value = field.value(text, Router::Unknown).into_owned();
         (Bytes::from_static(name.as_bytes()), value.into())
     }))

@@ -30,6 +30,7 @@ pub(super) async fn serve(
     let mut request = request.map(|mut stream| {
         StreamBody::new(futures_util::stream::poll_fn(move |cx| {
             stream.poll_data(cx).map_ok(|data| {
+                // Lets the client send more.
                 let _ = stream.flow_control().release_capacity(data.len());
                 Frame::data(data)
             })
@@ -40,7 +41,8 @@ pub(super) async fn serve(
     let Ok(response) = routes.call(request).await;
     let (head, mut body) = response.into_parts();
     let code = Status::from_header_map(&head.headers).map(|status| status.code());
-    // Tools probe for gRPC's own services, such as reflection.
+    // An unknown method is reported, since its request was not counted. Tools probe for gRPC's own
+    // services, such as reflection, so those are not.
     if code == Some(Code::Unimplemented) && !method.starts_with("/grpc.") {
         client.failed(Failure::Unsupported, &method);
     }

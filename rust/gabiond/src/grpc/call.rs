@@ -93,6 +93,7 @@ impl Call {
     ) -> Poll<Result<(), h2::Error>> {
         let result = loop {
             if let Some(waiting) = &mut self.waiting {
+                // A parked call ends as soon as its client cancels it.
                 if let Poll::Ready(reason) = self.respond.poll_reset(cx)? {
                     client.failed(Failure::Cancelled, &reason);
                     return Poll::Ready(Ok(()));
@@ -103,6 +104,7 @@ impl Call {
             ready!(self.receive(limit, cx))?;
             match self.decode(limit) {
                 Ok(mut request) => match server.service.call(&self.metadata, &mut request) {
+                    // `Continue` is a verdict, and `Break` is a parked call.
                     ControlFlow::Continue(result) => break result,
                     ControlFlow::Break(waiting) => self.waiting = Some(waiting),
                 },
@@ -139,7 +141,8 @@ impl Call {
                 kept.insert(HeaderName::from_static(name), value.clone());
             }
         }
-        // The answer to a message that is too large depends on who calls, so keep that fact.
+        // The answer to a message that is too large depends on whether Envoy calls, so keep that
+        // fact. A call without a user agent counts as Envoy's.
         if !Service::is_envoy(&self.metadata) {
             kept.insert(USER_AGENT, HeaderValue::from_static("other"));
         }
@@ -174,7 +177,8 @@ impl Call {
     }
 
     /// Adds a frame's data to the message. Only a message that spans frames is copied. What follows
-    /// the first message is discarded, and so is the rest of a message that is too large.
+    /// the first message is discarded, and so is the rest of a message that is too large. A length
+    /// that is not known yet is `None`, which compares as less than any limit.
     fn append(&mut self, data: Bytes, limit: usize) {
         if self.received.is_empty() {
             self.received = data;
@@ -263,6 +267,7 @@ impl Call {
         let length = message.encoded_len();
         let prefix = u32::try_from(length).map_err(|_| h2::Reason::INTERNAL_ERROR)?;
         let mut data = Vec::with_capacity(PREFIX_BYTES + length);
+        // The flag for an uncompressed message.
         data.push(0);
         data.extend(prefix.to_be_bytes());
         message.encode_raw(&mut data);

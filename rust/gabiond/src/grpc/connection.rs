@@ -67,6 +67,7 @@ pub(super) async fn serve(
         .max_concurrent_streams(settings.max_streams)
         .max_header_list_size(settings.max_header_bytes)
         .max_pending_accept_reset_streams(usize::MAX) // bounded by the meter
+        // Each stream with a protocol error queues a reset frame, so their number is bounded.
         .max_local_error_reset_streams(Some(FAULTY_STREAMS))
         .handshake(Metered {
             socket,
@@ -79,6 +80,7 @@ pub(super) async fn serve(
     events.push(server.stopped().map(|()| Event::Drain).boxed());
     if let Some(age) = settings.max_connection_age {
         events.push(sleep(age).map(|()| Event::Drain).boxed());
+        // Calls that are still open after the grace period are cut off.
         if let Some(end) = server.age_grace.and_then(|grace| age.checked_add(grace)) {
             events.push(sleep(end).map(|()| Event::Close).boxed());
         }

@@ -1,8 +1,8 @@
 //! The gRPC server, built directly on h2.
 //!
 //! One task serves each connection. It answers all calls that one read delivered and sends the
-//! responses in one write. Only a call that waits, for its client or for the owner of an exact key,
-//! gets a future. Health checks and reflection are passed to tonic.
+//! responses in one write. Only a call that waits, for its client, in a queue or for another
+//! member, gets a future. Health checks and reflection are passed to tonic.
 //!
 //! This is the port that Envoy calls. `Server::run` accepts connections from a `Gate`, a listener
 //! with a connection limit, TLS and timeouts. `connection` drives each connection, and `call`
@@ -44,6 +44,7 @@ pub(crate) struct Server {
 /// The other end of one connection.
 struct Client {
     peer: String,
+    /// The counters of the port.
     events: Arc<Events>,
     /// The concurrency slots that responses have handed out, in case their calls are cancelled.
     sent_leases: SentLeases,
@@ -65,6 +66,7 @@ impl Server {
                 socket = gate.next_http2() => {
                     connections.spawn(Arc::clone(&server).serve(socket));
                 }
+                // Frees the tasks of connections that have ended.
                 Some(_) = connections.join_next() => {}
                 () = server.stopped() => break,
             }

@@ -29,8 +29,8 @@ use tokio::time::Sleep;
 use crate::net::Visitor;
 use crate::service::Service;
 
-/// How long to wait for a TCP reset, which is the longest round trip to a caller that is allowed
-/// for.
+/// How long to wait for a TCP reset. A caller with a longer round trip keeps its leases until they
+/// expire.
 const RESET_WAIT: Duration = Duration::from_secs(1);
 /// How long a call may still take once its caller has stopped sending. Then it is cancelled.
 const ANSWER_WAIT: Duration = Duration::from_millis(100);
@@ -174,6 +174,7 @@ impl AsyncWrite for Delivery {
         };
         let written = ready!(Pin::new(&mut self.visitor).poll_write(cx, bytes))?;
         self.owes_answer = false;
+        // These leases now count as delivered, unless the caller had closed and resets.
         let leases = self.unsent.take();
         if let Some(socket) = closed {
             tokio::spawn(revoke_if_reset(socket, leases, self.service.clone()));

@@ -105,6 +105,7 @@ fn replacement(value: &RawValue) -> Option<String> {
     let text = value.get();
     match text.as_bytes() {
         [b'-' | b'0'..=b'9', ..] | b"true" | b"false" => Some(format!("\"{text}\"")),
+        // Only a `\u` escape can be half of a character, which the second pass would refuse.
         [b'"', ..] if text.contains("\\u") => {
             serde_json::to_string(&value.deserialize_bytes(Lossy).ok()?).ok()
         }
