@@ -38,6 +38,8 @@ impl Policy {
             statuses.push(self.status(run.reduce(Finding::tighter)));
         }
         let denied = summary.denied;
+        // `enforced` is the tightest finding of the enforced rules. `holds` applies the setting
+        // `response_headers`, which asks for headers always, never or only on a denial.
         let mut headers = match summary.enforced {
             Some(found) if self.settings.answers.headers.holds(denied) => self.headers(found),
             _ => Vec::new(),
@@ -80,6 +82,7 @@ impl Policy {
                 ..DescriptorStatus::default()
             };
         };
+        // An unlimited rule has no limit or reset to report.
         if found.check.mode == Mode::Unlimited {
             return DescriptorStatus {
                 code: Code::Ok.into(),
@@ -127,6 +130,7 @@ impl Policy {
         let Ok(()) = full_headers(
             families,
             &shown.text,
+            // `shown` has the counter's figures, whose limit is capped at 32 bits.
             (&found.shown(), found.limit()),
             &mut keep,
         );
@@ -163,6 +167,8 @@ impl Policy {
         if let Some(would_deny) = would_deny {
             metadata.text("would_deny", self.name_of(&would_deny));
         }
+        // The reported finding is a dry run that would have denied an allowed request, or else the
+        // tightest enforced rule, or else the tightest dry run.
         if let Some(found) = summary.reported() {
             match self.rules().rule(found.charge.rule) {
                 Some(rule) => metadata.rule(rule),
@@ -177,6 +183,7 @@ impl Policy {
         if refunds > 0 {
             metadata.number("refunds_refused", refunds);
         }
+        // envoyproxy/ratelimit echoes the request in its metadata.
         if self.settings.answers.reference_fields {
             metadata.request(request);
         }
@@ -196,6 +203,7 @@ impl Policy {
             }
             enabled = true;
             let index = check.descriptor;
+            // Several rules can apply to one descriptor, which is listed only once.
             if found.said() == Said::WouldDeny && exceeded.last() != Some(&index) {
                 exceeded.push(index);
             }

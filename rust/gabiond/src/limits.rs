@@ -1,8 +1,12 @@
-//! Every bound and tunable of gabiond, with its unit in its name.
+//! Every bound and tunable of gabiond.
 //!
 //! These are not rate limits, but sizes, counts and timeouts. Most names that end in `_DEFAULT`,
 //! `_MIN` or `_MAX` give the default and the range of a setting, which the module `config` applies.
 //! A constant that has been released stays public even when nothing uses it any more.
+//!
+//! A *descriptor* is one list of key-value entries in a request. A *slot* is what an admitted
+//! request holds while it runs, and a *refund* gives hits back. A *row* is one key's entry in the
+//! counter table.
 
 use std::time::Duration;
 
@@ -26,7 +30,7 @@ pub const HEADER_BYTES_DEFAULT: u32 = 16 << 20;
 pub const HEADER_BYTES_MAX: u64 = 64 << 20;
 /// Longest value of a request header that is used, or kept while its call waits for the message.
 pub(crate) const METADATA_VALUE_BYTES: usize = 1 << 10;
-/// Bytes that a connection reads before it answers the calls in them.
+/// The most bytes that a gRPC connection reads before it answers the calls in them.
 pub(crate) const BATCH_BYTES: usize = 64 << 10;
 /// Bytes of a request's entries that dynamic metadata repeats. Clients accept 4 MiB, and replacing
 /// invalid UTF-8 can triple the size.
@@ -99,7 +103,7 @@ pub const DESCRIPTOR_BYTES_DEFAULT: u64 = DESCRIPTOR_BYTES_MAX;
 pub const DESCRIPTOR_BYTES_MAX: u64 = REQUEST_BYTES_MAX;
 /// Bytes of the entries of one descriptor by default: whatever fits in a message.
 pub const KEY_BYTES_DEFAULT: u64 = DESCRIPTOR_BYTES_MAX;
-/// (Descriptor, rule) pairs of one request that fit on the stack. More move to the heap.
+/// Unused: any number of rules may apply to a request. Kept for compatibility.
 pub const CHARGES_MAX: usize = 64;
 
 /// Unused, and kept for compatibility. By default, only the table's size bounds the counters of

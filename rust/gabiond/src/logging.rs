@@ -59,6 +59,7 @@ pub(crate) fn start_as(
 
 /// Silences kube, which logs every failed request. Discovery reports the same failure once.
 fn quiet(filter: &str) -> String {
+    // An operator who names kube's targets gets what was asked for.
     if filter.contains("kube_") {
         return filter.to_owned();
     }
@@ -73,6 +74,7 @@ struct Lines {
     /// Whether JSON uses the reference service's field names.
     reference_names: bool,
     throttle: Mutex<Throttle>,
+    /// The origin of the throttle's clock.
     started: Instant,
 }
 

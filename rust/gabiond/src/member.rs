@@ -5,6 +5,10 @@
 //! It also holds what only gabiond has: the engine for protobuf requests, the admin port's guard,
 //! and the bound addresses. The *driver* is the runtime's gossip thread, which also saves the state
 //! file.
+//!
+//! A `Process` has the environment variables of envoyproxy/ratelimit, the *reference service*, if
+//! gabiond replaces that program. Its rules can then come from an xDS server. A *standalone* member
+//! has no gossip, but runs a driver for its state file.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -82,6 +86,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub struct Member {
     pub(crate) runtime: Runtime<Policy>,
     engine: Arc<Engine>,
+    /// The section `observe` as it was at the start.
     observe: Observe,
     guard: Guard,
     /// The settings that only a restart changes.
@@ -89,8 +94,10 @@ pub struct Member {
     /// The driver's address and peer sources. Locked for the whole of a reload.
     peers: Mutex<Option<(SocketAddr, Discovery)>>,
     reloader: OnceLock<Reloads>,
+    /// The estimate of peak memory use under the active configuration.
     memory: Mutex<Memory>,
     addresses: OnceLock<Addresses>,
+    /// The connection statistics of each listener, by name.
     ports: OnceLock<Vec<(&'static str, View)>>,
     started_at: SystemTime,
 }
@@ -113,6 +120,9 @@ impl Member {
     }
 
     /// As [`Member::start_full`], in the reference service's environment if there is a `process`.
+    ///
+    /// A cluster gets a shared hasher, since all members must hash a request to the same key.
+    /// `answer_from` lets peers ask for this member's busiest keys.
     pub(crate) fn start_in(
         full: FullConfig,
         process: Option<&'static Process>,
@@ -151,7 +161,8 @@ impl Member {
             .gossip
             .as_ref()
             .map(|g| (g.bind, g.discovery.clone()));
-        // Catch-up skips the counts of unknown rules, so the driver waits for the first xDS update.
+        // A new member copies its peers' counts, but skips those of rules that it does not know. So
+        // the driver starts only once there are rules, which may be at the first xDS update.
         if is_configured(process, &config.rules) && !setup.specs.table.is_empty() {
             setup.cluster = config
                 .gossip
@@ -206,6 +217,7 @@ impl Member {
             .startup
             .differences(&startup_settings(&config, &full.state));
         let (mut setup, mut settings) = translate(&mut config, specs, self.engine.process);
+        // The section `observe` changes only at a restart.
         settings.value_series = self.observe.value_series;
         settings.forward_auth.clone_from(&full.state.forward_auth);
         setup.exact_timeout = full.state.exact_timeout();
@@ -213,6 +225,8 @@ impl Member {
         let running = self.runtime.driver().is_some();
         // Switching gossip on or off takes a restart. Until then it goes on as it was.
         let same_mode = full.state.standalone == self.runtime.is_standalone();
+        // A driver that has not started yet, for lack of rules, starts only if its settings are
+        // still those of the start.
         let may_run = same_mode && (running || !restart.contains(&"gossip"));
         let mut next_peers = peers.clone();
         let gossip = if may_run { config.gossip } else { None };
@@ -401,6 +415,7 @@ fn translate(
 ) -> (Setup, Settings) {
     let settings = Settings {
         process,
+        // Counters beyond those of the rules belong to the limits that requests state themselves.
         overrides: specs.table.len() > config.rules.rules().len(),
         bounds: config.storage.clone(),
         answers: config.answers,
@@ -414,6 +429,8 @@ fn translate(
     (setup, settings)
 }
 
+/// The settings that start the driver. Without `with_peers` they have no source of peers, for a
+/// driver that keeps its current ones.
 fn cluster_of(gossip: Gossip, runtime: &config::Runtime, with_peers: bool) -> Cluster {
     Cluster {
         node_id_seed: runtime.node_id_seed.clone(),

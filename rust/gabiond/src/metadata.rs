@@ -7,6 +7,8 @@
 //! gabiond can also replace envoyproxy/ratelimit, the *reference service*. The fields in camel case
 //! are that service's. Its rules can have `metadata` of their own, which `from_json`, `merge` and
 //! `finish_reference` bring into the response.
+//!
+//! A *limit override* is a limit that a request states for itself, and so has no rule.
 
 use gabion::admit::headers::Shown;
 use gabion::admit::retry_after_seconds;
@@ -163,7 +165,8 @@ impl Metadata {
         self.0.fields.insert(name.to_owned(), value);
     }
 
-    /// Names the deciding rule.
+    /// Names the deciding rule, and its *limiter*: the name of its counters, which commands such as
+    /// `reset` take. A credential in that name is masked.
     pub(crate) fn rule(&mut self, rule: &Rule) {
         self.text("rule", rule.name.as_str());
         self.text("limiter", masked_limiter(rule));
@@ -177,7 +180,8 @@ impl Metadata {
         self.text("domain", String::from_utf8_lossy(domain));
     }
 
-    /// Adds the state of the deciding limit's counter.
+    /// Adds the state of the deciding limit's counter. `shown` has its figures, `limit` is the full
+    /// limit, which `shown` caps at 32 bits, and `hits` is the request's cost.
     pub(crate) fn counter(&mut self, shown: &Shown, limit: u64, hits: u64) {
         self.number("limit", limit);
         self.number("remaining", shown.remaining_of(limit));
@@ -185,13 +189,13 @@ impl Metadata {
         if let Some(ns) = shown.denied_for_ns {
             self.number("retry_after", retry_after_seconds(ns));
             // A cost above the limit never fits, however long the client waits, so it gets no exact
-            // wait.
+            // wait. A limit of 0, as for a banned key, is exempt from that test.
             if limit == 0 || hits <= limit {
                 self.number(RETRY_AFTER_MS, ns.div_ceil(1_000_000).max(1));
             }
         }
-        // The request was denied by this member's share of the limit, although the cluster has not
-        // reached the limit.
+        // A paced rule divides its limit among the members. The request was denied by this member's
+        // share, although the cluster has not reached the limit.
         if shown.is_on_share() {
             self.put("on_share", Kind::BoolValue(true));
         }

@@ -32,8 +32,9 @@ pub fn cardinality(storage: &Storage) -> u32 {
 }
 
 /// Whether overrides are *exact*, which means that each request asks the member that owns its key.
-/// They are if there are rules from envoyproxy/ratelimit's files and all of those are exact, unless
-/// that service's global shadow or quota mode is on.
+/// An override has no setting of its own, so it follows the rules. Overrides are exact if there are
+/// rules from envoyproxy/ratelimit's files and all of those are exact, unless that service's global
+/// shadow or quota mode is on, under which exceeding one limit does not by itself deny a request.
 pub(crate) fn are_exact(rules: &RuleTable) -> bool {
     let all = (0..=RuleIdx::MAX).take(rules.rules().len());
     let exactness = all.map(|index| rules.extensions(index)).filter_map(|rule| {
@@ -63,6 +64,9 @@ pub(crate) fn append(mut specs: TableSpecs, keys: u32, calendar: bool) -> TableS
             plan: plan(unit, limit, calendar),
             cardinality: (keys != UNCAPPED).then_some(keys),
         });
+        // `short` names the counters in gossip. Members compare `digest` to find differences in
+        // their configurations, and an override has no settings but its identity. The error budget
+        // is the share of a limit that gossip may delay.
         specs.limiters.push(LimiterSpec {
             short: identity.short(),
             digest: identity.short(),

@@ -45,14 +45,15 @@ pub struct PolicyParts {
     pub answers: Answers,
     /// The declared flags.
     pub flags: Vec<FlagSpec>,
-    /// What operators' commands have changed: the generation of each reset, and the overrides of
-    /// flags.
+    /// What operators' commands have changed: each rule's reset generation, which a reset raises,
+    /// and the overrides of flags.
     pub orders: Arc<Registry>,
     /// The most sets of values that get metric series of their own.
     pub value_series: usize,
 }
 
-/// The settings of a policy, apart from its rules.
+/// The settings of a policy, apart from its rules. Fields that `PolicyParts` also has mean the
+/// same.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     /// Set if the process runs on the reference service's environment.
@@ -114,6 +115,7 @@ impl Rules for Policy {
 }
 
 impl runtime::Policy for Policy {
+    /// gabiond does not see a request end, so its slots are kept under leases that expire.
     const HAS_LEASES: bool = true;
 
     fn ruleset(&self) -> &Ruleset {
@@ -147,7 +149,8 @@ impl runtime::Policy for Policy {
 }
 
 impl Policy {
-    /// Rules that `before` has under the same domain and name keep their statistics.
+    /// Builds a policy from its parts. Rules that `before` has under the same domain and name keep
+    /// their statistics.
     pub fn new(parts: PolicyParts, before: Option<&Policy>) -> Self {
         let resources = Resources {
             hasher: parts.hasher,
@@ -219,6 +222,7 @@ impl Policy {
     /// The number by which members name the counters of a rule or a limit override; `None` unless
     /// those counters are exact.
     pub(crate) fn exact_name(&self, index: RuleIdx) -> Option<u64> {
+        // An index beyond the rules is that of a unit of limit overrides.
         let Some(unit) = usize::from(index).checked_sub(self.rules().rules().len()) else {
             return self.rules().exact_name(index);
         };
