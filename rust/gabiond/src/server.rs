@@ -6,6 +6,12 @@
 //! A stop has three phases. The member first reports that it is draining but keeps answering, so
 //! that callers move away (`lame_duck`). It then closes its ports and lets open calls finish.
 //! Finally it leaves the cluster. The admin port stays open until the end.
+//!
+//! The *member* is this process's rate limiter, which shares counts with the other members of its
+//! cluster by *gossip*. A *gate* is a listener that bounds its connections and may use TLS.
+//! `origin` says where the configuration comes from, for reloads. `process` has the settings from
+//! the environment variables of envoyproxy/ratelimit, and is set only if gabiond runs as its
+//! replacement.
 
 pub(crate) mod embedded;
 mod lame_duck;
@@ -48,7 +54,8 @@ use readiness::Readiness;
 const GOSSIP_BIND_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to check whether the gossip socket is bound.
 const BIND_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The longest that a denial waits for its log line.
+/// The longest pause between two runs of `write_logs`, and so the longest that a denial waits for
+/// its log line. *Drain* here means emptying the queue of log lines, not stopping.
 const QUIET_DRAIN_EVERY: Duration = Duration::from_secs(1);
 
 /// The names of the ports, in metrics and in the ports file.
@@ -157,6 +164,10 @@ fn allow_open_files() {
 }
 
 /// Binds the ports, starts the member and its servers, and drains them after a signal.
+///
+/// `origin.complete` adds the settings that `Config` has no fields for, such as forward auth.
+/// `respond_for` lets this member answer the admin inquiries of its peers. The `exporters` serve or
+/// send envoyproxy/ratelimit's statistics. With `xds`, a management server pushes the rules.
 async fn serve(
     config: Config,
     origin: Origin,
@@ -243,7 +254,8 @@ async fn end(
     drain_timeout: Duration,
     until: Instant,
 ) {
-    // The other half is for handing over the slots that the last waiters get.
+    // Requests that wait in a queue time out after half of the remaining time. The other half is
+    // for handing over to peers the concurrency slots that the last of those requests get.
     let half = until.saturating_duration_since(Instant::now()) / 2;
     member.engine().owners().close_queues(half);
     let all = async {
@@ -258,6 +270,7 @@ async fn end(
             "clients still had connections open after {drain_timeout:?}; they are closed now"
         );
     }
+    // Leaving gets at least 100 ms, even if clients have used up the whole timeout.
     let left = until
         .saturating_duration_since(Instant::now())
         .max(Duration::from_millis(100));
@@ -305,6 +318,7 @@ fn envoy_gate(config: &Config, process: Option<&Process>) -> Result<Option<Gate>
     let bounds = Bounds::from(&config.server);
     let mut tls = certificates("tls", config.tls.as_ref(), tls::GRPC)?;
     if let (Some(source), Some(process)) = (&mut tls, process) {
+        // envoyproxy/ratelimit can demand a name in its clients' certificates.
         source.client_name.clone_from(&process.options.client_name);
     }
     gate("envoy_bind", bind, bounds, tls).map(Some)
@@ -385,6 +399,7 @@ async fn announce(
         envoy,
         admin,
         json,
+        // `Member::addresses` fills in gossip's current address.
         gossip: None,
     });
     let views = PORTS.into_iter().zip(gates);
@@ -413,7 +428,8 @@ async fn announce(
     Ok(())
 }
 
-/// Waits until gossip has bound its socket, or has failed to once.
+/// Waits until gossip has bound its socket, so that its address can be announced. After one failure
+/// or the timeout, the start goes on without that address.
 async fn wait_for_gossip_socket(member: &Member) {
     let deadline = Instant::now() + GOSSIP_BIND_TIMEOUT;
     while member.has_gossip() && member.addresses().gossip.is_none() {
@@ -506,7 +522,8 @@ fn listen(kind: SignalKind) -> Result<tokio::signal::unix::Signal, ServeError> {
 
 impl Signals {
     fn new() -> Result<Self, ServeError> {
-        // A state file above the file size limit must fail its save, not end the process.
+        // A state file above the file size limit must fail its save, not end the process. tokio's
+        // handler stays installed after the stream is dropped.
         drop(listen(SignalKind::from_raw(
             rustix::process::Signal::XFSZ.as_raw(),
         ))?);

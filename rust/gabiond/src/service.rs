@@ -10,6 +10,10 @@
 //! `Service::decide_async`. A *slot* is what an admitted request holds while it runs, as under a
 //! concurrency limit. An *exact* key is counted by one member, its owner, which *grants* quota to
 //! the other members' requests.
+//!
+//! An `Open` is the state that a call keeps between its attempts, and its `flight` says what the
+//! request waits for and holds. To *fail open* is to admit a request that could not be decided,
+//! which is counted by its cause.
 
 use std::future::Future;
 use std::mem::take;
@@ -82,6 +86,7 @@ impl Service {
             return Err(why);
         }
         if gives_back(&request) {
+            // Only gRPC calls are timed.
             let timing = Timing { span, timer: None };
             Ok(self.take_back(request, None, timing).await)
         } else {
@@ -99,6 +104,7 @@ impl Service {
         let mut open = Open::default();
         let answer = self.answer(&request, Some(&mut open));
         if open.flight.is_parked() {
+            // Logs a warning if the caller leaves while its request waits, unless it is disarmed.
             let abandonment = Abandonment::watch(&self.engine);
             let timing = Timing { span, timer: None };
             let answer = self.park(open, request, deadline, timing).await;
@@ -168,6 +174,8 @@ impl Service {
         Ok(())
     }
 
+    /// Makes one attempt to decide a request, and admits it after a panic. Only with `open` can the
+    /// request take slots or be parked. The response to a parked request is a placeholder.
     fn answer(&self, request: &RateLimitRequest, open: Option<&mut Open>) -> RateLimitResponse {
         let answer = catch_unwind(AssertUnwindSafe(|| self.engine.answer_in(request, open)));
         answer.unwrap_or_else(|_panic| self.admit(request.descriptors.len()))
@@ -191,6 +199,7 @@ impl Service {
         let traces = self.engine.observer().traces();
         let span = traces.map(|traces| traces.begin(metadata));
         let valid = self.validate(request);
+        // `gives_back` is true of a release or a refund. `deadline` is the caller's gRPC timeout.
         if valid.is_ok() && gives_back(request) {
             let timing = Timing { span, timer };
             return ControlFlow::Break(self.take_back(take(request), deadline(metadata), timing));
@@ -276,6 +285,7 @@ impl Service {
             traces.begin(metadata).refuse("the message is too large");
         }
         if Self::is_envoy(metadata) {
+            // The message was not decoded, so the response has no status for any descriptor.
             return Ok(self.engine.deny_too_large(&self.engine.policy(), 0));
         }
         self.engine.fail_open(Cause::TooLarge, 1);

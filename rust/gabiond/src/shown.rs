@@ -57,6 +57,7 @@ impl Shown {
     /// reported as 100. A concurrency rule also reports its limit without a unit. A rule that
     /// denies everything reports 0.
     pub(crate) fn new(rule: &Rule) -> Self {
+        // A rule with a very large limit counts in units of several hits, so convert that back.
         let limit = rule.limit_in_hits(rule.algorithm.limit(), rule.unit());
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let as_limit = rule.algorithm.window_ns().and_then(unit_of);
@@ -134,6 +135,8 @@ fn shared(text: &str) -> Bytes {
 }
 
 /// The protocol's unit that is exactly as long as this window, if there is one.
+///
+/// A month is either 30 days, or the length that stands for a calendar month.
 fn unit_of(window_ns: u64) -> Option<Unit> {
     UNITS
         .iter()

@@ -56,6 +56,7 @@ pub async fn keep_alive() {
 fn watchdog(usec: Option<&str>, pid: Option<&str>) -> Option<Duration> {
     let for_us = pid.is_none_or(|pid| pid.parse() == Ok(std::process::id()));
     let usec: u64 = usec?.parse().ok()?;
+    // Half of 1 microsecond would be an interval of zero, for which tokio panics.
     (for_us && usec > 1).then(|| Duration::from_micros(usec / 2))
 }
 

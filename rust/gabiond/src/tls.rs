@@ -80,7 +80,7 @@ struct Loaded {
     expires_unix_s: Option<u64>,
 }
 
-/// The bytes of the three files; `None` for one that is not configured.
+/// The bytes of the three files. `authority` is `None` without a `client_ca_file`.
 #[derive(Clone, PartialEq, Eq)]
 struct Content {
     certificate: Vec<u8>,
@@ -224,7 +224,7 @@ pub struct Source {
     section: &'static str,
     tls: Tls,
     protocols: &'static [&'static [u8]],
-    /// The files' content at start-up.
+    /// The files' content at start-up, with which the first poll compares them.
     started_with: Content,
     /// The name that client certificates must have.
     pub(crate) client_name: Option<ServerName<'static>>,
@@ -315,6 +315,7 @@ impl Source {
     /// poll. Comparing content detects renames, symlink swaps and writes in place alike.
     fn reload_if_changed(&self, seen: Result<Content, String>) -> Result<Content, String> {
         let found = read(&self.tls).map_err(|error| error.to_string());
+        // Errors are compared too, so that a lasting one is logged only once.
         if found == seen {
             return found;
         }

@@ -164,6 +164,8 @@ impl Replay {
             *key = key.trim().trim_start_matches('$').to_owned();
         }
         let report = self.report(&mut Progress::new())?;
+        // Options describe only one rule. If that has decided nothing, the logs lack its key, and
+        // the error quotes a line to show which fields they have.
         if self.config.is_none() && !report.rules[0].replayed {
             let files = report.input.files.iter().filter(|file| file.requests > 0);
             let mut lines = files.flat_map(|file| &file.first_line);
@@ -183,6 +185,9 @@ impl Replay {
     }
 
     /// Loads the rules, opens the logs and replays them.
+    ///
+    /// `--bind` says from which field of the log an attribute is read. `Balancers` watches the
+    /// clients' addresses, and warns if they seem to be those of proxies.
     fn report(&self, progress: &mut Progress) -> Result<Report, String> {
         let rule = OneRule {
             keys: &self.key,
@@ -221,6 +226,8 @@ impl Replay {
             decider.decide(now_ns, record)
         })?;
         let mut report = decider.finish(input, self.top)?;
+        // The warning names the key to bind. `--key` has a default, which means nothing with a
+        // policy.
         let keys = if self.config.is_some() {
             &[]
         } else {
@@ -255,9 +262,11 @@ impl Replay {
                 "--suggest: too much of the logs is missing for a safe limit\n  {notes}"
             ));
         }
+        // Removes the placeholder, so that the search sees whether the user has given a burst.
         rule.burst = self.burst;
         let given = self.rate.is_some().then_some(policy.written[0].rate);
         let mut suggestion = arrivals.suggest(&mut rule, given, progress)?;
+        // Doubts are reasons to distrust the suggestion, which are printed with it.
         let proxies = balancers.note(policy, rule.keys);
         let doubts = [proxies.clone(), input.skipped.lost_lines(input.requests())];
         suggestion.doubts.extend(doubts.into_iter().flatten());

@@ -32,25 +32,34 @@ pub(super) const PRIVATE_PROXIES: &str =
 
 /// The rules of one domain, as a single limiter enforces them.
 pub(super) struct Policy {
+    /// The rules as they are replayed, compiled for matching. See `Policy::new`.
     pub(super) table: RuleTable,
     /// The raw attributes that the rules read. `status` is the last, if it is read.
     pub(super) attributes: Vec<String>,
-    /// The keys of each descriptor for the rules without `match: request`.
+    /// The names in each *descriptor*, a list of names and values that a proxy would send. A rule
+    /// without `match: request` matches such a list, which the replay builds from each record. A
+    /// rule with it reads the attributes directly.
     pub(super) descriptors: Vec<Vec<Vec<u8>>>,
+    /// The warnings about the configuration and its lookups, which are lists such as customers and
+    /// their plans.
     pub(super) warnings: Vec<String>,
-    /// The attributes that are read from a field of another name.
+    /// The `--bind` options: each is an attribute, and the log's field from which it is read.
     pub(super) bindings: Vec<(String, String)>,
     /// The rules as they were configured.
     pub(super) written: Vec<Rule>,
+    /// Hashes keys under a constant secret, since no other member sees them.
     hasher: KeyHasher,
 }
 
 /// A rule that is given by options.
 #[derive(Clone)]
 pub(super) struct OneRule<'o> {
+    /// The attributes of `--key`.
     pub(super) keys: &'o [String],
+    /// As `Policy::bindings`.
     pub(super) bindings: &'o [(String, String)],
-    /// Whether the log's fields are named for nginx's variables.
+    /// Whether the log's fields are named for nginx's variables, so that a suggested configuration
+    /// can use those names.
     pub(super) has_nginx_names: bool,
     pub(super) rate: String,
     pub(super) burst: Option<u32>,
@@ -124,7 +133,11 @@ impl OneRule<'_> {
         format!("{attributes}limits:\n{rule}")
     }
 
-    /// An enforcing policy for any adapter. Envoy's action sends `remote_address`, and no `peer`.
+    /// The rule as a policy that every adapter (nginx, Envoy or gabiond) can enforce.
+    ///
+    /// `client_address` derives the client from the connection's address, which it expects in the
+    /// attribute `peer`. Envoy sends that address as `remote_address`, so the policy says so. If
+    /// `--bind` has taken `client_ip` from some other field, it stays a raw attribute.
     pub(super) fn shared_yaml(&self) -> String {
         if self.is_behind_proxy() {
             self.yaml(Some(&format!("peer: remote_address, {PRIVATE_PROXIES}")))
@@ -165,6 +178,8 @@ impl OneRule<'_> {
         )
     }
 
+    /// The policy to replay. It derives `client_ip` with the default options, unless `--bind` names
+    /// a field for it.
     pub(super) fn policy(&self) -> Result<Policy, String> {
         let yaml = self.yaml((!self.binds_client_ip()).then_some(""));
         let policy = parse_limits("", &yaml).map_err(|errors| {
@@ -211,8 +226,8 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Compiles the rules for a single limiter that counts every key: without pacing or a
-    /// cardinality.
+    /// Compiles the rules for a single limiter that counts every key. So it drops `pace`, which
+    /// says how members share a limit, and `cardinality`, which caps a rule's number of counters.
     fn new(written: Vec<Rule>, derived: &Attributes) -> Result<Self, String> {
         let mut rules = written.clone();
         for rule in &mut rules {
@@ -224,6 +239,7 @@ impl Policy {
         let descriptors = gabion::http_request::descriptors(written.iter());
         names.extend(descriptors.iter().flatten().map(|key| &key[..]));
         // `status` goes last, so that the request without its response is a prefix of the record.
+        // Only rules with `charge` read it, to count the responses with certain statuses.
         names.remove(&b"status"[..]);
         let names = names.into_iter().map(String::from_utf8_lossy);
         let mut attributes = Vec::from_iter(names.map(String::from));
@@ -231,6 +247,8 @@ impl Policy {
             attributes.push("status".to_owned());
         }
         Ok(Self {
+            // Token buckets get the same kind of keys as in a live member. This *replayed* is the
+            // rule table's word, and has nothing to do with the command.
             table: table.with_replayed_buckets(),
             attributes,
             descriptors,
@@ -261,6 +279,9 @@ impl Policy {
     }
 
     /// The raw attributes that a rule depends on.
+    ///
+    /// They come from its key, its conditions, the choice of its tier (a limit for one class of
+    /// clients), its `limit_from`, the attribute by which its flag is rolled out, and its `charge`.
     pub(super) fn inputs(&self, rule: &Rule) -> BTreeSet<String> {
         let conditions = rule.only_if.iter().chain(&rule.except_if);
         let clauses = conditions.flat_map(|alternative| &alternative.clauses);
@@ -286,6 +307,7 @@ impl Policy {
                 continue;
             }
             let mut all = self.table.attributes().attributes().iter();
+            // Only rules with `match: request` see derived attributes.
             let derived =
                 all.find(|known| known.name == name && rule.matching == Matching::Request);
             match derived.map(|attribute| &attribute.derivation) {
@@ -306,6 +328,9 @@ impl Policy {
 
     /// Why the result of a rule is missing or approximate. `is_present` tells which attributes the
     /// logs have.
+    ///
+    /// Each input that the logs lack gets a caveat. That includes the inputs of a *price*, by which
+    /// a rule computes a request's cost, or an estimate of it, from attributes.
     pub(super) fn caveats(&self, index: RuleIdx, is_present: &[bool]) -> Vec<String> {
         let rule = &self.written[usize::from(index)];
         let options = self.table.extensions(index);
@@ -330,6 +355,8 @@ impl Policy {
                 flag.name, flag.default
             ));
         }
+        // `reserve` and `overdraft` are for requests of varying cost. Without a price, the caller
+        // would supply that cost, and a log does not have it.
         let is_metered = options.reserve || options.overdraft != Default::default();
         let fixed = [
             (rule.mode == Mode::Disabled, "it is disabled"),

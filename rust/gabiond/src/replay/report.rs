@@ -24,10 +24,12 @@ pub(super) struct Report {
     pub(super) requests: u64,
     /// By any enforced rule.
     pub(super) denied: u64,
+    /// The times of the first request and, in `to`, of the last, in whole seconds.
     pub(super) from: Time,
     pub(super) to: Time,
     /// The length of a timeline's intervals.
     pub(super) interval_s: u64,
+    /// The logs that were read, and their skipped lines.
     #[serde(flatten)]
     pub(super) input: Input,
     pub(super) notes: Vec<String>,
@@ -38,16 +40,20 @@ pub(super) struct Report {
 #[derive(Default, Serialize)]
 pub(super) struct RuleReport {
     pub(super) name: String,
+    /// A description of the rule's settings.
     pub(super) rule: String,
     /// Whether it decided any request.
     pub(super) replayed: bool,
+    /// Why its results are missing or approximate.
     pub(super) notes: Vec<String>,
     pub(super) requests: u64,
     pub(super) denied: u64,
     pub(super) clients: u64,
     pub(super) clients_denied: u64,
+    /// How often its `ban` began to block a client.
     pub(super) bans: u64,
     pub(super) clients_banned: u64,
+    /// Requests that it skipped, because they lack an attribute of its key.
     pub(super) requests_without_key: u64,
     /// Requests that failed open.
     pub(super) uncounted: u64,
@@ -146,6 +152,7 @@ impl RuleReport {
         self.clients += 1;
         self.bans += client.bans;
         self.clients_banned += u64::from(client.bans > 0);
+        // A client without a peak is left out of the histogram.
         if client.peak > 0 {
             let percent = (client.peak * 100).div_ceil(client.limit.max(1));
             // Three significant digits bound the size of the histogram: 12,345% counts as 12,400%.
@@ -157,6 +164,7 @@ impl RuleReport {
         }
         if client.denied > 0 {
             self.clients_denied += 1;
+            // The list stays sorted by denials, and then by the client's text.
             let rank = (Reverse(client.denied), &client.client);
             let at = self
                 .top_clients

@@ -32,6 +32,7 @@ pub(super) struct Suggestion {
     pub(super) burst: u32,
     /// Why the share may not hold for the real clients.
     pub(super) doubts: Vec<String>,
+    /// Configuration that tries the rule on live traffic, without denying any.
     pub(super) dry_run: DryRun,
     /// This and `yaml` enforce the rule, and are only in JSON.
     nginx: String,
@@ -76,6 +77,7 @@ struct Candidate {
 /// One client's token bucket, in ticks of the plan's clock. Each hit adds debt, which time pays
 /// off.
 struct Bucket {
+    /// The time of its last hit.
     updated: u64,
     debt: u64,
     peak_debt: u64,
@@ -83,7 +85,9 @@ struct Bucket {
 
 /// The time and key of every request, in temporary files that are partitioned by key.
 pub(super) struct Arrivals {
+    /// Each record has a time and the two halves of a key.
     spools: Vec<Spool<3>>,
+    /// A buffer for computing keys.
     batch: Batch,
     spare_percent: f64,
 }
@@ -97,6 +101,8 @@ impl Arrivals {
         })
     }
 
+    /// Saves the arrival of a request, whose `record` has its attributes. A request without a key
+    /// is left out.
     pub(super) fn add(
         &mut self,
         policy: &Policy,
@@ -110,6 +116,10 @@ impl Arrivals {
     }
 
     /// The smallest burst that spares the share at `rate`.
+    ///
+    /// The buckets are `bottomless`, which means too deep to deny, so `saturate` always adds the
+    /// whole hit. `reading` converts a debt back to hits. All arrivals of a key are in one file, so
+    /// only the buckets of that file are in memory.
     fn burst_at(&mut self, rate: Rate) -> Result<u64, String> {
         let plan: GcraPlan = bottomless(rate, SECOND_NS);
         let mut clients_by_peak = BTreeMap::<u64, u64>::new();
@@ -145,6 +155,7 @@ impl Arrivals {
                 return Ok(peak);
             }
         }
+        // There are no clients.
         Ok(1)
     }
 
@@ -156,12 +167,15 @@ impl Arrivals {
         progress: &mut Progress,
     ) -> Result<Candidate, String> {
         let mut too_low = 0;
+        // The search starts at `5r/s`.
         let mut step = 64;
         let mut best = None;
         loop {
             progress.show(format_args!("trying {}", rate_text(step)));
             match self.burst_at(rate_of(step))? {
                 burst if burst <= allowed(step) => best = Some(Candidate { step, burst }),
+                // Even the highest rate is too low. No rate refills a bucket between requests that
+                // have the same time.
                 burst if step >= SUGGESTED_HITS_PER_S => {
                     return Err(format!(
                         "--burst: no rate spares {}% of the clients with less than {burst}, since \

@@ -22,7 +22,9 @@ use crate::Counters;
 
 pub(super) struct GrowingTable {
     pub(super) counters: Arc<Counters>,
+    /// How each rule counts, by the rule's index.
     specs: Vec<SubSpec>,
+    /// The table's size.
     bytes: usize,
     /// Charges that are sure to fit.
     room: u64,
@@ -51,6 +53,7 @@ fn allocate(bytes: usize, specs: &[SubSpec]) -> Result<Counters, String> {
 
 impl GrowingTable {
     pub(super) fn new(specs: Vec<SubSpec>) -> Result<Self, String> {
+        // The first size grows by one step for every 256 rules.
         let bytes = TABLE_START_BYTES * (1 + specs.len() / 256);
         let periods = specs.iter().map(|spec| scrub_period_ns(&spec.plan));
         Ok(Self {
@@ -95,6 +98,9 @@ impl GrowingTable {
 
     /// How many rows the table can hold. Rules differ in the size of their rows, so this takes the
     /// rule with the largest.
+    ///
+    /// A replay removes the rules' own cardinalities (caps on their keys). So a spec that has one
+    /// belongs to a rule that needs no rows, such as a disabled one, and is left out.
     fn rows(&self) -> u64 {
         let rules = (0..=RuleIdx::MAX).zip(&self.specs);
         let counting = rules.filter(|(_, spec)| spec.cardinality.is_none());
@@ -115,6 +121,8 @@ impl GrowingTable {
     }
 
     fn scrub(&mut self, now_ns: u64) {
+        // One sweep over all rows. The callback gets counts to replicate, and a replay has no
+        // peers.
         self.counters.scrub(&mut 0, usize::MAX, now_ns, &mut drop);
         self.scrubbed_ns = now_ns;
     }

@@ -52,6 +52,7 @@ pub(super) async fn wait(
     if let Some(port) = grpc_port {
         wait_for_callers(checks, port, engine.tally(), drain_timeout).await;
     }
+    // A *parked* call waits in a queue, or for the member that owns its key.
     while engine.owners().has_parked() && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -63,6 +63,7 @@ impl Remote {
         alpn: &[&[u8]],
     ) -> Result<HttpsConnector<HttpConnector>, String> {
         let mut tcp = HttpConnector::new();
+        // The TCP connector must accept `https` URIs too, since the TLS connector wraps it.
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_keepalive(Some(TCP_KEEPALIVE));
@@ -74,6 +75,7 @@ impl Remote {
             Some(name) => Arc::new(FixedServerNameResolver::new(name.clone())),
             None => Arc::new(DefaultServerNameResolver::default()),
         };
+        // `false` allows plain `http` URIs.
         Ok(HttpsConnector::new(tcp, tls, false, name))
     }
 

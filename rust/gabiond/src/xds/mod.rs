@@ -41,6 +41,8 @@ const REPEATED_NACK_DELAY: Duration = Duration::from_millis(200);
 /// A management server, and where its resources go.
 pub(crate) struct Subscription {
     settings: Settings,
+    /// Where reloads find the resources, and where the readiness check learns that an update has
+    /// been accepted.
     state: &'static XdsState,
 }
 
@@ -88,7 +90,8 @@ struct Client<'s> {
     reloads: Reloads,
     /// The latest accepted version.
     version: String,
-    /// The latest update and its error, if it was rejected.
+    /// The latest update and its error, if it was rejected. The files are `None` if the update
+    /// could not be decoded.
     rejected: Option<(Option<Files>, String)>,
     /// Streams that have failed since the latest response.
     failures: u32,
@@ -139,6 +142,8 @@ impl Client<'_> {
         }
     }
 
+    /// Reports an update that never reached the reload thread as a refused reload, in the events
+    /// and the status.
     fn refuse(&self, error: String) {
         let message = format!("an xDS update cannot be decoded; keeping the active rules: {error}");
         let events = self.member.runtime.events();

@@ -69,6 +69,7 @@ pub(super) struct DiscoveryResponse {
 
 #[derive(Message, Serialize)]
 struct RateLimitConfig {
+    /// Names the resource in messages. The file format has no such field.
     #[prost(string, tag = "1")]
     #[serde(skip)]
     name: String,
@@ -133,7 +134,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Configurations number their units as responses do.
+/// Writes a unit by its name, as the file format has it. Configurations number their units as
+/// responses do. An unknown number is kept, for the validation to reject.
 fn unit<S: Serializer>(number: &i32, to: S) -> Result<S::Ok, S::Error> {
     match Unit::try_from(*number) {
         Ok(unit) => unit.as_str_name().serialize(to),

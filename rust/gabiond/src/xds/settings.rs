@@ -15,6 +15,7 @@ use super::protocol::Node;
 use crate::environment::{boolean, duration, host_name, invalid, parsed, text};
 use crate::tls::client::{Remote, parse_url};
 
+/// A floor for both backoff settings, so that a value of 0 causes no busy loop.
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 
 pub(super) struct Settings {
@@ -45,6 +46,7 @@ impl Settings {
             url,
             node: node(),
             headers: headers()?,
+            // 0 means the default too, which is 64 MiB.
             max_message_bytes: max_bytes.filter(|&bytes| bytes > 0).unwrap_or(64 << 20),
             initial_backoff: duration("XDS_CLIENT_BACKOFF_INITIAL_INTERVAL")?
                 .or(duration("CONFIG_GRPC_XDS_SERVER_CONNECT_RETRY_INTERVAL")?)
@@ -70,7 +72,8 @@ impl Settings {
             .max(MIN_BACKOFF)
             .saturating_mul(2u32.saturating_pow(failures));
         let delay = delay.min(self.max_backoff.max(MIN_BACKOFF));
-        // A random byte, so up to 255/512 of the delay is taken off.
+        // A random byte, so up to 255/512 of the delay is taken off. The generator of gossip's
+        // incarnation numbers serves only as a source of randomness here.
         let random = gabion::driver::random_incarnation().to_le_bytes()[1];
         delay - delay / 512 * u32::from(if self.jitter { random } else { 0 })
     }

@@ -22,6 +22,7 @@ use crate::replay::spool::failed;
 /// The requests of one second.
 #[derive(Default)]
 pub(super) struct Second {
+    /// The records of all its requests, end to end.
     pub(super) records: Vec<u8>,
     pub(super) requests: Vec<Request>,
 }
@@ -62,7 +63,7 @@ impl Second {
         bytes
     }
 
-    /// Appends what [`Second::encode`] gave.
+    /// Appends what [`Second::encode`] gave. `None` if the bytes end within a request.
     fn decode(&mut self, mut bytes: &[u8]) -> Option<()> {
         while !bytes.is_empty() {
             let (time_ns, rest) = bytes.split_first_chunk()?;
@@ -80,7 +81,9 @@ impl Second {
 /// The seconds that are in memory.
 #[derive(Default)]
 pub(super) struct Pending {
+    /// By seconds since 1970.
     seconds: BTreeMap<u64, Second>,
+    /// The memory that their requests take, by which the caller decides when to write a run.
     bytes: usize,
 }
 
@@ -114,6 +117,8 @@ const HEADER_BYTES: u64 = 16;
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Block {
     at_s: u64,
+    /// Where its requests start in the file, after the header. Runs are appended, so this field
+    /// also orders the blocks of one second by run.
     offset: u64,
     length: u64,
 }

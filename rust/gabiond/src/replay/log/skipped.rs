@@ -1,8 +1,8 @@
 //! Counts the lines that were skipped, and judges whether the rest can stand for the logs.
 //!
 //! A limit that is chosen from part of the traffic may be too low. So the report warns, and
-//! `--suggest` refuses, if more than [`DROPPED_PERCENT`] of the requests were lost. Lines that are
-//! clearly no requests, such as nginx's error log, do not count.
+//! `--suggest` refuses, if more than [`DROPPED_PERCENT`] of the requests were lost. Lines that do
+//! not resemble a request, such as those of nginx's error log, do not count for that.
 //!
 //! `gabiond replay` calls `Skipped::add` for each line of an access log that it cannot use, and
 //! prints the notes in its report.
@@ -18,9 +18,11 @@ use crate::replay::show::{count, share};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Cause {
-    /// Its second had already been replayed.
+    /// It is so far out of order that its second had already been replayed.
     Late,
+    /// It is longer than `LINE_BYTES`.
     Oversize,
+    /// It fits no known format.
     Unrecognised,
 }
 
@@ -46,7 +48,8 @@ pub(in crate::replay) struct Skipped {
     reorder_s: u64,
 }
 
-/// Whether a line names a method, other than in nginx's error log, which containers mix in.
+/// Whether a line names an HTTP method, and is no error message. Containers mix the error logs of
+/// nginx and Caddy into the access log, and those messages quote requests too.
 pub(super) fn resembles_request(line: &[u8]) -> bool {
     let methods = ["GET", "POST", "PUT", "HEAD", "DELETE", "PATCH", "OPTIONS"];
     let errors = [", client: ", "http.log.error", "http.handlers."];
@@ -61,6 +64,8 @@ fn contains_any(line: &[u8], texts: &[&str]) -> bool {
 
 impl Skipped {
     pub(super) fn add(&mut self, cause: Cause, line: &[u8], example: impl FnOnce() -> String) {
+        // A late line was parsed as a request. An oversize line is not parsed, and is assumed to be
+        // one.
         self.requests += u64::from(cause != Cause::Unrecognised || resembles_request(line));
         let tally = self.by_cause.entry(cause).or_insert_with(|| Tally {
             lines: 0,
@@ -84,11 +89,12 @@ impl Skipped {
         }
     }
 
+    /// Notes that a late line would have been in time with this `--reorder`.
     pub(super) fn needs_reorder(&mut self, reorder_s: u64) {
         self.reorder_s = self.reorder_s.max(reorder_s);
     }
 
-    /// One for each cause.
+    /// The report's notes, one for each cause.
     pub(super) fn notes(&self) -> impl Iterator<Item = String> + '_ {
         self.by_cause.iter().map(|(cause, tally)| {
             let why = match cause {

@@ -44,7 +44,8 @@ pub(super) fn name_of(path: &Path) -> String {
 #[derive(Default)]
 pub(super) struct Listing {
     pub(super) logs: BTreeSet<PathBuf>,
-    /// The subdirectories that are not named themselves.
+    /// The subdirectories that are left out, since directories are not read recursively. A
+    /// subdirectory is not listed if the command line names it, or a path in it.
     pub(super) unread: BTreeSet<PathBuf>,
 }
 
@@ -171,6 +172,7 @@ impl Source {
             read = self.reader.skip_until(b'\n');
         }
         if let Err(error) = &read {
+            // Only the gzip decoder reports this kind. `Zstd` words its own errors.
             self.error = Some(match error.kind() {
                 ErrorKind::UnexpectedEof => "the gzip data is truncated".to_owned(),
                 _ => error.to_string(),

@@ -20,6 +20,7 @@ static VARIABLE: LazyLock<Result<Regex, regex::Error>> =
 
 /// Text with nginx variables in it.
 pub(super) struct Template {
+    /// The text before the first variable.
     prefix: Vec<u8>,
     variables: Vec<Variable>,
     /// How many of the last variables a line may lack.
@@ -46,7 +47,8 @@ impl Variable {
         if after.is_empty() && is_last {
             Some(rest.len())
         } else if after.is_empty() {
-            // Adjacent variables divide only at a path, as in `$host$request_uri`.
+            // Adjacent variables divide only at a path, as in `$host$request_uri`. If the field has
+            // no path, this variable is empty and the next one gets all of the text.
             match memchr::memchr3(b'/', b' ', b'"', rest) {
                 Some(at) if rest[at] == b'/' => Some(at),
                 _ => Some(0),
@@ -61,6 +63,8 @@ impl Variable {
 }
 
 impl Template {
+    /// Compiles a format, of whose last variables a line may lack `optional`. `attributes` gives
+    /// the slot of each wanted field, by its name without case and punctuation (`significant`).
     pub(super) fn new(
         text: &str,
         optional: usize,
@@ -97,7 +101,8 @@ impl Template {
         })
     }
 
-    /// Fills the slots of `fields`. Text after the template's end is ignored.
+    /// Fills the slots of `fields`, or returns `None` if the line does not fit. Text after the
+    /// template's end is ignored.
     pub(super) fn split<'l>(&self, line: &'l [u8], fields: &mut [&'l [u8]]) -> Option<()> {
         let mut rest = match &self.prefix[..] {
             // Comparing with an unallocated vector is slow in glibc.
@@ -110,7 +115,8 @@ impl Template {
             let end = variable.end_in(rest, later == 0);
             let length = match end {
                 Some(end) => end,
-                // The line lacks the later variables.
+                // The line lacks the later variables, and so most of the separator. The value ends
+                // at the separator's first byte, such as a closing quote, or else with the line.
                 None if later <= self.optional => {
                     separators(rest, &after[..1]).next().unwrap_or(rest.len())
                 }
@@ -133,7 +139,7 @@ fn separators<'l>(line: &'l [u8], text: &'l [u8]) -> impl Iterator<Item = usize>
 }
 
 /// Whether a separator after this text belongs to a value: a quote after an odd number of
-/// backslashes, or a space after a comma.
+/// backslashes, or a space after a comma, as in an `X-Forwarded-For` of `a, b`.
 fn is_inside_value(separator: &[u8], before: &[u8]) -> bool {
     match separator {
         [b'"', ..] => before.iter().rev().take_while(|b| **b == b'\\').count() % 2 == 1,

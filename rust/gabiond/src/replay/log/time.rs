@@ -47,6 +47,7 @@ fn parse(text: &str) -> Option<u64> {
         }
         _ => return unix(text),
     };
+    // As in `unix`, only times after 1970 that fit in 63 bits of nanoseconds are accepted.
     let ns = i64::try_from(timestamp?.as_nanosecond()).ok()?;
     u64::try_from(ns).ok().filter(|ns| *ns > 0)
 }

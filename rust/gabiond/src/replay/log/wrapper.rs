@@ -50,7 +50,8 @@ pub(super) struct Inner<'l> {
     pub(super) is_partial: bool,
 }
 
-/// What is inside the outermost wrapper, if `line` has one. It must keep its trailing spaces.
+/// What is inside the outermost wrapper, if `line` has one. The caller must not trim `line`, since
+/// a piece can end in spaces that belong to the joined line.
 pub(super) fn inner(line: &[u8]) -> Option<Inner<'_>> {
     static PATTERN: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(PREFIX).expect("the pattern is valid"));
@@ -100,6 +101,8 @@ fn in_json(line: &[u8]) -> Option<Inner<'static>> {
         // journald writes unprintable text as a list of bytes.
         bytes => serde_json::from_value(bytes.clone()).ok()?,
     };
+    // Docker's json-file (`log`) shows a piece only by its length, while journald has a field for
+    // it.
     let is_cut = text.len() >= DOCKER_PIECE_BYTES && !text.ends_with(b"\n");
     Some(Inner {
         is_stderr: object["stream"] == "stderr",
