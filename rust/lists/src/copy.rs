@@ -48,7 +48,7 @@ const REMOTE_FILE_SYSTEMS: [u32; 6] = [
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
-    /// The digest of the entries.
+    /// The digest (a hash) of the last good entries.
     pub(super) digest: u64,
     /// The version of the source that was last read.
     pub(super) version: String,
@@ -67,7 +67,7 @@ pub(super) struct Record {
     pub(super) other_columns: Vec<String>,
     /// A warning about the last change of the entries, and its time in milliseconds since 1970.
     pub(super) change: Option<(String, u64)>,
-    /// The digests of earlier entries, oldest first.
+    /// The digests of earlier entries, oldest first, to notice a list that reverts to one of them.
     pub(super) earlier: Vec<u64>,
 }
 
@@ -79,7 +79,8 @@ pub(super) struct Found {
     pub(super) is_own: bool,
 }
 
-/// The name of a lookup's files in release 0.3.
+/// The name of a lookup's files in release 0.3, so that their entries can be used after an upgrade.
+/// `has_networks` says whether the keys are networks rather than texts.
 fn legacy_name(Followed { list, source, .. }: Followed<'_>) -> u64 {
     let (url, path) = match &source.location {
         Location::File(path) => ("", Some(&**path)),
@@ -97,6 +98,8 @@ fn legacy_name(Followed { list, source, .. }: Followed<'_>) -> u64 {
 ///
 /// It includes the lookup's name and `from` (the attribute that is looked up), since those select
 /// the columns unless a setting does.
+///
+/// `entries` is the JSONPath that selects the rows of a JSON source.
 pub(super) fn reading_of(lookup: Followed<'_>) -> u64 {
     let source = lookup.source;
     hash([
@@ -168,6 +171,7 @@ impl Store {
         let directory = Directory::new(lookup.source.copy_dir.as_deref());
         let name = format!("{:016x}-", name_of(lookup));
         let reading = format!("-{:016x}-", reading_of(lookup));
+        // `name` ends in the hyphen with which `reading` starts.
         let stem = format!("{name}{}{check:016x}", &reading[1..]);
         Store {
             copy: directory.file(&stem, "list"),
@@ -184,11 +188,15 @@ impl Store {
         self.directory.path()
     }
 
+    /// Tries to take the lock under which one process at a time parses the source and saves it.
     pub(super) fn lock(&self) -> Lock {
         self.directory.lock(&self.stem)
     }
 
     /// The record and the copy, each if it has changed since the last call and is valid.
+    ///
+    /// Here and in `best`, nothing is read from a directory in which another user could plant a
+    /// list.
     pub(super) fn updates(&mut self) -> (Option<Record>, Option<Snapshot>) {
         let has_changed = self.record.has_changed() || self.copy.has_changed();
         if !has_changed || self.directory.check_owner().is_err() {

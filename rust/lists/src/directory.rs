@@ -142,6 +142,8 @@ impl Directory {
                 fs::metadata(path.with_extension("json")).and_then(|stat| stat.modified());
             let is_old = written.is_ok_and(|time| time.elapsed().is_ok_and(|since| since > age));
             if is_old && is_candidate(&stem) {
+                // The record goes last, since `stems` would no longer find the other files without
+                // it.
                 for extension in ["list", "body", "lock", "json"] {
                     let _ = fs::remove_file(path.with_extension(extension));
                 }
@@ -203,6 +205,7 @@ impl SharedFile {
 
     fn write_through(&self, temporary: &Path, bytes: &[u8], is_durable: bool) -> io::Result<()> {
         let mut file = create(temporary)?;
+        // A process that died may have left a longer temporary file.
         file.set_len(0)?;
         file.write_all(bytes)?;
         if is_durable {

@@ -37,6 +37,7 @@ pub(super) fn read_once(source: &Source, may_download: bool) -> Result<Option<Ve
         }
         Location::Url(remote) => {
             let mut poller = Poller::new(source, remote);
+            // Reads the shared record of the last poll, which says what body is saved.
             poller.adopt();
             poller.body()
         }
@@ -94,6 +95,9 @@ impl Feed {
     }
 
     /// Whether this or another process is about to poll the server, or is waiting for its response.
+    ///
+    /// `need` is what the source's lookups lack. A server is polled sooner while they lack entries
+    /// or have refused its last body.
     pub(super) fn is_poll_due(&self, need: Need) -> bool {
         self.poller().is_some_and(|poller| poller.is_due(need))
     }
@@ -144,6 +148,8 @@ impl Feed {
 
     /// Whether this process should log the current [`Feed::failure`], or the recovery from one.
     /// Processes share the result of a poll, and only the process that made the request logs it.
+    ///
+    /// Each process watches a file by itself, so it always logs that file's failure.
     pub(super) fn has_just_polled(&self) -> bool {
         match &self.origin {
             Origin::File(file) => file.failure().is_some(),

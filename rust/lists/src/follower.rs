@@ -11,6 +11,10 @@
 //!
 //! A refused version leaves the last good entries active. Only a lookup without a complete list
 //! takes the good rows of a refused text, which are then marked as *partial*. spec: lkp-6, lkp-8
+//!
+//! A *digest* is a hash of the entries, and entries are *confirmed* when the source is found to
+//! still have them. A *usage export* reports each listed customer's hits for billing, and must say
+//! when some may be missing. A *block list* is a list of addresses that a rule denies.
 
 use std::fs::File;
 use std::io;
@@ -66,11 +70,13 @@ fn lacks_half(old: &Snapshot, new: &Snapshot) -> bool {
 
 /// The state of one lookup in one process.
 pub(super) struct Follower {
+    /// Parses the text, and checks the entries against the policy.
     reader: Reader,
     /// Where requests read the entries and the status.
     list: Arc<List>,
     store: Store,
-    /// Takes the entries that cannot be saved on disk. Only nginx has one.
+    /// A file in memory for the entries that cannot be saved on disk, from which the workers of the
+    /// next configuration get them. Only nginx has one.
     handoff_file: Option<MemoryFile>,
     /// Remembers the customers who leave the list. Set if usage exports bill by this lookup.
     former: Option<FormerFile>,
@@ -78,7 +84,9 @@ pub(super) struct Follower {
     record: Record,
     /// The digest of the entries on disk.
     saved: Option<u64>,
+    /// When this follower was opened, for the grace period.
     started: Instant,
+    /// The same time in milliseconds since 1970, to compare with the records of other processes.
     started_ms: u64,
     /// When the source last had the active entries. The record has that time too, but lags by up to
     /// [`CONFIRM_MS`] to spare the disk.
@@ -98,13 +106,15 @@ pub(super) struct Follower {
     block_list_revision: u64,
     /// The warning that the block list covers a trusted proxy, as of that revision.
     blocked_proxy: Option<String>,
-    /// Shared with [`crate::Followers`], which saves it at a reload or a shutdown, since this
-    /// thread may be blocked in a poll then.
+    /// Tracks which keys requests have looked up while the list was out of date. It is shared with
+    /// [`crate::Followers`], which saves it at a reload or a shutdown, since this thread may be
+    /// blocked in a poll then.
     pub(super) staleness: Arc<Mutex<Staleness>>,
 }
 
 impl Follower {
-    /// Starts with the entries that the lookup has inherited, or with better ones from the disk.
+    /// Starts with the entries that the lookup has *inherited* from the policy before a reload, or
+    /// with better ones from the disk.
     pub(super) fn open(
         rules: &RuleTable,
         lookup: Followed<'_>,
@@ -145,6 +155,9 @@ impl Follower {
     }
 
     /// Activates the best copy on disk, unless the entries from before the reload are better.
+    ///
+    /// The copy is the store's own, or one that was saved under other settings. `prefault` reads
+    /// its pages in, so that no request waits for the disk.
     fn take_from_disk(&mut self) {
         let (record, entries) = self.store.updates();
         self.record = record.unwrap_or_default();
@@ -203,6 +216,9 @@ impl Follower {
     }
 
     /// Whether a start or a reload has nothing more to wait for.
+    ///
+    /// That is so once the entries are current, or the feed has made its first attempt and has
+    /// nothing left to read.
     pub(super) fn is_settled(&self, feed: &Feed) -> bool {
         self.is_current(feed) || feed.is_tried() && !self.is_due(feed)
     }
@@ -300,6 +316,9 @@ impl Follower {
     }
 
     /// Takes what another process has finished saving, between two steps.
+    ///
+    /// While the lock is busy, the other process is not finished, and the next step adopts its
+    /// result.
     pub(super) fn take_copy(&mut self) {
         if matches!(self.store.lock(), Lock::Busy) {
             return;
@@ -329,6 +348,8 @@ impl Follower {
         if feed.is_leftover() && is_older && self.has_whole_list() {
             return false;
         }
+        // The source is read if its version is new, or if it is good but its entries are not the
+        // active ones. A refusal from before this follower started also gets one more attempt.
         if record.version != version || record.error.is_none() || !self.has_read {
             return true;
         }
@@ -343,8 +364,8 @@ impl Follower {
     }
 
     /// Reads the source, unless another process just has. `lock` is the store's lock, or the reason
-    /// why it is unavailable. Without the lock the result is not saved on disk, but goes to the
-    /// handoff file.
+    /// why it is unavailable. If the lock is unavailable or the save fails, the entries go to the
+    /// handoff file instead of the disk.
     fn refresh(&mut self, feed: &mut Feed, lock: io::Result<File>) {
         self.adopt();
         if !self.is_due(feed) || !self.attempt(feed) {
@@ -365,6 +386,7 @@ impl Follower {
         let (record, entries) = self.store.updates();
         if let Some(entries) = entries {
             self.saved = Some(entries.digest());
+            // Another process may have only good rows. Those never replace a complete list.
             if !entries.is_partial() || !self.has_whole_list() {
                 entries.prefault();
                 self.activate(entries);
@@ -406,6 +428,7 @@ impl Follower {
         let version = feed.version().unwrap_or_default().to_owned();
         let confirmed_ms = feed.confirmed_ms();
         if self.is_current(feed) {
+            // Nothing is parsed. The caller only saves the new time, or restores a deleted copy.
             self.record.confirmed_ms = confirmed_ms;
             return true;
         }
@@ -450,6 +473,7 @@ impl Follower {
     /// Records a good reading, and activates its entries if they differ from the active ones.
     fn accept(&mut self, reading: Reading, started: Instant) {
         let Reading { entries, account } = reading;
+        // Partial entries count as none: they are always replaced, and are no basis for a warning.
         let before = self.list.snapshot().filter(|old| !old.is_partial());
         let is_new = before
             .as_ref()
@@ -523,6 +547,7 @@ impl Follower {
         }
         self.store.save_record(&self.record)?;
         self.adopt();
+        // The copies under earlier settings are a fallback, so they go only while this one is good.
         if self.record.error.is_none() {
             self.store.sweep();
         }

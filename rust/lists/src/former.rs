@@ -26,6 +26,9 @@ use super::directory::{Directory, Lock};
 
 /// One former entry: its key and its value in Base64, the time in seconds at which it left, and the
 /// tag of its [`Departure`]. It is a tuple because the file has it as an array.
+///
+/// Release 0.4 uses tags to mark a return to the list, or a departure that it only assumed. This
+/// release writes none, which means a departure that was seen.
 #[derive(Deserialize, Serialize)]
 struct Line(String, String, u64, #[serde(default)] Option<u8>);
 
@@ -38,9 +41,12 @@ fn decode(Line(key, value, left_s, tag): Line) -> Option<Departure> {
 /// The file of one lookup by whose keys usage is billed. It is in the directory that has the
 /// lookup's saved entries.
 pub(super) struct FormerFile {
+    /// The lookup, as usage exports identify it.
     tracked: Tracked,
+    /// The member's record of its billed customers, which the file saves and restores.
     names: Arc<Names>,
     directory: Directory,
+    /// The file's name without its extension.
     stem: String,
 }
 

@@ -82,7 +82,9 @@ pub struct Handback(BTreeMap<Identity, Channel>);
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Identity {
     name: String,
+    /// The attribute that is looked up.
     from: String,
+    /// Whether the keys are networks rather than texts.
     has_networks: bool,
 }
 
@@ -115,6 +117,10 @@ impl Handback {
     ///
     /// # Errors
     /// The system refuses a file.
+    ///
+    /// A file is kept for the lookup with the same identity. It is *needed* if this reload has
+    /// edited the lookup, or if an earlier edit still matters, and then for the longest timeout
+    /// that a queue can have. A policy without queues gets no files.
     pub fn succeed(mut self, rules: &RuleTable) -> io::Result<Handback> {
         let mut next = Handback::default();
         if !rules.any_queues() {
@@ -174,6 +180,7 @@ impl Handback {
                 continue;
             };
             if channel.offered.replace(entries.digest()) != Some(entries.digest()) {
+                // `take` has no use for the time at which the entries were current.
                 channel.file.keep(&entries, 0);
             }
         }
@@ -189,6 +196,7 @@ impl Handback {
     /// In a replaced worker, makes requests read the entries that newer workers have offered.
     pub fn take(&mut self, rules: &RuleTable) {
         for channel in self.0.values_mut() {
+            // This worker's own policy does not have the lookup.
             let Some(index) = channel.index else {
                 continue;
             };
@@ -215,6 +223,8 @@ impl MemoryFile {
     }
 
     /// Runs `body` under a lock that belongs to the process, since forks share the open file.
+    ///
+    /// `None` if `body` fails, or the lock stays busy for half a second.
     fn locked<T>(&self, kind: FlockOperation, body: impl FnOnce() -> io::Result<T>) -> Option<T> {
         for _ in 0..LOCK_ATTEMPTS {
             if fcntl_lock(&self.0, kind).is_ok() {

@@ -64,6 +64,8 @@ pub fn inherit(rules: &RuleTable, before: &RuleTable, names: Option<&Names>) {
 /// have no follower, and change with the reload itself.
 fn note_written_changes(rules: &RuleTable, before: &RuleTable, names: &Names) {
     let attributes = rules.attributes().attributes().iter();
+    // `list_of` is `None` for a plain table of `values`. `Tracked::of` is `None` unless a rule
+    // bills by the lookup.
     for attribute in attributes.filter(|attribute| list_of(attribute).is_none()) {
         let Some(tracked) = Tracked::of(rules, attribute) else {
             continue;

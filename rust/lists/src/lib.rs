@@ -105,9 +105,11 @@ pub struct Followers {
     /// One channel for each source. A message makes its thread load the copies on disk, and closing
     /// the channel ends the thread.
     wakers: Vec<mpsc::SyncSender<()>>,
-    /// The state of each lookup that [`Followers::hand_over`] saves.
+    /// For each lookup, the keys that requests have sought while it was out of date.
+    /// [`Followers::hand_over`] saves them.
     staleness: Vec<Arc<Mutex<Staleness>>>,
-    /// Keeps alive the thread that has the customers of billed rules recorded again in each period.
+    /// Keeps alive a thread for usage exports. Counters hold only hashes, so requests under billed
+    /// rules record their customers' names, and that thread makes them do so anew in each period.
     _naming: Option<mpsc::Sender<()>>,
 }
 
@@ -159,6 +161,8 @@ impl Followers {
                 ),
             }
         }
+        // After an upgrade, takes over what release 0.4 has saved about the customers who left
+        // lookups that are written in the policy.
         if occasion == Occasion::Start
             && let Some(events) = events
         {
@@ -168,6 +172,7 @@ impl Followers {
         }
         drop(settled);
         let _ = all_settled.recv_timeout(patience);
+        // This comes after the wait, since the trusted proxies can come from a followed lookup.
         check_written_lists(rules);
         Followers {
             wakers,
@@ -177,7 +182,8 @@ impl Followers {
     }
 
     /// Saves the keys that requests have sought in stale lists, for the followers of the next
-    /// policy or process.
+    /// policy or process. If a later version adds such a key, usage exports must say that they may
+    /// lack its hits.
     pub fn hand_over(&self) {
         for staleness in &self.staleness {
             lock(staleness).save();
@@ -192,7 +198,8 @@ impl Followers {
     }
 }
 
-/// Warns about the block lists that are written in the policy, and so have no follower.
+/// Warns about each block list that would deny a trusted proxy, if the list is written in the
+/// policy. A list with a source gets this check from its follower.
 fn check_written_lists(rules: &RuleTable) {
     for lookup in rules.attributes().attributes().iter() {
         if list_of(lookup).is_some_and(|list| list.source.is_none())
@@ -218,9 +225,12 @@ impl Group {
             // A poll can take long, so a version that is already at hand is read first.
             self.feed.check();
             self.read(&mut settled);
+            // The lookup that lacks the most decides how soon the server is polled.
             let need = self.followers.iter().map(Follower::need).max();
             let need = need.unwrap_or_default();
             if self.feed.is_poll_due(need) {
+                // This thread cannot act once a slow poll blocks it, so requests start to note
+                // their keys now.
                 for follower in &self.followers {
                     lock(&follower.staleness).begin_poll();
                 }

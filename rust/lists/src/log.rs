@@ -125,6 +125,7 @@ impl Log {
             Some(_) => "the last good copy stays active",
         };
         let message = format!("lookup {}: {why} ({effect})", self.name);
+        // Only the first failure of a run is an event. Later ones are just logged.
         match earlier {
             None => self.emit(Kind::LookupFailed, message),
             Some(_) => tracing::error!(event = "lookup_failed", "{message}"),
@@ -156,6 +157,8 @@ impl Log {
     }
 
     /// Warns that most keys have been exchanged for others.
+    ///
+    /// The log line has the same event name as that of a list that has shrunk.
     pub(super) fn replaced(&self) -> String {
         let text =
             "it has lost most of its keys, and has others; check that they are the right ones";

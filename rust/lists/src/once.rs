@@ -3,8 +3,9 @@
 //! A *lookup* is a list that a policy reads from a *source*, which is a file or a URL. In a running
 //! member, a background thread (a *follower*) keeps the list current and saves a copy on disk.
 //!
-//! It reads and parses each source as a running member would, but starts no thread and saves no
-//! copy. The result describes how each list was read, so that an operator can spot a wrong column.
+//! `load_once` reads and parses each source as a running member would, but starts no thread and
+//! saves no copy. The result describes how each list was read, so that an operator can spot a wrong
+//! column.
 
 use gabion_observe::masking::masked_message;
 use gabion_rule::RuleTable;

@@ -50,6 +50,7 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) fn new(rules: &RuleTable, lookup: Followed<'_>) -> Reader {
         let attributes = rules.attributes().attributes();
+        // The definition of the attribute that is looked up, if the policy derives it.
         let from = attributes
             .scope_of_inputs(lookup.attribute)
             .named(lookup.from());
@@ -92,6 +93,8 @@ impl Reader {
     }
 
     /// Whether the policy can use every value.
+    ///
+    /// It is for entries that were parsed under another policy, and found on disk.
     pub(super) fn passes(&self, entries: &Snapshot) -> bool {
         let mut values = entries.values();
         values.all(|value| self.format.checker.check(value).is_ok())

@@ -73,7 +73,8 @@ pub fn statuses(rules: &RuleTable, gossip: &GossipStatus) -> Vec<LookupStatus> {
     all.collect()
 }
 
-/// [`statuses`] as the `lookups` array of the status. `gossip` is the object of that name.
+/// [`statuses`] as the `lookups` array of the status. `gossip` is the status's object of that name,
+/// which says which peers have other copies.
 pub fn json(rules: &RuleTable, gossip: &Value) -> Value {
     json!(statuses(rules, &GossipStatus::read(gossip)))
 }
@@ -104,6 +105,7 @@ pub fn report_invalid_limit(rules: &RuleTable, rule: RuleIdx, error: &RuleError)
     if !THROTTLE.pass(monotonic_ns()) {
         return;
     }
+    // Such a value is not ignored: the request gets the nearest limit that the rule can count.
     if *error == RuleError::LimitApproximated {
         tracing::warn!(
             event = "invalid_limit",

@@ -37,6 +37,7 @@ struct Saved {
 pub(super) struct Staleness {
     list: Arc<List>,
     directory: Directory,
+    /// The file's name without its extension, which also names its lock.
     stem: String,
     file: SharedFile,
     /// Since when the source has been failing or a poll has been running, in this process or in one
@@ -101,6 +102,7 @@ impl Staleness {
     /// was sought.
     pub(super) fn lapse_s(&mut self, old: &Snapshot, new: &Snapshot) -> Option<u64> {
         self.stale_ms()?;
+        // Other processes' requests may have sought keys too.
         self.load();
         let sought_keys = &self.list.sought_keys;
         let mut sought = new.keys(0).filter(|(key, _)| sought_keys.may_have(key));
@@ -111,9 +113,11 @@ impl Staleness {
     /// Adds this process's keys to the file. A directory that cannot be written is reported when
     /// the entries are saved.
     pub(super) fn save(&mut self) {
+        // A quick poll is not saved, and neither is a filter whose keys the file has already.
         if self.stale_ms().is_none() || self.list.sought_keys.is_within(&self.saved) {
             return;
         }
+        // If another process is writing, a later call saves the keys.
         let Lock::Acquired(_held) = self.directory.lock(&self.stem) else {
             return;
         };
@@ -136,6 +140,7 @@ impl Staleness {
             return;
         };
         self.since_ms = Some(self.since_ms.map_or(since_ms, |known| known.min(since_ms)));
+        // The file is written only while the list is stale.
         self.has_failed = true;
         self.list.sought_keys.open();
         self.list.sought_keys.merge(&filter);

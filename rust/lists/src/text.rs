@@ -122,6 +122,7 @@ pub(super) struct Account {
 pub(super) struct Parsed {
     /// The entries of the good rows.
     pub(super) entries: Snapshot,
+    /// The first bad row, if there is one.
     pub(super) row_error: Option<RowError>,
     /// Whether it looks like a list with errors, rather than some other text: it has at least as
     /// many keys as bad rows, and a tier among its values if rules need those.

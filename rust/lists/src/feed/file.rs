@@ -94,7 +94,8 @@ pub(super) struct ListFile {
     is_stable: bool,
     /// The file that the last check found, if that was a change.
     latest: Option<Opened>,
-    /// The file before `latest`, if it was replaced without having been written to again.
+    /// The file before `latest`, if it was replaced without having been written to again. It is
+    /// complete, and so is read while the file at the path is not yet stable.
     replaced: Option<Opened>,
     /// Since when no check has found a version that can be read.
     unreadable_since: Option<Instant>,

@@ -59,10 +59,13 @@ pub(super) fn get(_: &Remote, _: Option<&str>, _: u64) -> Result<Option<Download
 struct Record {
     /// A hash of the last body.
     version: Option<String>,
+    /// The entity tag of that body, for the next conditional request.
     etag: Option<String>,
     /// When the server last gave or confirmed that.
     confirmed_ms: u64,
+    /// When the last poll ended.
     attempted_ms: u64,
+    /// Why that poll failed, if it did.
     failure: Option<String>,
     /// The failures in a row.
     failures: u32,
@@ -79,6 +82,7 @@ fn version_of(body: &[u8]) -> String {
 /// With `every: 1h` the pauses are 30 s, 60 s, 120 s and so on, up to an hour. A lookup without
 /// entries cannot limit as it should, so its pauses run from 2 s to 5 minutes.
 fn backoff_ms(attempts: u32, every_ms: u64, need: Need) -> u64 {
+    // Even with a short `every`, a failing server gets pauses of up to 30 s.
     let longest = every_ms.max(RETRY_MS);
     let (first, longest) = match need {
         Need::Entries => (RETRY_MISSING_MS, longest.min(RETRY_MISSING_MAX_MS)),
@@ -254,6 +258,7 @@ impl Poller {
                 record.failure = None;
                 record.failures = 0;
                 self.has_answered = true;
+                // `None` is the answer 304, which confirms the present body.
                 if let Some(Download { body, etag }) = download {
                     record.version = Some(version_of(&body));
                     record.etag = etag;
@@ -282,6 +287,7 @@ impl Poller {
             }
         }
         self.saved_record.save_record(&self.record)?;
+        // Reading the record back marks this version of the file as seen.
         self.adopt();
         Ok(())
     }

@@ -40,6 +40,9 @@ pub(super) fn is_mask_of(key: &[u8], mask: &[u8]) -> bool {
 }
 
 /// Whether a field is a netmask or a network, or a number that the key has enough bits for.
+///
+/// It is looser than `is_mask_of`, which decides whether two fields are joined. This test only
+/// keeps a column from being ruled out as the masks, so any address passes.
 pub(super) fn can_be_mask(key: &[u8], field: &[u8]) -> bool {
     let bits = if key.contains(&b':') { 128 } else { 32 };
     let length = std::str::from_utf8(field).map(|text| text.trim_start_matches('/').parse::<u8>());
@@ -84,6 +87,7 @@ impl Span {
                 Ok(first) if self.bits == 32 => format!("{}/{length}", Ipv4Addr::from_bits(first)),
                 _ => format!("{}/{length}", Ipv6Addr::from_bits(first)),
             });
+            // The network's last address has all host bits set.
             let last = first | u128::MAX.checked_shr(128 - host_bits).unwrap_or(0);
             if last == self.last {
                 return all;
@@ -147,6 +151,7 @@ pub(super) fn is_never_a_client(key: &[u8], prefixes: Prefixes) -> bool {
         Some(IpAddr::V6(ip)) if prefixes.ipv6 < 128 => format!("{ip}/{}", prefixes.ipv6),
         Some(IpAddr::V6(ip)) => ip.to_string(),
         Some(IpAddr::V4(ip)) if prefixes.ipv4 < 32 => format!("{ip}/{}", prefixes.ipv4),
+        // A whole IPv4 address has only one spelling, so only a network cannot match.
         Some(IpAddr::V4(_)) => return parts.next().is_some(),
         None => return false,
     };

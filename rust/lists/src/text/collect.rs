@@ -28,9 +28,11 @@ const SHOWN_CHARS: usize = 64;
 pub(super) struct Collector<'f> {
     format: &'f Format,
     builder: Builder,
+    /// Whether the numbers in messages count lines or JSON entries.
     unit: Unit,
     row_error: Option<RowError>,
     remarks: Remarks,
+    /// The description of how the text was read, for the log and the check of a configuration.
     account: Account,
     /// Whether any value has named a tier.
     has_tier: bool,
@@ -58,6 +60,7 @@ fn shown(name: &str, text: &[u8]) -> String {
 }
 
 impl<'f> Collector<'f> {
+    /// `secret` is the key under which the entries' keys are hashed.
     pub(super) fn new(format: &'f Format, secret: [u8; 16]) -> Self {
         Collector {
             format,
@@ -83,8 +86,12 @@ impl<'f> Collector<'f> {
         self.account.layout = layout;
     }
 
-    /// Records how the column of the keys was found, so that a follower can tell when a later
-    /// version has lost it.
+    /// Records how the column of the keys was found, so that the thread that loads each new version
+    /// can tell when a later one has lost it.
+    ///
+    /// If that column is named like `from`, the other columns are recorded. If it was guessed, its
+    /// own name is. A guess that was one of the other columns before means that the keys' column is
+    /// gone.
     pub(super) fn note_columns(&mut self, header: &Header) {
         let names = header.names.iter().map(Vec::as_slice);
         match position(names, &self.format.from) {
@@ -146,6 +153,8 @@ impl<'f> Collector<'f> {
         let value = match value {
             // `NULL` is a missing value too, except in a list whose values no rule reads.
             Some(value) if value.is_empty() || is_null(value) && !format.is_only_tested => {
+                // A price multiplies amounts by *weights*. A key that is left out of those gets the
+                // highest weight, which deserves a warning.
                 let is_price = format.checker.has_weights();
                 self.remark(
                     if is_price {
@@ -159,6 +168,7 @@ impl<'f> Collector<'f> {
             }
             Some(value) => value,
             None => {
+                // A bare key stands for the value `1`, which rules that need a real value refuse.
                 format.checker.check_bare()?;
                 BARE_VALUE.as_bytes()
             }
@@ -217,6 +227,10 @@ impl<'f> Collector<'f> {
     }
 
     /// Warns about a text key that requests are unlikely to match.
+    ///
+    /// `prefixes` is set if `from` is a client's address, and says to which lengths that is cut.
+    /// Otherwise a key such as `10.0.0.0/8` is suspect, unless the name of `from` suggests
+    /// networks.
     fn remark_on_key(&mut self, number: u32, key: &[u8]) {
         let is_unmatched = match self.format.prefixes {
             Some(prefixes) => addresses::is_never_a_client(key, prefixes),
@@ -231,6 +245,7 @@ impl<'f> Collector<'f> {
 
     /// Remarks on a valid value that may not have the effect that was meant.
     fn remark_on_value(&mut self, number: u32, value: &[u8]) {
+        // `None` if the values need not be tiers.
         match self.format.checker.names_tier(value) {
             Some(true) => self.has_tier = true,
             Some(false) => self.remark(Remark::NoTier, number),
@@ -263,6 +278,7 @@ impl<'f> Collector<'f> {
                 "none of its values is a tier; check that the right column is read".to_owned(),
             );
         }
+        // After a bad row, the snapshot is marked as partial.
         let entries = self.builder.build(self.row_error.is_some());
         if entries.count() == 0 && self.remarks.has(Remark::NoValue) {
             let warning =

@@ -21,15 +21,18 @@
 //! Names decide, and the first row of data can only rule out a guess. For example, `ip_count` does
 //! not have the keys if only the first field is an address, and `length` or `end_date` has values
 //! if its field is no mask or address.
+//!
+//! `has_networks` means that the keys are addresses and networks. `Row::filled` is a row's number
+//! of fields without the empty ones at its end.
 
 use super::rows::{Csv, Line, Lines, Row, Separator};
 use super::{Format, addresses};
 
-/// A header may follow this many lines of titles.
+/// How many lines, other than comments, are searched for the header.
 const TITLE_LINES_MAX: usize = 12;
 const DELIMITERS: [u8; 4] = *b"\t,;|";
 
-/// The second field of a header row, besides the lookup's name.
+/// The usual names for a column of values, besides the lookup's name.
 const VALUE_WORDS: [&str; 12] = [
     "value",
     "plan",
@@ -64,17 +67,21 @@ const LENGTH_WORDS: [&str; 2] = ["length", "len"];
 /// What the column after the keys adds to an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Extent {
+    /// The key is the first address of a range, and this is the last.
     LastAddress,
+    /// A netmask or a prefix length.
     Mask,
 }
 
 /// A header row, and the roles of its columns. Columns are numbered from 0.
 pub(super) struct Header {
+    /// The number of its line.
     pub(super) line: u32,
     pub(super) separator: Separator,
     pub(super) names: Vec<Vec<u8>>,
     /// The column of the keys.
     pub(super) key: usize,
+    /// Set if the column after the keys is a part of them.
     pub(super) extent: Option<Extent>,
     /// The column of the values; `None` if the keys are bare.
     pub(super) value: Option<usize>,
@@ -232,7 +239,8 @@ impl Format {
                     continue;
                 }
                 let sample = self.row_after(line, separator, lines.clone());
-                // Over narrower rows, `;user;plan` is a header that is commented out.
+                // A line such as `;user;plan` is the header, unless the next row has fewer fields.
+                // It is then a header that was commented out, and the search goes on.
                 if !is_comment(line.text, self) || !(1..row.filled()).contains(&sample.len()) {
                     return self.header(line, separator, &row, &sample).map(Some);
                 }
@@ -279,10 +287,12 @@ impl Format {
         let key = row.get(0);
         let from = position(row.iter(), &self.from);
         let is_key_name = from == Some(0) || is_id(key);
+        // A later column is named like the lookup, as in `customer,plan`.
         if is_word(key) && position(row.iter().skip(1), &self.name).is_some() {
             return true;
         }
         if self.has_networks {
+            // A wide row in which no field can be an address is a header if any name suggests one.
             let has_names = row.len() > 2
                 && row
                     .iter()
@@ -334,6 +344,7 @@ impl Format {
         };
         // A lookup can be named after its keys, and that column then does not have the values.
         let named_value = named_value.filter(|column| *column != key || self.column.is_some());
+        // A column that is named as the values is never a mask or the end of a range.
         let extent = if named_value == Some(key + 1) {
             None
         } else {
@@ -341,6 +352,8 @@ impl Format {
         };
         let after_key = key + 1 + usize::from(extent.is_some());
         let is_other = |column: &usize| *column != key && is_any(row.get(*column), &VALUE_WORDS);
+        // Without a name, the values follow the keys. If the keys are last, an earlier column with
+        // a usual name for values has them, and otherwise the keys are bare.
         let value = match named_value {
             Some(column) => Some(column),
             None if after_key < row.filled() => Some(after_key),
@@ -366,7 +379,8 @@ impl Format {
     }
 
     /// Whether the first field is an address, and no later column that is named like an address has
-    /// one, as under `host,plan,ip_count`.
+    /// one, as under `host,plan,ip_count`. The keys are then in the first column, whatever its
+    /// name.
     fn has_networks_only_first(&self, row: &Row, sample: &Row) -> bool {
         let from = position(row.iter(), &self.from);
         let is_named =
@@ -384,6 +398,7 @@ impl Format {
     /// Guesses the column of the keys if no setting names it. Also returns another column that may
     /// be meant. `value` is the column of the values, if a name has selected it.
     fn key_of(&self, row: &Row, value: Option<usize>) -> Result<(usize, Option<usize>), String> {
+        // The first column with a name. An export can start with an unnamed column of row numbers.
         let first = row.iter().position(|name| !name.is_empty()).unwrap_or(0);
         let is_of_networks = |name: &[u8]| self.has_networks && has_any(name, &NETWORK_WORDS);
         if is_of_networks(row.get(first)) {
@@ -408,7 +423,8 @@ impl Format {
             // have a company's name.
             return Ok((first, Some(named)));
         }
-        // pandas and R leave the name of an index empty, as in `,plan`.
+        // No column is named like the keys. pandas and R leave the name of an index empty, as in
+        // `,plan`, so that column has the keys if only values follow it.
         let has_values_next = match value {
             Some(column) => column == first && !self.is_only_tested,
             None => is_of_values(row.get(first)),
@@ -422,6 +438,8 @@ impl Format {
         if is_named_after_keys {
             return Ok((first, None));
         }
+        // The first column has the keys unless it is named as the values. Even then it does, if no
+        // rule reads values or there is no other column.
         if Some(first) != value || self.is_only_tested || row.filled() == first + 1 {
             return Ok((first, None));
         }
@@ -436,6 +454,10 @@ impl Format {
     }
 
     /// Whether a header such as `name,tier,customer_id` starts with keys and their values.
+    ///
+    /// `name` is also a usual name for values, so the first column could be taken for those. It is
+    /// not, if the second column is named like values too. A remark such as `comment` counts only
+    /// if no rule reads the values.
     fn has_names_first(&self, row: &Row) -> bool {
         let second = row.get(1);
         let is_value = self.is_only_tested || !is_any(second, &REMARK_WORDS);
@@ -450,6 +472,8 @@ impl Format {
         }
         let name = row.get(key + 1);
         let field = sample.get(key + 1);
+        // `length` means a prefix length only by itself or beside a word such as `ip`, and not in
+        // `ban_length`.
         let is_length =
             words_of(name).all(|word| is_any(word, &LENGTH_WORDS)) || has_any(name, &NETWORK_WORDS);
         let (extent, is_possible) = if are_ends(row.get(key), name) {

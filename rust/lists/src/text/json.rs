@@ -34,7 +34,7 @@ use super::rows::{Line, Lines, trim};
 struct Selection<'f> {
     format: &'f Format,
     path: JsonPath,
-    /// Whether the names of an object's members are keys.
+    /// Whether the names of an object's members are keys, as with the path `$.*`.
     has_names: bool,
     /// The names that an object of the document has twice.
     repeated: HashSet<String>,
@@ -44,7 +44,7 @@ struct Selection<'f> {
     entries: u32,
     /// The first object that is listed although it lacks the member with the value.
     first_without_value: Option<u32>,
-    /// Whether any object has that member.
+    /// Whether any object has that member. Objects without it get a warning only if others have it.
     has_value: bool,
 }
 
@@ -64,7 +64,8 @@ fn ends_in_wildcard_or_filter(path: &str) -> bool {
     if !path.ends_with(']') {
         return path.ends_with('*');
     }
-    // What precedes a bracket within a filter or a name is no path.
+    // A bracket can also be inside a filter or a quoted name. It starts a segment only if the text
+    // before it is a complete path.
     let starts_segment =
         |at: usize| JsonPath::parse(path[..at].trim_end_matches(['.', ' '])).is_ok();
     let last = path.rmatch_indices('[').find(|(at, _)| starts_segment(*at));
@@ -133,7 +134,7 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
     }
 }
 
-/// The member with a name, which may be spelt as a column's.
+/// The member with a name. Like a table's column, it may differ in case and punctuation.
 fn member<'v>(object: &'v Map<String, Value>, name: &str) -> Option<&'v Value> {
     object.get(name).or_else(|| {
         let at = position(object.keys().map(String::as_bytes), name)?;
@@ -185,6 +186,8 @@ impl Selection<'_> {
         has_selected
     }
 
+    /// Adds a selected node, or each item of an array. Those items do not get the array's name as
+    /// their key, so `$.*` reads `{"eu": ["ann", "bob"]}` as two bare keys.
     fn add(&mut self, name: Option<&str>, node: &Value, collector: &mut Collector<'_>) {
         let Value::Array(items) = node else {
             return self.add_one(name, node, collector);
@@ -196,6 +199,7 @@ impl Selection<'_> {
 
     fn add_one(&mut self, name: Option<&str>, node: &Value, collector: &mut Collector<'_>) {
         self.entries = self.entries.saturating_add(1);
+        // Messages number a document's entries, and in JSON lines the lines.
         if self.line.is_none() {
             collector.count_entries();
         }
@@ -246,8 +250,8 @@ impl Selection<'_> {
                 key = format!("{key}-{last}").into();
             }
         }
-        // Without the member, the key is bare if no rule reads values. Otherwise the value is
-        // empty, which leaves the row out.
+        // Without the member, the key is bare if no rule reads values (`is_only_tested`) and
+        // `column` asks for none. Otherwise the value is empty, which leaves the row out.
         let value = match member(object, format.column.as_deref().unwrap_or(&format.name)) {
             Some(value) => Some(text_of(value)?),
             None if format.is_only_tested && format.column.is_none() => None,

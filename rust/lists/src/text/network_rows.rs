@@ -78,6 +78,7 @@ impl NetworkRows {
                 joined = [first, last].join(&b'-');
                 2
             }
+            // Several keys, unless the second field is just the network that the first is in.
             [first, second, ..] if networks > 1 && are_all_keys && !lies_in(first, second) => {
                 for network in &fields[..networks] {
                     collector.add(line, network, None);
@@ -85,6 +86,8 @@ impl NetworkRows {
                 return Ok(());
             }
             [first, second, ..] => {
+                // Only the first field is the key. If more looks like an address or a prefix
+                // length, a range or a network may have been meant.
                 let has_another = fields[1..].iter().any(|field| is_network(field));
                 if has_another || is_network_with_length(first, second) {
                     collector.remark(Remark::NetworkAsValue, line);
@@ -99,6 +102,8 @@ impl NetworkRows {
                 fields.len()
             ));
         }
+        // A key with nothing after it is bare. An empty field leaves the row out, unless no rule
+        // reads values.
         let value = match row.get(used) {
             [] if is_only_tested || row.len() == used => None,
             value => Some(value),
@@ -107,8 +112,8 @@ impl NetworkRows {
         Ok(())
     }
 
-    /// Whether the two addresses that start a row are the ends of a range: they are those of a
-    /// network, or go on where the row before ended.
+    /// Whether the two addresses that start a row are the ends of a range: they bound a network or
+    /// whole blocks of 256 addresses (`is_aligned`), or go on where the last range ended.
     ///
     /// # Errors
     /// They are all that a row of a block list has, and may as well be two hosts.

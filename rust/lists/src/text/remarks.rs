@@ -109,11 +109,13 @@ impl Remark {
             let Ok(text) = std::str::from_utf8(key) else {
                 return Some(Remark::NotUtf8);
             };
+            // Unicode's combining accents. A request is likely to have the composed character.
             let is_combining = |c: char| ('\u{300}'..='\u{36f}').contains(&c);
             return text.contains(is_combining).then_some(Remark::Decomposed);
         }
         match key {
             [b'\'', .., b'\''] => Some(Remark::SingleQuotes),
+            // What spreadsheets make of numbers: `="007"`, `42.0` and `1.2E+15`.
             [b'=', b'"', .., b'"'] => Some(Remark::Reformatted),
             [whole @ .., b'.', b'0'] if whole.iter().all(u8::is_ascii_digit) => {
                 Some(Remark::Reformatted)

@@ -27,8 +27,8 @@ pub(super) enum Separator {
 }
 
 impl Separator {
-    /// Guesses the separator from one line: its first comma or semicolon outside quotes, unless it
-    /// has a tab, or else blanks. `None` if the line has only one field.
+    /// Guesses the separator from one line. A line without tabs is split at its first comma or
+    /// semicolon outside quotes, and any other line at blanks. `None` if it has only one field.
     pub(super) fn of(line: &[u8]) -> Option<Separator> {
         let line = without_comment(line);
         let mut is_quoted = false;
@@ -148,7 +148,9 @@ impl<'t> Iterator for Lines<'t> {
 /// The fields of one row, without the space around them. Its memory serves row after row.
 #[derive(Default)]
 pub(super) struct Row {
+    /// The text of all fields, without their quotes.
     bytes: Vec<u8>,
+    /// Where each field is in `bytes`. `get` trims it.
     fields: Vec<Range<usize>>,
 }
 
@@ -209,7 +211,7 @@ impl Row {
     }
 
     /// Cuts a comment off the last field, and returns whether there was one. `is_comment` gets the
-    /// text after a `#` that follows a blank.
+    /// text after a `#` that follows a space.
     pub(super) fn cut_comment(&mut self, is_comment: impl Fn(&[u8]) -> bool) -> bool {
         let Some(range) = self.fields.last_mut() else {
             return false;
@@ -256,6 +258,7 @@ impl Csv {
             written += bytes;
             fields += ends;
             match result {
+                // The next call has no input, which tells csv_core that the text has ended.
                 ReadRecordResult::InputEmpty => {}
                 ReadRecordResult::OutputFull => row.bytes.resize(2 * row.bytes.len(), 0),
                 ReadRecordResult::OutputEndsFull => self.ends.resize(2 * self.ends.len(), 0),
@@ -314,6 +317,7 @@ impl Csv {
             }
             let rest = &record[end..];
             let length = memchr::memchr(self.delimiter, rest).unwrap_or(rest.len());
+            // Text follows the closing quote, so that quote probably opens a field of a later row.
             if end > 0 && !rest[..length].trim_ascii().is_empty() {
                 return false;
             }

@@ -28,8 +28,9 @@ struct Table<'f> {
     header: Option<Header>,
     /// `None` while every line has had one field.
     separator: Option<Separator>,
+    /// The reader for a separator other than blanks, once a line has needed it.
     csv: Option<Csv>,
-    /// The number of fields of the first row.
+    /// The number of fields of the first row of data.
     width: Option<usize>,
     /// The number of rows of data so far.
     rows: u64,
@@ -124,6 +125,7 @@ impl Table<'_> {
     /// Whether a comment could also be a row whose first field starts with the comment sign, such
     /// as `#general,pro`.
     fn resembles_row(&mut self, line: Line<'_>, row: &mut Row) -> bool {
+        // `# text` and `#---` are plain comments, and no address starts with a comment sign.
         let is_spaced = match line.text.trim_ascii() {
             [b'#', next, ..] | [b'/', b'/', next, ..] => !next.is_ascii_alphanumeric(),
             _ => true,
@@ -181,6 +183,7 @@ impl Table<'_> {
             Some(header) => header.value.unwrap_or(header.key).max(header.key) + 1 == row.len(),
             None => row.len() <= 2,
         };
+        // In a quoted field, a number sign is text.
         if is_value_last
             && !line.text.trim_ascii_end().ends_with(b"\"")
             && row.cut_comment(is_comment)
@@ -207,7 +210,10 @@ impl Table<'_> {
     }
 
     /// Refuses a row that is not as wide as the header: it has lost a field, or has a separator in
-    /// one. Empty fields at the end of the header, or of every row, do not count.
+    /// one.
+    ///
+    /// A row may lack the header's last columns if those have no names. It may also have further
+    /// empty fields, if the first row has as many, as when an export ends every row in a separator.
     fn check_width(&mut self, row: &Row) -> Result<(), String> {
         let width = *self.width.get_or_insert(row.len());
         let Some(Header { names, .. }) = &self.header else {
@@ -260,6 +266,8 @@ impl Table<'_> {
                 collector.remark(Remark::NotListed, line);
                 return Ok(());
             }
+            // In a column that was named as the values, `NULL` leaves the row out even if no rule
+            // reads them.
             Some(value) if header.is_value_named && is_null(value) => Some(&b""[..]),
             value => value,
         };
@@ -274,6 +282,7 @@ impl Table<'_> {
                 collector.add(line, &[key, next].join(&b'/'), value);
             }
             _ => {
+                // An address as the value may be the end of a range that was not recognised.
                 let is_guessed = self.format.has_networks && !header.is_value_named;
                 if is_guessed && value.is_some_and(addresses::is_network) {
                     collector.remark(Remark::NetworkAsValue, line);
@@ -301,6 +310,8 @@ impl Table<'_> {
                 "it has {count} fields; write `key value`, with quotes around one that has spaces"
             ));
         }
+        // Prices are read strictly: `small 0,6` would split at its decimal comma, and give the key
+        // `small 0` a price of 6.
         let is_split_key = row.get(0).contains(&b' ') && !line.text.contains(&b'"');
         if self.format.checker.has_weights() && (row.filled() > 2 || is_split_key) {
             return Err(
@@ -360,6 +371,8 @@ impl Table<'_> {
             .separator
             .map_or("one key in each line", Separator::describe);
         let Some(header) = &self.header else {
+            // A single line such as `ann,bob,cy` is read as one key, but was probably meant as
+            // several.
             if self.rows == 1
                 && self.format.is_only_tested
                 && !self.format.has_networks
@@ -371,6 +384,8 @@ impl Table<'_> {
             }
             return collector.describe(format!("it has {fields}, and no header"));
         };
+        // A sentence such as `no such plan` can pass for a header. It must not become an empty
+        // list.
         if self.rows == 0 && header.separator == Separator::Blanks && header.names.len() > 1 {
             collector.reject(1, "it is one line of words, like an error message");
         }
