@@ -50,6 +50,9 @@ impl AfterAccess {
     }
 
     /// Refuses to defer only some rules of a `gabion_domain`, since they depend on each other.
+    ///
+    /// For example, one rule of a domain can replace another. Naming a rule is harmless if the
+    /// whole domain is deferred anyway.
     pub(crate) fn check_domain(&self, catalog: &Catalog, domain: &str) -> Result<(), ConfError> {
         let rules = catalog.table.request_rules(domain.as_bytes());
         if self.defers(domain) {

@@ -61,7 +61,7 @@ impl Status {
 pub struct Ask {
     /// The caller's index of the rule.
     pub rule: u16,
-    /// Index of its zone.
+    /// Index of its zone, which is a piece of shared memory with one table of counters.
     pub zone: u16,
     /// Index in the zone's table.
     pub index: u16,
@@ -69,7 +69,8 @@ pub struct Ask {
     pub key: Key,
     /// The rule's mode.
     pub mode: Mode,
-    /// The limit of the request's tier, or `None` for the rule's own limit.
+    /// The limit of the request's tier (its class of client, such as a paid plan), or `None` for
+    /// the rule's own limit.
     pub limit: Option<u32>,
     /// Whether to charge now, only read, or charge after the response.
     pub counted: Counted,
@@ -116,7 +117,8 @@ pub type Asks = ArrayVec<Ask, RULES_PER_REQUEST_MAX>;
 pub struct Answer {
     /// The outcome.
     pub status: Status,
-    /// The rule that the `$gabion_*` variables describe, and its reading.
+    /// The rule that the `$gabion_*` variables describe, and its *reading*: the limit, the
+    /// remaining quota and the time of the reset.
     pub shown: Option<(u16, Shown)>,
     /// Whether response headers describe that rule too, which requires it to be enforced.
     pub in_headers: bool,
@@ -126,6 +128,7 @@ pub struct Answer {
 pub(crate) type InHeaders = Option<(u16, Shown)>;
 
 impl Answer {
+    /// The answer for a request that is admitted with no figures to show.
     #[cfg(feature = "ngx-module")]
     pub(crate) const PASSED: Answer = Answer {
         status: Status::Passed,
@@ -145,6 +148,9 @@ impl Answer {
     }
 
     /// Converts the pipeline's summary. `admitted` is the status unless a rule is over its limit.
+    ///
+    /// The second result is the enforced rule for the headers. It is separate because the variables
+    /// show the dry-run rule instead, if that would have denied the request.
     #[inline(always)]
     pub(crate) fn new(admitted: Status, summary: &Summary<'_>) -> (Answer, InHeaders) {
         let status = if summary.denied {
@@ -178,6 +184,7 @@ impl<M: Mem> Store for Tables<'_, '_, M> {
         self.0(zone)
     }
 
+    /// An `Ask` has only a hashed key, from which the key of release 0.1 cannot be computed.
     fn legacy_key(&self, _: &Check) -> Option<Key> {
         None
     }

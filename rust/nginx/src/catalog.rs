@@ -9,6 +9,12 @@
 //! A zone's layout does not depend on the order of its rules, and two rules never share counters by
 //! accident. The name of a zone's shared memory changes whenever its layout does, so nginx reuses
 //! only compatible memory on a reload. This module plans zones but does not access them.
+//!
+//! A rule's *descriptors* are the named parts of its key, and a *binding* gives one of them its
+//! template. A rule with `match: request` has no bindings, and reads *attributes* that all such
+//! rules share. `RuleWords` are the parsed arguments of one directive. A *member* is one instance
+//! in a cluster, and a *local* rule is not shared with other members. *Tiers* give one rule
+//! different limits for different clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +53,8 @@ const DIRECTIVE: &str = "gabion_limit_rule";
 pub struct Bound {
     /// The rule.
     pub rule: Rule,
-    /// Identifies its counters.
+    /// A hash of the settings that define its counters, by which they are recognised on other
+    /// members and after a reload.
     pub identity: CounterIdentity,
     /// Where each descriptor's value comes from, in the rule's order.
     pub bindings: Vec<Binding>,
@@ -96,6 +103,8 @@ impl ZonePlan {
     /// Whether this is a hidden zone, which keeps the counts of rules that reloads have removed
     /// from the configured zone of the same name. A hidden zone has specifications, but no rules of
     /// the catalog.
+    ///
+    /// The counts are kept in case a later reload brings those rules back.
     pub(crate) fn is_hidden(&self) -> bool {
         self.rules.len() < self.subs.len()
     }
@@ -117,9 +126,10 @@ pub struct FlagPlace {
     pub zone: usize,
     /// Index of the rule in the zone's table.
     pub index: u16,
-    /// Which of the rule's flags it is.
+    /// Which of the rule's flags it is: 0 for the rule's own, and 1 for that of its `charge`.
     pub slot: usize,
-    /// The hash of the flag's name.
+    /// The hash of the flag's name. The zone stores it beside the setting, to tell which flag that
+    /// setting belongs to.
     pub name: Option<u64>,
 }
 
@@ -154,12 +164,15 @@ impl Catalog {
             apply_instance_settings(bound, settings)?;
         }
         check_names(&rules)?;
+        // The table gets the rules without their bindings. `attributes_with_receiver` is the
+        // derived attributes, together with the URL that receives events.
         let plain = rules.iter().map(|b| b.rule.clone()).collect();
         let table = RuleTable::with_attributes(plain, &settings.attributes_with_receiver()?)
             .map_err(|errors| ConfError::new(DIRECTIVE, "", joined(errors.iter())))?;
         check_costs(&rules, &table, settings, &mut notices)?;
         let sources = sources::resolve(&table, settings, &mut notices)?;
         let mut catalog = Catalog {
+            // Makes the keys of token buckets independent of their rate and burst.
             table: Arc::new(table.with_replayed_buckets()),
             flags: Vec::new(),
             sources,
@@ -211,6 +224,8 @@ impl Catalog {
             let mut specs =
                 TableSpecs::of_subset(&self.table, order, |mode| mode != Mode::Unlimited);
             for (at, bound) in rules.iter().map(|rule| &self.rules[*rule]).enumerate() {
+                // A local rule is not replicated. A shared bucket is replicated precisely enough
+                // for the smallest burst that any location gives it.
                 if settings.is_local(&bound.rule.name, bound.zone) {
                     specs.keep_local(at);
                 } else if let Some(burst) = settings.sharing.least_bursts.get(&bound.rule.name) {
@@ -237,14 +252,15 @@ impl Catalog {
         }
     }
 
-    /// The total size of the zones that hold rules, and all of those rules.
+    /// The total size of the zones that hold rules, and the pump's specifications of those rules.
+    /// Gossip sizes its memory from both.
     pub(crate) fn capacity_specs(&self) -> (u64, Vec<SubSpec>) {
         let used = self.zones.iter().filter(|zone| !zone.subs.is_empty());
         let rules = used.clone().flat_map(|zone| zone.pump.clone());
         (used.map(|zone| zone.bytes).sum(), rules.collect())
     }
 
-    /// Whether any rule has `reserve`.
+    /// Whether any rule has `reserve`, and so holds an estimate until a request's cost is known.
     #[cfg(feature = "ngx-module")]
     pub(crate) fn reserves(&self) -> bool {
         let mut rules = (0..=u16::MAX).take(self.rules.len());
@@ -259,6 +275,9 @@ impl Catalog {
     }
 
     /// Whether a rule depends only on its bindings and does not affect other rules.
+    ///
+    /// A rule affects others if it `replaces` them, or if it is `last` and so skips the rules after
+    /// it.
     pub fn is_plain(&self, at: u16) -> bool {
         let Some(rule) = self.table.rule(at) else {
             return false;
@@ -326,6 +345,11 @@ impl Settings {
 }
 
 /// Gives a rule the instance's default error budget and its ordinal for strict pacing.
+///
+/// The *error budget* is the part of a limit that members may delay in order to batch updates.
+/// `pace` says how members share a limit: `fast` by gossip alone, `exact` by asking the key's
+/// owner, and `strict` by dividing it, where a member's *ordinal* selects its share. A local rule
+/// can only be `fast`.
 fn apply_instance_settings(bound: &mut Bound, settings: &Settings) -> Result<(), ConfError> {
     let rule = &mut bound.rule;
     let extensions = settings.attributes.extensions(rule);
@@ -359,6 +383,7 @@ fn check_costs(
     notices: &mut Vec<String>,
 ) -> Result<(), ConfError> {
     for (Bound { rule, .. }, at) in rules.iter().zip(0..) {
+        // A rule that counts nothing, such as a disabled one, never reads a cost.
         if !rule.mode.counts() {
             continue;
         }
@@ -385,7 +410,8 @@ fn location_suffix(words: &RuleWords) -> String {
 /// Indices of zones by name.
 type ZoneIndex<'s> = BTreeMap<&'s str, usize>;
 
-/// Binds the rules of directives, then those of the file, whose order may matter.
+/// Binds the rules of directives, and then those of the file. Each group keeps its order, which
+/// matters for options such as `last`.
 fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>, ConfError> {
     let zones: ZoneIndex<'_> = settings
         .zones
@@ -398,8 +424,8 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
         .iter()
         .map(|r| (&r.name, &r.domain))
         .collect();
-    // A directive that has the name of a rule in the file, and sets no limit, only adds bindings
-    // and conditions to that rule.
+    // A directive that has the name of a rule in the file, and sets no limit (it is `bare`), only
+    // adds bindings and conditions to that rule.
     let (for_file, declared_here): (Vec<_>, Vec<_>) = settings.rules.iter().partition(|words| {
         let Some(&domain) = in_file.get(&words.spec.name) else {
             return false;
@@ -556,6 +582,7 @@ fn bind_rule(
 ) -> Result<Bound, ConfError> {
     let wanted = words.and_then(|w| w.zone.as_deref());
     let zone = match wanted {
+        // Without `zone=`, a rule goes to the first zone.
         None => 0,
         Some(name) => zones.get(name).copied().ok_or_else(|| {
             let near = did_you_mean(nearest(
@@ -586,7 +613,8 @@ fn bind_rule(
     })
 }
 
-/// The flag that a directive names.
+/// The flag that a directive names, and whether the rule applies while it is on (`if_flag`) or off
+/// (`unless_flag`).
 fn switch(words: &RuleWords, settings: &Settings) -> Result<Option<Switch>, ConfError> {
     let (name, word, on) = match (&words.if_flag, &words.unless_flag) {
         (Some(name), _) => (name, "if_flag", true),

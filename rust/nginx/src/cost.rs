@@ -24,6 +24,7 @@ pub(crate) const MEASURES: [&str; 7] = [
     "sent_trailer_",
     "session_time",
 ];
+/// The prefix of the variables that have a value only once an upstream has been contacted.
 pub(crate) const UPSTREAM: &str = "upstream_";
 
 /// Whether a variable has one of these names. A name that ends in `_` matches as a prefix.
@@ -49,6 +50,7 @@ pub(crate) fn is_upstream_header(template: &str) -> bool {
 /// The templates of a rule's costs.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Costs {
+    /// The template of `cost=`.
     pub(crate) cost: Option<String>,
     /// The template of `reserve=`. If it is set, `cost` is read after the response.
     pub(crate) estimate: Option<String>,
@@ -87,6 +89,9 @@ impl Costs {
     }
 
     /// A warning if a constant exceeds every limit of the rule.
+    ///
+    /// The constant is what must fit at admission: the estimate if there is one, or else the cost.
+    /// A rule with `charge` adds its cost only after the response, so that need not fit.
     #[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
     pub(crate) fn warning(&self, rule: &Rule) -> Option<String> {
         let (setting, text) = match &self.estimate {

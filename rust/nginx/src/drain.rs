@@ -5,7 +5,7 @@
 //! stays until all other workers have exited, and replicates their last hits. In an upgrade it
 //! moves to a temporary port, which frees the configured one for the new master.
 //!
-//! Other files keep counts through the same operations:
+//! Reloads, stops and upgrades must lose no counts. Other files do their part of that:
 //!
 //! - `gossip::ending` passes on the hits that come after the leader has resigned.
 //! - `exact::closing` lets workers use the grants of a leader that stops.
@@ -13,6 +13,9 @@
 //! - `ffi::migration` copies the zones that a reload replaces, and [`crate::relay`] carries the
 //!   hits that old workers count afterwards.
 //! - [`crate::slots`] keeps the memory for slots.
+//!
+//! Each worker announces its *roles* to the others: it is `Serving` while it takes requests, and
+//! `Running` until it exits. The leader is the holder of a *lease* in shared memory.
 // defines: slt-14
 
 use std::sync::Arc;

@@ -18,6 +18,10 @@
 //! A request that must wait in a queue, or for the member that owns an exact key, is *parked*:
 //! nginx suspends it, and evaluates it again afterwards. The pipeline's *life cycle* tracks such a
 //! request, and any request that holds a slot or is charged after its response.
+//!
+//! A rule's key comes from its *bindings*, each a template, or from *attributes* that the rules of
+//! a policy share. A *stage* is a group of limits that is decided together. A *tenant* is a value
+//! of `queue_fair_by`, and a queue serves its tenants in turn.
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -67,24 +71,32 @@ pub(crate) use state::{Sent, Stage, State};
 pub(crate) enum Variable {
     /// A rule's binding, by position.
     Binding(RuleIdx, usize),
+    /// A rule's `except_if=`.
     ExceptIf(RuleIdx),
+    /// A rule's `only_if=`.
     OnlyIf(RuleIdx),
+    /// A rule's `cost=`.
     Cost(RuleIdx),
+    /// A rule's `reserve=`, which is held until the cost is known.
     Estimate(RuleIdx),
     /// A rule's `queue_fair_by=`.
     Tenant(RuleIdx),
     /// The `queue_fair_by=` of the `gabion_limit_conn` whose zone has this rule.
     TenantOfCap(RuleIdx),
-    /// An attribute, by slot.
+    /// An attribute, by its number.
     Attribute(usize),
+    /// The response's status.
     Status,
 }
 
 /// A condition to log for the operator.
 #[derive(Clone, Copy)]
 pub(crate) enum Warning<'a> {
+    /// This rule has let the request pass without counting it.
     Uncounted(&'a Bound, Cause),
+    /// The zone of this rule is so full that it has dropped live counters.
     Evictions(&'a Bound, &'a Zone<RawMem>),
+    /// This private address has sent a forwarded header, but is not a trusted proxy.
     UntrustedPeer(IpAddr),
     /// Every request so far has lacked this rule's key.
     NeverMatched(RuleIdx),
@@ -110,6 +122,7 @@ pub(crate) trait RequestContext {
     fn each_forwarded_header(&self, visit: &mut dyn FnMut(&[u8], &[u8]));
     /// The request target as the client sent it, whatever it has been rewritten to.
     fn target(&self) -> &[u8];
+    /// The shared table of the concurrency slots in use, if any rule needs one.
     fn slots(&self) -> Option<&dyn Slots>;
     /// Whether the rule is replicated to other members, rather than `local`.
     fn is_shared(&self, rule: RuleIdx) -> bool;
@@ -145,6 +158,7 @@ pub(crate) trait RequestContext {
 /// The rules of a location.
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
+    /// The rules that its `gabion_limit` names.
     pub(crate) rules: &'a [RuleIdx],
     /// The compiled rules of its `gabion_domain`.
     pub(crate) program: Option<&'a Program>,
@@ -164,7 +178,8 @@ pub(crate) enum Pass {
     /// All rules that have not decided the request yet.
     Whole,
     /// Rejects a request that would be denied anyway, and otherwise decides only the rules with
-    /// `delay`. A whole pass follows after `limit_req`, so that a delayed request holds no slot.
+    /// `delay`. A whole pass follows after `limit_req`, so that a delayed request holds no slot
+    /// while it waits.
     BeforeDelays {
         /// Whether a `gabion_limit_conn` has a queue.
         has_queued_caps: bool,
@@ -197,7 +212,10 @@ pub(crate) struct Scratch {
 impl Scratch {
     pub(crate) fn new(rules: usize) -> Self {
         let mut batch = Batch::with_capacity(rules);
+        // This adapter releases slots, so decisions may take them.
         batch.takes_slots = true;
+        // A worker has one set of rules and one secret, so the start of each key's hash can be
+        // cached.
         batch.cache_key_states();
         Scratch {
             batch,
@@ -210,6 +228,7 @@ impl Scratch {
 /// The result of [`Evaluator::finish_rules`].
 pub(crate) struct Decided {
     pub(crate) answer: Answer,
+    /// The enforced rule that response headers describe.
     pub(crate) in_headers: InHeaders,
 }
 
@@ -219,11 +238,13 @@ pub(crate) struct Evaluator<'a, R> {
     pub(crate) catalog: &'a Catalog,
     pub(crate) settings: &'a Settings,
     pub(crate) hasher: &'a KeyHasher,
+    /// By the catalog's index. A zone without rules has no memory, and stays unset.
     pub(crate) zones: &'a [OnceLock<Arc<Zone<RawMem>>>],
     /// This worker's number, which selects its copy of the statistics.
     pub(crate) worker: usize,
+    /// Where sampled decisions are recorded, for all workers.
     pub(crate) samples: Option<&'a gabion::sampling::Samples>,
-    /// The length of all values read so far.
+    /// The length of all values read so far, which `gabion_storage_max_descriptor_bytes` bounds.
     pub(crate) bytes: Cell<u64>,
     /// Whether a value exceeded `gabion_storage_max_key_bytes`.
     pub(crate) too_long: Cell<bool>,
@@ -256,6 +277,8 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
         self.zone(zone).map_or(0, |zone| zone.era(index.into()))
     }
 
+    /// The share of keys for which an operator has turned a flag on, or `None` for its default.
+    /// A zone keeps the effects of such commands, which it calls *orders*, beside each rule.
     fn flag(&self, flag: FlagIdx) -> Option<Share> {
         let at = self.catalog.flags.get(usize::from(flag))?;
         self.zone(at.zone)?
@@ -285,6 +308,7 @@ impl<R: RequestContext> Store for Evaluator<'_, R> {
         Some(&self.zone(zone)?.table)
     }
 
+    /// The key under which members of release 0.1 count a token bucket, for an upgrade from it.
     #[cold]
     fn legacy_key(&self, check: &Check) -> Option<Key> {
         let rule = check.rule;
@@ -306,10 +330,12 @@ impl<R: RequestContext> Store for Evaluator<'_, R> {
         Ban::of(self, check)
     }
 
+    /// The request's client, if an operator has banned or exempted its network.
     fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         self.held_client(keys, now_ms)
     }
 
+    /// The same for an address that a proxy has forwarded, and that only the check's key has.
     fn client_in_key(&self, check: &Check, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         self.forwarded_client(check.rule, keys, now_ms)
     }
@@ -352,7 +378,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         Some(self.zones.iter().find_map(OnceLock::get)?)
     }
 
-    /// Counts a request in the instance-wide statistics.
+    /// Counts a request in the instance-wide statistics. `matched` says that some rule applied.
     #[inline(always)]
     fn note_request(&self, denied: bool, matched: bool) {
         if let Some(zone) = self.first_zone() {
@@ -360,7 +386,8 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         }
     }
 
-    /// The cluster's time, by the clock offset in the zone of the batch's first check.
+    /// The cluster's time, by the clock offset in the zone of the batch's first check. It is 0 for
+    /// an empty batch, which charges nothing.
     #[inline(always)]
     fn now_ns(&self, batch: &Batch) -> u64 {
         let zone = batch.checks.first().and_then(|check| self.zone(check.zone));
@@ -398,7 +425,9 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         }
     }
 
-    /// Counts a finding, with `denial` in place of [`Counter::Denied`].
+    /// Counts a finding in its rule's statistics, with `denial` in place of [`Counter::Denied`]. A
+    /// dry run of `gabion_limit_req` or `gabion_limit_conn` passes `WouldDeny`. `denied` is the
+    /// verdict on the whole request.
     #[inline(always)]
     fn count(&self, zone: &Zone<RawMem>, finding: Finding<'_>, denied: bool, denial: Counter) {
         if let Some(add) = zone.counters(self.worker, finding.check.index.into()) {
@@ -438,6 +467,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
                 self.note_absent(rule, zone, index.into());
             }
         }
+        // Only a reason that is a failure, such as an unreadable key, has a cause.
         if let Some(cause) = counter.cause() {
             self.fail_open(rule, cause);
         }
@@ -488,6 +518,7 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
         let Some(by) = queue::fair_by(self.catalog.table.extensions(rule)) else {
             return Tenant::NONE;
         };
+        // A directive gives a template, while the rules file names an attribute.
         let value = match self.request.value(Variable::Tenant(rule)) {
             Some(value) => value.to_vec(),
             None => self.attribute_of(rule, by.as_bytes()),
@@ -495,6 +526,8 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
         Tenant::of(self.hasher, &value)
     }
 
+    /// What a newer configuration says about the rule of a queued request. A worker that a reload
+    /// has replaced cannot load that configuration, but its waiters must follow the new limits.
     fn present(&self, check: &Check) -> Option<lifecycle::Present> {
         let waiter = Waiter {
             table: &self.catalog.table,
@@ -505,6 +538,7 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
             .present(self.counter_name(check.rule)?, &Source::Rule(waiter))
     }
 
+    /// Whether a reload has moved the check's counters to a zone that this worker cannot read.
     fn has_moved(&self, check: &Check) -> bool {
         self.zone(check.zone).is_some_and(|zone| zone.is_retired())
     }

@@ -28,6 +28,7 @@ use crate::report::{Member, View};
 
 /// Gives the pipeline the rules and zones, for descriptors in place of a request.
 struct Preview<'a, M: Mem> {
+    /// The configuration and its zones.
     view: &'a View<'a, M>,
     hasher: &'a KeyHasher,
     descriptors: &'a [admin::Descriptor],
@@ -53,6 +54,7 @@ impl<M: Mem> Rules for Preview<'_, M> {
         self.hasher
     }
 
+    /// The rule's reset generation, which zones call its *era*. It is hashed into every key.
     fn generation(&self, rule: RuleIdx) -> u32 {
         let rule = &self.view.catalog.rules[usize::from(rule)];
         self.view
@@ -60,6 +62,8 @@ impl<M: Mem> Rules for Preview<'_, M> {
             .map_or(0, |z| z.era(rule.index.into()))
     }
 
+    /// The share of keys for which an operator has turned a flag on, or `None` for its default.
+    /// A zone keeps the effects of such commands, which it calls *orders*.
     fn flag(&self, flag: FlagIdx) -> Option<Share> {
         let at = self.view.catalog.flags.get(usize::from(flag))?;
         let zone = self.view.zones.get(at.zone)?.as_ref()?;
@@ -78,11 +82,13 @@ impl<M: Mem> Store for Preview<'_, M> {
         Some(&self.view.zones.get(usize::from(zone))?.as_ref()?.table)
     }
 
+    /// The key under which members of release 0.1 count a token bucket, for an upgrade from it.
     fn legacy_key(&self, check: &Check) -> Option<Key> {
         let decoded = self.decoded(self.descriptors.get(check.descriptor)?, check.rule);
         Descriptor(&borrowed(&decoded)).legacy_key(self, check.rule)
     }
 
+    /// The concurrency slots in use.
     fn slots(&self) -> Option<&dyn Slots> {
         Some(&**self.view.settings.exact.slots.get()?)
     }
@@ -96,11 +102,14 @@ impl<M: Mem> Store for Preview<'_, M> {
         Ban::of(self, check)
     }
 
+    /// The client, if any descriptor has an address in a banned or exempt network.
     fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         let descriptors = self.descriptors.iter().map(borrowed);
         Client::among(self.table(), descriptors, keys, now_ms)
     }
 
+    /// Whether the check's key has an address. If the client is only presumed from some entry, and
+    /// so may be forged, its exemption lifts only such checks.
     fn counts_by_address(&self, check: &Check) -> bool {
         let entries = self.descriptors.get(check.descriptor).map(borrowed);
         entries.is_some_and(|entries| {
@@ -113,6 +122,7 @@ fn borrowed(entries: &admin::Descriptor) -> Vec<Entry<'_>> {
     Vec::from_iter(entries.iter().map(|(key, value)| (&**key, &**value)))
 }
 
+/// Explains a request with these descriptors and a cost of `hits`, as the admin API's JSON.
 pub(crate) fn explain<M: Mem>(
     member: &Member<'_, M>,
     domain: &[u8],
@@ -131,6 +141,7 @@ pub(crate) fn explain<M: Mem>(
         hits,
         now_ns: member.now_ns(),
     };
+    // For each rule, how far the cluster may at present exceed its limit.
     let bound = |rule, _: &_| gabion::status::bound(member, rule);
     explain::explain(&request, domain, descriptors.iter().map(borrowed), &bound)
 }
@@ -160,6 +171,7 @@ impl<M: Mem> Previewed for Request<'_, M> {
             flags: &FlagStates::new(&flag),
         };
         batch.select(preview, skip, |selector| {
+            // A decision skips rules by an index. An explanation needs every rule's reason.
             selector.scan = Scan::All;
             selector.cost.hits = self.hits.into();
             for (at, given) in preview.descriptors.iter().enumerate() {
@@ -172,6 +184,8 @@ impl<M: Mem> Previewed for Request<'_, M> {
                     let applies = rules.ask_entries(rule, Descriptor(&entries).entries(), &context);
                     applies.is_ok()
                 };
+                // An unlimited rule exempts the descriptor only while it applies, which `is_on`
+                // tells.
                 rules.for_each_match_if(domain, &borrowed(given), is_on, |rule| {
                     let decoded = preview.decoded(given, rule);
                     selector.rule_by_entries(rule, Descriptor(&borrowed(&decoded)).entries());
@@ -190,6 +204,7 @@ impl<M: Mem> Previewed for Request<'_, M> {
         batch.preview(&self.zones, self.now_ns)
     }
 
+    /// The verdict, and the rate-limit headers of every family, since no location selects some.
     fn answer(&self, summary: &Summary<'_>) -> Answer {
         let mut headers = Vec::new();
         if let Some(finding) = summary.enforced {

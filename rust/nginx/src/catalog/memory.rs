@@ -18,7 +18,8 @@ use gabion::table::SubSpec;
 const WIDE_LIMIT: u32 = 1 << 23;
 
 /// The zone's name with a hash of everything that determines the meaning of its rows: each rule's
-/// identity, row layout and cardinality, the tiers of token buckets, and the counter secret.
+/// identity, row layout and cardinality (its cap on keys), the tiers of token buckets, and the
+/// *counter secret* under which `hasher` hashes keys.
 pub(crate) fn memory_name(
     name: &str,
     subs: &[SubSpec],
@@ -39,6 +40,7 @@ pub(crate) fn memory_name(
             // A window that counts in units of several hits has an extra word too.
             Some(window) if window.unit() > 1 => format!("{}|units", window.limit >= WIDE_LIMIT),
             Some(window) => format!("{}", window.limit >= WIDE_LIMIT),
+            // A token bucket's whole plan counts, including its rate and burst.
             None => sub
                 .plan
                 .as_bucket()
@@ -52,6 +54,7 @@ pub(crate) fn memory_name(
     }
     // Only a hash keyed by the secret goes into the name, which does not reveal the secret.
     let secret = hasher.map(|h| h.key(&CounterIdentity([0; 16]), &[], 0).to_bytes());
+    // The hasher takes named entries. The names only keep the two parts apart.
     let entries: [(&[u8], &[u8]); 2] = [
         (b"a", &text),
         (b"b", secret.as_ref().map_or(&[], |s| s.as_slice())),

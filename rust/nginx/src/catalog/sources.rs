@@ -42,12 +42,13 @@ pub(crate) const DEFAULTS: [(&str, &str); 7] = [
 pub(crate) const REMOTE_ADDRESS: &str = "remote_address";
 const STATUS: &str = "status";
 
-/// The sources by slot; empty when no level uses attributes.
+/// The sources by slot; empty when no server or location uses attributes.
 pub(super) fn resolve(
     table: &RuleTable,
     settings: &Settings,
     notices: &mut Vec<String>,
 ) -> Result<Vec<SourceText>, ConfError> {
+    // The domains and rules that some `gabion_domain` or `gabion_limit` applies.
     let named = &settings.named;
     let mut requests = table
         .rules()

@@ -11,6 +11,9 @@
 //! A dry run of `gabion_limit_req`, called a [`Trial`], charges its zones. If the target of a
 //! redirect enforces one of those zones, it judges that charge by its own burst and delay. So the
 //! request is limited, and still counts once.
+//!
+//! A *stage* is a group of limits that is decided together, before or after nginx's access checks.
+//! A request's `State` keeps each stage's results across internal redirects.
 
 use std::iter;
 use std::time::Instant;
@@ -32,6 +35,7 @@ use crate::limit_req::Bucket;
 /// The derived order compares the fields from the first to the last, so their order matters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Delay {
+    /// False in a dry run, which only reports the delay.
     pub(crate) is_enforced: bool,
     pub(crate) ms: u64,
     pub(crate) rule: RuleIdx,
@@ -56,7 +60,7 @@ impl Delay {
 pub(crate) struct Limited<'b> {
     pub(crate) answer: Answer,
     pub(crate) delay: Option<Delay>,
-    /// The zone that rejects or delays the request, and its excess.
+    /// The zone that rejects or delays the request, and its excess in thousandths of a request.
     pub(crate) cause: Option<(&'b Bucket, u64)>,
 }
 
@@ -158,12 +162,16 @@ impl<R: RequestContext> Evaluator<'_, R> {
             },
         );
         match Unfinished::unless(progress, start) {
+            // Admitted at once, which a dry run never is.
             Ok(summary) => self.limited(buckets, false, start, &summary),
             Err(unfinished) => self.finish_buckets(buckets, (dry_run, exact), unfinished, batch),
         }
     }
 
     /// Continues with buckets that have denied the request, or that are not charged yet.
+    ///
+    /// For an exact zone, `begin` asks the key's owner, and returns false if the request is parked.
+    /// `conclude` then ends the owner's grant, once the request is decided.
     #[inline(never)]
     pub(crate) fn finish_buckets<'b>(
         &self,
@@ -198,7 +206,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         limited
     }
 
-    /// Counts and samples the request as a whole.
+    /// Counts and samples the request as a whole. It counts once in the totals, unless a later
+    /// location rejects it. `None` if no bucket had a key.
     #[inline(always)]
     fn limited<'b>(
         &self,
@@ -261,6 +270,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let mut check = Check::new(applies, self.locate(rule), Mode::Enforce, Cost::ONE);
         check.is_trial = dry_run;
         let table = self.table();
+        // Any state but `Off` makes the pipeline apply the rule's `ban`. `is_rare` is a quick test
+        // that is true of every such rule.
         if table.is_rare(rule) && table.extensions(rule).ban_seconds.is_some() {
             check.ban = BanState::Clear;
         }
@@ -276,6 +287,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// The delay that a rule with `delay` imposes.
     fn delay_of(&self, finding: Finding<'_>) -> Option<Delay> {
         let check = finding.check;
+        // `delay` is how much of the burst passes without a wait.
         let undelayed = self.table().extensions(check.rule).delay?;
         let sub = &self.catalog.zones[usize::from(check.zone)].subs[usize::from(check.index)];
         let ms = finding.delay_ns(&sub.plan, undelayed) / 1_000_000;
@@ -304,6 +316,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             .filter(|bucket| !counted.contains(&bucket.rule))
             .filter_map(|bucket| Some(judge(bucket, trial.charge_of(bucket)?)));
         if let Some(rejected) = judged.clone().find(is_rejected) {
+            // The pipeline has not seen this rejection, so it is counted here.
             let (bucket, _) = rejected.cause?;
             let (zone, index) = self.locate(bucket.rule);
             let add = self.zone(zone)?.counters(self.worker, index.into())?;
@@ -330,7 +343,9 @@ pub(crate) struct Charged {
 /// One location's dry run. It lives in the request's pool.
 pub(crate) struct Trial<'r> {
     pub(crate) stage: Stage,
+    /// Its charge to each zone.
     pub(crate) charged: &'r [Charged],
+    /// The dry run before it, in an earlier stage or location.
     pub(crate) previous: Option<&'r Trial<'r>>,
 }
 
@@ -339,7 +354,8 @@ impl Trial<'_> {
         iter::successors(Some(self), |trial| trial.previous)
     }
 
-    /// Whether a further dry run in `stage` is skipped, as in nginx.
+    /// Whether a further dry run in `stage` is skipped, since one has been made. nginx also
+    /// evaluates `limit_req` only once for a request.
     pub(crate) fn covers(&self, stage: Stage) -> bool {
         self.history().any(|trial| trial.stage.covers(stage))
     }
@@ -373,7 +389,8 @@ impl Scratch {
         counted.map(|bucket| bucket.rule)
     }
 
-    /// What the dry run that was just decided has charged, unless it found the request excessive.
+    /// What the dry run that was just decided has charged. That is nothing if any zone would have
+    /// rejected the request, and leaves out the zones that failed open.
     pub(crate) fn charged<'s>(
         &'s self,
         buckets: &'s [Bucket],

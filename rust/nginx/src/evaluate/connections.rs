@@ -8,6 +8,10 @@
 //! `ffi::limit_conn` calls `Evaluator::limit_conn`, and keeps the slots until the request ends.
 //! Each zone is one concurrency rule of the catalog, and a *check* is that rule with the request's
 //! key. A request that must wait is *parked*: nginx suspends it, and calls the handler again later.
+//!
+//! In an *exact* zone, the member that owns a key grants its slots. A *dry run* (or *trial*)
+//! reports a rejection or a wait, but lets the request pass. A *tenant* is a value of
+//! `queue_fair_by`, and a queue serves its tenants in turn.
 
 use gabion::pipeline::clients::Client;
 use gabion::pipeline::lifecycle::{self, Decided, First, Present};
@@ -41,6 +45,8 @@ pub(crate) struct Cap {
 }
 
 impl Cap {
+    /// Prepares a directive (`limit`) whose zone has this rule. `None` if the rule is no
+    /// concurrency rule, or a number is out of range.
     pub(crate) fn new(
         limit: &Limit,
         catalog: &Catalog,
@@ -63,6 +69,7 @@ impl Cap {
             number: limit.size.try_into().ok()?,
             queue: limit.queue,
             level_id,
+            // Makes the check take a slot, under this directive's limit.
             check: check.metered(*table.meter(rule)?, limit.size),
         })
     }
@@ -137,6 +144,8 @@ impl<R: RequestContext> lifecycle::Host for Capped<'_, '_, R> {
         Tenant::of(self.evaluator.hasher, value.unwrap_or_default())
     }
 
+    /// The cap that a newer configuration has at the same level, for a request that has waited
+    /// through a reload.
     fn present(&self, check: &Check) -> Option<Present> {
         let cap = self.caps.iter().find(|cap| cap.rule == check.rule)?;
         let name = self.evaluator.catalog.table.counter_name(check.rule)?;
@@ -189,6 +198,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
             }
             return None;
         }
+        // Taking a free slot directly would bypass the key's owner or its waiters. A resumed
+        // request has a life cycle to conclude.
         let has_slots = if may_wait || self.request.is_resumed() {
             false
         } else {
@@ -228,6 +239,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             caps,
         };
         let now_ns = self.now_ns(batch);
+        // This previews the batch. Only its finding of a refusal is of interest here.
         lifecycle::delay_first(batch, &capped, false, now_ns) == First::Refusal
     }
 
@@ -251,6 +263,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
 
     /// Decides through the life cycle. As in nginx, the first zone that is full is reported, and a
     /// dry run that would be rejected holds no slot.
+    ///
+    /// `begin` joins the queues and asks the owners, and returns false if the request is parked. A
+    /// dry run never waits, and is previewed first so that it is not denied.
     #[inline(never)]
     fn limit_conn_slowly(
         &self,
@@ -280,6 +295,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             self.request
                 .conclude(Stage::LimitConn, batch, self, decided);
         }
+        // Marks the checks only now, so that the denial below is recorded as that of a dry run.
         set_trial(batch, dry_run);
         let Some(full) = batch.findings().find(|found| found.said() == Said::Denied) else {
             return Some(Answer::PASSED);

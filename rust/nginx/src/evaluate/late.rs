@@ -21,6 +21,9 @@ use crate::reported::{Reported, Upstream};
 
 /// What the life cycle has saved from before internal redirects, and the request's current
 /// upstream.
+///
+/// `Reported::before` gives the answers of the earlier upstreams, and `standing` those of them that
+/// came after the last failed one.
 type Earlier<'e> = (&'e Reported, Option<Upstream>);
 
 impl<R: RequestContext> Evaluator<'_, R> {
@@ -49,6 +52,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     /// A check's real cost, from `cost=` or else from the rule's price. `None` if it is unknown.
+    ///
+    /// `check.hits` is the estimate from admission. An `Amount` is either exact, or a lower bound
+    /// if some upstream has not reported its part.
     fn late_cost(&self, check: &Check, is_unserved: bool, earlier: Earlier<'_>) -> Option<u64> {
         let variable = Variable::Cost(check.rule);
         if let Some(sum) = self.sum_of_costs(check.rule, earlier) {
@@ -104,10 +110,15 @@ impl<R: RequestContext> Evaluator<'_, R> {
                 .value(Variable::Attribute(slot))
                 .unwrap_or_default()
         };
+        // The current upstream is priced first. If it lacks a header, a weight is taken from an
+        // earlier upstream, and an amount that was reported earlier is 0. A *slot* is an
+        // attribute's number.
         let latest = kept.given(upstream, read);
         let mut sum = self.with_attributes_given(&latest, |values| {
             price::of_request(table, rule, Kind::Cost, values, invalid)
         })?;
+        // Each earlier upstream adds only the terms whose amounts it has reported, with its own
+        // headers in place of the current ones.
         for answer in kept.before(upstream) {
             let reported = answer.headers.iter().filter(|(_, value)| !value.is_empty());
             let is_reported = |name: &str| {
@@ -135,6 +146,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             now_ns,
             record: &mut |finding: Finding<'_>| {
                 self.record(finding, false, Counter::Denied);
+                // The rule has `notify`, which raises an event when a key reaches a threshold.
                 if finding.check.notifies {
                     // The event has no text of the key, whose variables may have changed since the
                     // admission.

@@ -45,6 +45,7 @@ struct Origin {
 /// The origins of a level's two directives, and the rules and the domain that they select.
 #[derive(Default)]
 pub(crate) struct Origins {
+    /// Indexed by `Directive`.
     directives: [Origin; 2],
     pub(crate) rules: Vec<RuleIdx>,
     pub(crate) domain: Option<Box<str>>,
@@ -61,6 +62,10 @@ impl Origins {
     }
 
     /// Merges with the enclosing level. `block` is the kind of this level.
+    ///
+    /// A server's directive is never its own, since it is only a default for its locations. A
+    /// branch takes its location's answer. The level's own directive, if any, replaces the
+    /// enclosing one.
     pub(crate) fn inherit(&mut self, above: &Origins, block: Block) {
         for (origin, above) in self.directives.iter_mut().zip(&above.directives) {
             origin.replaced.clone_from(&above.replaced);

@@ -6,6 +6,11 @@
 //! - A rule that has already decided the request is *settled*, and does not count it again.
 //! - A rule that the target only inherits is *replaced* if an earlier location overrode that
 //!   directive and charged the request under its own rules.
+//!
+//! The *directives* are `gabion_limit`, which names rules, and `gabion_domain`, which selects a
+//! group of them. `Origins` say at which level of the configuration a location's directives were
+//! written. An *outcome* is the statistic that a rule counted for the request: its verdict, or the
+//! reason why it was skipped.
 
 use std::hint::cold_path;
 use std::iter;
@@ -41,7 +46,7 @@ pub(crate) struct Evaluation<'r> {
     /// `gabion_limit` and `gabion_domain`, since the target of a redirect may have further rules. A
     /// rejection ends the stage whatever this says.
     pub(crate) is_final: bool,
-    /// The checks whose limit exceeds 32 bits.
+    /// The checks (rules with their keys) whose limit may exceed the 32 bits that `answer` has.
     pub(crate) wide: &'r [Check],
     /// What happened to each rule. Sorted by rule if there are more than [`UNSORTED_MAX`].
     pub(crate) outcomes: &'r [(RuleIdx, Counter)],
@@ -73,6 +78,8 @@ impl Scratch {
         let mut charged_by = ChargedBy::default();
         for finding in self.batch.findings() {
             let check = finding.check;
+            // A rule with `charge` counts after the response, and one that `holds` takes a slot or
+            // a reservation.
             let charges_on_admission = rules.rule(check.rule).is_some_and(|rule| {
                 rule.mode == Mode::Enforce && rule.charge.is_none() && !rules.holds(check.rule)
             });
@@ -109,6 +116,9 @@ impl Scratch {
 
 impl Evaluation<'_> {
     /// A first evaluation with limits of 32 bits.
+    ///
+    /// It is final unless the request passed uncounted, in which case a later location may count
+    /// it.
     #[inline(always)]
     pub(crate) fn new(answer: Answer, delay: Option<Delay>) -> Self {
         Evaluation {
@@ -155,8 +165,9 @@ impl Evaluation<'_> {
             .any(|evaluation| evaluation.outcome(rule).is_some_and(&test))
     }
 
-    /// Whether a rule has charged the request here that `target` would not get from the same
-    /// directive.
+    /// Whether this location (`source`) has charged the request through a directive that `target`
+    /// does not share with it. A charge through a shared directive is no substitute for the
+    /// target's rules.
     fn has_charged_instead(&self, source: &Origins, target: &Origins) -> bool {
         (self.charged_by.limit && !source.shares(target, Directive::Limit))
             || (self.charged_by.domain && !source.shares(target, Directive::Domain))
@@ -167,8 +178,10 @@ impl Evaluation<'_> {
     fn remove_settled(&self, rules: &RuleTable, scratch: &mut Scratch) {
         scratch.batch.checks.retain(|check| {
             !self.any(check.rule, |earlier| match earlier {
+                // Another rule took precedence, by its `replaces` or `last`, and that still holds.
                 Counter::Replaced | Counter::AfterLast => true,
                 // A policy exempts the path that the client requested, whatever it is rewritten to.
+                // The `except_if=` of a directive's rule is evaluated again.
                 Counter::ExceptIf => rules
                     .rule(check.rule)
                     .is_some_and(|rule| rule.matching == Matching::Request),
@@ -232,6 +245,8 @@ impl<'r> State<'r> {
     }
 
     /// The `named` rules of `target`, less those that an earlier location has replaced.
+    ///
+    /// A rule stays if the earlier location names it too.
     #[cold]
     pub(crate) fn unreplaced_rules(
         &self,

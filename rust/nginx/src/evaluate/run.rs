@@ -11,6 +11,10 @@
 //! after its charge. [`Evaluator::finish_rules`] then handles redirects, costs, waits and denials
 //! out of line, which keeps that code out of the CPU's caches. A selection that is marked as *rare*
 //! always stops before the charge.
+//!
+//! An *outcome* is the statistic that one rule counts for the request. A request that needs a *life
+//! cycle* (`scope.flight`) may wait for a queue or for its key's owner, or holds something until it
+//! ends. A *pass* says which of the location's rules are decided now.
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -120,8 +124,10 @@ impl<R: RequestContext> Evaluator<'_, R> {
             cold_path();
             return None;
         }
+        // The *era* is the number of the rule's resets, which is hashed into its keys.
         let check = batch.sole_check(self, sole, zone.era(index.into()), value)?;
         let start = self.start_sample();
+        // A sampled request, or one in a zone that a reload has replaced, is marked as rare.
         let progress = batch.run_sole(
             (self, &zone.table),
             (check, start.is_some() || zone.is_retired()),
@@ -177,6 +183,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             #[inline(always)]
             |_, rule, why| {
                 let counter = match why {
+                    // The selector sees a value that is too long as unreadable.
                     Dropped::Unreadable if self.too_long.get() => Some(Counter::KeyTooLong),
                     why => Counter::of_skipped(why),
                 };
@@ -201,6 +208,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
         let shown = summary.enforced;
         let shown = shown.map(|finding| (finding.check.rule, finding.shown_admitted()));
+        // Once a rule has counted the request it has passed, even if another was skipped.
         let status = shown.map_or(status, |_| Status::Passed);
         self.note_request(false, status != Status::Exempted);
         self.finish_sample(start, &summary);
@@ -216,7 +224,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
         self.bytes.get() > self.settings.descriptor_bytes_max
     }
 
-    /// Counts the rules that were skipped. Returns the status of a request that no rule has seen.
+    /// Counts the rules that were skipped. Returns the status of a request that no rule has
+    /// counted: `Bypassed` if any rule was skipped by a failure (which has a `cause`), and else
+    /// `Exempted`.
     #[inline(always)]
     fn count_outcomes(&self, outcomes: &[(RuleIdx, Counter)]) -> Status {
         let mut status = Status::Exempted;
@@ -241,12 +251,14 @@ impl<R: RequestContext> Evaluator<'_, R> {
         scratch: &mut Scratch,
     ) -> Result<Decided, Undecided> {
         if let Some(charged) = charged {
+            // The fast path charges only requests that need none of the steps below.
             return Ok(self.report(charged, start, scratch).0);
         }
         if self.is_too_large() {
             return Err(Undecided::TooLarge);
         }
         if let Some(earlier) = earlier {
+            // Leaves out the rules that have decided this request before.
             earlier.remove_settled(&self.catalog.table, scratch);
         }
         let batch = &mut scratch.batch;
@@ -255,6 +267,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
         let now_ns = self.now_ns(batch);
         self.narrow_to(scope.pass, batch, &mut scratch.outcomes, now_ns)?;
+        // `begin` returns false if the request is suspended. It is then evaluated again later.
         if let Some(stage) = scope.flight
             && !self.request.begin(stage, batch, self, now_ns)
         {
@@ -269,7 +282,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Ok(decided)
     }
 
-    /// For how long the rules would deny the request, if at all.
+    /// For how long the rules would deny the request, if at all. Charges nothing.
     #[cold]
     pub(crate) fn rules_wait_ns(&self, scope: &Scope<'_>, scratch: &mut Scratch) -> Option<u64> {
         let batch = &mut scratch.batch;
@@ -291,7 +304,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         batch.charge(self, now_ns)
     }
 
-    /// Counts, samples and reports the findings of a batch that is charged.
+    /// Counts, samples and reports the findings of a batch that is charged. Returns the decision
+    /// twice: for nginx's variables and headers, and for the life cycle.
     #[inline(never)]
     fn report(
         &self,
@@ -310,6 +324,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
                 self.notify(finding, now_ns, Some(&|| self.key_name(finding.check.rule)));
             }
             status = status.after(finding);
+            // A finding's figures have 32 bits. Keep the check if its limit may be larger, as when
+            // it counts in units of several hits.
             if finding.check.meter().unit > 1 || finding.limit() > u32::MAX.into() {
                 scratch.wide.push(*finding.check);
             }
@@ -325,6 +341,12 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     /// Removes the checks that this pass does not decide. The error means that none is left for it.
+    ///
+    /// Before delays, `delay_first` previews the batch. It keeps only the rules with `delay` if
+    /// those must come first (`Delay`), and all rules if the request is denied anyway (`Refusal`).
+    /// Otherwise the later, whole pass decides everything (`Rest`). The pass for *overdrafts* runs
+    /// when another directive is about to reject the request, and keeps the rules that count denied
+    /// requests too.
     #[inline(always)]
     fn narrow_to(
         &self,

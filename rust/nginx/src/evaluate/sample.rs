@@ -8,6 +8,9 @@
 //! The evaluator calls `start_sample` before each decision and `finish_sample` after it. Everything
 //! else here is off the request's fast path. A *finding* is the result of one rule for one key, and
 //! the *history* is the record of recent activity that the admin API shows.
+//!
+//! A *zone* is the shared memory with a rule's counters. A *ban* blocks a key for some time after
+//! its rule has denied it, or blocks a network at an operator's command.
 
 use std::hint::cold_path;
 use std::time::Instant;
@@ -51,6 +54,12 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
     }
 
+    /// Records the latency and the client of a sampled decision (one with a `start`), and its keys.
+    ///
+    /// The *client* is the address to which a ban of a network would apply. `describe` puts that
+    /// address and the forwarded headers into `caller`. From those the history lists the busiest
+    /// networks, and learns whether a ban would hit a proxy instead. Only the first evaluation does
+    /// this, so that a request with several stages or redirects counts once.
     #[cold]
     fn sample(&self, start: Option<Instant>, summary: Summary<'_>) {
         if let (Some(samples), Some(start)) = (self.samples, start) {
@@ -64,6 +73,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             }
         }
         for finding in summary.findings() {
+            // A dry run's denial is over the limit too.
             let over = finding.said() != Said::Allowed;
             if over {
                 self.record_denial(finding);
@@ -81,6 +91,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let Some(samples) = self.samples else {
             return;
         };
+        // The list exists only with `gabion_admin`, so `keeps_texts` is true below.
         let Some(keys) = &samples.keys else {
             return;
         };
@@ -99,8 +110,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         });
     }
 
-    /// Whether a key's text may be kept: only if `gabion_admin` shows it here, or a counter secret
-    /// protects it on its way to other members.
+    /// Whether a key's text is kept with a denial or a delay: if `gabion_admin` shows it here, or a
+    /// counter secret protects it on its way to other members. `record_denial` has one exception.
     fn keeps_texts(&self) -> bool {
         self.settings.serves_admin || self.settings.key_secret.is_some()
     }
@@ -134,7 +145,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         history.note_delay(occasion, delay.is_enforced, delay.ms);
     }
 
-    /// Called after a request lacked a rule's key. Warns once if the rule has never matched.
+    /// Called after a request lacked a rule's key. If the rule has never matched, each worker warns
+    /// once, when `UNMATCHED_MIN` of its requests have lacked the key.
     #[cold]
     pub(super) fn note_absent(&self, rule: RuleIdx, zone: &Zone<RawMem>, index: usize) {
         let count = zone.absent_at(self.worker, index);
@@ -159,13 +171,16 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let Some(keys) = zone.table.denied_keys() else {
             return;
         };
+        // A rule with `ban` always keeps the text, by which the event of a ban names its key.
         let has_text = self.keeps_texts() || check.ban != BanState::Off;
         let denial = Denial {
             finding,
             override_name: None,
+            // Other members learn of the denial, unless the rule is `local`.
             is_shared: self.request.is_shared(check.rule),
             now_ns: self.zone_time_ns(zone),
         };
+        // Set if a ban of the client's network caused the denial. The history notes that network.
         let client = check.banned_client(self, denial.now_ns);
         denial.record_with(keys, self, crate::events::get(), client, &|| {
             if has_text {
@@ -205,6 +220,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         })
     }
 
+    /// The key as text. A value that equals the peer's binary address is shown as that address.
     fn key_text(&self, rule: RuleIdx) -> Option<Text> {
         let peer = std::str::from_utf8(self.request.peer()).ok();
         let peer = peer.and_then(|text| text.parse().ok());

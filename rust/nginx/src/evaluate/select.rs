@@ -37,6 +37,7 @@ use crate::zone::Zone;
 /// The request's attributes by slot, each read at most once.
 pub(super) struct Attributes<'a, R> {
     evaluator: &'a Evaluator<'a, R>,
+    /// By slot; `None` until the attribute is read.
     known: ArrayVec<Cell<Option<Found<'a>>>, BINDS_MAX>,
 }
 
@@ -100,7 +101,8 @@ fn as_entries<'e>(entries: &'e [Entry<'e>]) -> Entries<'e> {
 }
 
 impl<'a, R: RequestContext> Evaluator<'a, R> {
-    /// Selects the rules that the location names, then those of its domain.
+    /// Selects the rules that the location names, then those of its domain (`program`). A *plain*
+    /// scope reads no attributes.
     #[inline(always)]
     pub(super) fn select(
         &self,
@@ -117,13 +119,17 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
                 self.select_named(scope.rules, values, selector);
             }
             if let Some(program) = scope.program {
+                // The named rules are passed, so that they are not selected twice.
                 selector.program(program, values, scope.rules);
             }
+            // A request can also get a partial pass, such as one before its delay. Only the whole
+            // pass counts the peer.
             if let (Some(peer), Pass::Whole) = (values.untrusted_peer(), scope.pass) {
                 self.note_untrusted_peer(peer);
             }
             if is_sampled {
                 cold_path();
+                // Keeps the client's address for `describe`, if a rule has derived it anyway.
                 let scope = self.table().attributes().attributes().unscoped();
                 self.client.set(values.known_client_address(scope));
             }
@@ -142,7 +148,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         }
     }
 
-    /// Selects rules of both kinds by their names.
+    /// Selects the rules that `gabion_limit` names, whether they read attributes or bindings.
     #[inline(never)]
     fn select_named(
         &self,
@@ -254,13 +260,15 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             Some([]) => fallback()?.as_bytes(),
             Some(value) => value,
         };
+        // A rule may apply only to certain values.
         if !pattern.value.matches(value) {
             return Err(Dropped::Value);
         }
         Ok((&pattern.key, value))
     }
 
-    /// `None` if the value cannot be evaluated or is too long.
+    /// `None` if the value cannot be evaluated or is too long. It also adds up the lengths, by
+    /// which the caller rejects a request whose values are too large together.
     #[inline(always)]
     fn read(&self, variable: Variable) -> Option<&'a [u8]> {
         let value = self.request.value(variable)?;
@@ -346,6 +354,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             return Some(address);
         }
         let attributes = self.catalog.table.attributes();
+        // Returns `None` if the policy has no `client_address`.
         attributes.client_name()?;
         let source = |slot: u16| {
             let value = self.request.value(Variable::Attribute(slot.into()));
@@ -354,7 +363,8 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         Resolver::with(attributes, &source, Resolver::client_address)
     }
 
-    /// Implements [`gabion::pipeline::Store::client`].
+    /// Implements [`gabion::pipeline::Store::client`]: the client, if it is among the banned and
+    /// exempt networks in `keys`. Without attributes (`sources`), the client is nginx's address.
     #[inline(always)]
     pub(super) fn held_client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         if !self.catalog.sources.is_empty() {
@@ -372,8 +382,11 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         Client::at(address, keys, now_ms)
     }
 
-    /// Passes the forwarded lists in a rule's key to `read`. Other variables stay unread, since
-    /// nginx would cache a value that is not final yet.
+    /// Passes the *forwarded lists* in a rule's key to `read`. Those are entries with addresses
+    /// that proxies have supplied, as in `X-Forwarded-For`.
+    ///
+    /// It returns `None` for a rule without such an entry, and reads none of that rule's variables,
+    /// since nginx would cache a value that is not final yet.
     fn with_forwarded<T>(
         &self,
         rule: RuleIdx,
@@ -391,7 +404,8 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         })
     }
 
-    /// Implements [`gabion::pipeline::Store::client_in_key`].
+    /// Implements [`gabion::pipeline::Store::client_in_key`]: a held client among the addresses
+    /// (*hops*) of the forwarded lists in a rule's key.
     pub(super) fn forwarded_client(
         &self,
         rule: RuleIdx,
@@ -406,6 +420,9 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     /// Tells `caller` a sampled request's client address: from a forwarded list in a rule's key, or
     /// else from the policy or the connection. The forwarded headers are then compared with it.
     /// spec: ban-21
+    ///
+    /// To *follow* an address is to record that bans are looked up under it. The comparison shows
+    /// whether that address is really a proxy, whose ban would shut out everyone behind it.
     pub(super) fn describe(&self, summary: Summary<'_>, caller: &mut Caller) {
         for finding in summary.findings() {
             if caller.is_unknown() {

@@ -52,6 +52,7 @@ impl Stage {
             Stage::LimitReq => Stage::LimitReq.bit(),
             Stage::RulesAfterAccess => Stage::RulesAfterAccess.bit() | Stage::Rules.bit(),
             Stage::LimitReqAfterAccess => Stage::LimitReqAfterAccess.bit() | Stage::LimitReq.bit(),
+            // Its evaluations are never final, and `push` has its own case for its rejections.
             Stage::LimitConn => Stage::LimitConn.bit() | Stage::Rules.bit(),
         }
     }
@@ -113,9 +114,13 @@ struct QueueTime {
 /// The inputs of a response's rate-limit headers.
 #[derive(Clone, Copy)]
 pub(crate) struct Sent<'r> {
+    /// Which sets of headers are sent.
     pub(crate) families: Families,
+    /// The parts of the headers that are the same in every response.
     pub(crate) rule: &'r RuleText,
+    /// The figures of this request.
     pub(crate) shown: Shown,
+    /// The limit in full, since `shown` has only 32 bits of it.
     pub(crate) limit: u64,
 }
 
@@ -128,7 +133,7 @@ pub(crate) struct State<'r> {
     pub(crate) admin_read: Cell<u32>,
     /// The latest evaluation of each stage. It links to the evaluations in earlier locations.
     latest: [Cell<Option<&'r Evaluation<'r>>>; Stage::ALL.len()],
-    /// A bit for each stage that is not evaluated again.
+    /// A bit for each stage that is not evaluated again, and `REJECTED`.
     done: Cell<u8>,
     /// `$gabion_limit_conn_status`.
     pub(crate) connection: Cell<Option<Status>>,
@@ -138,9 +143,11 @@ pub(crate) struct State<'r> {
     pub(crate) in_headers: Cell<Option<Sent<'r>>>,
     /// Whether it has passed all checks, and was about to get the content of its location.
     pub(crate) has_reached_content: Cell<bool>,
-    /// Whether it went to an error page before any upstream had received it.
+    /// Whether it went to an error page before any upstream had received it. Its cost is then
+    /// settled as that of a request that was never served.
     pub(crate) has_failed_unserved: Cell<bool>,
-    /// The last dry run of `gabion_limit_req`.
+    /// The last dry run of `gabion_limit_req`. A later location that enforces the same zone judges
+    /// that charge, rather than counting the request again.
     pub(crate) trial: Cell<Option<&'r Trial<'r>>>,
 }
 
@@ -158,7 +165,8 @@ impl<'r> State<'r> {
     }
 
     /// Stores a stage's result. A rejection ends all stages, so that the error page is not limited
-    /// too.
+    /// too. An admission ends its stage only if it is *final*, that is, if the target of a redirect
+    /// has nothing to add.
     #[inline]
     pub(crate) fn push(&self, stage: Stage, evaluation: &'r Evaluation<'r>) {
         self.latest[stage as usize].set(Some(evaluation));
@@ -175,6 +183,7 @@ impl<'r> State<'r> {
         }
     }
 
+    /// Adds one wait in a queue to the request's total.
     pub(crate) fn note_queued(&self, queued: Queued) {
         let waited_ms = u32::try_from(queued.waited_ns / 1_000_000).unwrap_or(u32::MAX);
         let mut total = QueueTime {
@@ -193,7 +202,8 @@ impl<'r> State<'r> {
         Some(self.queued.get()?.ms)
     }
 
-    /// `$gabion_status`.
+    /// `$gabion_status`: the most severe of the evaluations, a wait in a queue, and the status of
+    /// `gabion_limit_conn`.
     pub(crate) fn status(&self) -> Option<&'static str> {
         let decided = self.report(&Stage::ALL).map(|report| report.word);
         let delayed = match self.queued.get() {

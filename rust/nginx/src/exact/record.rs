@@ -13,8 +13,10 @@
 //! ruling  kind, ticket, limit, remaining, reset_ns, used, wait_ns, then zeros
 //! ```
 //!
-//! `value` is the number of claims for `Ask` and `Hold`, and otherwise a time. `cost` is the cost
-//! of a settlement, or a queue's timeout. The last three words are used only by `Queue`.
+//! `value` is the number of claims for `Ask` and `Hold`, and otherwise a time. `hold` says how long
+//! a grant lasts, such as until the decision or until the response. `cost` is the real cost that
+//! *settles* a reserved estimate, or a queue's timeout. The last three words are used only by
+//! `Queue`.
 
 use gabion::admit::queue::Place;
 use gabion::admit::{Reading, Verdict};
@@ -31,6 +33,10 @@ pub(super) enum Step {
     /// Asks for a grant of the claim. The request has this many claims, which are sent in a row.
     Ask(usize),
     /// Gives the claim of the next record a queue.
+    ///
+    /// A `Place` has the queue's size and timeout, and the request's *tenant*, one of the parties
+    /// that the queue serves in turn. Its *rank* orders the queues of a request that needs several,
+    /// and `is_exact` says that every request asks the owner, even while nobody waits.
     Queue(Place, Arrival),
     /// Registers a grant that the request has from an earlier leader. The number is as in
     /// [`Step::Ask`].
@@ -45,11 +51,14 @@ pub(super) enum Step {
     Recall,
 }
 
-/// The fields of a request's `Queueing` beside its places.
+/// How a queued request waits: the fields of its `Queueing` that are the same for all its claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Arrival {
+    /// When it first arrived, in monotonic time. This sets its order and its deadline.
     pub(super) at_ns: u64,
+    /// Whether it has been in these queues before.
     pub(super) is_returning: bool,
+    /// Whether this member found no quota for it at its last turn.
     pub(super) has_lacked_quota: bool,
 }
 
@@ -72,6 +81,9 @@ const IS_RETURNING: u64 = 1 << 33;
 const HAS_LACKED_QUOTA: u64 = 1 << 34;
 
 /// The kinds of record from the leader.
+///
+/// `UNASKED` means that the owner was not asked, as when another claim was denied. The last three
+/// are *lapses*: no owner has answered, so the worker decides from its own counts.
 mod ruling_kind {
     pub(super) const GRANTED: u64 = 0;
     pub(super) const DENIED: u64 = 1;
@@ -107,6 +119,7 @@ pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>
     let (kind, value, cost) = match step {
         Step::Ask(claims) => (step_kind::ASK, claims as u64, 0),
         Step::End(Ending::Charged(at_ns)) => (step_kind::CHARGED, at_ns, 0),
+        // `Running` is for gabiond, where another member may learn of the response.
         Step::End(Ending::Unused | Ending::Running) => (step_kind::UNUSED, 0, 0),
         Step::Hold(claims) => (step_kind::HOLD, claims as u64, 0),
         Step::End(Ending::Settled(at_ns, cost)) => (step_kind::SETTLED, at_ns, cost.into()),
@@ -159,6 +172,7 @@ fn decode_step(words: Words) -> (u64, Claim, Step) {
         counter: (name, Key::new(a, b)),
         hits: narrow(hits),
         limit: narrow(limit),
+        // `Hold::ALL` is in the order of the discriminants. The remainder rules out a panic.
         hold: Hold::ALL[narrow(hold) as usize % Hold::ALL.len()],
     };
     let step = match kind {
@@ -192,6 +206,8 @@ fn decode_step(words: Words) -> (u64, Claim, Step) {
 }
 
 /// A request's rulings are sent in the order of its claims.
+///
+/// A ruling without an owner's figures is sent with a placeholder for them.
 pub(super) fn put_ruling(ticket: u64, ruling: Ruling, out: &mut Vec<u8>) {
     let none = Reading::unused(0);
     let (kind, reading, wait_ns) = match ruling {

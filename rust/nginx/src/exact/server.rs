@@ -12,6 +12,10 @@
 //!
 //! A new leader knows nothing of the grants and the queued requests (*waiters*) of the previous
 //! one. It pauses before it asks the owners, so that workers can send those again first.
+//!
+//! A `Permit` holds a request's grants, and returns them when it is dropped. A *recall* wakes all
+//! waiters to select their rules again, because their limits may have changed. After a reload, old
+//! workers *relay* their hits to the new counters through a pipe.
 
 use std::collections::{HashMap, HashSet};
 use std::future::{Future, poll_fn};
@@ -39,7 +43,10 @@ const RETRY: Duration = Duration::from_millis(EXACT_RETRY_MS);
 
 /// A leader's service to its workers.
 pub(crate) struct Server {
+    /// The driver's interface for asking the owners of keys.
     pub(crate) owners: Arc<Owners>,
+    /// Counts the requests that have rulings but are not decided yet, so that a stop can wait for
+    /// them.
     gate: Arc<Gate>,
 }
 
@@ -52,6 +59,11 @@ impl Server {
 
 /// Serves the workers until the driver ends, but accepts none once it `is_superseded` by a
 /// configuration with other rules. `None` if no rule asks owners.
+///
+/// The driver gets the table of concurrency slots only if peers or queues need it. `Owners` logs
+/// nothing, since workers log the requests that no owner answers. Waiters always sit out the new
+/// leader's pause. Other requests do so only if some rule keeps its grants while a request runs
+/// (`holds_grants`), since otherwise there are none to register again.
 pub(crate) fn start(
     driver: &DriverHandle,
     exact: &Exact,
@@ -149,16 +161,20 @@ struct Worker {
     /// When waiters may first join their queues. Until then, workers may still be sending the
     /// waiters that the last leader had.
     queues_from: Option<Instant>,
+    /// Counts the relayed hits. It returns false if it must leave them to newer workers.
     collect: Option<Collect>,
     /// The monotonic time until which the new driver may still be looking for its peers. A request
     /// that no owner answers before then asks again.
     starting_until_ns: u64,
+    /// The start of a record that has not arrived completely.
     input: Vec<u8>,
+    /// The rulings that have yet to be sent.
     output: Vec<u8>,
     /// The claims of the request that is being read.
     claims: Vec<Claim>,
     /// The queues of those claims, up to the last claim that has one.
     queueing: Option<Queueing>,
+    /// One task for each request that asks owners. It yields the ticket and the permit.
     tasks: JoinSet<(u64, Permit)>,
     /// The tasks of the requests that have no rulings yet.
     waiting: HashMap<u64, AbortHandle>,
@@ -206,6 +222,7 @@ impl Worker {
         if self.waiting.remove(&ticket).is_none() {
             return;
         }
+        // The gate is closed while this leader stops.
         let Some(undecided) = self.gate.pass() else {
             return; // the worker asks the next leader
         };
@@ -238,6 +255,7 @@ impl Worker {
                     let Some(Collect(collect)) = &self.collect else {
                         continue;
                     };
+                    // The hits stay uncounted for now, so a waiter's grants must not end.
                     if !collect() && self.queued.contains(&ticket) {
                         self.uncounted.extend(self.held.remove(&ticket));
                     }
@@ -255,12 +273,14 @@ impl Worker {
                         is_returning: arrival.is_returning,
                         has_lacked_quota: arrival.has_lacked_quota,
                     });
+                    // This step precedes its claim. Earlier claims without a queue get `None`.
                     queueing.places.resize(self.claims.len(), None);
                     queueing.places.push(Some(place));
                 }
                 Step::Hold(claims) => {
                     self.claims.push(claim);
                     if self.claims.len() >= claims {
+                        // The last leader got these grants, so they are registered without asking.
                         let permit = self.owners.hold(std::mem::take(&mut self.claims));
                         self.held.insert(ticket, (permit, claims));
                     }

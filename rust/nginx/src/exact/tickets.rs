@@ -31,6 +31,7 @@ pub(crate) struct Tickets<W> {
     /// Whether a recall was needed while this worker had no waiter. A record needs a claim, so the
     /// next waiter asks for the recall.
     owes_recall: bool,
+    /// The start of a record that has not arrived completely.
     input: Vec<u8>,
     /// What has yet to be sent to the leader.
     pub(crate) output: Vec<u8>,
@@ -40,10 +41,12 @@ struct Request<W> {
     /// The claims that have not ended. Each ruling starts as a timeout, which stands if no answer
     /// comes.
     rulings: Vec<(Claim, Ruling)>,
+    /// Set if the request waits in a queue, and not only for an owner.
     queueing: Option<Queueing>,
     /// How many of the claims have their ruling.
     answered: usize,
-    /// Set until the request is answered or resumes.
+    /// The handle that wakes the request. It is set until the request is answered, recalled or
+    /// resumes after a timeout.
     waiter: Option<W>,
 }
 
@@ -135,6 +138,7 @@ impl<W> Tickets<W> {
         self.output.clear();
         for (ticket, request) in &mut self.open {
             request.answered = 0;
+            // A recalled request holds no grant, and asks again once it has selected its rules.
             if !request.is_recalled() {
                 request.ask(*ticket, &mut self.output);
             }
@@ -145,6 +149,7 @@ impl<W> Tickets<W> {
     pub(crate) fn receive(&mut self, bytes: &[u8], mut wake: impl FnMut(W)) {
         self.input.extend_from_slice(bytes);
         for (ticket, ruling) in record::take_rulings(&mut self.input) {
+            // A ruling is ignored if its request has ended, or has stopped waiting.
             let request = self.open.get_mut(&ticket);
             let Some(request) = request.filter(|request| request.waiter.is_some()) else {
                 continue;
@@ -160,7 +165,8 @@ impl<W> Tickets<W> {
         }
     }
 
-    /// Without a leader, wakes the requests in queues to be selected again.
+    /// Wakes the requests in queues to be selected again. It is for when there is no leader to do
+    /// so. A ruling of `Unasked` on every claim marks them as recalled.
     pub(crate) fn recall(&mut self, mut wake: impl FnMut(W)) {
         self.last_leaderless = self.last;
         for request in self.open.values_mut() {
@@ -189,8 +195,11 @@ impl<W> Tickets<W> {
         }
     }
 
-    /// Whether a request has been woken only to be selected again, by a leader that keeps its place
-    /// meanwhile. The next leader does not know of it, so after a change it must return at once.
+    /// Whether a leader has woken a request only to be selected again, and keeps its place
+    /// meanwhile. The caller may then hold the request back, as until a newer lookup has loaded.
+    ///
+    /// It is false once this worker has lost that leader and run `recall`. The next leader does not
+    /// know of the request, so it must rejoin its queue at once.
     pub(crate) fn is_recalled(&self, ticket: u64) -> bool {
         ticket > self.last_leaderless && self.open.get(&ticket).is_some_and(Request::is_recalled)
     }
@@ -209,6 +218,9 @@ impl<W> Tickets<W> {
     }
 
     /// Has the leader count the relayed charges before it ends any more of a request's claims.
+    ///
+    /// After a reload, an old worker *relays* its hits to the new counters. If a grant ended before
+    /// its hits were counted there, the quota would seem unused.
     pub(crate) fn collect(&mut self, ticket: u64) {
         let request = self.open.get(&ticket);
         if let Some((claim, _)) = request.and_then(|request| request.rulings.first()) {
