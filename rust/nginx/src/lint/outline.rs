@@ -19,7 +19,8 @@ use crate::truth::is_true;
 /// Bounds recursion, in case files were changed to include each other after nginx read them.
 const DEPTH_MAX: usize = 64;
 
-/// A directive is kept if one of its words contains one of these.
+/// A directive is kept if one of its words contains one of these: it then reads a variable, sets a
+/// limit, changes where a request goes, or checks a password.
 const MARKS: [&str; 10] = [
     "$",
     "limit_",
@@ -45,7 +46,9 @@ const NAMES: [&str; 7] = [
     "try_files",
 ];
 
-/// The directives that give a block no content. A name that ends in `_` is a prefix.
+/// The directives that are known to give a block no content. Any other directive is assumed to, so
+/// that a lint does not take a block with an unknown module for empty. A name that ends in `_` is a
+/// prefix.
 const WITHOUT_CONTENT: [&str; 19] = [
     "access_log",
     "add_header",
@@ -70,11 +73,15 @@ const WITHOUT_CONTENT: [&str; 19] = [
 
 /// A map can be huge, so each of its files keeps only this many different constants, besides the
 /// default and those that are false.
+///
+/// A constant is *false* if a condition reads it so: empty, `0`, `false`, `off` or `no`. Those are
+/// always kept, since a lint warns about a condition that can never be false.
 const CONSTANTS_MAX: usize = 64;
 
 /// What the statements of a block are.
 #[derive(Clone, Copy, PartialEq)]
 enum Content {
+    /// Ordinary directives, which may have blocks of their own.
     Directives,
     /// The entries of a `map`, `geo` or `split_clients`.
     Entries,
@@ -84,8 +91,11 @@ enum Content {
 pub(crate) struct Directive {
     /// The directive's name, and then its arguments. It is never empty.
     pub(crate) words: Vec<String>,
+    /// The file, and the line of the directive's `;` or `{`.
     pub(crate) place: Place,
+    /// The statements of its block that were kept.
     pub(crate) block: Vec<Directive>,
+    /// A summary of its whole block, including the statements that were not kept.
     pub(crate) serves: Serves,
 }
 
@@ -111,7 +121,8 @@ impl Directive {
     }
 }
 
-/// What a block may serve, besides the module's own pages and its locations.
+/// What a block may serve, besides the module's own pages and its locations. From this, a lint
+/// finds a server that serves nothing but the admin API or the status.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Serves {
     /// It has `root` or `alias`.
@@ -124,6 +135,7 @@ impl Serves {
     fn note(&mut self, directive: &Directive) {
         match directive.words.first().map_or("", String::as_str) {
             "root" | "alias" => self.files = true,
+            // A nested location has its own summary, but `limit_except` is part of this block.
             "location" => {}
             "limit_except" => self.other |= directive.serves.other,
             name => self.other |= !is_among(name, &WITHOUT_CONTENT),
@@ -148,6 +160,7 @@ pub(crate) fn read(main: &str, files: Files<'_>) -> Vec<Directive> {
     all.directives
 }
 
+/// Adds the statements of every file that matches `pattern` to `all`.
 fn include(pattern: &str, content: Content, files: Files<'_>, depth: usize, all: &mut Block) {
     for (name, text) in files(pattern) {
         let bytes = text.into_iter().peekable();
@@ -162,6 +175,8 @@ fn is_kept(directive: &Directive, content: Content, constants: &mut BTreeSet<Str
     match (content, &words[..]) {
         (_, []) => false,
         (Content::Entries, [key, value]) => {
+            // The default and values with variables are always kept. Of the entries with one
+            // constant, the first stands for all.
             if key == "default" || value.contains('$') {
                 return true;
             }
@@ -170,6 +185,7 @@ fn is_kept(directive: &Directive, content: Content, constants: &mut BTreeSet<Str
             }
             constants.insert(value.clone())
         }
+        // `volatile` matters because it changes when nginx evaluates the map.
         (Content::Entries, _) => *words == ["volatile"],
         (Content::Directives, _) => {
             // Of the `deny` directives only `deny all` is kept, since a list of addresses can be
@@ -213,6 +229,7 @@ impl Scanner {
         all: &mut Block,
     ) {
         let mut constants = BTreeSet::new();
+        // A `}` or the end of the file ends the loop.
         while let Some((words, end @ (b';' | b'{'))) = self.statement() {
             if depth >= DEPTH_MAX {
                 return;
@@ -271,6 +288,8 @@ impl Scanner {
 
     /// Reads the word that starts with `first`, without its quotes. The brace of `${name}` opens no
     /// block.
+    ///
+    /// A backslash keeps the next byte from ending the word, and itself stays in the word.
     fn word(&mut self, first: u8) -> Option<Vec<u8>> {
         let (quote, mut word) = match first {
             b'"' | b'\'' => (Some(first), Vec::new()),

@@ -19,8 +19,10 @@ const LIMITS: [&str; 3] = ["gabion_limit", "gabion_domain", "gabion_limit_req"];
 /// What is in force in a block.
 #[derive(Clone, Copy, Default)]
 struct Level<'d> {
+    /// Whether `auth_basic` is in force. The next field says the same of `auth_request`.
     has_auth_basic: bool,
     has_auth_request: bool,
+    /// Whether this block or any around it names a limit. A later `off` does not clear it.
     has_limit: bool,
     /// The arguments of `gabion_limit`.
     rules: &'d [String],
@@ -55,6 +57,8 @@ impl<'d> Level<'d> {
         self
     }
 
+    /// Whether the level's `gabion_limit` or `gabion_domain` selects a rule that counts failed
+    /// logins.
     fn limits_failed_logins(&self, catalog: &Catalog) -> bool {
         let mut rules = catalog.rules.iter().map(|bound| &bound.rule);
         rules.any(|rule| {
@@ -63,8 +67,11 @@ impl<'d> Level<'d> {
         })
     }
 
-    /// The directive that checks a password which the level's limits would protect. `auth_request`
-    /// may as well check a session or a token, unless a rule counts its failures.
+    /// The directive that checks a password which the level's limits would protect. `None` if there
+    /// is none, or if only some addresses get as far as the check.
+    ///
+    /// `auth_request` may check a session or a token instead of a password. So it counts only if a
+    /// rule limits its failures.
     fn password_check(&self, catalog: &Catalog) -> Option<&'static str> {
         if self.is_restricted && !self.satisfies_any {
             None
@@ -79,6 +86,8 @@ impl<'d> Level<'d> {
 }
 
 /// Whether a rule charges responses with 401 or 403, but not successful ones.
+///
+/// A rule with `charge` is charged after the response, and `fits` says for which statuses.
 fn counts_failed_logins(rule: &Rule) -> bool {
     rule.charge
         .as_ref()
@@ -101,6 +110,10 @@ fn chooses_limits(directive: &Directive) -> bool {
     LIMITS.contains(&&*directive.words[0]) || directive.words == ["gabion", "off"]
 }
 
+/// The warning for a block with an admin or status endpoint whose password has no limit on guesses.
+///
+/// Either the block chooses no limits, or its limits run after the password check. A wrong password
+/// ends the request at that check, so such limits never see it.
 fn warning(block: &[Directive], level: Level<'_>, catalog: &Catalog) -> Option<String> {
     let Directive { words, place, .. } = endpoint(block)?;
     let (why, remedy) = if !block.iter().any(chooses_limits) {
@@ -113,6 +126,7 @@ fn warning(block: &[Directive], level: Level<'_>, catalog: &Catalog) -> Option<S
     } else {
         return None;
     };
+    // The password may be required only for some methods, inside `limit_except`.
     let check = level.password_check(catalog).or_else(|| {
         let branch = block
             .iter()

@@ -9,6 +9,9 @@
 //! loads. For each *level* (the server or one of its locations), the lint looks for a limiter that
 //! runs after a quota, in that level or in the target of a redirect. A limit is *deferred* if
 //! `gabion_after_access` moves it behind the access checks, which is the usual remedy.
+//!
+//! An `Applied` is a rule in force at a level, with the name that selects it and whether it is
+//! deferred. Its `at` is its index among all rules.
 
 use gabion::rule::Mode;
 use gabion::rule::{price, queue::Queue};
@@ -36,6 +39,14 @@ const LIMITERS: [&str; 4] = [
 const OF_REQUEST: [&str; 4] = ["arg_", "content_length", "http_", "request_length"];
 
 /// Whether a rule is charged for a request that this limiter rejects after it.
+///
+/// A rule that charges on admission always is. A rule that charges after the response is charged
+/// only if all of these hold:
+///
+/// - Its cost is known without an upstream: a `cost=` that reads only the request, or else a
+///   `charge` without `reserve`. A *price*, the cost formula of a rules file, is left out.
+/// - The limiter is nginx's own.
+/// - Its `charge`, if it has one, covers the status 503.
 fn pays(applied: Applied<'_>, limiter: &str, rules: &Rules<'_>) -> bool {
     if rules.charges_on_admission(applied) {
         return true;
@@ -61,6 +72,9 @@ fn pays(applied: Applied<'_>, limiter: &str, rules: &Rules<'_>) -> bool {
 }
 
 /// The directives of one of the [`LIMITERS`], if they reject requests at this level.
+///
+/// There are none in a dry run. The prefixed ones also do nothing under `gabion off`, or in an
+/// admin or status location.
 fn rejecting<'l, 'd>(level: &'l Level<'d>, name: &str) -> &'l [&'d Directive] {
     let dry_run = format!("{name}_dry_run");
     let is_dry_run = level
@@ -80,6 +94,8 @@ fn later_limiter<'d>(
     applied: &[Applied<'_>],
     rules: &Rules<'_>,
 ) -> Option<&'d Directive> {
+    // Only the rules in the quota's own phase (before or after the access checks) affect the order
+    // within that phase.
     let beside = applied
         .iter()
         .filter(|rule| rule.is_deferred == quota.is_deferred);
@@ -93,7 +109,9 @@ fn later_limiter<'d>(
         for &limiter in rejecting(level, name) {
             let is_deferred = name.starts_with("gabion_")
                 && zone_of(limiter).is_some_and(|zone| level.defers(zone));
-            // If the rules can delay or queue a request, some limiters are tested before them.
+            // If the rules can delay or queue a request, some limiters are tested before them, so
+            // that a request does not wait only to be rejected. nginx's own `limit_conn` always
+            // runs after the queues.
             let is_asked_first = match name {
                 "gabion_limit_req" => has_queue || has_delay,
                 "limit_conn" => false,
@@ -143,6 +161,7 @@ pub(super) fn charged_rejections(
         } else {
             is_limited(level)
         };
+        // A server with a `location /` serves no request itself.
         if !has_limits || level.is_replaced_by_root() {
             continue;
         }
@@ -151,11 +170,14 @@ pub(super) fn charged_rejections(
             .concat();
         let mut quotas = applied.clone();
         quotas.retain(|quota| {
+            // A token bucket has no window, so the period of its rate stands in.
             let period_ns = quota
                 .rule
                 .algorithm
                 .window_ns()
                 .unwrap_or(quota.rule.rate.per_ns);
+            // nginx's own `limit_req` is the worst case: a rule that does not pay for its
+            // rejections pays for no limiter's.
             let can_pay = quota.rule.mode == Mode::Enforce && pays(*quota, "limit_req", rules);
             period_ns >= QUOTA_PERIOD_MIN_NS && can_pay
         });
@@ -188,7 +210,11 @@ pub(super) fn charged_rejections(
     warnings
 }
 
-/// A limiter that a request first meets after a redirect. Each kind counts a request only once.
+/// A limiter that a request first meets after a redirect, when the quota of `source` has already
+/// charged it.
+///
+/// Each kind of limiter counts a request only once, so the kinds that `source` has are skipped.
+/// Redirects that begin with `error_page` are not considered.
 fn limiter_of_target<'l, 'd>(
     server: &Locations<'l, 'd>,
     source: &'l Level<'d>,

@@ -9,6 +9,10 @@
 //! `lint::misplaced_limits` calls `dropped_limits` for each server while the configuration loads. A
 //! *level* is a server or location with the directives that it inherits. The `source` is the
 //! location that redirects, and the `target` is where the request arrives.
+//!
+//! A *selector* is a directive that selects rules: `gabion_limit` or `gabion_domain`. (The function
+//! `selector` is unrelated, and splits a `location` into its modifier and path.) A rule is
+//! *deferred* if `gabion_after_access` moves it behind the access checks.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +24,10 @@ use super::outline::{Directive, is_handler};
 /// nginx's own bound on the redirects of a request.
 const HOPS_MAX: usize = 10;
 
-/// Whether an `error_page` can lead an admitted request to real content. An inherited static page
-/// is ignored, since most servers have one for all of their locations. So is a page for 429 alone,
-/// which is for rejected requests.
+/// Whether an `error_page` can lead an admitted request to real content.
+///
+/// An inherited static page is ignored, since most servers have one for all of their locations. A
+/// page for 429 alone is ignored too, since only rejected requests reach it.
 fn leads_to_content(page: &Directive, level: &Level<'_>) -> bool {
     let [_, codes @ .., uri] = &page.words[..] else {
         return false;
@@ -38,6 +43,8 @@ fn leads_to_content(page: &Directive, level: &Level<'_>) -> bool {
 /// The redirects of a level after its limits, each with a URI that it can lead to.
 fn redirects<'d>(level: &Level<'d>) -> Vec<(&'d Directive, String)> {
     let (modifier, path) = selector(level.block);
+    // There is no request yet, so the location's own path stands in for `$uri`. A regular
+    // expression or a named location has no such path, and gets `/`.
     let path = if path.starts_with('/') && !modifier.starts_with('~') {
         path
     } else {
@@ -46,6 +53,7 @@ fn redirects<'d>(level: &Level<'d>) -> Vec<(&'d Directive, String)> {
     let mut all = Vec::new();
     let try_files = level.written("try_files");
     let pages = level.directives("error_page").iter().copied();
+    // In both directives, the last argument is the target of the redirect.
     for directive in try_files
         .into_iter()
         .chain(pages.filter(|directive| leads_to_content(directive, level)))
@@ -81,6 +89,8 @@ fn redirects<'d>(level: &Level<'d>) -> Vec<(&'d Directive, String)> {
 fn arrival<'l, 'd>(server: &Locations<'l, 'd>, uri: &str) -> Option<&'l Level<'d>> {
     let mut uri = uri;
     for _ in 0..HOPS_MAX {
+        // Only the fixed path selects a location, so the query and a trailing variable for the
+        // request's URI are cut off.
         let path = uri.split('?').next()?;
         let path = path.split("$is_args").next()?;
         let path = path.trim_end_matches("$request_uri");
@@ -88,6 +98,9 @@ fn arrival<'l, 'd>(server: &Locations<'l, 'd>, uri: &str) -> Option<&'l Level<'d
             return None;
         }
         let target = server.find(path);
+        // `exit` finds a `return` or `rewrite` that takes every request out of the location. With
+        // `break` the request stays, and an internal rewrite is the next hop. Anything else answers
+        // the client.
         match exit(target.block).map(|directive| &directive.words[..]) {
             None => return Some(target),
             Some([.., flag]) if flag == "break" => return Some(target),
@@ -100,7 +113,8 @@ fn arrival<'l, 'd>(server: &Locations<'l, 'd>, uri: &str) -> Option<&'l Level<'d
     None
 }
 
-/// The other levels that redirects can take a request of `source` to, each with the first redirect.
+/// The other levels that redirects can take a request of `source` to, each with the first redirect
+/// on the way there.
 pub(super) fn targets<'l, 'd>(
     server: &Locations<'l, 'd>,
     source: &'l Level<'d>,
@@ -143,10 +157,14 @@ fn dropped<'c, 'd>(
     else {
         return Vec::new();
     };
+    // A directive in the target's own location is not inherited, and still applies after a
+    // redirect.
     let is_written_there = target.block.is("location") && target.written(selector).is_some();
     if !overriding.replaces(inherited) || is_written_there || !target.has_limits() {
         return Vec::new();
     }
+    // `met` has all rules that the request meets in `source`. `charging` has those that charge it
+    // on admission, through a directive that `target` does not share.
     let mut charging = Vec::new();
     let mut met = BTreeSet::new();
     for other in SELECTORS {
@@ -159,7 +177,8 @@ fn dropped<'c, 'd>(
     }
     let mut names = Vec::new();
     for lost in rules.enforced(target, selector) {
-        // A charge before access checks replaces no rule that waits for them.
+        // A deferred rule of the target is lost only to another deferred rule. A charge before the
+        // access checks does not replace it.
         let is_replaced = charging
             .iter()
             .any(|charged| charged.is_deferred || !lost.is_deferred);
@@ -171,6 +190,7 @@ fn dropped<'c, 'd>(
     names
 }
 
+/// The warning for the first target that loses a rule of this selector.
 fn warning<'l, 'd>(
     server: &Locations<'l, 'd>,
     source: &'l Level<'d>,
@@ -210,6 +230,7 @@ pub(super) fn dropped_limits(server: &Locations<'_, '_>, rules: &Rules<'_>) -> V
             continue;
         }
         for selector in SELECTORS {
+            // A location that only inherits the server's directive overrides nothing.
             if !source.shares(server.level, selector) {
                 warnings.extend(warning(server, source, selector, rules));
             }

@@ -54,11 +54,14 @@ pub(crate) struct Moment<'a> {
 
 /// The variables that each template depends on. Many locations share a template.
 pub(crate) struct Inputs {
+    /// For each variable that the configuration defines, the variables that nginx reads to compute
+    /// it.
     definitions: Definitions,
     /// The variables of `map` and `geo`.
     mapped: BTreeSet<String>,
     /// The mapped variables that nginx evaluates at each use, rather than once.
     volatile: BTreeSet<String>,
+    /// A cache for `problem`: all the variables that each template depends on, directly or not.
     known: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -84,13 +87,21 @@ impl Inputs {
         }
     }
 
+    /// Whether a template names a variable of `map` or `geo`.
+    ///
+    /// `ffi::build` asks this of a rule's key, since a map is how a site exempts requests on
+    /// purpose, by giving them an empty key.
     pub(crate) fn is_mapped(&self, template: &str) -> bool {
         variables(template)
             .iter()
             .any(|name| self.mapped.contains(name))
     }
 
-    /// Whether a template names only variables of `set`, which are safe to read at any time.
+    /// Whether a template names only variables of `set`, or of another directive that defines a
+    /// variable and is no `map` or `geo`.
+    ///
+    /// Reading a variable of `set` early does not fix its value, as it would that of a map. The
+    /// value may still change later.
     pub(crate) fn is_assigned(&self, template: &str) -> bool {
         let named = variables(template);
         let is_set = |name: &String| self.definitions.defines(name) && !self.mapped.contains(name);
@@ -101,13 +112,15 @@ impl Inputs {
     pub(crate) fn use_of_uri(&self, template: &str) -> UriUse {
         let named = variables(template);
         let mut inputs = self.definitions.inputs(named.clone());
+        // A map only passes its inputs on, so those decide.
         inputs.retain(|name| !self.mapped.contains(name));
         let admission = Moment {
             is_stream: false,
             is_internal: false,
             unset: &[],
         };
-        // A script may assign a variable of `set` at any time.
+        // An input is late if its final value may not exist at admission. That includes a variable
+        // of `set`, which a script may assign again at any time.
         let is_late = |name: &String| {
             self.definitions.defines(name) || awaited_event(name, admission).is_some()
         };
@@ -135,6 +148,8 @@ impl Inputs {
                     "reads ${variable} before auth_request_set assigns it; add {directive} {name}"
                 ));
             }
+            // A variable that the configuration defines is not nginx's own, whatever its name. Its
+            // inputs are in the set too, and are checked in their turn.
             if self.definitions.defines(variable) {
                 continue;
             }

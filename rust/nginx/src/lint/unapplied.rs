@@ -7,6 +7,10 @@
 //! collects which names each *level* (a server or location) applies, with inheritance. It then
 //! warns about each enabled rule that is not among them. A zone of `gabion_limit_req` or
 //! `gabion_limit_conn` is a rule of the catalog too.
+//!
+//! The *outline* is the configuration's text, parsed a second time for the lints. A `Family` is
+//! `limit_req` or `limit_conn`, and the slice `zones` has one entry for each. `gabion_domain`
+//! applies all rules of a domain that have `match: request`.
 
 use std::collections::BTreeSet;
 
@@ -60,6 +64,8 @@ impl<'d> Uses<'d> {
 }
 
 /// The directive that would apply a rule, and its argument.
+///
+/// The rule that was made for a zone has the zone's name as its `limiter`.
 fn selector_of<'r>(rule: &'r Rule, zones: &[Zones]) -> (&'static str, &'r str) {
     for (family, zones) in Family::ALL.into_iter().zip(zones) {
         let zone = zones.declared.get(&rule.limiter);
@@ -97,7 +103,9 @@ pub(super) fn unapplied_rules(
             Some(family) => zones[family as usize].used.contains_key(name),
             None => named.rules.contains(name),
         };
+        // Whether some `gabion_domain` names the rule's domain, and could select the rule.
         let has_domain = rule.matching == Matching::Request && named.domains.contains(&rule.domain);
+        // The second test is for the rule of a zone, which `gabion_limit` can name too.
         if uses.applies(limit, name, is_named)
             || uses.applied.contains(&("gabion_limit", &rule.name))
             || uses.applies("gabion_domain", &rule.domain, has_domain)
@@ -108,7 +116,9 @@ pub(super) fn unapplied_rules(
         }
     }
     let of_file = BTreeSet::from_iter(settings.file_rules.iter().map(|rule| &rule.name));
-    // A shared policy can have domains for other members. An unused file has its own warning.
+    // A rule of the rules file is *foreign* if nothing here applies any rule of its domain. Such a
+    // rule gets no warning with gossip, since a shared policy can have domains for other members.
+    // It also gets none if the whole file is unused, which has its own warning.
     let spares_domains = settings.bind.is_some() || super::unused_rules_file(settings).is_some();
     let mut warnings = Vec::new();
     for (rule, is_named) in unapplied {
@@ -120,6 +130,7 @@ pub(super) fn unapplied_rules(
     warnings
 }
 
+/// `is_named` says that a directive names the rule or its domain, but is in force nowhere.
 fn warning(
     rule: &Rule,
     (limit, name): (&str, &str),
