@@ -36,6 +36,7 @@ impl Directives {
         let was_given = match name {
             TOKEN_FILE => self.token_file.replace(text.into()).is_some(),
             CA_FILE => self.ca_file.replace(text.into()).is_some(),
+            // `gabion_events_url`.
             _ => {
                 let receiver = Receiver::new(text).map_err(|why| ConfError::new(name, "", why))?;
                 self.receiver.replace(receiver).is_some()

@@ -17,6 +17,7 @@ use crate::error::ConfError;
 pub struct Kubernetes {
     /// `gabion_discovery_kubernetes`.
     switch: Option<bool>,
+    /// The namespaces and services to watch, and which of their ports is for gossip.
     watched: Watched,
     /// `gabion_storage_peer_capacity`.
     pub(super) peers_max: Option<usize>,
@@ -65,6 +66,7 @@ impl Settings {
                 let port: Result<GossipPort, _> = text.parse();
                 to.watched.port = port.map_err(|e| ConfError::new(name, text, e.to_string()))?;
             }
+            // `gabion_discovery_kubernetes`.
             _ => {
                 to.switch = Some(match one(name, args)? {
                     "on" => true,

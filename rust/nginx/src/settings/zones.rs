@@ -22,12 +22,14 @@ use crate::words::read_rule;
 /// How rules are replicated, by name.
 #[derive(Debug, Default)]
 pub(crate) struct Sharing {
+    /// The zones and the rules that were declared `local`.
     pub(crate) local_zones: BTreeSet<String>,
     local_rules: BTreeSet<String>,
     /// For each token bucket, the smallest depth (the burst plus one) that any location gives it.
     /// Replication must be precise enough for that depth.
     pub(crate) least_bursts: BTreeMap<String, u32>,
-    /// The depths, or the numbers of connections, that locations give the rule of a zone.
+    /// The depths, or the numbers of connections, that locations give the rule of a
+    /// `gabion_limit_req_zone` or `gabion_limit_conn_zone`.
     pub(crate) location_limits: BTreeMap<String, BTreeSet<u32>>,
     /// How many of the zones come from `gabion_limit_req_zone` or `gabion_limit_conn_zone`. They
     /// follow the others, and have one rule each.
@@ -86,7 +88,9 @@ impl Settings {
             }
         }
         let mut words = read_rule(&others, place.clone(), &mut self.attributes)?;
-        // `reserve=N` implies the policy's `reserve: true`, unless the rule is that of a file.
+        // `reserve=N` implies the policy's `reserve: true`, so the rule is parsed again with that
+        // word. A `bare` directive sets no limit, and may only add to a rule of the rules file, so
+        // it is left as it is.
         if costs.estimate.is_some() && !words.bare {
             others.push("reserve=true");
             words = read_rule(&others, place, &mut self.attributes)?;
@@ -95,6 +99,7 @@ impl Settings {
             let why = format!("more than {RULES_MAX} rules");
             return Err(ConfError::new("gabion_limit_rule", &words.spec.name, why));
         }
+        // Gives `reserve=0` without `cost=` a cost of 1.
         costs.complete();
         if costs != Costs::default() {
             self.costs.insert(words.spec.name.clone(), costs);
@@ -108,6 +113,7 @@ impl Settings {
 
     /// Refuses rules for which there is no `gabion_limit_zone`.
     pub(crate) fn check_zones(&self) -> Result<(), ConfError> {
+        // Each derived zone has brought its own rule. Any further rule needs another zone.
         let derived = self.sharing.derived;
         if self.zones.len() == derived && self.rules.len() + self.file_rules.len() > derived {
             let why = "there are rules and no zone that holds their counters; write \
