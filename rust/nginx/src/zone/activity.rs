@@ -21,6 +21,7 @@ impl<M: Mem> Zone<M> {
     #[cfg(feature = "ngx-module")]
     #[inline(always)]
     pub(crate) fn note_match(&self, slot: usize, rule: usize, now_s: u64) {
+        // The mask takes the worker's number modulo the number of slots.
         let at = self.layout.stats(slot & (self.layout.slots - 1), rule) + LAST_MATCH;
         if rule < self.layout.rules && self.head.load(at) != now_s {
             self.head.swap(at, now_s);
@@ -70,7 +71,8 @@ impl<M: Mem> Zone<M> {
         self.words(rule).filter(|word| *word < PLAUSIBLE_S).sum()
     }
 
-    /// The requests of one worker that have lacked a rule's key.
+    /// The requests that have lacked a rule's key, in one worker's slot. Other workers may share
+    /// that slot.
     #[cfg(feature = "ngx-module")]
     pub(crate) fn absent_at(&self, slot: usize, rule: usize) -> u64 {
         use gabion::stats::Counter;

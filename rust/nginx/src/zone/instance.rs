@@ -13,6 +13,9 @@
 //! other words follow the header.
 //!
 //! Only a new counter secret resets readiness. spec: slt-14
+//!
+//! Under an exact rule, one member *owns* each key, and a request waits for that owner to grant it
+//! quota.
 
 #![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // only nginx maps that zone
 
@@ -39,6 +42,7 @@ impl<M: Mem> Zone<M> {
         self.instance.get_or_init(|| instance);
     }
 
+    /// The memory with the lease, the session and readiness.
     fn instance(&self) -> &M {
         self.instance.get().unwrap_or(&self.head)
     }
@@ -50,6 +54,11 @@ impl<M: Mem> Zone<M> {
 
     /// Tries to acquire or renew the lease. Returns whether `me` holds it, and whether it was
     /// acquired by this call.
+    ///
+    /// The lease is one word with a holder and a time. `me` identifies the calling worker in that
+    /// word, and `now_tick` is the time in the lease's own units. `step` decides whether the caller
+    /// must wait, renew or take over, and the compare-and-swap lets only one of several workers
+    /// win.
     pub fn look_at_lease(&self, me: u32, pid: u32, now_tick: u32) -> (bool, bool) {
         let word = self.instance().load(AT_LEASE);
         match step(word, me, now_tick) {
@@ -122,8 +131,8 @@ impl<M: Mem> Zone<M> {
             .swap(AT_READY, self.head.load(AT_INCARNATION));
     }
 
-    /// Whether any driver has caught up. A new counter secret loses the counts, and so starts an
-    /// incarnation that has not.
+    /// Whether any driver has caught up. A new counter secret loses the counts and starts a new
+    /// incarnation, which must catch up again.
     pub(crate) fn is_caught_up(&self) -> bool {
         self.instance().load(AT_READY) == self.head.load(AT_INCARNATION)
     }
@@ -157,6 +166,7 @@ impl<M: Mem> Zone<M> {
         }
     }
 
+    /// Counts how a request's wait for an owner has ended.
     pub(crate) fn note_wait(&self, waited: Waited) {
         if let Some(instance) = self.instance.get() {
             instance.fetch_add(AT_WAITS + waited.index(), 1);

@@ -15,13 +15,13 @@ use gabion::table::Mem;
 use super::{AT_HAS_DELAYS, AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS};
 use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};
 
-/// Words of one rule's control state: each flag's setting and name. The first also holds the
-/// reset generation.
+/// Words of one rule's control state: a setting and a name for each of its flags. The first word
+/// also holds the reset generation.
 pub(super) const ORDER_WORDS: usize = 2 * FLAGS_OF_RULE;
 const DELAY_WORDS: usize = 2;
 /// The offset of the delays of dry runs, after the enforced ones.
 pub(super) const DRY_RUN_DELAYS: usize = 1;
-/// Statistics get more than one slot only while they fit into this fraction of the zone.
+/// Statistics get more than one slot only while they fit into 1/32 of the zone.
 const STATS_FRACTION: u64 = 32;
 
 /// The number of rules in a zone, and of the slots that workers keep their statistics in.
@@ -30,7 +30,7 @@ pub struct Layout {
     pub(super) rules: usize,
     /// A power of two.
     pub(super) slots: usize,
-    /// Whether delays are counted, as they are from version 6 on.
+    /// Whether delays are counted, as they are from version 6 of the zone's format on.
     pub(super) has_delays: bool,
 }
 

@@ -23,6 +23,7 @@ pub fn annex_bytes(rules: usize) -> u64 {
     ((1 << 20) + 256 * rules as u64).next_power_of_two()
 }
 
+/// The whole annex as a board. Its first word says which text is the latest.
 fn board_of(annex: &impl Mem) -> Board {
     Board {
         pointer: 0,
@@ -72,6 +73,9 @@ impl<M: Mem> Zone<M> {
     }
 
     /// Publishes the status. `state(n)` renders it with at most `n` peers and `n` bounds.
+    ///
+    /// If the status does not fit the board, the annex gets all of it, or as much as fits. The
+    /// board then gets a shortened copy, for readers that do not need it whole.
     pub(crate) fn post(&self, state: impl Fn(usize) -> Value) {
         let whole = state(usize::MAX).to_string();
         if self.board().post(&self.head, &whole) {
@@ -97,6 +101,7 @@ impl<M: Mem> Zone<M> {
             .and_then(|fields| fields.remove(ABRIDGED));
         match self.annex.get() {
             Some(annex) if whole && mark.is_some() => {
+                // If the annex cannot be read just now, the abridged status is better than none.
                 Ok(parse(board_of(annex).read(annex)).unwrap_or(state))
             }
             _ => Ok(state),
