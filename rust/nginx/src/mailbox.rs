@@ -9,7 +9,8 @@
 //! a worker that dies blocks nobody.
 //!
 //! The deadline is in nanoseconds, and its lowest two bits hold the phase. The rest of the slot is
-//! a [`Board`] with the request, and later the response.
+//! a [`Board`], a double-buffered text with checksums. It holds the request, and later the
+//! response.
 //!
 //! ```text
 //! free --claim--> 0 --send--> SENT --receive--> RECEIVED --answer--> ANSWERED --collect--> free
@@ -47,8 +48,9 @@ pub struct Mailbox(RawMem);
 /// Identifies one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
-    /// The index of its slot's first word.
+    /// The index of its slot's first word, which holds the state.
     word: usize,
+    /// When the slot is free again. It also tells this request from later ones in the same slot.
     deadline_ns: u64,
 }
 
@@ -100,7 +102,8 @@ impl Mailbox {
         }
     }
 
-    /// Queues a request; `None` while every slot is taken.
+    /// Queues a request; `None` while every slot is taken, or if the request is longer than
+    /// `MESSAGE_BYTES`.
     pub fn send(&self, request: &str, now_ns: u64) -> Option<Ticket> {
         self.send_in(SLOTS, request, now_ns, TIMEOUT_NS)
     }
@@ -114,6 +117,7 @@ impl Mailbox {
     fn send_in(&self, slots: usize, request: &str, now_ns: u64, timeout_ns: u64) -> Option<Ticket> {
         let deadline_ns = (now_ns + timeout_ns) & !PHASE_BITS;
         let ticket = self.claim(slots, now_ns, deadline_ns)?;
+        // The request is too long. Its slot stays claimed until the deadline.
         if !ticket.buffer().post(&self.0, request) {
             return None;
         }
@@ -142,6 +146,8 @@ impl Mailbox {
         let (word, state) = sent.min_by_key(|(_, state)| *state)?;
         let deadline_ns = state & !PHASE_BITS;
         let ticket = Ticket { word, deadline_ns };
+        // The text is read first. If the swap then succeeds, the slot still belonged to this
+        // request.
         let request = self.read(ticket)?;
         self.advance(ticket, RECEIVED).then_some((ticket, request))
     }

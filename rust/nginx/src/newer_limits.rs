@@ -16,6 +16,10 @@
 //! - A rule that is gone or no longer enforced releases the waiter.
 //! - A waiter of `gabion_limit_conn` (a *cap*) follows the location with the same name, in the
 //!   server with the same name. Without a match it keeps its number.
+//!
+//! A rule's *counter name* is a hash that identifies its counters, and changes when the counts
+//! cannot carry over. A rule can give a request its *own limit*: that of a *tier*, which the
+//! attribute in `tiers.by` selects, or a number in the attribute that `limit_from` names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -30,6 +34,7 @@ use gabion::rule::{Mode, Rule, RuleIdx, RuleTable, flag_name};
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
+/// The anonymous file. The master opens it, and workers inherit it.
 static FILE: OnceLock<File> = OnceLock::new();
 
 /// Identifies a server or a location (a *level*) across reloads. The default is the top level.
@@ -71,15 +76,20 @@ struct StoredLimit(#[serde(with = "LimitFields")] OwnLimit);
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "OwnLimit")]
 enum LimitFields {
+    /// Every request is denied.
     Zero,
+    /// No request is denied.
     Unlimited,
+    /// A window's limit or a number of requests in flight, in the rule's units and in hits.
     Window { units: u32, hits: u64 },
+    /// A token bucket's burst in hits, and the parts that one hit takes.
     Bucket { burst: u32, scale: u32 },
 }
 
 /// A `gabion_limit_conn` of one level.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LevelCap {
+    /// The most connections for one key.
     pub(crate) number: u16,
     pub(crate) queue: Option<StoredQueue>,
 }
@@ -100,11 +110,16 @@ struct EnforcedRule {
     name: u64,
     /// See [`keys_of`].
     keys: u64,
+    /// Whether it has `mode: enforce`.
     is_enforced: bool,
+    /// Whether it has `mode: deny`.
     denies_all: bool,
     queue: Option<StoredQueue>,
+    /// The limit of a request that has no tier and no individual limit.
     limit: StoredLimit,
+    /// Each tier's value of the attribute, and its limit.
     tiers: Vec<(Vec<u8>, StoredLimit)>,
+    /// The names of the attributes that select a tier, and that give an individual limit.
     tier_by: Option<Vec<u8>>,
     limit_from: Option<Vec<u8>>,
 }
@@ -193,7 +208,8 @@ pub(crate) fn open() -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces the description. A worker that reads meanwhile finds an incomplete one.
+/// Replaces the description. A worker that reads meanwhile finds incomplete JSON, which
+/// `Newer::read` rejects.
 pub(crate) fn publish(enforced: &Enforced) -> io::Result<()> {
     let file = FILE.get().ok_or(io::ErrorKind::NotFound)?;
     let json = serde_json::to_vec(enforced)?;
@@ -205,7 +221,7 @@ pub(crate) fn publish(enforced: &Enforced) -> io::Result<()> {
 pub(crate) struct Waiter<'w> {
     pub(crate) table: &'w RuleTable,
     pub(crate) rule: &'w Rule,
-    /// Its value of the attribute with a name. Empty if it has none.
+    /// Returns the request's value of the named attribute, which is empty if it has none.
     pub(crate) value: &'w dyn Fn(&[u8]) -> Vec<u8>,
 }
 
@@ -215,6 +231,8 @@ impl Waiter<'_> {
     /// `own`.
     fn read(&self, newer: Option<&[u8]>, own: Option<&[u8]>) -> Option<Vec<u8>> {
         let newer = newer?;
+        // This worker knows the attributes that its policy derives, and those that it reads from
+        // requests (the sources).
         let derived = self.table.attributes().attributes().iter();
         let derived = derived.map(|attribute| attribute.name.as_bytes());
         let mut known = derived.chain(self.table.sources().iter());
@@ -252,6 +270,9 @@ impl Newer {
 
     /// What the new configuration says about a waiter's rule. `own` describes the worker's
     /// configuration. `None` if the waiter keeps its rule.
+    ///
+    /// `Present::Gone` releases the waiter, and `Present::Enforced` gives it a new limit and queue.
+    /// The `heir` is the new rule with the same counters, or else the successor.
     pub(crate) fn present(
         &self,
         own: &Enforced,
@@ -284,8 +305,8 @@ impl Newer {
         }
     }
 
-    /// The rule that takes the place of one whose counters are gone: it has the same name, or it is
-    /// new and queues the same keys.
+    /// The new rule that takes the place of `before`, whose counters are gone. It has the same
+    /// name, or it has a new name and queues the same keys, as after a renaming.
     fn successor_of(&self, before: &EnforcedRule) -> Option<&EnforcedRule> {
         let mut rules = self.enforced.rules.values();
         let named = rules.clone().find(|rule| rule.name == before.name);
@@ -308,6 +329,7 @@ impl Newer {
         if before.len() != now.len() || changed.count() != 1 {
             return None;
         }
+        // The level still exists, but no longer applies this zone.
         let Some(cap) = now.get(level.ordinal)? else {
             return Some(Present::Gone);
         };

@@ -26,7 +26,8 @@ use gabion::wire::EraEntry;
 
 use crate::zone::{FLAGS_OF_RULE, Zone};
 
-/// The name of the total that counts the commands left there.
+/// The name of the total that counts the commands which the driver has left in totals. Old workers
+/// watch it, to learn that there is something to apply.
 const COMMANDS: u64 = u64::from_be_bytes(*b"commands");
 /// Set in the total of a flag, so that a command which restores the flag's default differs from no
 /// command at all.
@@ -53,6 +54,8 @@ impl Names {
 }
 
 /// A rule's own flag condition, and that of its `charge`.
+///
+/// A rule's `charge` counts hits after the response, and can depend on a flag of its own.
 pub fn switches(rule: &Rule) -> [Option<&Switch>; FLAGS_OF_RULE] {
     let charge = rule
         .charge
@@ -94,9 +97,13 @@ pub fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>) -> Sta
 pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, order: Order) {
     let (zone, names) = named;
     write(zone, names, order);
+    // The rest leaves the command in a total, for old workers. A configuration with queues always
+    // has that memory.
     let Some(keys) = zone.table.denied_keys() else {
         return;
     };
+    // The command alone, packed like the word of a slot. The total is named by the hash of the
+    // limiter or the flag.
     let word = applied(Orders::default(), order).word();
     match order {
         Order::Era { limiter, .. } => {
@@ -107,6 +114,7 @@ pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, order: Order) {
             }
             keys.set_total(limiter, word);
         }
+        // A flag is stored even if no rule uses it, since a reload may add such a rule.
         Order::Flag { flag, .. } => keys.set_total(flag, word | IS_SET),
     }
     keys.add_to_total(COMMANDS, 1);
@@ -151,6 +159,7 @@ pub(crate) fn adopt_flags<M: Mem>(zone: &Zone<M>, rules: &[Names]) {
         for (slot, flag) in names.flags.into_iter().enumerate() {
             if let Some(share) = flag.and_then(|flag| last_share(keys, flag)) {
                 zone.change_orders(rule, slot, flag, &|before| {
+                    // A setting that the slot already has stays.
                     before.with_share(before.share().or(Some(share)))
                 });
             }
@@ -180,7 +189,9 @@ pub fn carry<M: Mem>(old: &[(&Zone<M>, &[Names])], new: (&Zone<M>, &[Names])) {
 /// The reset generations and flag settings of a configuration, by name.
 #[derive(Default)]
 pub(crate) struct Saved {
+    /// The highest reset generation of each limiter, which several rules can share.
     eras: BTreeMap<u64, u32>,
+    /// The setting of each flag; `None` if the flag has its default.
     shares: BTreeMap<u64, Option<Share>>,
 }
 

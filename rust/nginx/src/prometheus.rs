@@ -53,6 +53,7 @@ struct Row {
 fn rows<M: Mem>(view: &View<'_, M>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (at, bound) in view.catalog.rules.iter().enumerate() {
+        // The first rule beyond the cap starts the shared row, and later rules add to it.
         match at.cmp(&RULE_SERIES_MAX) {
             Ordering::Less => rows.push(Row {
                 domain: bound.rule.domain.clone(),
@@ -95,6 +96,7 @@ pub(crate) fn scrape<M: Mem>(member: &Member<'_, M>) -> Scrape {
             });
             page.counters(name, help, series)?;
         }
+        // Unlike the delays, this family labels the shared row with its empty names.
         let series = rows.iter().flat_map(|row| {
             let labels = STATS.map(|(_, result)| {
                 [

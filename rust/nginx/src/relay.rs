@@ -14,6 +14,9 @@
 //! New workers read the pipe every 250 ms, and a new leader reads it before it starts its driver. A
 //! hit counts from the time when it is read. If the pipe is full (1 MiB, or 26,112 charges), a
 //! worker counts its charges in the old zone, and says so when it exits.
+//!
+//! The *leader* is the one worker that runs gossip, on a thread called the *driver*. A `Part` is
+//! one charge: the hits of one request on one key of a rule.
 
 use std::cell::Cell;
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
@@ -41,10 +44,12 @@ type Record = [[u8; 8]; 5];
 static PIPE: OnceLock<(PipeReader, PipeWriter)> = OnceLock::new();
 
 thread_local! {
+    /// See `take_has_sent`.
     static HAS_SENT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Opens the pipe, once, and passes it to `enlarge`. For the master.
+/// Opens the pipe, once, and passes it to `enlarge`, which raises its capacity. Only the master
+/// calls this. Neither end blocks, since workers must not wait.
 pub(crate) fn open(enlarge: impl FnOnce(BorrowedFd<'_>)) -> io::Result<()> {
     if PIPE.get().is_none() {
         let (reader, writer) = io::pipe()?;
@@ -102,8 +107,11 @@ fn receive(mut take: impl FnMut(&Part)) {
 pub(crate) struct Sink {
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) hasher: KeyHasher,
+    /// In the order of the catalog's zones; `None` for a zone without memory.
     pub(crate) zones: Vec<Option<Arc<Zone<RawMem>>>>,
+    /// This worker's number, which selects its copy of the statistics.
     pub(crate) worker: usize,
+    /// The requests in flight, if any rule counts them.
     pub(crate) slots: Option<Arc<SlotTable>>,
 }
 
@@ -124,6 +132,7 @@ impl Sink {
 
     /// Counts a charge, unless the reload has removed its rule.
     fn charge(&self, part: &Part) {
+        // Finds the rule by the name of its counters. The 0 is only a guess at its index.
         let Some(check) = self.late_check(part, 0) else {
             return;
         };
@@ -131,12 +140,15 @@ impl Sink {
             return;
         };
         let mut batch = Batch::default();
+        // `settled` marks the hits as a late charge, for a request that was already admitted.
         batch.checks.push(check.settled(None));
+        // Counters use cluster time, which is monotonic time plus the zone's offset.
         let now_ns = monotonic_ns().saturating_add_signed(zone.offset_ns());
         batch.decide(self, now_ns, |finding, denied| {
             if let Some(add) = zone.counters(self.worker, check.index.into()) {
                 finding.count(denied, add);
             }
+            // A relayed charge can cross a rule's `notify` threshold like any other.
             if check.notifies
                 && let Some(events) = crate::events::get()
             {
@@ -149,6 +161,7 @@ impl Sink {
                 events.notify(decided, self);
             }
         });
+        // Wakes the driver if it rests, so that peers learn of the hits.
         crate::gossip::note_request();
     }
 }
@@ -162,11 +175,13 @@ impl Rules for Sink {
         &self.hasher
     }
 
+    // A rule's reset generation (its era), which each reset by an operator raises.
     fn generation(&self, rule: RuleIdx) -> u32 {
         let (zone, index) = self.locate(rule);
         self.zone(zone).map_or(0, |zone| zone.era(index.into()))
     }
 
+    // The old worker has already decided that the rule applies, so no flag is overridden here.
     fn flag(&self, _flag: FlagIdx) -> Option<Share> {
         None
     }
@@ -183,6 +198,8 @@ impl Store for Sink {
         Some(&self.zone(zone)?.table)
     }
 
+    // The key under which release 0.1 counts a token bucket needs the request's values, and a
+    // record has only their hash.
     fn legacy_key(&self, _check: &Check) -> Option<Key> {
         None
     }

@@ -5,6 +5,11 @@
 //! zone of shared memory. A [`View`] holds a configuration and its zones. A [`Member`] adds one
 //! reading of that JSON, and implements the library's [`Instance`], on which the admin API and the
 //! metrics are built.
+//!
+//! The *catalog* has the configuration's rules and the plan of each zone. A `Bound` is one of those
+//! rules with its zone and its index there. (The field `bounds` is unrelated.) A *hidden* zone
+//! keeps the counts of rules that a reload has removed. *Exact* rules ask the member that owns a
+//! key for quota.
 
 use std::sync::Arc;
 
@@ -99,6 +104,8 @@ impl<M: Mem> View<'_, M> {
     /// runs gossip.
     pub(crate) fn memory(&self) -> Value {
         let (table_bytes, rules) = self.catalog.capacity_specs();
+        // The bytes for denied keys: those of their table, and those that the driver needs to
+        // replicate or save them.
         let (denied, shared) = if self.settings.lists_denials(&self.catalog.table) {
             gabion::denied::memory_bound(&self.catalog.table)
         } else {
@@ -120,6 +127,7 @@ impl<M: Mem> View<'_, M> {
             .collect()
     }
 
+    /// What an operator has set a flag to: on, off or a percentage. `None` if it has its default.
     fn flag_override(&self, flag: &FlagSpec) -> Option<Share> {
         let names = self.catalog.table.flags();
         // No rule stores a flag that it does not use, so such a flag is read from the last command.
@@ -127,6 +135,7 @@ impl<M: Mem> View<'_, M> {
             let keys = self.zones.iter().flatten().next()?.table.denied_keys()?;
             return crate::orders::last_share(keys, gabion::rule::flag_name(&flag.name));
         };
+        // Every rule with this flag stores the same setting, so one rule's copy is read.
         let place = self.catalog.flags.get(at)?;
         let zone = self.zones.get(place.zone)?.as_ref()?;
         zone.orders(usize::from(place.index), place.slot, place.name)
@@ -161,19 +170,22 @@ impl<M: Mem> View<'_, M> {
     }
 
     /// The status of the exact rules. `posted` is that part of the leader's gossip status, if there
-    /// is one.
+    /// is one. Null if no rule asks an owner or shares its requests in flight.
     fn exact(&self, posted: Option<Value>) -> Value {
         let settings = &self.settings.exact;
         let lead = match self.lead() {
             Some(lead) if settings.is_asking() => lead,
             _ => return Value::Null,
         };
+        // The wait for one owner at a round trip of zero. It is shown only until the leader has
+        // posted a status.
         let timeout_ns = settings.timeout.for_claims(1, 0);
         // Without gossip there is no `posted`, so the status is read from the zone. While the
         // leader starts, the zone has none either, and an empty status stands in.
         let mut state = posted
             .or_else(|| Some(lead.posted(true).ok()?.get_mut("exact")?.take()))
             .unwrap_or_else(|| exact::json(&ExactStatus::default(), lead.waits(), timeout_ns));
+        // Every worker counts how its waits ended, so these come from shared memory.
         state["decisions"] = exact::decisions(lead.waits());
         state
     }
@@ -188,6 +200,7 @@ impl<M: Mem> View<'_, M> {
         let posted = lead.map_or(Err("there is no rule"), |zone| zone.posted(true));
         let mut state = posted.unwrap_or_else(|why| json!({ "state": why }));
         let (pid, takeovers) = lead.map(|zone| zone.leader()).unwrap_or_default();
+        // A monotonic time means nothing to the reader, so the status's age replaces it.
         if let Some(taken_ns) = state["taken_mono_ns"].as_u64() {
             state["age_ms"] = (self.now_mono_ns.saturating_sub(taken_ns) / 1_000_000).into();
         }
@@ -206,8 +219,11 @@ impl<M: Mem> View<'_, M> {
 /// A [`View`] with the gossip state of one moment.
 pub struct Member<'a, M: Mem> {
     pub(crate) view: &'a View<'a, M>,
+    /// Turns a request's values into counter keys, for the admin API's questions about one key.
     pub(crate) hasher: Option<&'a KeyHasher>,
+    /// The uptime, reloads and samples. That memory exists only with metrics or the admin API.
     shared: Option<&'a Shared>,
+    /// The leader's status, without the two parts that follow.
     gossip: Value,
     exact: Value,
     /// For each rule, the packed bound on how far the cluster can exceed its limit. They are in the
@@ -252,6 +268,8 @@ impl<'a, M: Mem> Member<'a, M> {
     /// The status fields that only nginx has.
     pub(crate) fn own_fields(&self, with_rules: bool) -> Value {
         let view = self.view;
+        // `gabion_status` checks no token, so it shows values that may be credentials only under
+        // `gabion_observe_values shown`.
         let reader = match Disclosure::of(&view.settings.formatter) {
             Disclosure::Shown => Reader::Trusted,
             Disclosure::Masked | Disclosure::Hashed => Reader::Anonymous,
@@ -263,6 +281,8 @@ impl<'a, M: Mem> Member<'a, M> {
             .map(|(plan, zone)| {
                 let mut shown = json!({ "name": plan.name, "bytes": plan.bytes });
                 if let Some(zone) = zone {
+                    // The incarnation identifies one run of this member's counts, and the session
+                    // numbers its drivers.
                     let kept = zone.kept();
                     shown["node"] = format!("{:016x}", kept.node).into();
                     shown["incarnation"] = format!("{:016x}", kept.incarnation).into();
@@ -344,6 +364,7 @@ impl<M: Mem> Instance for Member<'_, M> {
         }
     }
 
+    // Cluster time, which the counters use.
     fn now_ns(&self) -> u64 {
         let offset_ns = self.view.lead().map_or(0, Zone::offset_ns);
         self.view.now_mono_ns.saturating_add_signed(offset_ns)
@@ -351,6 +372,7 @@ impl<M: Mem> Instance for Member<'_, M> {
 
     fn summary(&self) -> Summary {
         let view = self.view;
+        // The first zone holds the status of the state file, if one is configured.
         let saving = view.settings.state_file().and(view.lead());
         let mut summary = Summary {
             uptime: self.shared.map(Shared::uptime).unwrap_or_default(),
@@ -366,6 +388,7 @@ impl<M: Mem> Instance for Member<'_, M> {
         }
         for (plan, zone) in view.catalog.zones.iter().zip(&view.zones) {
             let Some(zone) = zone else { continue };
+            // Requests count from every zone, but a hidden zone's table is not listed.
             zone.add_to(&summary.tally);
             if plan.is_hidden() {
                 continue;

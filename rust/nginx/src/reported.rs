@@ -34,12 +34,13 @@ use crate::catalog::Catalog;
 use crate::cost::is_upstream_header;
 use crate::lint::timing::{Inputs, UriUse};
 
-/// Identifies an upstream of one request.
+/// Identifies an upstream of one request, by the address of nginx's structure for it.
 pub(crate) type Upstream = usize;
 
 /// An attribute that a price takes from an upstream's headers.
 #[derive(Clone, Copy)]
 pub(crate) struct PricedHeader {
+    /// The attribute's number.
     pub(crate) slot: usize,
     /// Whether it is an amount. Otherwise it selects a weight.
     pub(crate) is_amount: bool,
@@ -57,6 +58,7 @@ pub(crate) struct CostInputs {
     pub(crate) is_cost_copied: bool,
     /// The attributes that select a weight by a variable of `set`, by slot.
     pub(crate) assigned: Vec<usize>,
+    /// The attributes that come from an upstream's headers.
     pub(crate) headers: Vec<PricedHeader>,
 }
 
@@ -76,6 +78,8 @@ impl CostInputs {
             return all;
         };
         let attributes = catalog.table.attributes().attributes();
+        // A price may name derived attributes. `sources_of` leads from those to the attributes that
+        // nginx supplies, each of which is then sorted by its template.
         let names = Vec::from_iter(price.names().flat_map(|name| attributes.sources_of(name)));
         let sources = catalog.sources.iter().enumerate();
         for (slot, source) in sources.filter(|(_, source)| names.contains(&source.name)) {
@@ -125,7 +129,8 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// Whether this upstream's report, if any, is not the whole cost so far.
+    /// Whether this upstream has failed, or a later one owes a report. Its own report, if any, then
+    /// does not excuse a later upstream from reporting.
     fn is_superseded(&self) -> bool {
         self.has_successor || self.reception == Reception::Unanswered
     }
@@ -178,6 +183,7 @@ impl Reported {
         Some(*cost)
     }
 
+    /// Whether a weight depends on a variable of `set`, so that `reassign` is needed.
     pub(crate) fn reads_assigned(&self) -> bool {
         !self.copies.assigned.is_empty()
     }
@@ -197,6 +203,8 @@ impl Reported {
             return;
         }
         let mut answer = answer.clone();
+        // The weights of this upstream's location are kept with its headers, since the next
+        // location replaces them.
         for (slot, value) in self.copies.assigned.clone() {
             let is_amount = false;
             answer
@@ -213,7 +221,9 @@ impl Reported {
     /// Decides by the last `upstream` whether the earlier reports are the whole cost.
     ///
     /// If the last upstream received the request and never answered, it did work that nobody has
-    /// reported. The walk goes back to the latest upstream that was reached, and marks that.
+    /// reported. The walk goes back to the latest upstream that was reached, and sets its
+    /// `has_successor`. If the last upstream was never reached, it did no work, so the walk clears
+    /// that field instead.
     pub(crate) fn close(&mut self, upstream: Option<Upstream>, last: Reception) {
         if last == Reception::Answered {
             return;
@@ -240,7 +250,11 @@ impl Reported {
             .take_while(|answer| !answer.is_superseded())
     }
 
-    /// The attributes for the price of the `present` upstream, whose headers `read` gives.
+    /// The values that replace attributes in the price of the `present` upstream, whose headers
+    /// `read` gives.
+    ///
+    /// They are the copies from the URI, and stand-ins for the headers that it lacks. An amount
+    /// becomes 0 only if a `standing` answer has reported it, and otherwise stays missing.
     pub(crate) fn given<'v>(
         &self,
         present: Option<Upstream>,

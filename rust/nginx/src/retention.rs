@@ -9,6 +9,10 @@
 //!
 //! A rule that a later reload restores thus has its counts from its first request. The library's
 //! [`Retained`] decides for how long each rule is kept.
+//!
+//! Each rule has three parallel specifications: for the counter table (`table`, or `subs` in a
+//! zone's plan), for the pump that moves counts between the table and gossip (`pump`), and for
+//! gossip (`limiters`). `order_names` are the hashes by which resets and flag changes address it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +30,7 @@ const RULE_BYTES: u64 = 512;
 #[derive(Clone, Default)]
 struct Removed {
     specs: TableSpecs,
+    /// Until when each of them is kept.
     retained: Retained,
     /// The size of the largest zone that held them.
     zone_bytes: u64,
@@ -59,6 +64,8 @@ impl Retention {
         let mut next = Retention::default();
         for (name, before) in self.candidates(old) {
             let mut specs = TableSpecs::default();
+            // Fills `specs` with the candidates that have not expired and have no zone yet, as far
+            // as the caps on rules and zones allow.
             let retained = before.retained.carry_over(
                 (&before.specs, &mut specs),
                 now_ns,
@@ -70,6 +77,7 @@ impl Retention {
             }
             rules_left -= specs.table.len();
             placed.extend(specs.table.iter().map(counter_name));
+            // The name is a hash of the layout. nginx reuses memory of the same name and size.
             let memory_name = memory_name(&name, &specs.table, &[], hasher);
             // With this margin, the rules fit whichever zones they came from.
             let margin =
@@ -107,6 +115,8 @@ impl Retention {
     /// All rules of `old` by zone: the configured ones, then those that it retains.
     fn candidates(&self, old: &Catalog) -> BTreeMap<String, Removed> {
         let mut all = self.0.clone();
+        // Hidden zones have no `rules`, and are already in `self`. The configured rules go first,
+        // since the end of the list is dropped if not all fit.
         for zone in old.zones.iter().filter(|zone| !zone.rules.is_empty()) {
             let Removed {
                 specs, zone_bytes, ..

@@ -8,6 +8,10 @@
 //! calls `Settings::finish` after the last one. `catalog` then builds the rules from the result.
 //! Workers share the settings and only read them. Directives of a server or location are in
 //! `level`.
+//!
+//! A *zone* is shared memory with counters. An *attribute* is a named value of a request, which the
+//! rules of a rules file read. A *flag* turns rules on or off at runtime. A *notice* is a message
+//! for the operator that does not stop nginx from starting.
 
 mod attributes;
 mod events;
@@ -86,6 +90,8 @@ pub struct Settings {
     /// Attributes derived in the rules file.
     pub attributes: Attributes,
     /// Where attributes come from, in the order of the file.
+    ///
+    /// These are the `gabion_bind` directives, and have nothing to do with `bind`.
     pub binds: Vec<Bind>,
     /// Rules and domains in use, which determine whether attributes are needed.
     pub named: Named,
@@ -117,7 +123,8 @@ pub struct Settings {
     pub self_addr: Option<SocketAddr>,
     /// `gabion_node_id_seed`.
     pub node_id_seed: Option<String>,
-    /// `gabion_runtime_member_place`: this member's ordinal for strict pacing.
+    /// `gabion_runtime_member_place`: this member's ordinal for strict pacing. Under `pace=strict`,
+    /// each member has a fixed share of the limit, and this number says which.
     pub member_place: Option<u32>,
     /// `gabion_runtime_rng_seed`.
     pub rng_seed: Option<u64>,
@@ -135,15 +142,21 @@ pub struct Settings {
     pub serves_metrics: bool,
     /// Shows keys, or hashes them for `gabion_observe_values`. All workers inherit its secret.
     pub(crate) formatter: Formatter,
-    /// Whether `http` has a variable `$remote_address`.
+    /// Whether `http` has a variable `$remote_address`. If so, it supplies the attribute of that
+    /// name in place of the default.
     pub(crate) defines_remote_address: bool,
+    /// Which variables and keys may hold a client address that a proxy has forwarded.
     pub(crate) addresses: Addresses,
+    /// `gabion_state_file`, which keeps the counts across restarts, and how often it is saved.
     state_path: Option<PathBuf>,
     state_interval_ns: Option<u64>,
     /// The directives that were read and may appear only once.
     seen: BTreeSet<String>,
+    /// Where notifications are posted.
     events: events::Directives,
+    /// Which rules are `local`, and what replication must know of the others.
     pub(crate) sharing: zones::Sharing,
+    /// The timeout and the needs of the rules that ask a key's owner for quota.
     pub(crate) exact: Exact,
     /// The `cost=` and `reserve=` of each rule, by the rule's name.
     pub(crate) costs: BTreeMap<String, crate::cost::Costs>,
@@ -263,9 +276,12 @@ impl Settings {
     /// # Errors
     /// The directive is invalid or repeated.
     pub fn apply(&mut self, name: &str, args: &[&str], place: Place) -> Result<(), ConfError> {
+        // These check for repeats themselves, since the error below would print a URL that can hold
+        // a secret.
         if matches!(name, events::URL | events::TOKEN_FILE | events::CA_FILE) {
             return self.events.apply(name, args);
         }
+        // The directives that may appear more than once.
         let many = matches!(
             name,
             "gabion_limit_zone"
@@ -311,6 +327,8 @@ impl Settings {
         Ok(())
     }
 
+    /// The first name goes into `dns`, a public field with room for only one, and the rest into
+    /// `more_dns`.
     fn add_dns_names(&mut self, args: &[&str]) -> Result<(), ConfError> {
         for name in words("gabion_discovery_dns", args, peer)? {
             match self.dns {
@@ -338,6 +356,7 @@ impl Settings {
             "gabion_runtime_rng_seed" => {
                 self.rng_seed = Some(number(name, text, 0..=u64::MAX)?);
             }
+            // What remains is `gabion_node_id_seed`.
             _ if text.is_empty() => {
                 return Err(bad("it is empty; leave it out for a random node id".into()));
             }
@@ -390,6 +409,8 @@ impl Settings {
         for flag in read.flags {
             self.declare(flag)?;
         }
+        // The options of earlier `gabion_limit_rule` directives (their extensions) are stored with
+        // the attributes, and must survive this replacement.
         let of_directives = std::mem::replace(&mut self.attributes, read.attributes);
         self.attributes.add_extensions(&of_directives);
         self.file_rules = read.rules;
@@ -436,6 +457,9 @@ impl Settings {
     }
 
     /// Applies a setting that nginx shares with gabiond.
+    ///
+    /// `SETTINGS` describes each one, and applies it to a `Tuning`. So the current values are
+    /// copied into one, and back again afterwards.
     fn tune(&mut self, name: &str, text: &str) -> Result<(), ConfError> {
         // `gabion_gossip_fanout` is gabiond's `gossip.fanout`.
         let path = name.trim_start_matches("gabion_").replacen('_', ".", 1);
@@ -452,6 +476,7 @@ impl Settings {
             max_cells: None,
             peers_max: self.kubernetes.peers_max,
         };
+        // Some settings accept a word in place of a number.
         if !setting.apply_keyword(text, &mut to) {
             let parse = match setting.syntax {
                 Syntax::Number => number,
@@ -494,6 +519,7 @@ impl Settings {
             }
             return Ok(());
         };
+        // Gossip can run without any of these, so each that is missing gives only a notice.
         let sources = "gabion_peers, gabion_peers_file, gabion_discovery_dns or \
                        gabion_discovery_kubernetes";
         let missing = Missing {

@@ -77,6 +77,7 @@ impl Shared {
             mailbox: mailbox.map(Mailbox::new),
             samples: Samples {
                 every: EVERY_DEFAULT,
+                // The default. `ffi::shm` replaces it according to `gabion_observe_values`.
                 formatter: Formatter::new(true),
                 latency: Latency::new(latency),
                 keys: keys.map(KeySketches::new),
@@ -84,7 +85,7 @@ impl Shared {
         })
     }
 
-    /// Counts a reload.
+    /// Counts a reload, which was `refused` if the new configuration failed to load.
     pub fn record_reload(&self, refused: bool) {
         let counter = if refused { REFUSALS } else { RELOADS };
         self.header.swap(LAST_REFUSED, refused.into());

@@ -11,7 +11,8 @@
 //!
 //! Old workers keep their slots in the memory that they started with, so a reload never replaces or
 //! drops it. A reload that needs more adds a *part*, which is used when the earlier ones are full,
-//! and which older workers do not read. spec: slt-14
+//! and which older workers do not read. Each slot has a *weight*, the amount of the limit that it
+//! takes. spec: slt-14
 // defines: slt-10
 
 mod records;
@@ -65,6 +66,7 @@ impl Part {
 
 /// One process's access to the shared memory.
 pub(crate) struct SlotZone {
+    /// The tables of all parts, joined so that a key's weight is the sum over them.
     pub(crate) table: Arc<SlotTable>,
     /// The records of each part. A slot numbers its record through all parts: after a part with 64
     /// records, record 70 is record 6 of the second part. So `release` can find the part again.
@@ -116,6 +118,8 @@ impl Slots for SlotZone {
         self.table.read(id)
     }
 
+    // Returns the slot, and what the key had in use before. A part whose records are all taken is
+    // skipped like one whose table is full.
     fn take(&self, want: &Want) -> Result<(Slot, InUse), Refusal> {
         let mut first_record = 0;
         for (part, records) in self.records.iter().enumerate() {
@@ -140,6 +144,7 @@ impl Slots for SlotZone {
     }
 
     fn release(&self, slot: Slot) {
+        // Finds the part from the number of the record.
         let mut record = slot.record;
         for (part, records) in self.records.iter().enumerate() {
             if record < records.capacity() {

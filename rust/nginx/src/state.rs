@@ -63,6 +63,7 @@ pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
     // zone has a random one.
     let generated = KeySecret::Generated(lead.kept().secret);
     let secret = shared_hasher(settings).map_or(generated, KeySecret::Shared);
+    // A standalone driver opens no socket.
     let standalone = settings.bind.is_none();
     let mut persistence = match (settings.state_file(), IN_MEMORY.get()) {
         (Some(file), _) => Persistence::new(file, secret.clone(), status(lead), standalone),
@@ -70,6 +71,7 @@ pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
         // own.
         (None, _) if standalone => Persistence::in_memory(secret.clone())?,
         (None, Some(in_memory)) => in_memory.clone(),
+        // The master could make no such file, so nothing is loaded or saved.
         (None, None) => return Ok(None),
     };
     // The in-memory file may date from an earlier configuration, which had other settings.

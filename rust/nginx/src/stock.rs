@@ -31,7 +31,9 @@ const OVERHEAD: u64 = ZONE_BYTES_MIN - MIN_SIZE;
 /// The module of nginx that some directives mirror.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Family {
+    /// `limit_req`, which limits the rate of requests.
     Req,
+    /// `limit_conn`, which limits the connections that are being served.
     Conn,
 }
 
@@ -94,11 +96,15 @@ impl Family {
 
 /// One `gabion_limit_req_zone` or `gabion_limit_conn_zone`.
 pub(crate) struct Zone {
+    /// The key as it was written, with nginx variables.
     key: String,
+    /// In bytes.
     size: u64,
     /// `None` in a zone of connections.
     pub(crate) rate: Option<Rate>,
+    /// Whether it counts on this instance alone. `sync` only spells out the default.
     is_local: bool,
+    /// The options that nginx lacks, for the zone's rule: `exact`, `ban` and `ban_after`.
     extensions: Extensions,
     place: Place,
     /// The name of the zone's rule, once that is added. It is the zone's name, with the family as a
@@ -180,11 +186,13 @@ impl Zone {
 pub(crate) struct Use {
     /// Every burst, or number of connections, that a level gives the zone.
     sizes: BTreeSet<u64>,
+    /// The largest of `sizes`, which becomes the rule's own limit.
     pub(crate) largest: u64,
     /// The largest queue.
     queue: Option<Queue>,
-    /// The first `queue_fair_by=`.
+    /// The first `queue_fair_by=`, whose values take turns in the queue.
     fair_by: Option<String>,
+    /// Where the zone was first used, for the error if it is never declared.
     first: Place,
 }
 
@@ -218,6 +226,7 @@ impl Zones {
         Ok(())
     }
 
+    /// Records that a level applies a zone. The zone gets one rule, so all of its uses are merged.
     pub(crate) fn note_use(&mut self, limit: Limit, place: Place) {
         let used = self.used.entry(limit.zone).or_insert(Use {
             sizes: BTreeSet::new(),
@@ -247,6 +256,7 @@ impl Zones {
         self.declared.values().map(|zone| zone.size).sum()
     }
 
+    /// Refuses a limit whose zone is not declared.
     fn check_declared(&self) -> Result<(), ConfError> {
         for (name, Use { first, .. }) in &self.used {
             if self.declared.contains_key(name) {
@@ -267,6 +277,13 @@ impl Zones {
     }
 
     /// Adds a zone and a rule to `settings` for each new declaration.
+    ///
+    /// A zone with a rate becomes a token bucket. Its *depth* is the burst plus one, since nginx's
+    /// burst counts only the requests beyond the first. `Rate::cap` lowers a burst that would take
+    /// too long to refill. A zone of connections becomes a rule with `concurrency`.
+    ///
+    /// `settings.sharing` also gets the depth or number that each level uses, and the smallest
+    /// depth, for which replication must be precise enough.
     pub(crate) fn add_to(&mut self, settings: &mut Settings) -> Result<(), ConfError> {
         self.check_declared()?;
         let domain = self.family.name();
@@ -380,7 +397,11 @@ pub(crate) struct Limit {
     /// The burst, or the number of connections.
     pub(crate) size: u64,
     /// How many excess requests pass without a delay. `nodelay` is `u64::MAX`.
+    ///
+    /// Only `gabion_limit_req` has it.
     pub(crate) delay: u64,
+    /// How many requests may wait for a connection, and for how long. Only `gabion_limit_conn` has
+    /// it.
     pub(crate) queue: Option<Queue>,
     /// The template of `queue_fair_by=`.
     pub(crate) fair_by: Option<String>,
@@ -445,6 +466,8 @@ impl Level {
     ) -> Result<(), ConfError> {
         let bad = |why: &str| ConfError::new(name, args.join(" "), why);
         let value = args.join(" ").to_ascii_lowercase();
+        // What follows the name of the limit directive tells the four apart. The last two arms are
+        // for `_dry_run`.
         let is_duplicate = match name.trim_start_matches(family.limit_directive()) {
             "" => {
                 let limit = match family {
@@ -472,6 +495,8 @@ impl Level {
         Ok(())
     }
 
+    /// As in nginx, a level with any limit of its own inherits none, but each setting is inherited
+    /// separately.
     pub(crate) fn inherit(&mut self, above: &Level) {
         if self.limits.is_empty() {
             self.limits.clone_from(&above.limits);

@@ -7,6 +7,10 @@
 //! Such a round of questions is a *survey*. The asking worker puts the question into the
 //! [`Mailbox`] and waits on a background thread. The leader's driver asks the peers, and also
 //! answers their surveys through the callbacks that are set here.
+//!
+//! A peer can ask for two things. The *question* is for the busiest keys, and `report_to` answers
+//! it. The *inquiry* is an encoded request for other data of an admin page, and `respond_through`
+//! answers it. A `local` rule counts on this instance alone, so both leave it out.
 
 use std::sync::Arc;
 
@@ -17,9 +21,10 @@ use gabion_admin::{adapter as admin, survey};
 use crate::admin::Site;
 use crate::mailbox::Mailbox;
 
-/// A question as a JSON array in the mailbox: the rule's counters (or all), the most keys for one
-/// rule, the most keys in all, and the *inquiry*, which encodes whatever else the page asks of
-/// peers. An admin write is an array of two elements, so it never parses as this.
+/// A question as a JSON array in the mailbox: the hash that names a rule's counters (`None` for all
+/// rules), the most keys for one rule, the most keys in all, and the *inquiry*, which encodes
+/// whatever else the page asks of peers. An admin write is an array of two elements, so it never
+/// parses as this.
 type Message = (Option<u64>, u8, u8, Vec<u8>);
 
 /// The question in a message of the mailbox. `None` if the message is an admin write.
@@ -33,7 +38,8 @@ pub(crate) fn question_in(message: &str) -> Option<Asked> {
     Some(Asked { question, inquiry })
 }
 
-/// Asks the peers, and encodes their answers for the mailbox.
+/// Asks the peers, and encodes their answers for the mailbox. The text is `null` if the driver
+/// could not take the survey.
 pub(crate) async fn answer(driver: Arc<DriverHandle>, asked: Asked) -> String {
     let taken = driver.survey(asked.question, asked.inquiry).await;
     taken.map_or("null".into(), |taken| {
@@ -51,6 +57,7 @@ impl Site {
         let local = rules.filter(|rule| self.settings.is_local(&rule.rule.name, rule.zone));
         let local = local.map(|rule| rule.rule.name.clone()).collect();
         let site = self.clone();
+        // `room` is roughly the most bytes that the response may have.
         driver.set_responder(Arc::new(Box::new(move |inquiry, room| {
             admin::respond(&site.member(&site.view()), &hasher, &local, inquiry, room)
         })));
@@ -84,6 +91,7 @@ mod asking {
     /// How often the mailbox is checked for the answer.
     const POLL: Duration = Duration::from_millis(10);
 
+    /// Blocks until the leader answers. `None` if the mailbox is full or no answer comes in time.
     fn ask(mailbox: &Mailbox, Asked { question, inquiry }: Asked) -> Option<Survey> {
         let message: Message = (question.counters, question.per_rule, question.most, inquiry);
         let ticket = mailbox.send_survey(&serde_json::to_string(&message).ok()?, monotonic_ns())?;
@@ -114,8 +122,10 @@ mod asking {
                 (Some(mailbox), Some(question)) if self.settings.bind.is_some() => {
                     ask(mailbox, question)
                 }
+                // There is nobody to ask, or the page needs nothing from peers.
                 _ => Some(Survey::default()),
             };
+            // A new view, since the wait may have taken seconds.
             let view = self.view();
             let member = self.member(&view);
             let survey = survey.unwrap_or_else(|| survey::unanswered(&member));

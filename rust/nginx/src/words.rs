@@ -8,6 +8,10 @@
 //! *template*, a text with nginx variables, that supplies the value. For example, in
 //! `gabion_limit_rule api $remote_addr user:$http_x_user rate=10r/s`, the two bindings have the
 //! keys `remote_addr` and `user`.
+//!
+//! A rules file can define rules too. A directive with the name of such a rule only adds nginx's
+//! side to it, such as conditions and a zone (see `RuleWords::bare`). *Extensions* are the options
+//! that a `RuleSpec` has no field for, and are stored beside the policy's attributes.
 
 use std::collections::BTreeMap;
 
@@ -113,6 +117,7 @@ pub(crate) fn read_rule(
     };
     words.spec.name = (*name).to_owned();
     words.spec.place = Some(place);
+    // Each setting so far, with its value.
     let mut given = BTreeMap::new();
     for word in rest {
         if let Some(binding) = binding(word)? {
@@ -131,6 +136,7 @@ pub(crate) fn read_rule(
         } else if *word == "nodelay" {
             return Err(invalid(word, "remove it: a rule delays only with delay="));
         } else if *word == "last" {
+            // When this rule applies, later rules of its domain do not.
             words.spec.last = true;
             words.bare = false;
         } else if let Some((setting, value)) = word.split_once('=') {
@@ -145,6 +151,8 @@ pub(crate) fn read_rule(
         let why = format!("more than {BINDINGS_MAX} bindings; join some in one template");
         return Err(invalid(name, why));
     }
+    // A queue belongs to one key, and `queue_fair_by` makes the requests in it take turns by a
+    // value. A value that is part of the key would be the same for all of them.
     if let Some(by) = given.get("queue_fair_by")
         && words.bindings.iter().any(|binding| binding.template == *by)
     {
@@ -186,7 +194,9 @@ fn with_options(
         }
     }
     let spec = draft.spec.clone();
-    // Extensions are stored under the rule's domain and name, which building the rule gives.
+    // Extensions are stored under the rule's domain and name, which building the rule gives. A
+    // directive without bindings cannot be built on its own. The default domain goes only into the
+    // draft, and not into the `spec` that is returned.
     if draft.is_extended() && !spec.descriptors.is_empty() {
         draft.spec.domain.get_or_insert(DOMAIN_DEFAULT.to_owned());
         let (rule, _) = draft.build().map_err(|errors| joined(errors.iter()))?;
@@ -195,6 +205,7 @@ fn with_options(
     Ok(spec)
 }
 
+/// A descriptor without a fixed value, so that each value gets a counter of its own.
 fn descriptor(binding: &Binding) -> DescriptorSpec {
     DescriptorSpec {
         key: binding.key.clone().into_bytes(),

@@ -5,10 +5,10 @@
 //! `ffi::shm` formats a new zone or attaches an existing one, and this file reads and writes the
 //! words before the table.
 //!
-//! The words before the table outlive workers and reloads. They hold the member's identity, clock
-//! offset and secret, per-rule statistics, reset generations and flags, and the published gossip
-//! status. Each word is an atomic, so a worker killed at any point blocks no other. Memory with an
-//! unknown layout is rejected and left untouched.
+//! The words before the table outlive workers, and any reload that keeps the zone. They hold the
+//! member's identity, clock offset and secret, per-rule statistics, reset generations and flags,
+//! and the published gossip status. Each word is an atomic, so a worker killed at any point blocks
+//! no other. Memory with an unknown layout is rejected and left untouched.
 //!
 //! A reload replaces a zone whose rules change, so the gossip lease is in a zone of its own.
 //!
@@ -20,6 +20,17 @@
 //! board        the gossip status, as JSON
 //! table        the counters
 //! ```
+//!
+//! Terms:
+//!
+//! - The *lease* elects the one worker that runs the driver, the *leader*. A *takeover* is one
+//!   acquisition of it.
+//! - An *incarnation* identifies one run of this member's counts, and a *session* one driver.
+//! - *Cluster time* is the clock on which the members agree, and which the counters use.
+//! - A *cause* is the reason for an unusual event, such as a request that was admitted uncounted.
+//! - A *flag* turns rules on or off at runtime. Its setting is a *share*: on, off or a percentage.
+//! - *Slot* has two meanings: one copy of the statistics, and the place of one of a rule's two
+//!   flags.
 
 use std::sync::{Arc, OnceLock};
 
@@ -53,31 +64,42 @@ const AT_MAGIC: usize = 0;
 const AT_VERSION: usize = 1;
 const AT_INCARNATION: usize = 2;
 const AT_NODE: usize = 3;
+/// Cluster time minus monotonic time, in nanoseconds, as the bits of an `i64`.
 const AT_OFFSET: usize = 4;
+/// This word, the session, the leader's pid, the takeovers and `AT_READY` are used here only if no
+/// instance zone is attached. Otherwise that zone has them, at the same positions.
 pub(crate) const AT_LEASE: usize = 5;
 const AT_SESSION: usize = 6;
+/// The secret under which counter keys are hashed.
 const AT_SECRET: usize = 7; // and 8
 const AT_LEADER_PID: usize = 9;
 const AT_TAKEOVERS: usize = 10;
 const AT_TABLE_WORDS: usize = 11;
+/// The version and length of the text on the board.
 const AT_BOARD: usize = 12;
+/// Set once a reload has replaced the zone. See `Zone::retire`.
 const AT_RETIRED: usize = 13;
+/// The count of `Cause::UntrustedForwarded`, which is not among `AT_CAUSES`.
 const AT_UNTRUSTED: usize = 14;
-/// The table's evicted rows, hits and exhausted rows as of the last report.
+/// The table's evictions as of the last report: rows, their hits, and the rows that had no quota
+/// left.
 const AT_EVICTIONS: usize = 15; // to 17
 /// Monotonic time before which evictions are not reported again, ns.
 const AT_NEXT_REPORT: usize = 18;
+/// The number of copies of the statistics.
 const AT_SLOTS: usize = 19;
+/// Whether the zone has the section for delays.
 const AT_HAS_DELAYS: usize = 20;
 /// The incarnation that has caught up with its peers.
 const AT_READY: usize = 21;
-/// Set from before a reload copies the rows.
+/// Set just before a reload copies the rows to a new zone. See `Zone::set_outdated`.
 #[cfg(feature = "ngx-module")]
 const AT_COPIED: usize = 22;
 /// One counter for each [`Cause`].
 const AT_CAUSES: usize = 24; // to 43
 /// The zone's requests as of the last save of the state file by a leaving worker.
 pub(crate) const AT_SAVED_REQUESTS: usize = 44;
+/// The progress of loading and saving the state file.
 pub(crate) const AT_STATE_STATUS: usize = 45; // to 59
 /// Requests allowed, denied and without a rule, on a cache line that decisions do not read.
 const AT_ALLOWED: usize = 60;
@@ -112,7 +134,8 @@ pub enum Stat {
     Replaced,
     /// Skipped because an earlier matching rule has `last`.
     AfterLast,
-    /// Skipped because the request matched too many rules.
+    /// Skipped because the request matched too many rules. Its word now holds the time of the last
+    /// match; see `Zone::count`.
     Skipped,
     /// Counted once the response was known.
     Charged,
@@ -170,6 +193,9 @@ pub enum ZoneError {
 }
 
 /// Words before the table of a zone of `bytes` bytes with `rules` rules: whole cache lines.
+///
+/// This is the layout of `Zone::format`, with all slots and no delays. `Layout::fitted` gives the
+/// layout that suits a zone's size.
 pub fn words_before_table(rules: usize, bytes: u64) -> usize {
     Layout::full(rules).words_before_table(bytes)
 }
@@ -177,6 +203,7 @@ pub fn words_before_table(rules: usize, bytes: u64) -> usize {
 /// The header and statistics of a zone, and its table.
 #[derive(Debug)]
 pub struct Zone<M: Mem> {
+    /// All words before the table.
     head: M,
     layout: Layout,
     /// Separate memory for a gossip status that does not fit the board.
@@ -298,6 +325,10 @@ impl<M: Mem> Zone<M> {
     }
 
     /// Marks that a reload is about to copy this zone, and will then retire it.
+    ///
+    /// The two marks keep a hit from being lost or counted twice. From this one on, old workers
+    /// send charges made after a response to the new workers, and not to this zone. Once the copy
+    /// is done and the zone is retired, they send their other hits too.
     #[cfg(feature = "ngx-module")]
     pub(crate) fn set_outdated(&self) {
         self.store(AT_COPIED, 1);
@@ -391,7 +422,8 @@ impl<M: Mem> Zone<M> {
         self.head.load(word_of(cause))
     }
 
-    /// Counts a request.
+    /// Counts a request. One that `matched` no rule has its own count, and `add_to` reports it as
+    /// allowed.
     #[inline]
     pub fn note_request(&self, denied: bool, matched: bool) {
         let at = if !matched {
@@ -412,6 +444,7 @@ impl<M: Mem> Zone<M> {
         tally.allowed.add(allowed + unmatched);
         tally.denied.add(denied);
         tally.unmatched.add(unmatched);
+        // Each request is reported as one descriptor.
         tally.descriptors.add(allowed + denied + unmatched);
         for cause in Cause::ALL {
             tally.cause(cause, self.events(cause));
@@ -432,6 +465,7 @@ impl<M: Mem> Zone<M> {
         if now_mono_ns < due_ns {
             return None;
         }
+        // The worker that moves the time forward makes the report.
         self.head.cas(AT_NEXT_REPORT, due_ns, next_ns).ok()?;
         let stats = self.table.stats();
         let totals = [

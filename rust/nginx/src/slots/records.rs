@@ -19,12 +19,13 @@ use gabion::table::{Mem as _, RawMem};
 /// Records in a chunk. Within its own chunks, a worker finds a free record without contention.
 const CHUNK: u32 = 32;
 const RECORD_WORDS: usize = 2;
-/// The records take this fraction of the memory.
+/// The records take one third of the memory, and the table of slots has the rest.
 const RECORDS_FRACTION: usize = 3;
 /// The word of `owners` that bounds the chunks ever used, so that `reap` need not scan all of them.
 const AT_USED: usize = 0;
 
-/// One process's access to the records of a part.
+/// One process's access to the records of a *part*, which is one piece of the shared memory for
+/// slots. A reload can add parts.
 pub(super) struct Records {
     owners: RawMem,
     records: RawMem,
@@ -85,6 +86,7 @@ impl Records {
     /// Frees the records of processes that have ended, and passes their slots to `release`.
     pub(super) fn reap(&self, has_ended: impl Fn(u32) -> bool, mut release: impl FnMut(Slot)) {
         let me = std::process::id().into();
+        // The processes already found alive, so that each is probed only once.
         let mut alive = Vec::new();
         let used = self.owners.load(AT_USED).min(self.owners.len() as u64 - 1);
         for chunk in (0..).take_while(|chunk| u64::from(*chunk) < used) {
@@ -107,7 +109,8 @@ impl Records {
         }
     }
 
-    /// Gives this process's unused chunks to the others, if it has several.
+    /// Gives this process's unused chunks to the others, once it has four chunks' worth of free
+    /// records.
     pub(super) fn shrink(&self) {
         let mut free = self.free.borrow_mut();
         if free.len() < 4 * CHUNK as usize {
@@ -125,6 +128,7 @@ impl Records {
         }
     }
 
+    /// The slot in a record; `None` if the record is free.
     fn recorded(&self, record: u32) -> Option<Slot> {
         let at = record as usize * RECORD_WORDS;
         let weight = u32::try_from(self.records.load(at + 1))
@@ -148,6 +152,7 @@ impl Records {
     pub(super) fn add(&self, want: &Want) -> Option<u32> {
         let mut free = self.free.borrow_mut();
         let record = free.pop().or_else(|| self.claim_chunk(&mut free))?;
+        // The weight marks the record as in use, so it is written after the id.
         self.records.swap(record as usize * RECORD_WORDS, want.id);
         self.set_weight(record, want.weight);
         Some(record)
