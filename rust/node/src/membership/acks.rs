@@ -30,6 +30,7 @@ use crate::limits::{ACK_EVERY_FRAMES, LOSS_GAP_FRAMES, MAX_IN_FLIGHT, MS, Tunabl
 pub(crate) struct Sent {
     pub(crate) seq: u64,
     pub(crate) at_ns: u64,
+    /// What must be sent again if the frame is lost.
     pub(crate) carried: Carried,
 }
 
@@ -39,9 +40,11 @@ const RING: usize = 8;
 /// The sending half.
 #[derive(Debug)]
 pub(crate) struct Tx {
+    /// The number of the next frame. Numbers start at 1, so that 0 can mean none.
     pub(crate) next_seq: u64,
     /// Lower numbers were never sent to this peer, so acks for them are ignored.
     first_seq: u64,
+    /// The frames that await an ack, oldest first.
     in_flight: VecDeque<Sent>,
     /// The (sequence number, send time) of the latest frames, with or without an ack request, for
     /// round-trip samples.
@@ -97,8 +100,11 @@ impl Tx {
             .is_ok()
     }
 
-    /// Whether a frame is in flight whose loss would be made good by a new list of digests, and not
-    /// by resending: part of such a list, or relayed or repaired rows.
+    /// Whether a frame is in flight whose content is not resent if it is lost.
+    ///
+    /// The link would instead send a new list of *digests* (hashes of counts), from which the peer
+    /// finds what it lacks. Such content is part of that list, rows that were relayed for another
+    /// member, or rows that the peer has asked for (repaired rows).
     pub(crate) fn relists(&self) -> bool {
         self.in_flight.iter().any(|sent| sent.carried.relist)
     }
@@ -107,7 +113,8 @@ impl Tx {
         self.in_flight.iter().any(|sent| sent.carried.status)
     }
 
-    /// Whether registers from before the register log position `up_to` are in flight.
+    /// Whether *registers* (replicated settings, such as resets and flags) from before the position
+    /// `up_to` of their log are in flight.
     pub(crate) fn has_registers_in_flight(&self, up_to: u64) -> bool {
         let mut cursors = self
             .in_flight
@@ -121,6 +128,9 @@ impl Tx {
     }
 
     /// The time within which a delivered frame's ack should arrive.
+    ///
+    /// As in TCP, that is the round trip plus four deviations. The time for which the peer may hold
+    /// the ack back is added, and a margin of 1 ms.
     pub(crate) fn ack_within_ns(&self, t: &Tunables) -> u64 {
         self.srtt_ns + 4 * self.rttvar_ns + t.ack_delay_ns + MS
     }
@@ -159,6 +169,8 @@ impl Tx {
     /// Removes the frames that an ack covers or shows to be lost, and samples the round trip.
     pub(crate) fn on_ack(&mut self, ack: &Ack, now_ns: u64) -> Acked {
         let mut out = Acked::default();
+        // An ack for a number that was never sent to this peer is ignored. It may be meant for an
+        // earlier process at this address.
         if ack.largest >= self.next_seq || ack.largest < self.first_seq {
             return out;
         }
@@ -210,7 +222,7 @@ impl Tx {
 
     /// The retransmission timeout: the smoothed round trip plus four deviations plus the ack delay,
     /// clamped to between 60 ms and 1 s. It is 240 ms before the first sample, and doubles with
-    /// each timeout until an ack arrives.
+    /// each timeout until an ack arrives, but never exceeds 1 s. These figures are the defaults.
     pub(crate) fn rto_ns(&self, t: &Tunables) -> u64 {
         let base = match self.srtt_ns {
             0 => 4 * t.rto_min_ns,
@@ -275,6 +287,7 @@ fn covered(ack: &Ack, seq: u64) -> bool {
 pub(crate) struct Rx {
     /// Frames that requested an ack and have not had one.
     pending: u32,
+    /// When the ack for those frames must go out.
     due_ns: Option<u64>,
     /// Whether any frame has arrived since the last ack.
     fresh: bool,
@@ -288,6 +301,7 @@ pub(crate) struct Rx {
 impl Rx {
     /// Records a frame, and schedules an ack if it wants one.
     pub(crate) fn received(&mut self, seq: u64, wants_ack: bool, now_ns: u64, t: &Tunables) {
+        // A frame that comes late or twice counts as a gap too, but the very first frame does not.
         let gap = self.largest > 0 && seq != self.largest + 1;
         if gap {
             self.gap_at_ns = Some(now_ns);
@@ -310,6 +324,8 @@ impl Rx {
         }
     }
 
+    /// When an ack must be sent. It is 0, which means at once, after `ACK_EVERY_FRAMES` frames, so
+    /// that the sender's window of twice as many does not fill.
     pub(crate) fn deadline_ns(&self) -> Option<u64> {
         if self.pending >= ACK_EVERY_FRAMES {
             return Some(0);

@@ -5,6 +5,10 @@
 //! an envelope (see `node/detours.rs`). Only the receiver can tell that direct frames are missing,
 //! so each envelope says for how long its sender wants copies in return. A frame that is too large
 //! for one envelope travels in two halves, which are joined here.
+//!
+//! A *link* is the state for one peer address. A *hello* is a frame of the handshake, which is
+//! repeated until the peer answers. Keepalives are `idle_heartbeat_ns` apart, times the link's
+//! factor `slow`, which exceeds 1 only in a large cluster that forwards.
 
 use std::collections::VecDeque;
 
@@ -44,6 +48,7 @@ impl Detour {
         self.only_relayed_since_ns.get_or_insert(now_ns);
     }
 
+    /// Records the request in an envelope. A shorter request does not cut an earlier one short.
     pub(crate) fn on_copies_wanted(&mut self, for_ms: u16, now_ns: u64) {
         self.wanted_until_ns = self.wanted_until_ns.max(now_ns + u64::from(for_ms) * MS);
     }
@@ -61,6 +66,7 @@ impl Detour {
     /// Takes the content of one envelope, which is a complete frame or half of one. Returns the
     /// frame once all of it has arrived.
     pub(crate) fn assemble(&mut self, piece: Piece, bytes: Vec<u8>) -> Option<Vec<u8>> {
+        // The two halves carry the sequence number of their frame.
         let wanted = match piece {
             Piece::Whole => return Some(bytes),
             Piece::First(seq) => Piece::Second(seq),
@@ -113,6 +119,8 @@ impl Link {
     }
 
     /// Whether the peer has been heard for a while, but only through a relay.
+    ///
+    /// The time is measured up to its last frame, so mere silence does not make this true.
     pub(super) fn depends_on_relay(&self) -> bool {
         self.detour
             .is_only_relayed_for(WARN_AFTER_NS, self.last_in_ns)

@@ -10,6 +10,9 @@
 //!
 //! Verified sessions are exempt, because spoofing one requires its *incarnation*, a 64-bit number
 //! that identifies that run of the member.
+//!
+//! Replies to unlisted sources have a separate budget, so that forged source addresses cannot make
+//! this member flood a third party.
 // defines: link-15
 
 use std::net::SocketAddr;
@@ -51,6 +54,8 @@ impl Budget {
 pub(crate) struct Flood {
     /// Indexed by address hash; sources that collide share a budget.
     sources: Vec<Budget>,
+    /// Shared by all sources outside the peer set, which is the list of configured or discovered
+    /// addresses.
     unlisted: Budget,
     replies_per_s: u64,
     /// Tokens for replies to unlisted sources, and when they were last refilled.
@@ -75,6 +80,7 @@ impl Flood {
             .saturating_sub(self.replies_refilled_ns)
             .saturating_mul(self.replies_per_s)
             / SECOND;
+        // The time advances only with a whole token, or frequent calls would never gain any.
         if gained > 0 {
             self.replies_left = (self.replies_left + gained).min(self.replies_per_s);
             self.replies_refilled_ns = now_ns;
@@ -87,6 +93,9 @@ impl Flood {
     }
 
     /// Whether a frame from an unverified session is within its budgets.
+    ///
+    /// `listed` says that the source is in the peer set. The source's own budget is tested first,
+    /// so one flooding source cannot use up the budget that all unlisted sources share.
     pub(crate) fn admits(&mut self, from: SocketAddr, listed: bool, now_ns: u64) -> bool {
         let hash = address_hash(from);
         // Reduce before converting: with a 32-bit usize, all sources would otherwise map to 0.
