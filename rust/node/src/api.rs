@@ -9,6 +9,10 @@
 //! A *limiter* is a rule's set of counters, and an *epoch* is one of its time buckets. Counts are
 //! kept per *origin*: a node id with an *incarnation*, which together name one run of a member.
 //! *Cluster time* is Unix time plus a correction on which the members agree.
+//!
+//! A *frame* is one datagram, and a *row* is one count in it. A *session* is one driver's use of an
+//! incarnation. It is *verified* once it has echoed a nonce, which shows that it receives frames at
+//! its address. The *peer set* is the list of addresses from configuration or discovery.
 
 use std::net::SocketAddr;
 
@@ -87,7 +91,7 @@ pub enum Input<'a> {
         limiter: RuleIdx,
         /// Which key.
         key: Key,
-        /// Which epoch (full number).
+        /// Which epoch: cluster time divided by the epoch's length.
         epoch: u64,
         /// Hits admitted in it by this incarnation.
         count: u32,
@@ -154,8 +158,9 @@ pub enum Note {
         /// The address of a member that shares it.
         addr: SocketAddr,
     },
-    /// Two live members have the same ordinal for strict pacing. Both use the same share, so more
-    /// than the limit may be admitted. spec: pace-10
+    /// Two live members have the same *ordinal*, the configured number that selects a member's
+    /// fixed share of a limit under `pace=strict`. Both use the same share, so more than the limit
+    /// may be admitted. spec: pace-10
     DuplicatePlace {
         /// The ordinal.
         place: u32,
@@ -193,7 +198,8 @@ pub enum Note {
     /// The store of replicated counts, which has one *cell* per key and epoch, is full and is
     /// dropping counts; raise `max_cells`.
     CellsFull,
-    /// One origin has used its share of the cell store.
+    /// One origin has used its share of the cell store (`Tunables::origin_share_ppm`), and its
+    /// counts are being dropped.
     OriginShareFull {
         /// The origin's node id.
         node: u64,
@@ -205,7 +211,8 @@ pub enum Note {
         /// Address of the peer.
         addr: SocketAddr,
     },
-    /// The limit on reset generations, flags or tombstones has been reached.
+    /// The limit on replicated settings has been reached: resets of limiters, runtime flags, or
+    /// *tombstones*, which record such things as the reset of one key.
     RegistersFull,
     /// More peers were discovered than [`crate::limits::MAX_PEERS`].
     TooManyPeers,
@@ -263,7 +270,7 @@ pub struct PeerView {
     pub silent_ns: u64,
     /// Age of the oldest update that it has not acknowledged, nanoseconds.
     pub staleness_ns: u64,
-    /// Frames in flight.
+    /// Frames that were sent to it and await an ack.
     pub in_flight: usize,
     /// Entries of the dirty log, the list of this member's published updates, that the peer has not
     /// been sent.
@@ -283,7 +290,8 @@ pub struct Count {
     pub origin: Origin,
     /// The counter key.
     pub key: Key,
-    /// Hits, or an encoded [`crate::Record`] if the epoch is a [`crate::Slot`]. Of two values for
-    /// the same count, the larger is the later one.
+    /// Hits, or an encoded [`crate::Record`] if the epoch is a [`crate::Slot`], which is a time
+    /// interval of a token bucket's history. Of two values for the same count, the larger is the
+    /// later one.
     pub value: u32,
 }

@@ -8,6 +8,20 @@
 //! *floor* is the minimum interval between send rounds. A *turn* is one iteration of the loop that
 //! drives the node. The *heartbeat* is the longest that a non-urgent update waits.
 //!
+//! Further terms:
+//!
+//! - The *driver* is that loop, and a *stall* is a pause of it that is longer than a turn.
+//! - An *origin* is one run of a member, and an *epoch* is one time bucket of a limiter.
+//! - A *row* is one origin's count for one key and epoch. A member *publishes* a row by appending
+//!   it to its *dirty log*, from which each link sends.
+//! - The *error budget* is the fraction of a key's remaining quota that all members together may
+//!   hold back. A row is *urgent* once it has a member's share of that. Other rows are *batched*
+//!   until the heartbeat, or under heavy load *deferred* for up to 1.75 s.
+//! - A peer is *reachable* if it is caught up and updates pass in both directions.
+//! - With *forwarding*, rows travel through random peers, and not directly to every peer.
+//! - A token bucket's hits are replicated per time *slot*, and members *replay* them in order. Its
+//!   `series` gives the width of those slots and the refill rate.
+//!
 //! # Derivation
 //!
 //! A member admits a hit only if its local count, the remote counts that it knows and the hit add
@@ -125,7 +139,8 @@ pub struct RuleBound {
 }
 
 impl RuleBound {
-    /// The bound of a rule with `pace=strict`. With distinct ordinals such a rule never
+    /// The bound of a rule with `pace=strict`. Each member then has a fixed share of the limit,
+    /// selected by its configured number (its *ordinal*). With distinct ordinals such a rule never
     /// over-admits, so its bound is 0 and only the staleness remains.
     // defines: bnd-10
     pub fn strict(self) -> RuleBound {
@@ -220,7 +235,9 @@ fn milli_within(ns: u64, per_second: u64) -> u64 {
 ///   [`Estimate::misdated_milli`]).
 /// - When hits are batched, H counts once for each slot that a heartbeat can overlap.
 ///
-/// A folded token bucket has no slots. It reports a window's bound, which holds for one fold only.
+/// A token bucket can be *folded* instead of replayed: each rise of its peers' total is added to
+/// its debt on arrival. It then has no slots, and reports a window's bound, which holds only for
+/// one such addition.
 // defines: bnd-11
 fn refill_milli(series: Option<Slot>, ns: u64) -> u64 {
     series.map_or(0, |series| series.refill_milli(ns))
@@ -228,6 +245,7 @@ fn refill_milli(series: Option<Slot>, ns: u64) -> u64 {
 
 /// A summary of the links, shared by the bounds of all limiters.
 struct Reach {
+    /// The number of unreachable peers, including those that got no link.
     unreachable: u64,
     /// For how long those peers have been unreachable, summed.
     unreachable_ns: u64,
@@ -298,6 +316,8 @@ impl Estimate<'_> {
         if link.rx().gap_within(now_ns, 2 * rto_ns) {
             lag += rto_ns; // a lost frame may need to be retransmitted
         }
+        // `idle_heartbeat_ns` is the interval of keepalives, which `slow` stretches with
+        // forwarding.
         let silent = now_ns.saturating_sub(link.last_in_ns());
         if silent > self.cx.t.idle_heartbeat_ns * link.slow() + lag {
             return silent.max(lag);
@@ -351,6 +371,7 @@ impl Estimate<'_> {
             if let Some(peer) = link.origin()
                 && let Some(origin) = self.cx.cells.origins().find(peer)
             {
+                // If several links lead to one origin, the worst lag counts.
                 let known = reach.lags.entry(origin).or_default();
                 *known = lag.max(*known);
             }
@@ -364,14 +385,18 @@ impl Estimate<'_> {
         reach
     }
 
-    /// The limiter with the largest limit that any of its keys has had, since such keys hold back
-    /// more. spec: rep-26
+    /// The limiter with the largest limit that any of its keys has had, since a key can have a
+    /// limit of its own, and a larger limit holds back more hits. spec: rep-26
     fn at_largest_limit(&self, limiter: RuleIdx, spec: &LimiterSpec) -> LimiterSpec {
         let limit = spec.limit.max(self.cx.key_limits.largest(limiter));
         LimiterSpec { limit, ..*spec }
     }
 
     /// Applies the formula of the module comment to one limiter.
+    ///
+    /// Members with recent hits (`busy`) get their c(i) from `unseen_milli`, and the others
+    /// (`idle`) get only what they may hold back. `reached` is the part of the bound that is due to
+    /// reachable members. For the report, it is split into hits held back and hits under way.
     fn bound_of(
         &self,
         limiter: RuleIdx,
@@ -451,7 +476,8 @@ impl Estimate<'_> {
         let limit = u64::from(spec.limit);
         let share = share_hits(limit, spec.error_budget_ppm, self.cx.members);
         let lately_ns = now_ns.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);
-        // Even with a share of one hit, rows far from their limit may lately have been held back.
+        // A share of one hit normally makes every hit urgent. But a single hit may still wait if
+        // its key is far from the limit, so that counts if it has happened lately.
         let batches =
             self.replication.held_since(lately_ns) && is_far_from_limit(spec, 1, self.cx.members);
         let waits = share > 1 || batches;
@@ -473,6 +499,7 @@ impl Estimate<'_> {
             return 0;
         };
         let early_ns = series.width_ns + reach.inward_ns;
+        // Hits per second x nanoseconds / 10^6 gives thousandths of a hit.
         let hits = self.flows.of(limiter, now_ns).map(|(_, flow)| {
             (flow.per_second().saturating_mul(early_ns) / MS).saturating_add(flow.burst_milli())
         });
@@ -481,6 +508,9 @@ impl Estimate<'_> {
     }
 
     /// The maximum age of a local hit that a peer lacks; 0 if there were no recent hits.
+    ///
+    /// If hits are batched (`waits`), the oldest may also have waited to be published: for up to a
+    /// heartbeat, but not since before the current run of hits began.
     fn outward_ns(&self, flow: &Flow, waits: bool, reach: &Reach, now_ns: u64) -> u64 {
         let heartbeat_ns = self.cx.t.heartbeat_ns;
         let quiet_ns = now_ns.saturating_sub(flow.last_hit_ns);
@@ -504,6 +534,8 @@ impl Estimate<'_> {
         }
     }
 
+    /// The bounds of the configured limiters. Limiters that only keep the counts of removed rules
+    /// have none.
     pub(crate) fn estimate(&self, now: Now) -> Bounds {
         let reach = self.reach(now.mono_ns);
         let rules = (0..self.cx.limiters.configured()).filter_map(|index| {

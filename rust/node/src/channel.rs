@@ -14,6 +14,10 @@
 //! A channel does no I/O. The node queues messages with `push`, calls `transmit` whenever it fills
 //! a frame for the peer, and passes each segment that arrives to `receive`. What the channel
 //! delivers, and its opening and closing, become events for `crate::ownership`.
+//!
+//! Under an *exact* limit, one member owns each key. Other members ask it for quota, and *release*
+//! each *grant* afterwards. A grant is *charged* if its hits were counted. The stream is *open*
+//! once the peer's generation is known.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,7 +28,7 @@ use crate::ownership::Event;
 
 /// The most messages that are sent and not acknowledged.
 const WINDOW: usize = 512;
-/// The stream starts again if more messages than this are queued.
+/// The stream starts again if more messages than this are queued when a retransmission is due.
 const QUEUE_MAX: usize = 1 << 21;
 /// How long an ack, or the release of a charged grant, waits for another frame to carry it.
 const DELAY_NS: u64 = 2 * MS;
@@ -36,7 +40,8 @@ const RETRY_MAX_NS: u64 = 30 * MS;
 /// A peer is silent if it has acknowledged nothing for this long and for this many transmissions.
 const SILENT_NS: u64 = 250 * MS;
 const SILENT_TRIES: u32 = 4;
-/// An ack is overdue after this long and one retransmission. Requests wait for 50 ms by default.
+/// An ack is overdue after this long and one retransmission. That is less than the 50 ms for which
+/// a request waits for its grant by default.
 const OVERDUE_NS: u64 = 30 * MS;
 /// The interval between attempts to reach a silent peer.
 const PROBE_NS: u64 = SECOND / 4;
@@ -44,7 +49,7 @@ const PROBE_NS: u64 = SECOND / 4;
 /// Both directions of the stream with one peer.
 #[derive(Debug, Default)]
 pub(crate) struct Channel {
-    /// The peer's member id.
+    /// The peer's member id, a hash that identifies that run of the peer.
     pub(crate) member: u64,
     /// This side's generation. It is odd if it began by giving up on the peer.
     generation: u64,
@@ -56,7 +61,8 @@ pub(crate) struct Channel {
     acked: u64,
     sent: usize,
     /// Messages that must not overtake this member's counts. Each waits until the peer has
-    /// acknowledged the log of published counts (the dirty log) up to the given position.
+    /// acknowledged the log of published counts (the dirty log) up to the given position. The node,
+    /// and not this file, fills and empties this queue.
     pub(crate) deferred: VecDeque<(u64, Message)>,
     /// The number of the next message to deliver.
     received: u64,
@@ -75,7 +81,9 @@ pub(crate) struct Channel {
 struct Timer {
     /// When the wait for the current ack began.
     since_ns: u64,
+    /// When to transmit again.
     retry_ns: u64,
+    /// The transmissions so far, including the first.
     tries: u32,
 }
 
@@ -145,7 +153,8 @@ impl Channel {
         self.send_ns.map_or(retry_ns, |due_ns| due_ns.min(retry_ns))
     }
 
-    /// Whether the segment shows that the peer gave up on this member, which had not noticed.
+    /// Whether the segment shows that the peer has given up on this member: it starts a new, odd
+    /// generation while this side still has the stream open.
     pub(crate) fn is_given_up(&self, segment: &Segment) -> bool {
         self.is_open() && segment.generation > self.theirs && segment.generation % 2 == 1
     }
@@ -156,6 +165,8 @@ impl Channel {
         if segment.generation < self.theirs.max(1) {
             return;
         }
+        // The peer has started, or started again. Both directions begin at message 0, and this side
+        // keeps its own generation.
         if segment.generation > self.theirs {
             if self.is_open() {
                 env.events.push_back(Event::Closed(self.member));
@@ -192,6 +203,7 @@ impl Channel {
             }
             self.queue.drain(..fresh);
             if self.queue.is_empty() {
+                // Returns the memory of a burst.
                 self.queue.shrink_to(WINDOW);
             }
             self.acked = segment.received;
@@ -227,7 +239,10 @@ impl Channel {
         }
         let first = self.acked + self.sent as u64;
         self.sent += messages.len();
+        // If the frame was too small for all that the window allows, the next segment is due at
+        // once.
         self.send_ns = (self.sent < self.queue.len().min(WINDOW)).then_some(env.now_ns);
+        // A first segment is repeated too, until the peer answers it.
         if self.sent > 0 || !self.is_open() {
             let first_try = Timer::start(env.now_ns, env.round_trip_ns);
             self.timer.get_or_insert(first_try);

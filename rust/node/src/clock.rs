@@ -63,11 +63,13 @@ pub(crate) struct Clock {
     last_ns: u64,
     /// Offsets above this are stepped.
     step_ns: i64,
+    /// The fastest gradual correction, in parts per million of elapsed time.
     slew_ppm: i64,
-    /// When the last large step happened; 0 for never.
+    /// When the last *large* step happened, which is one beyond `step_ns`; 0 for never.
     settled_ns: u64,
     /// This member's node id.
     node: u64,
+    /// The wall clocks and the clock ages of this member and its peers.
     hosts: Hosts,
     /// Adjustments in a row that found a tie.
     ties: u32,
@@ -75,7 +77,7 @@ pub(crate) struct Clock {
     compared: bool,
 }
 
-/// After a step, smaller ones may follow for this long, nanoseconds.
+/// For this long after a large step, small offsets are stepped too, and not slewed.
 const SETTLE_NS: u64 = 8 * SECOND;
 const MS_I64: i64 = 1_000_000;
 
@@ -83,6 +85,7 @@ const MS_I64: i64 = 1_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Correction {
     pub(crate) offset_ns: i64,
+    /// Whether the change is a jump, as opposed to a slew.
     pub(crate) step: bool,
 }
 
@@ -180,15 +183,18 @@ impl Clock {
             .on_report(peer, offset_ms, age_ms, sent_ns, now_ns);
     }
 
+    /// Forgets the reports of all members but these.
     pub(crate) fn retain_reports(&mut self, peers: &BTreeSet<u64>) {
         self.hosts.retain(|peer| peers.contains(&peer));
     }
 
-    /// Whether `peer`'s clock is more than a second older than this member's.
+    /// Whether `peer`'s clock is more than a second older than this member's. False if its age is
+    /// unknown. The node uses this to leave a job to the longest-running member.
     pub(crate) fn is_junior_to(&self, peer: u64, now_ns: u64) -> bool {
         self.hosts.age_ns(peer, now_ns) > Some(self.hosts.own_age_ns(now_ns) + SECOND)
     }
 
+    /// Whether the last adjustment found the cluster split evenly between two times.
     pub(crate) fn is_tied(&self) -> bool {
         self.ties > 0
     }
@@ -219,11 +225,16 @@ impl Clock {
     /// An offset below the median round trip (the *noise*) may be an error of measurement, and is
     /// never stepped. A larger offset is stepped in three cases:
     ///
-    /// - It exceeds a quarter of the smallest epoch, or 250 ms.
-    /// - This member has not `published` any count yet.
+    /// - It exceeds 250 ms, or a quarter of the smallest epoch if that is less.
+    /// - This member has not `published` any count yet, so no peer has counts that were dated by
+    ///   its old time.
     /// - This member made a large step within the last 8 s, and the offset exceeds 1 ms.
     ///
     /// Otherwise the clock slews by at most 500 ppm. Offsets below 20 µs are ignored.
+    ///
+    /// `members` is the size of the cluster, including this member and those without a sample. The
+    /// correction has two parts: `by` moves towards the other members, and `decay` towards the
+    /// hosts' wall clocks. The second part waits while the members still disagree widely.
     // defines: time-3
     pub(crate) fn adjust(
         &mut self,
@@ -317,6 +328,8 @@ impl Clock {
         }
         let senior = self.senior_offset(now_ns);
         self.ties = self.ties.saturating_add(1);
+        // The oldest clock only chooses a side. If it is an outlier, nobody follows it beyond the
+        // middle two.
         senior.clamp(low, high)
     }
 
@@ -331,6 +344,7 @@ impl Clock {
             .chain([(self.hosts.own_age_ns(now_ns), self.node, 0)])
             .collect();
         let oldest = members.iter().map(|(age, ..)| *age).max().unwrap_or(0);
+        // The margin starts to grow once the tie has outlasted the wait for missing members.
         let doublings = self
             .ties
             .saturating_sub(TIE_WAIT_ROUNDS)

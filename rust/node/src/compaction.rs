@@ -6,8 +6,8 @@
 //! conditions are cautious:
 //!
 //! - Only the longest-running member retires origins. It must reach every listed peer, have no
-//!   repair running, and have seen no recent member of release 0.1. The node checks these
-//!   conditions before it asks the [`Compactor`].
+//!   repair running, and have seen no recent member of release 0.1. (A *repair* fetches counts that
+//!   are missing here.) The node checks these conditions before it asks the [`Compactor`].
 //! - The origin's counts must have been unchanged for 3 s, or for 10 minutes on a gossiping member
 //!   without peers.
 //! - A peer that vanished without a leave message or a successor at its address is *protected* for
@@ -80,8 +80,8 @@ impl Compactor {
         }
     }
 
-    /// Takes the current digest of every compactable origin, and returns those to retire: none,
-    /// unless at least [`MIN_ORIGINS`] are eligible.
+    /// Takes the current digest of every origin that the store could retire, and returns those to
+    /// retire: none, unless at least [`MIN_ORIGINS`] are eligible.
     pub(crate) fn review(
         &mut self,
         digests: BTreeMap<Origin, u64>,
@@ -89,6 +89,7 @@ impl Compactor {
         now_ns: u64,
     ) -> Vec<Origin> {
         self.protected.retain(|_, until_ns| now_ns < *until_ns);
+        // An origin whose counts have changed or gone starts its wait again.
         self.settled
             .retain(|origin, settled| digests.get(origin) == Some(&settled.digest));
         let wait_ns = if self.standalone && digests.len() >= CRASH_LOOP_ORIGINS {
@@ -130,7 +131,10 @@ impl Compactor {
         let Some(newest) = eligible.iter().map(|origin| origin.incarnation).max() else {
             return Vec::new();
         };
+        // The lowest incarnation that a member could have drawn an hour ago, or the newest eligible
+        // one if that is lower.
         let end = newest.min(dated_incarnation(cluster_ns.saturating_sub(SILENT_NS), 0));
+        // `review` returns the origins in order, which the search needs.
         let ineligible = self
             .settled
             .keys()

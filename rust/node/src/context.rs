@@ -9,6 +9,9 @@
 //! key, and groups the cells of one limiter and epoch into a *shelf*. A cell holds a count per
 //! *origin*, which is one run of a member. An *effect* is an output that waits for the node's
 //! caller, such as a key's new total.
+//!
+//! A token bucket is replicated as time *slots*, which are encoded as special epoch numbers. A
+//! limiter has a `series` if it is such a bucket. A *note* is a throttled warning for operators.
 
 use std::cmp::Ordering;
 
@@ -35,7 +38,8 @@ pub(crate) struct Context {
     pub(crate) t: Tunables,
     /// The time of the latest call of the node.
     pub(crate) now: Now,
-    /// Members that share an error budget, this one included.
+    /// The number of members, this one included. They share each rule's *error budget*, the hits
+    /// that may be admitted before peers must be told.
     pub(crate) members: u64,
     /// How many addresses of the peer set got no link, because there were too many.
     pub(crate) peers_left_out: u64,
@@ -43,9 +47,11 @@ pub(crate) struct Context {
     pub(crate) leaving: bool,
     /// Every count that this member knows.
     pub(crate) cells: Cells,
+    /// The limits of keys that have their own, in place of their rule's.
     pub(crate) key_limits: KeyLimits,
     /// Each link's next deadline, cached so that idle links cost little.
     pub(crate) due: Due,
+    /// The effects, notes and changed totals that the caller has yet to poll.
     pub(crate) outbox: Outbox,
     pub(crate) stats: NodeStats,
 }
@@ -73,6 +79,7 @@ impl Context {
             },
             now: Now {
                 mono_ns: now_ns,
+                // A placeholder until the first call supplies cluster time.
                 cluster_ns: now_ns,
             },
             members: 1,
@@ -100,7 +107,8 @@ impl Context {
         }
     }
 
-    /// Queues a cell whose remote total rose, to be reported once when effects are polled.
+    /// Queues a cell whose *remote total* (the sum of the other origins' counts) rose, to be
+    /// reported once when effects are polled.
     pub(crate) fn queue_total(&mut self, id: u32) {
         self.outbox.total_rose(&mut self.cells, id);
     }
@@ -124,6 +132,9 @@ impl Context {
     }
 
     /// Counts a rejection by the store, and warns if the store is full.
+    ///
+    /// The store may be out of cells (`Full`), or of entries for origins or shelves. `OriginShare`
+    /// means that one origin holds too large a part of it.
     pub(crate) fn refused(&mut self, why: Refused, origin: Option<Origin>) {
         match why {
             Refused::Full => {
@@ -158,14 +169,15 @@ impl Context {
     /// of 1 s of which two are live, epoch 10 accepts 8 to 11. Other rows are dropped, and counted
     /// as old or future.
     ///
-    /// Cells that a backward clock step puts out of this range are dropped, and counted as void.
-    /// After any step of more than 50 ms the member requests every peer's digest list, to fetch
-    /// what it rejected under the old time. Expiry drops all cells of a (limiter, epoch) at once,
-    /// and frees their memory incrementally.
+    /// Cells that a backward clock step puts out of this range are dropped, and counted in the
+    /// statistics as void. After any step of more than 50 ms the member requests every peer's
+    /// *digest list* (hashes of its counts), to fetch what it rejected under the old time. Expiry
+    /// drops all cells of a (limiter, epoch) at once, and frees their memory incrementally.
     // spec: time-5
     pub(crate) fn classify_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
         let spec = self.limiters.get(usize::from(limiter))?;
-        // A token bucket's time slot has no wire name if the limiter is no token bucket here.
+        // A token bucket's time slot has no wire name if the limiter is no token bucket here. Such
+        // an epoch is refused as if it were too far ahead.
         let unnamed = self.limiters.wire_name(limiter, epoch).is_none();
         let (_, drop_ns) = self.cells.deadlines_ns(limiter, epoch);
         Some(if unnamed || is_future(spec, epoch, &self.t, self.now) {

@@ -11,6 +11,9 @@
 //! A ban must reach every member, so it travels instead as a *tombstone*: a record that every
 //! member stores and passes on until it expires. It uses the encoding of a key reset with an
 //! impossible epoch, which releases without bans pass on unharmed.
+//!
+//! A `Scope` names a rule's counters since their last reset. A *register* is any such replicated
+//! record. A `Plan` is the content of the next frame to one peer.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +26,13 @@ use crate::limits::MAX_DENIED_KEYS;
 
 /// Beyond every real epoch. Earlier releases store and forward such a reset without effect.
 const BAN_EPOCH: u64 = u64::MAX;
+/// The bytes that a frame's section of denials takes before its first entry.
 const SECTION_HEAD_BYTES: usize = 3;
 
 /// The register of a ban or of its lifting, which expires at `until_ms`.
+///
+/// `ban` packs the ban's start and its length into one word, and a later word is greater. It
+/// travels in the field `forgiven`, which in a real reset is the amount to subtract.
 pub(crate) fn ban_tombstone(scope: Scope, key: Key, ban: Dated, until_ms: u64) -> Tombstone {
     Tombstone::Reset(KeyReset {
         key,
@@ -49,7 +56,7 @@ pub(crate) fn ban_of(tombstone: &Tombstone) -> Option<((Scope, Key), Dated)> {
 
 #[derive(Debug, Default)]
 pub(crate) struct DenialLog {
-    /// Each entry with its expiry, by position.
+    /// Each entry with its expiry in milliseconds, by position.
     log: BTreeMap<u64, (Denials, u64)>,
     /// Each key's position in `log`, so that a change can remove the key's earlier entry.
     positions: BTreeMap<(Scope, Key), u64>,
@@ -109,6 +116,8 @@ impl DenialLog {
             plan.denial_cursor.get_or_insert(*cursor);
             *cursor = *position;
         }
+        // Everything has fitted. The last entries may have expired, so the cursor skips to the end,
+        // or `has_changes_after` would stay true.
         *cursor = self.head;
     }
 }

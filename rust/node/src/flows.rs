@@ -14,9 +14,9 @@
 //! gather hits, if they are no larger than a member may hold back. The sender marks the latter by
 //! naming itself as their origin.
 //!
-//! Recording costs one update per rows section or local count. Beyond [`FLOWS_MAX`] flows, new
-//! origins are attributed to this member, which can understate the bound, because their hits then
-//! share one member's cap.
+//! Recording costs one update for each local count, and one for each group of counts in a received
+//! frame. Beyond [`FLOWS_MAX`] flows, new origins are attributed to this member, which can
+//! understate the bound, because their hits then share one member's cap.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,8 @@ use crate::limits::{FLOW_SLOT_NS, FLOWS_MAX, MS};
 use crate::renumbering::Renumbering;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
-/// Slots per period. The maxima cover the current and the previous period.
+/// Slots per period, which makes a period 5 s. The maxima cover the current and the previous
+/// period.
 const SLOTS: u64 = 50;
 /// Slots in a second.
 const SLOTS_PER_SECOND: u64 = 10;
@@ -66,7 +67,8 @@ pub(crate) struct Flow {
     backlog_milli: u64,
     /// Its highest level.
     burst_milli: Maximum<u64>,
-    /// Times of the first and last hit since the last pause of a heartbeat or more.
+    /// Times of the first and last hit since the last pause. The caller says how long a pause is:
+    /// the heartbeat, which is the longest that a member holds a count back.
     pub(crate) first_hit_ns: u64,
     pub(crate) last_hit_ns: u64,
 }
@@ -85,6 +87,7 @@ impl Flow {
                 self.jump.start_period();
                 self.burst_milli.start_period();
             }
+            // Two or more periods have passed, so all maxima have expired.
             _ => {
                 *self = Flow {
                     first_hit_ns: self.first_hit_ns,
@@ -184,6 +187,7 @@ impl Flows {
         all.map(move |((_, origin), flow)| (*origin, flow.at(now_ns)))
     }
 
+    /// Follows a reload, which gives the limiters new indexes and removes some.
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering) {
         renumbering.map(&mut self.flows, |(limiter, _)| limiter);
     }

@@ -31,6 +31,14 @@
 //! Packets use the links' usual acks, window and loss detection. A lost packet is resent unchanged,
 //! unless it is over 4 s old or the peer has missed three frames. Other forwarders and anti-entropy
 //! then cover it.
+//!
+//! # Terms
+//!
+//! - A *row* is one count in a frame, and a `spread` section is a frame's part for forwarded rows.
+//! - *Anti-entropy* periodically compares hashes of counts with one random peer, and a *repair*
+//!   then fetches the rows that differ.
+//! - A *link* is the state for one peer address. An *alias* is an unused second address of a
+//!   member.
 // defines: dis-1, dis-2, dis-3, dis-4, dis-5
 
 mod packet;
@@ -79,6 +87,7 @@ pub(crate) struct Update {
 #[derive(Debug)]
 struct Packet {
     bytes: Box<[u8]>,
+    /// How many sections `bytes` holds.
     sections: usize,
     at_ns: u64,
 }
@@ -125,6 +134,7 @@ impl Forwarding {
         self.active
     }
 
+    /// Gives a new link an empty queue, and drops the queue of a link that has gone down.
     pub(crate) fn on_link_event(&mut self, link_id: usize, event: &LinkEvent) {
         if let LinkEvent::Added | LinkEvent::Down { .. } = event {
             set_for_link(&mut self.queues, link_id, VecDeque::new());
@@ -154,7 +164,8 @@ impl Forwarding {
         }
     }
 
-    /// Whether this member takes part in anti-entropy.
+    /// Whether this member takes part in anti-entropy: it forwards, or has lately received
+    /// forwarded rows, and so may have missed some.
     pub(crate) fn takes_part(&self, now_ns: u64) -> bool {
         self.active
             || self
@@ -175,6 +186,7 @@ impl Forwarding {
     // defines: dis-7
     pub(crate) fn may_forward(&mut self, rows: u64, answer: bool, now_ns: u64) -> bool {
         if !answer {
+            // Rows of an ordinary round always go on.
             self.heard_ns = Some(now_ns);
             return true;
         }
@@ -219,7 +231,8 @@ impl Forwarding {
         let active = match cx.t.fanout {
             Fanout::Mesh => false,
             Fanout::Members(_) => members > Self::fanout(members, cx) + 1,
-            // 25% hysteresis, so that one flapping member does not toggle the mode.
+            // 25% hysteresis, so that one flapping member does not toggle the mode. `AUTO_MEMBERS`
+            // is `None` at present, so this is always false.
             Fanout::Auto => AUTO_MEMBERS.is_some_and(|from| {
                 let slack = if self.active { from / 4 } else { 0 };
                 members >= from - slack
@@ -228,6 +241,7 @@ impl Forwarding {
         if active != self.active {
             self.active = active;
             cx.stats.forwarding = u64::from(active);
+            // The links' cached deadlines depend on the mode.
             cx.due.invalidate();
         }
         // With 100 peers, each link's keepalives are 4 times as far apart: 25 a second in total.
@@ -278,6 +292,7 @@ impl Forwarding {
         cx: &mut Context,
     ) -> Vec<usize> {
         let now = cx.now.mono_ns;
+        // A member that is stopping does not wait for the next round's time.
         if self.updates.is_empty() || (now < self.next_ns && !cx.leaving) {
             return Vec::new();
         }
@@ -292,6 +307,7 @@ impl Forwarding {
         let from = self.end();
         self.build_packets(cx);
         let end = self.end();
+        // Each packet goes to each target, and each frame is answered by an ack.
         let frames = 2 * (end - from) * targets.len() as u64;
         let paced = frames.saturating_mul(SECOND) / cx.t.packets_per_second.max(1);
         self.floor_ns = paced.max(cx.t.min_emit_interval_ns);
@@ -301,6 +317,7 @@ impl Forwarding {
         for &link_id in &targets {
             let queue = &mut self.queues[link_id];
             queue.extend(from..end);
+            // A link that has fallen too far behind loses its oldest packets.
             cx.stats.packets_given_up +=
                 queue.drain(..queue.len().saturating_sub(QUEUE_MAX)).len() as u64;
         }
@@ -336,6 +353,7 @@ impl Forwarding {
         Self::choose_among_all(k, rng, membership)
     }
 
+    /// Draws from all responsive links, and fills up with unresponsive ones.
     fn choose_among_all(
         k: usize,
         rng: &mut dyn FnMut() -> u64,
@@ -387,6 +405,7 @@ impl Forwarding {
         let mut plan = SpreadPlan::default();
         while let Some(number) = self.queues[link_id].front().copied() {
             let run = plan.packets.last().is_none_or(|last| last + 1 == number);
+            // `forget_old` may have dropped the packet while it waited.
             let Some(packet) = self.packet(number) else {
                 self.queues[link_id].pop_front();
                 cx.stats.packets_given_up += 1;
@@ -432,6 +451,7 @@ impl Forwarding {
             cx.stats.packets_given_up += to - from;
             return;
         }
+        // They go to the front, in their original order.
         for number in (from..to).rev() {
             self.queues[link_id].push_front(number);
         }
@@ -466,6 +486,7 @@ impl Forwarding {
 
     /// Bytes held by updates, packets and queues.
     pub(crate) fn spread_bytes(&self) -> usize {
+        // A `Packet` takes 32 bytes besides its content, and a queued number takes 8.
         let packets: usize = self.packets.iter().map(|p| p.bytes.len() + 32).sum();
         let queues: usize = self.queues.iter().map(|queue| queue.capacity() * 8).sum();
         packets + queues + self.updates.capacity() * std::mem::size_of::<Update>()
@@ -479,7 +500,8 @@ impl Forwarding {
         self.queues[link_id].extend(numbers);
     }
 
-    /// Whether an exchange of whole digests is due; if so, schedules the next one. spec: dis-6
+    /// Whether an exchange of whole digests is due; if so, schedules the next one for half a
+    /// keepalive interval later. spec: dis-6
     pub(crate) fn take_entropy_turn(&mut self, cx: &Context) -> bool {
         let now = cx.now.mono_ns;
         let due = self.takes_part(now) && now >= self.entropy_next_ns && !cx.leaving;

@@ -14,6 +14,11 @@
 //! and the *register log* lists changes to replicated settings, such as resets and flags. A *digest
 //! list* gives the peer hashes of this member's counts, from which the peer finds the rows that it
 //! lacks.
+//!
+//! A *repair* is that fetching of missing rows, and a *snapshot* is a bulk copy of all counts for a
+//! member that has just joined. *Relayed* rows are another member's, passed on because it cannot
+//! reach the peer. With *forwarding*, rows travel in ready-encoded *packets* through random peers.
+//! The *status* tells the peer about this member itself, such as its clock.
 
 use gabion_rule::denied::Denials;
 use gabion_wire::internal::{LookupDigest, write_lookups, write_parcels};
@@ -63,14 +68,14 @@ pub(crate) type Range = (u64, u64);
 pub(crate) struct Carried {
     /// Rows of the dirty log.
     pub(crate) range: Option<Range>,
-    /// Part of a list of limits and digests, or relayed or repaired rows. Their loss triggers a new
-    /// list.
+    /// Part of a list of limits and digests, or relayed or repaired rows. These are not resent.
+    /// Their loss triggers a new list, from which the peer finds what it still lacks.
     pub(crate) relist: bool,
     /// Forwarded packets, by number. spec: dis-5
     pub(crate) packets: Option<Range>,
     /// The registers that changed after this log position. spec: ord-10
     pub(crate) register_cursor: Option<u64>,
-    /// The denials after this log position. spec: ban-8
+    /// The entries of the log of denied keys after this position. spec: ban-8
     pub(crate) denial_cursor: Option<u64>,
     /// This member's status. spec: link-17
     pub(crate) status: bool,
@@ -79,8 +84,9 @@ pub(crate) struct Carried {
 /// A repair request, ready to be written. It gives this member's sums for some hash partitions of a
 /// shelf, and the peer replies with the rows of the partitions that differ.
 pub(crate) struct Request {
-    /// Whether it covers all origins.
+    /// Whether it covers all origins, and not only the origin in `scope`.
     pub(crate) whole: bool,
+    /// The limiter, the epoch and the origin.
     pub(crate) scope: Scope,
     /// The shelf is split into 2^`parts_log2` partitions, and `sums` starts at partition `first`.
     pub(crate) parts_log2: u8,
@@ -139,9 +145,13 @@ pub(crate) struct Row {
 /// The content chosen for a frame, before it is written.
 #[derive(Default)]
 pub(crate) struct Plan {
+    /// What is left of the frame.
     pub(crate) free_bytes: usize,
+    /// Whether the frame acknowledges the peer's frames. The caller writes the ack.
     pub(crate) ack: bool,
+    /// A hash of each limiter's settings, so that the peer can report differences.
     pub(crate) limits: Vec<LimitEntry>,
+    /// Hashes of counts, each for one shelf and origin.
     pub(crate) digests: Vec<Digest>,
     pub(crate) request: Option<Request>,
     /// Replies to repair requests for counts that this member does not hold.
@@ -149,19 +159,23 @@ pub(crate) struct Plan {
     pub(crate) registers: Changes,
     /// The register log position after which `registers` starts.
     pub(crate) register_cursor: Option<u64>,
+    /// The keys that this member has denied lately.
     pub(crate) denials: Vec<Denials>,
     /// The denial log position after which `denials` starts.
     pub(crate) denial_cursor: Option<u64>,
     /// The peers that this member cannot reach, so that another member relays to them.
     pub(crate) unreached: Option<Vec<u64>>,
+    /// This member's configured number, which selects its fixed share of a limit under
+    /// `pace=strict`.
     pub(crate) ordinal: Option<u32>,
     pub(crate) status: Option<Status>,
-    /// The digests of this member's lookups, which go with the status.
+    /// The digests of this member's *lookups* (lists from files or URLs), which go with the status.
     pub(crate) lookups: Vec<LookupDigest>,
     /// Messages and an ack of the link's channel, the reliable stream for exact limits.
     pub(crate) segment: Option<Segment>,
     /// Encoded parcels (single messages that are never resent), one after the other.
     pub(crate) parcels: Vec<u8>,
+    /// Whether to tell the peer that this member is stopping.
     pub(crate) leave: bool,
     pub(crate) rows: Vec<Row>,
     /// The (shelf, origin) of each rows section needed so far.
@@ -169,7 +183,8 @@ pub(crate) struct Plan {
     /// The dirty log range that the rows come from.
     pub(crate) range: Option<Range>,
     /// Log positions that were skipped because they are superseded or overwritten, each with its
-    /// cell id if known.
+    /// cell id if known. An entry is *superseded* if its row was published again later, and
+    /// *overwritten* if the log, which is a ring, has wrapped.
     pub(crate) superseded: Vec<(u64, Option<u32>)>,
     /// Whether the rows from the dirty log are a retransmission.
     pub(crate) resent: bool,
@@ -177,6 +192,7 @@ pub(crate) struct Plan {
     pub(crate) relayed: u64,
     pub(crate) repaired: u64,
     pub(crate) snapshot_rows: u64,
+    /// Whether the frame serves as the link's periodic sign of life.
     pub(crate) keepalive: bool,
     /// Whether the frame has part of a digest list.
     pub(crate) listed: bool,
@@ -245,6 +261,7 @@ impl Plan {
         let has_list = self.listed || !self.limits.is_empty();
         Carried {
             range: self.range,
+            // A frame that could not be written whole is treated in the same way.
             relist: self.relayed + self.repaired > 0 || has_list || !complete,
             register_cursor: self.register_cursor,
             denial_cursor: self.denial_cursor,
@@ -264,6 +281,8 @@ impl Plan {
             let Some(limiter) = cx.limiters.wire_name(s.limiter, s.epoch) else {
                 continue;
             };
+            // `origin` is the name in the section's head, and `remote` says whose count is read. In
+            // both, `None` is this member.
             let (origin, remote) = match run[0].origin {
                 Some(NO_ORIGIN) => (Some(cx.me), None),
                 remote => (remote.and_then(|o| cx.cells.origins().name(o)), remote),
@@ -293,6 +312,7 @@ impl Plan {
         let wants_ack = self.wants_ack();
         let rows = self.rows.len() as u64;
         s.rows_out += rows;
+        // Only the rows from the dirty log are retransmissions.
         if self.resent {
             s.rows_resent += rows - self.relayed - self.repaired - self.snapshot_rows;
         }
@@ -300,6 +320,7 @@ impl Plan {
         s.rows_repaired += self.repaired + self.snapshot_rows;
         s.registers_out += self.registers.eras_and_flags() as u64;
         s.digests_out += self.digests.len() as u64;
+        // These two count only the frames that were sent for nothing but a keepalive, or an ack.
         s.heartbeats_out += u64::from(self.keepalive && !wants_ack);
         let has_message = self.segment.is_some() || !self.parcels.is_empty();
         s.ack_frames_out += u64::from(self.ack && !wants_ack && !self.keepalive && !has_message);
@@ -308,7 +329,8 @@ impl Plan {
     /// Clamps `from` to the log's `tail`, recording the skip if entries were overwritten.
     pub(crate) fn clamp_to_tail(&mut self, from: u64, tail: u64) -> u64 {
         if from < tail {
-            // The overwritten rows are still unsent, so the bound must keep their age. spec: bnd-4
+            // The overwritten rows are still unsent, so the reported bound on over-admission must
+            // keep their age. spec: bnd-4
             self.superseded.push((from, None));
         }
         from.max(tail)
@@ -324,6 +346,8 @@ impl Plan {
     }
 
     /// Adds a row if it fits.
+    ///
+    /// `id` is its cell, and `count` serves only to reserve space.
     pub(crate) fn row(&mut self, shelf: u32, origin: Option<u16>, id: u32, count: u32) -> bool {
         let scope = (shelf, origin);
         let new = !self.scopes.contains(&scope);
@@ -366,6 +390,8 @@ impl Plan {
             || !self.denials.is_empty()
     }
 
+    /// Whether there is no reason to send a frame. The ordinal and the unreachable peers are not
+    /// tested, since they travel with keepalives.
     pub(crate) fn is_empty(&self) -> bool {
         !self.wants_ack()
             && !self.ack

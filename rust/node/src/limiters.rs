@@ -6,6 +6,9 @@
 //!
 //! After the configured limiters come the *retained* ones: limiters that this member does not
 //! enforce, but whose counts it keeps because a removed rule may return.
+//!
+//! An *epoch* is one time bucket of a limiter. A token bucket's time slots are encoded as special
+//! epoch numbers, which `Slot::of` recognises.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +24,14 @@ use crate::slot::Slot;
 pub(crate) struct Limiters {
     /// The configured ones, then those that are retained for peers or a state file.
     specs: Vec<LimiterSpec>,
+    /// How many of `specs` are configured.
     configured: usize,
+    /// Every wire name. A token bucket has two entries.
     by_name: BTreeMap<u64, RuleIdx>,
     /// For each token bucket whose history is replicated as time slots: the slots' wire name, and a
     /// sample slot (the *series*) that gives their width and rate.
     buckets: BTreeMap<RuleIdx, (u64, Slot)>,
+    /// Among the configured limiters; one second if there are none.
     shortest_epoch_ns: u64,
 }
 
@@ -67,7 +73,8 @@ impl Limiters {
             .filter(|index| usize::from(*index) >= self.configured)
     }
 
-    /// Makes the name of an added limiter unknown again. Its index is not reused.
+    /// Makes the name of a retained limiter unknown again, once its retention has ended. Its index
+    /// is not reused.
     pub(crate) fn forget(&mut self, name: u64) -> Option<RuleIdx> {
         let index = self.added(name)?;
         self.by_name.remove(&name);
@@ -129,8 +136,8 @@ impl Limiters {
             digest: LimiterSpec::UNLISTED,
             epoch_ns: if is_bucket { SECOND } else { limiter.epoch_ns },
             live_epochs: limiter.live_epochs.max(1),
-            // A full store lets a count of half the limit or more evict any other. No count is near
-            // this limit, so none displaces a higher one.
+            // In a full store, a count of at least half its limit may evict any other count. With
+            // this limit, no retained count gets that privilege.
             limit: u32::MAX,
             error_budget_ppm: 0,
         });

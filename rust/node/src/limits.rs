@@ -12,7 +12,8 @@
 //! counts), and fetched by a *repair*. A *register* is a replicated value that is not a count, such
 //! as a flag or a reset.
 
-/// Rate and burst limit, per source, on frames from unverified sessions (unknown senders).
+/// Rate and burst limit, per source, on frames from unverified sessions (unknown senders). A
+/// session is *verified* once it has echoed a nonce in the handshake, whose frames are *hellos*.
 pub const STRANGER_FRAMES_PER_S: u64 = 200;
 /// The number of budgets that sources are hashed into.
 pub const STRANGER_SOURCES: usize = 256;
@@ -50,17 +51,19 @@ pub const ACK_EVERY_FRAMES: u32 = 32;
 pub(crate) const LOSS_GAP_FRAMES: u64 = 3;
 /// Lost ranges of the dirty log one link remembers; more fall back to digest repair.
 pub(crate) const MAX_RESEND_RANGES: usize = 256;
-/// Superseded, unacknowledged rows whose ages one link tracks; further ones share one age.
+/// Rows that were published again before their ack, and whose first ages one link tracks for the
+/// reported staleness; further ones share one age.
 /// spec: bnd-4
 pub(crate) const MAX_SUPERSEDED_ROWS: usize = 256;
-/// Rows waiting to be relayed on one link; more fall back to digest repair.
+/// Rows of other members that wait to be relayed on one link, to a peer that they cannot reach;
+/// more fall back to digest repair.
 pub(crate) const MAX_RELAY_ROWS: usize = 4_096;
 /// Most queued repairs; further mismatches wait for a later digest.
 pub(crate) const MAX_REPAIRS: usize = 1_024;
 /// Most repair requests that one link serves at a time; the peer retries the rest.
 pub(crate) const MAX_JOBS_PER_LINK: usize = 8;
-/// Most effects waiting to be polled; further ones are dropped and counted. Changed totals are
-/// queued separately, and are exempt.
+/// Most *effects* (outputs for the node's caller) waiting to be polled; further ones are dropped
+/// and counted. Changed totals are queued separately, and are exempt.
 pub(crate) const MAX_EFFECTS: usize = 1_024;
 /// Most addresses in a peer set; the rest are ignored and counted.
 pub const MAX_PEERS: usize = 1_024;
@@ -74,19 +77,21 @@ pub const MAX_LIMITERS: usize = u16::MAX as usize;
 /// Replies to an unverified source total at most this many times the bytes it sent. spec: link-4
 pub const UNPROVEN_REPLY_FACTOR: u64 = 3;
 
-/// The number of reset generations that every release can hold. This release holds at least
-/// [`MAX_TOMBSTONES`].
+/// The number of reset generations that every release can hold. Each limiter that an operator has
+/// reset has one, and each further reset raises it. This release holds at least [`MAX_TOMBSTONES`].
 /// spec: ord-6
 pub const MAX_ERAS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
 pub const MAX_FLAGS: usize = 1_024;
-/// Most registers of *former keys*, which have left a lookup. They are kept for members of release
-/// 0.4. spec: use-12
+/// Most registers of *former keys*, which have left a *lookup* (an operator's list, such as of
+/// customers). They are kept for members of release 0.4. spec: use-12
 pub(crate) const MAX_FORMER_KEYS: usize = 65_536;
-/// Most registers that describe usage exports (lapses, coverage, versions and stops). spec: use-8
+/// Most registers that say what an export of usage may lack, such as since when a rule is counted,
+/// a time whose hits may be missing, or that a member has stopped. spec: use-8
 pub(crate) const MAX_EXPORT_NOTES: usize = 16_384;
 /// Most key resets (one per key and epoch) that a member with the smallest cell budget keeps. It
-/// keeps as many retirements of departed origins. spec: ord-15
+/// keeps as many *retirements*, which record that a departed origin's counts were merged.
+/// spec: ord-15
 pub const MAX_TOMBSTONES: usize = 4_096;
 /// Most registers in one frame, which leaves about half of it for rows.
 pub(crate) const REGISTERS_PER_FRAME: usize = 24;
@@ -159,7 +164,7 @@ pub struct Tunables {
     pub packets_per_second: u64,
     /// The longest that non-urgent rows wait, nanoseconds.
     pub heartbeat_ns: u64,
-    /// Time between keepalives on a link, nanoseconds.
+    /// Time between keepalives on a link, nanoseconds. It is independent of `heartbeat_ns`.
     pub idle_heartbeat_ns: u64,
     /// An ack is sent at most this long after the frame, nanoseconds; longer where rounds are
     /// further apart than this. spec: link-7
@@ -176,14 +181,14 @@ pub struct Tunables {
     pub rto_max_ns: u64,
     /// Most cells (limiter, epoch, key) held.
     pub max_cells: u32,
-    /// Most pairs of per-origin counts held (16 bytes each).
+    /// Most *chunks* held. A chunk has the counts of two remote origins for one cell, in 16 bytes.
     pub max_chunks: u32,
     /// The share of `max_cells`, in parts per million, from which a remote origin is taken to be
     /// flooding the store. In a full store, that origin's counts then evict only lower counts.
     pub origin_share_ppm: u32,
     /// Most origins (node, incarnation) known at once.
     pub max_origins: u16,
-    /// Most (limiter, epoch) pairs held at once.
+    /// Most *shelves* held at once. A shelf has the cells of one limiter and epoch.
     pub max_shelves: u32,
     /// Entries in the dirty log of published rows (4 bytes each); rounded up to a power of two.
     pub dirty_log_entries: u32,
@@ -200,10 +205,10 @@ pub struct Tunables {
     pub repair_backoff_ns: u64,
     /// Members' clocks are assumed to agree within this after synchronisation, nanoseconds.
     pub max_skew_ns: u64,
-    /// Offsets beyond this are stepped (or a quarter of the smallest epoch, if smaller),
-    /// nanoseconds.
+    /// A clock offset beyond this is corrected in one jump (a *step*), nanoseconds. A quarter of
+    /// the smallest epoch applies instead, if that is smaller.
     pub clock_step_ns: u64,
-    /// How fast a small offset is slewed, parts per million.
+    /// How fast a smaller offset is corrected gradually (*slewed*), parts per million.
     pub clock_slew_ppm: u64,
     /// Whether to accept members whose address is not in the peer set, once they are verified.
     /// spec: link-5

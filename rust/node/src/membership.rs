@@ -11,6 +11,26 @@
 //! The methods of [`Membership`] are grouped by job: `peers` brings links up and down, `frames`
 //! checks and begins frames, `status` and `standing` track what peers announce, and `relay` routes
 //! rows around broken links.
+//!
+//! # Who is at an address
+//!
+//! - The *node id* names a member.
+//! - The *incarnation* names one run of that member, and lasts as long as the memory with its
+//!   counters. Together they are an *origin*, under which counts are kept.
+//! - The *session* rises when gossip restarts but the counters stay, as at a reload of nginx.
+//! - A *nonce* is a random number that each side sends in the handshake. A peer that echoes this
+//!   member's nonce is *verified*. A new nonce from a known session may mean a new process whose
+//!   session was not raised.
+//!
+//! # Other terms
+//!
+//! - A *row* is one count in a frame. The *dirty log* lists the rows that this member has
+//!   published, and each link sends from its own position in it.
+//! - A *digest* is a hash of some counts. When a link comes up, each side sends a *digest list*,
+//!   and fetches the counts that differ by a *repair*. The link is then *caught up*.
+//! - A member *forwards* if it sends its rows through a few random peers, and not to every peer.
+//! - The *peer set* has the addresses from configuration or discovery, whose links are
+//!   *configured*. An *alias* is an unused link to a second address of a member.
 
 pub(crate) mod acks;
 pub(crate) mod address;
@@ -38,26 +58,34 @@ use crate::membership::links::Links;
 /// A change to a link, for the components that keep state about it.
 #[derive(Debug)]
 pub(crate) enum LinkEvent {
+    /// The link was created. Its id may have belonged to a removed link before.
     Added,
+    /// The link is gone, and its id is free.
     Removed,
     /// A new member or session was verified on the link, by echoing this member's nonce. `old` is
     /// the origin (node id and incarnation) that was there before.
     Proven {
         old: Option<Origin>,
+        /// The origin that is there now. It equals `old` if only the session is new.
         new: Origin,
     },
-    /// The same session came back with another nonce, and may have lost what it was sent.
+    /// The same session came back with another nonce, and may have lost what it was sent. Unlike
+    /// with `Proven`, the origin and the session have not changed.
     Restarted,
+    /// A verified peer is heard, for the first time or after the link was down.
     Up(Origin),
+    /// The peer has fallen silent, left or been replaced, or its link is being removed.
     Down {
+        /// The peer's node id.
         node: u64,
-        /// The oldest dirty log position that was in flight.
+        /// The oldest dirty log position that was sent and not acknowledged.
         in_flight: Option<u64>,
-        /// The peer restarted in place, and the link comes straight back up.
+        /// The peer restarted in place, and the link comes straight back up. `Restarted` follows.
         restarts: bool,
         /// No other link is up.
         was_last: bool,
     },
+    /// These frames got no ack in time, and count as lost.
     TimedOut(Vec<Sent>),
     /// The peer requests the digests of all origins.
     WantsDigests,
@@ -86,15 +114,21 @@ struct Legacy {
 
 /// This member's identity on the wire, and its links.
 pub(crate) struct Membership {
+    /// This member's own session.
     session: u32,
+    /// The tag in every frame that tells this cluster from others.
     cluster: u32,
+    /// The keys that sign frames, if any.
     keys: Option<KeyRing>,
-    /// This member's ordinal for strict pacing. spec: pace-6
+    /// This member's configured number, which selects its fixed share of a limit under
+    /// `pace=strict`. It is announced so that peers can warn about a duplicate. spec: pace-6
     ordinal: Option<u32>,
-    /// The fingerprint of the secret that counter keys are hashed with; 0 when unknown.
+    /// The fingerprint of the secret that counter keys are hashed with; 0 when unknown. A peer with
+    /// another secret hashes the same client to another key, so its counts are of no use.
     key_fingerprint: u32,
     links: Links,
     relays: Relays,
+    /// The rate limits on unverified senders.
     flood: Flood,
     legacy: Legacy,
     events: VecDeque<(usize, LinkEvent)>,
@@ -161,15 +195,21 @@ impl Membership {
         has_changed
     }
 
+    /// The links that are up, without aliases.
     pub(crate) fn peers_up(&self) -> usize {
         self.links.live().count()
     }
 
+    /// All links but aliases, whether up or down.
     pub(crate) fn peer_count(&self) -> usize {
         self.links.primary().count()
     }
 
-    /// Recounts the peers that are up, and the members that share an error budget.
+    /// Recounts the peers that are up, and the members that share an error budget (the hits that
+    /// may be admitted before peers must be told).
+    ///
+    /// The members are this one, and each peer that is configured or up. A configured peer counts
+    /// even while it is down, since it may still be admitting requests.
     fn count_peers(&mut self, cx: &mut Context) {
         cx.stats.peers_up = self.peers_up() as u64;
         cx.members = self.links.members().count() as u64 + 1;
@@ -178,7 +218,8 @@ impl Membership {
     /// Whether the peer is caught up and updates flow in both directions.
     ///
     /// Any other peer may be admitting hits independently, so it adds a full limit to the reported
-    /// bound. A configured or live peer is unreachable when it:
+    /// bound on how far the cluster can exceed a limit. A configured or live peer is unreachable
+    /// when it:
     ///
     /// - is down, or silent for 2.5 keepalive intervals (2.5 s);
     /// - sends no acks, even if a relay carries its rows;
@@ -195,6 +236,7 @@ impl Membership {
             && !link.is_silent(now_ns, &cx.t)
     }
 
+    /// Whether `is_reached` holds for any link to this node id.
     pub(crate) fn reaches(&self, node: u64, now: Now, cx: &Context) -> bool {
         let mut links = self.links.iter().filter(|link| link.node() == Some(node));
         links.any(|link| self.is_reached(link, now.mono_ns, cx))
@@ -216,7 +258,8 @@ impl Membership {
         self.flood = Flood::new(cx.t.unproven_replies_per_second, cx.now.mono_ns);
     }
 
-    /// Drops all links and continues under another session.
+    /// Drops all links and continues under another session. Sequence numbers only ever rise, so
+    /// they go on from the new session's first number only if that is higher.
     pub(crate) fn start_session(&mut self, session: u32, cx: &mut Context) {
         for link_id in 0..self.links.len() {
             self.remove_link(link_id, cx);

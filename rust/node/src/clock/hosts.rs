@@ -29,7 +29,9 @@ const DEAD_BAND_MS: u64 = 20;
 struct Report {
     /// Its host's clock minus its cluster time.
     offset_ms: i64,
+    /// Its clock's age when it sent the report.
     age_ns: u64,
+    /// When the report arrived, in monotonic time.
     received_ns: u64,
     /// The peer's host clock minus this member's monotonic time. Unlike `offset_ms`, it stays valid
     /// when either member corrects its cluster time.
@@ -43,7 +45,9 @@ pub(super) struct Hosts {
     offset_ms: i64,
     /// This host's clock minus monotonic time at the last reading.
     base_ns: Option<i128>,
+    /// The monotonic time from which this clock's age is measured.
     undisturbed_since_ns: u64,
+    /// Whether this host's clock has ever jumped. This member then never overrules cluster time.
     has_jumped: bool,
     /// Added to the age of a clock that was already corrected when this node took it over.
     inherited_ns: u64,
@@ -88,7 +92,8 @@ impl Hosts {
             self.inherited_ns = ESTABLISHED_NS;
         }
         let offset_ms = (host_ns / MS) as i64 - (now.cluster_ns / MS) as i64;
-        // Each report costs a frame to every peer, so small changes are not announced.
+        // Each report costs a frame to every peer, so small changes are not announced: up to 1/64
+        // of the offset, or 2 ms if that is more.
         let tolerance_ms = (offset_ms.unsigned_abs() / 64).max(2);
         let changed = jumped || offset_ms.abs_diff(self.offset_ms) > tolerance_ms;
         if changed {
@@ -126,6 +131,7 @@ impl Hosts {
         if members < 3 || self.has_jumped || self.own_age_ns(now.mono_ns) >= ESTABLISHED_NS {
             return None;
         }
+        // Each vote is one host's clock minus this member's cluster time.
         let mut votes = vec![offset_ns(self.base_ns?, now)];
         for (peer, sample) in heard {
             if self.age_ns(peer, now.mono_ns)? >= ESTABLISHED_NS {
@@ -133,7 +139,9 @@ impl Hosts {
             }
             let report = self.peers.get(&peer)?;
             let vote = offset_ns(report.base_ns, now);
-            // A jump of this member's monotonic clock outdates reports, and no peer resends them.
+            // A jump of this member's monotonic clock makes `base_ns` wrong, and no peer resends
+            // its report for that. A later sample gives a second estimate of the same host, which
+            // must agree.
             let host_ahead_ns = report.offset_ms.saturating_mul(MS_I64);
             let sampled = sample.offset_ns.saturating_add(host_ahead_ns);
             if sample.at_ns > report.received_ns && !is_near(vote, sampled) {
@@ -144,6 +152,8 @@ impl Hosts {
         votes.sort_unstable();
         let median = votes[votes.len() / 2];
         let agreeing = votes.iter().filter(|vote| is_near(**vote, median)).count();
+        // If this member already agrees with the hosts, the result 0 keeps it from following the
+        // other members' wrong time.
         let step_ns = if is_near(median, 0) { 0 } else { median };
         (2 * agreeing > members && !is_near(median, followed_ns)).then_some(step_ns)
     }
@@ -190,8 +200,8 @@ impl Hosts {
     /// When a majority of all `members` report that their hosts are more than 20 ms away in the
     /// same direction, each member slews by a hundredth of that offset per second.
     /// [`DECAY_MAX_PPM`] caps this at 1%, or 36 s an hour. For example, hosts that are 300 ms ahead
-    /// give 3 ms. A step would free quotas or create debt. The driver logs an offset above 1 s once
-    /// a minute.
+    /// give 3 ms. The clock is never stepped for this, since a step would free quotas or create
+    /// debt. The driver logs an offset above 1 s once a minute.
     ///
     /// Only the `heard` peers and this member have a vote. Unreachable members count as 0.
     // defines: time-7

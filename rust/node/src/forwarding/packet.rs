@@ -31,8 +31,8 @@ const ORIGINS_MAX: usize = 64;
 const SECTIONS_MAX: usize = 32;
 
 impl Forwarding {
-    /// Encodes a repair reply for one link, and returns the packet numbers. Each cell's rows must
-    /// be adjacent.
+    /// Encodes the rows that a peer has asked for because it lacks them (a *repair* reply), and
+    /// returns the packet numbers. Each cell's rows must be adjacent.
     pub(crate) fn packets_of(&mut self, rows: &[Update], cx: &mut Context) -> std::ops::Range<u64> {
         self.forget_old(cx.now.mono_ns);
         let from = self.end();
@@ -41,6 +41,7 @@ impl Forwarding {
     }
 
     /// Encodes `rows`, stopping after about `most` packets, and returns how many rows it consumed.
+    /// It stops only between cells, so it can exceed `most`.
     pub(super) fn encode(&mut self, rows: &[Update], most: usize, cx: &mut Context) -> usize {
         let mut builder = Builder {
             now_ns: cx.now.mono_ns,
@@ -73,7 +74,8 @@ impl Forwarding {
         let Update {
             shelf, cell: id, ..
         } = run[0];
-        // The id may have been reused on another shelf since the update was queued.
+        // A *shelf* holds the cells of one limiter and epoch. The cell's id may have been reused on
+        // another shelf since the update was queued.
         if cx.cells.shelf_of(id) != Some(shelf) {
             return;
         }
@@ -84,6 +86,8 @@ impl Forwarding {
             return;
         };
         let cell = cx.cells.cell(id);
+        // `NO_ORIGIN` is this member. The other origins' counts are read only if needed, and come
+        // sorted by origin.
         if run.iter().any(|update| update.origin != NO_ORIGIN) {
             cx.cells.counts_of(id, counts);
         }
@@ -134,6 +138,7 @@ impl Builder {
             self.close_section();
             self.scope = scope;
         }
+        // A row that does not fit closes the packet, and starts the next one.
         let cost = self.cost(key, name, count);
         if self.bytes.len() + self.section_bytes + cost > PACKET_BYTES
             || self.sections >= SECTIONS_MAX
