@@ -27,7 +27,9 @@ const POLL_MS: u64 = 10;
 /// The settings of one `gabion_admin`.
 #[derive(Clone)]
 pub(super) struct Endpoint {
+    /// The prefix or pattern of the location that has the directive.
     location: Vec<u8>,
+    /// The token of `token_file=`, which takes precedence over `gabion_admin_token_file`.
     token: Option<AdminToken>,
     /// The arguments of its server's `server_name`, in lower case.
     server_names: Vec<String>,
@@ -52,6 +54,9 @@ impl Endpoint {
     /// otherwise point its own name at this server and read the API through the operator's browser
     /// (DNS rebinding). The host must be checked here because nginx gives requests for unknown
     /// names to the default server.
+    ///
+    /// A request under any other name sees only the ids of keys. A client can also vouch for the
+    /// name with `OWN_HOST_HEADER`, which browsers let no page set.
     fn is_own_host(&self, r: Request<'_>) -> bool {
         // nginx has put it in lower case, and removed the port.
         let host = String::from_utf8_lossy(r.get().headers_in.server.as_bytes());
@@ -106,9 +111,13 @@ pub(super) extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
 
 /// Answers an admin request, or delays it until its result is ready, after which nginx calls the
 /// handler again. `None` is an internal error.
+///
+/// The *site* is the configuration with its shared memory, on which the library's API runs. A
+/// subrequest is never delayed here: it goes straight to `read_as`.
 fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
     let site = r.ready()?.site();
     let mut request = translate(r);
+    // The API asks for confirmation before an operator bans their own address.
     if let Some(address) = r.peer_address() {
         request.note_operator(address);
     }
@@ -120,6 +129,7 @@ fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
             .or(site.settings.admin_token.as_ref()),
         setting: "gabion_admin_token_file",
     };
+    // The reader decides whether keys appear whole, with credentials masked, or only as ids.
     let reader = Reader::of(&access, &request, endpoint.is_own_host(r));
     let response: Response = match access.refusal(&request) {
         Some(refusal) => refusal,
@@ -130,7 +140,8 @@ fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
                 Poll::Pending => return Some(r.delay(POLL_MS)),
             }
         }
-        // A slow page may wait for peers, so a thread prepares it.
+        // A slow page may scan the counters or wait for the peers' answers (a survey), so a thread
+        // prepares it.
         None if is_slow(&request) && r.is_main() => {
             let asked = request.clone();
             let read = move || site.read_surveyed(&asked, reader);
@@ -155,7 +166,8 @@ fn translate(r: Request<'_>) -> admin::Request {
     if let Some(below @ [_, ..]) = below {
         return with_path(r, below);
     }
-    // An exact or regular-expression location has no prefix: the route is the end of the path.
+    // An exact or regular-expression location has no prefix: the route is the longest end of the
+    // path that the API knows. Only a known route has allowed methods.
     for slash in (0..path.len()).filter(|index| path[*index] == b'/') {
         let request = with_path(r, &path[slash..]);
         if request.allowed_methods().is_some() {

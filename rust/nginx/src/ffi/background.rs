@@ -21,8 +21,10 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
 /// A page that a thread is preparing for one request.
 struct Job {
+    /// Identifies the job to its request. It is never 0.
     number: u32,
     thread: JoinHandle<Response>,
+    /// When the request last asked for the result.
     polled: Instant,
 }
 
@@ -46,6 +48,7 @@ pub(super) fn poll(
             let result = jobs.swap_remove(at).thread.join();
             return Poll::Ready(result.unwrap_or_else(|_| failed()));
         }
+        // This request has no job yet. Finished pages that nobody collects make room for one.
         jobs.retain(|job| !job.thread.is_finished() || job.polled.elapsed() < ABANDONED_AFTER);
         if jobs.len() >= THREADS_MAX {
             return Poll::Pending;

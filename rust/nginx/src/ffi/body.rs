@@ -16,6 +16,7 @@ use crate::limits::BODY_TYPE_DEFAULT;
 
 /// A custom response to a rejected request.
 pub(super) struct Body {
+    /// The template's literals and variables in order, each with its escaping.
     parts: Vec<(Text, Escape)>,
     pub(super) content_type: String,
 }

@@ -10,6 +10,11 @@
 //! server or a location. The *outline* is the configuration's text parsed a second time, which the
 //! lints read. *Stock* zones are those of `gabion_limit_req` and `gabion_limit_conn`. On a reload,
 //! `previous` is the running configuration, from which some state passes to the new one.
+//!
+//! A *plan* is a catalog with an index of the rules that levels name, and a `Bound` is a rule with
+//! its templates and its zone. A rule that *reserves* holds an estimate of a request's cost until
+//! the real cost is known. An *attribute* is a named value of a request, such as `path`, that the
+//! rules of a file read. Its template is called a *source*.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,11 +59,17 @@ const NO_RULES: &str = "there are no rules, so every request is admitted. An ngi
 
 /// A rule's texts, which may have nginx's variables.
 pub(super) struct Templates<'b> {
+    /// The parts of its key.
     pub(super) bindings: Vec<&'b String>,
+    /// The condition that exempts a request.
     pub(super) except_if: Option<&'b String>,
+    /// The condition that a request must meet.
     pub(super) only_if: Option<&'b String>,
+    /// `cost=`: the hits that a request counts for.
     pub(super) cost: Option<&'b String>,
+    /// `reserve=`: the hits that are held until the cost is known.
     pub(super) estimate: Option<&'b String>,
+    /// `queue_fair_by=`: the value among which a queue shares its places.
     pub(super) tenant: Option<&'b String>,
 }
 
@@ -90,6 +101,7 @@ pub(super) fn end_block(cf: &mut Conf<'_>) -> Result<(), ConfError> {
 /// Completes the configuration and declares its zones.
 pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
     let mut draft = std::mem::take(cf.draft());
+    // Without a plan there is no `http` block, and no directive of this module in `stream`.
     let Some(mut plan) = draft.plan.take() else {
         return Ok(());
     };
@@ -123,6 +135,13 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
 }
 
 impl Draft {
+    /// Rebuilds the plan from all directives so far, and logs the warnings that need no later
+    /// block.
+    ///
+    /// Each stock zone becomes an ordinary zone with one rule, so `add_to` precedes the catalog. If
+    /// the configuration defines `$remote_address`, the attribute of that name reads it in place of
+    /// its default. `settings.bind` is the gossip address, so counters are shared only if it is
+    /// set.
     fn end_block(&mut self, cf: &Conf<'_>) -> Result<(), ConfError> {
         let has_changed = std::mem::take(&mut self.has_changed);
         // Without new directives the catalog is still valid. An `http` block always needs one, even
@@ -187,6 +206,8 @@ impl Draft {
     }
 
     /// Assigns to `stream` the rules that `http` has not declared.
+    ///
+    /// `self.plan` is still the plan of the previous block, so any rule that it lacks is new.
     fn claim_for_stream(&mut self, catalog: &Catalog) -> Result<(), ConfError> {
         let of_http = self.plan.iter().flat_map(|plan| &plan.catalog.rules);
         let of_http = BTreeSet::from_iter(of_http.map(|bound| &bound.rule.name));
@@ -209,6 +230,8 @@ impl Draft {
         let extensions = self.settings.attributes.extensions(&bound.rule);
         let fair_by = queue::fair_by(extensions);
         let is_priced = Price::of(extensions, Kind::Cost).is_some();
+        // A price, which is a cost from the rules file, overrides the default cost of 1 that a
+        // directive with `reserve=0` implies.
         let named = costs.filter(|costs| !(is_priced && costs.is_cost_implied));
         Templates {
             bindings: bound
@@ -243,6 +266,7 @@ impl Draft {
                 }
             }
         }
+        // Attributes describe HTTP requests, so `stream` has none.
         if !cf.is_stream() {
             for source in &catalog.sources {
                 if !compile_into(&mut texts, cf, &source.template) {
@@ -263,6 +287,9 @@ impl Draft {
     }
 
     /// Checks the settings as a whole, and adds the rules that earlier configurations had.
+    ///
+    /// The rules that reloads have removed keep their counts in hidden zones, in case a later
+    /// reload restores them. The result lists those rules.
     fn finish_catalog(
         &mut self,
         cf: &Conf<'_>,
@@ -284,6 +311,7 @@ impl Draft {
         ));
         self.warn(warnings);
         self.warn(shared_bans(catalog));
+        // The policy's lists of networks must know which proxies realip trusts.
         blocked_proxies::trust(&catalog.table, &self.settings.addresses.trusted);
         self.warn(lookups::test(&catalog.table));
         self.warn(unused_rules_file(&self.settings));
@@ -299,6 +327,7 @@ impl Draft {
         if catalog.rules.is_empty() && settings.bind.is_some() {
             log::say(log::WARN, NO_RULES, "no_rules");
         }
+        // Gossip's memory is sized from the zones, which now include the hidden ones.
         settings.size_tunables(catalog);
         prepare_exact(settings, catalog)?;
         for notice in settings.notices.iter().chain(&catalog.notices) {
@@ -351,6 +380,7 @@ impl Draft {
                 .collect(),
             status: status.map(|status| self.texts.http[&status.template].clone()),
             rebinds_status: status.is_some_and(|status| status.template != "$status"),
+            // After a reload, old workers may relay their hits, whatever the new rules are.
             collects_charges: charges_late || previous.is_some(),
             sent_upstream: PerBlock {
                 http: self.texts.http.get(SENT_UPSTREAM).cloned(),
@@ -364,15 +394,16 @@ impl Draft {
     }
 
     /// The size of each part of the memory for slots, which requests hold under concurrency limits
-    /// and reservations. A reload keeps the parts `before`, and may add one.
+    /// and reservations. A reload keeps the parts `before`, and may add one. An exact rule that is
+    /// charged after the response (`holds_grants`) needs this memory too.
     fn slot_bytes(&self, catalog: &Catalog, before: &[u64]) -> Vec<u64> {
         if !catalog.table.any_holds() && !self.settings.exact.holds_grants {
             // Old workers may still hold slots of a rule that a later reload restores.
             return before.to_vec();
         }
 
-        // Zones of `gabion_limit_conn` contribute their whole size, and other zones with slots a
-        // fraction.
+        // Zones of `gabion_limit_conn` contribute their whole size, and other (native) zones with
+        // slots a fraction.
         let native = catalog
             .zones
             .iter()
@@ -401,6 +432,8 @@ impl Draft {
             },
             estimate: templates.estimate.map(text),
             tenant: templates.tenant.map(text),
+            // A `map` may leave a key empty on purpose, so such a rule is not reported as
+            // unmatched.
             has_mapped_key: self.inputs.as_ref().is_some_and(|inputs| {
                 let mut keys = bound.bindings.iter();
                 keys.any(|key| inputs.is_mapped(&key.template))

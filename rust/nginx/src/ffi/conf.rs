@@ -7,6 +7,11 @@
 //!
 //! A *bucket* is one `gabion_limit_req`, and a *cap* is one `gabion_limit_conn`. *Stock* names
 //! these two families, which mirror nginx's own directives.
+//!
+//! A *template* is a text with nginx variables, and a `Text` is its compiled form. The *catalog*
+//! has all rules, and assigns them to *zones* of shared memory. An *attribute* is a named value of
+//! a request, such as `path`, that the rules of a file read. Under an *exact* limit, a request asks
+//! the member of the cluster that owns its key.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,20 +72,26 @@ impl<T> PerBlock<T> {
 
 /// nginx's form of one rule's texts.
 pub(super) struct Compiled {
+    /// The parts of its key.
     pub(super) bindings: Vec<Text>,
+    /// The condition that exempts a request.
     pub(super) except_if: Option<Text>,
+    /// The condition that a request must meet.
     pub(super) only_if: Option<Text>,
+    /// Its `cost=`: the hits that a request counts for.
     pub(super) cost: Option<Text>,
     /// Whether that cost is a header of the upstream.
     pub(super) has_reported_cost: bool,
     /// What its cost reads that an internal redirect can change.
     pub(super) cost_inputs: crate::reported::CostInputs,
+    /// Its `reserve=`: the hits that are held until the cost is known.
     pub(super) estimate: Option<Text>,
-    /// Its `queue_fair_by=`.
+    /// Its `queue_fair_by=`: the value (the *tenant*) among which its queue shares its places.
     pub(super) tenant: Option<Text>,
     /// Whether it counts on this instance alone.
     pub(super) is_local: bool,
-    /// Whether a `map` makes its key, which is how a site exempts requests with an empty one.
+    /// Whether a `map` makes its key. A site exempts requests by mapping them to an empty key, so
+    /// such a rule is not reported if it never matches.
     pub(super) has_mapped_key: bool,
     /// The body of its rejections, if the rule has one.
     pub(super) body: Option<Body>,
@@ -113,8 +124,9 @@ pub(super) struct Ready {
     /// What its levels enforce, for the queued requests of older workers. Empty unless this
     /// configuration or the previous one has a queue.
     pub(super) enforced: Enforced,
-    /// Its [`Zone::generation`], once it is active. If the shared value is higher, a reload has
-    /// replaced this configuration.
+    /// Its [`Zone::generation`], once it is active. The master raises that shared number when a
+    /// reload replaces a configuration with queues, so a higher value tells queued requests of the
+    /// reload.
     pub(super) generation: Cell<u64>,
     /// A second handle of each new zone's table, with the zone's index. `migration` takes these to
     /// copy the previous configuration's counts into them.
@@ -124,8 +136,9 @@ pub(super) struct Ready {
     pub(super) hasher: OnceLock<KeyHasher>,
     /// The compiled templates, by rule.
     pub(super) compiled: Vec<Compiled>,
+    /// The worker's buffers for one decision, which every request reuses.
     pub(super) scratch: RefCell<Scratch>,
-    /// The template of each attribute that rules read, by the attribute's slot.
+    /// The template of each attribute that rules read, by the attribute's number.
     pub(super) sources: Vec<Text>,
     /// The status, for rules that are charged once it is known.
     pub(super) status: Option<Text>,
@@ -186,8 +199,9 @@ pub(super) struct MainConf {
 /// What has been read so far.
 pub(super) struct Draft {
     pub(super) settings: Settings,
+    /// The zones of `gabion_limit_req` and of `gabion_limit_conn`, indexed by `Family`.
     pub(super) stock: [stock::Zones; 2],
-    /// The rules as of the end of the latest block.
+    /// The rules as of the end of the latest `http` or `stream` block.
     pub(super) plan: Option<Plan>,
     /// Where that block ends.
     pub(super) end: Option<Place>,
@@ -199,7 +213,7 @@ pub(super) struct Draft {
     pub(super) texts: PerBlock<BTreeMap<String, Text>>,
     /// The compiled `queue_fair_by=` of each `gabion_limit_conn`, also by block.
     pub(super) tenants: PerBlock<BTreeMap<String, Text>>,
-    /// What the directives of nginx's own modules do.
+    /// Whether nginx's own `limit_req`, `limit_conn` and `proxy_half_close` are in use.
     pub(super) neighbours: Neighbours,
     /// The merged levels, which live in the configuration's pool.
     pub(super) levels: Vec<*mut LocConf>,
@@ -242,30 +256,43 @@ pub(super) struct Plan {
     pub(super) catalog: Catalog,
     /// Indices of the rules that levels name.
     pub(super) named: BTreeMap<String, usize>,
-    /// Whether any rule has `charge`.
+    /// Whether any rule has `charge`, and so counts a request only for certain statuses.
     pub(super) charges_status: bool,
 }
 
 /// The module's part of a location, or of a server in `stream`.
 #[derive(Default)]
 pub(super) struct LocConf {
+    /// Identifies the level across reloads, so that a queued request can find its new cap.
     pub(super) level_id: LevelId,
+    /// `gabion`, `gabion_limit`, `gabion_domain`, and how rejections look.
     pub(super) level: Level,
+    /// The levels in which its `gabion_limit` and `gabion_domain` were written. After an internal
+    /// redirect, they show which inherited rules the first location has overridden.
     pub(super) origins: Origins,
+    /// The inherited limits that an admin or status location does not apply.
     pub(super) uninherited: super::uninherited::Uninherited,
+    /// `gabion_reject_body`.
     pub(super) body: Option<Rc<Body>>,
+    /// `gabion_limit_req` and its settings.
     pub(super) limit_req: stock::Level,
+    /// `gabion_limit_conn` and its settings.
     pub(super) limit_conn: stock::Level,
     pub(super) is_stream: bool,
+    /// `gabion_after_access`: which limits run after the access checks.
     pub(super) after_access: AfterAccess,
     /// Whether it or an enclosing location has a directive that selects limits.
+    ///
+    /// An error page applies deferred limits only then, since its request may have failed to log
+    /// in.
     pub(super) names_limits: bool,
-    /// Evaluated before access checks.
+    /// The limits that are evaluated before access checks.
     pub(super) early: Limits,
-    /// Evaluated after them.
+    /// The limits that are evaluated after access checks.
     pub(super) deferred: Limits,
     /// How `gabion_status` answers here.
     pub(super) report: Option<super::status::Form>,
+    /// `gabion_admin`, of this level or an enclosing one.
     pub(super) admin: Option<super::admin::Endpoint>,
 }
 
@@ -285,6 +312,7 @@ pub(super) struct Limits {
     pub(super) is_plain: bool,
     /// Indices of the rules that `gabion_limit` names.
     pub(super) rules: Vec<u16>,
+    /// The argument of `gabion_domain`, which applies a group of rules from the rules file.
     pub(super) domain: Option<Box<str>>,
     /// The domain's compiled rules, unless all are disabled.
     pub(super) program: Option<Arc<Program>>,
@@ -292,7 +320,8 @@ pub(super) struct Limits {
     pub(super) caps: Vec<Cap>,
     /// Whether any of the rules has `cost=` or `reserve=`.
     pub(super) has_costs: bool,
-    /// Whether any of the rules may wait for other members, or outlasts the decision.
+    /// Whether a request needs a record that outlasts its handler (a *flight*), because a rule may
+    /// make it wait, gives it a slot or a reservation, or charges it after the response.
     pub(super) has_flight: bool,
     /// Whether any of the buckets is `exact`, and so asks its key's owner.
     pub(super) has_exact_buckets: bool,
@@ -405,6 +434,7 @@ fn apply_stock(
     };
     level.apply(family, name, args)?;
     let Some(limit) = level.limits.last().cloned() else {
+        // The directive was a setting, and the level has no limit yet.
         return Ok(());
     };
     if let Some(template) = &limit.fair_by {

@@ -7,6 +7,9 @@
 //! A context lasts for one call of a handler. A *flight* is the record of a request that waits,
 //! holds a slot or is charged after its response; the methods for it are in `flight`. A *stage* is
 //! a group of limits that is decided together.
+//!
+//! The methods of the trait are documented there. In its terms, a `Batch` is the rules and keys of
+//! one decision, and a `Host` is the evaluator, through which a flight reaches the counters.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -34,14 +37,18 @@ pub(super) fn counted_late() -> u64 {
 
 /// A request or session that is being decided, with its location and configuration.
 pub(super) struct Context<'r, R = Request<'r>> {
+    /// The request or session.
     pub(super) r: R,
+    /// The module's part of its current location, or of its server in `stream`.
     pub(super) loc: &'r LocConf,
+    /// The module's part of the whole configuration.
     pub(super) ready: &'r Ready,
     /// Whether no location or stage has seen the request yet.
     pub(super) is_first: bool,
 }
 
 impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
+    /// Evaluates the compiled template that `variable` names. Rules are given by their index.
     #[inline(always)]
     fn value(&self, variable: Variable) -> Option<&[u8]> {
         let text = match variable {
@@ -51,6 +58,8 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
             Variable::Cost(rule) => self.compiled(rule)?.cost.as_ref()?,
             Variable::Estimate(rule) => self.compiled(rule)?.estimate.as_ref()?,
             Variable::Tenant(rule) => self.compiled(rule)?.tenant.as_ref()?,
+            // The `queue_fair_by=` of a `gabion_limit_conn` belongs to the location, and not to the
+            // zone's rule. The directive may run before or after the access checks.
             Variable::TenantOfCap(rule) => {
                 let LocConf {
                     early, deferred, ..
@@ -58,6 +67,7 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
                 let mut tenants = early.tenants.iter().chain(&deferred.tenants);
                 tenants.find_map(|(cap, text)| (*cap == rule).then_some(text))?
             }
+            // Rules must see the client's method, even if `error_page` has changed it to GET.
             Variable::Attribute(slot) => {
                 return self.r.evaluate_as_sent(self.ready.sources.get(slot)?);
             }
@@ -93,14 +103,17 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         self.r.target()
     }
 
+    /// The shared table of what requests in flight hold under concurrency limits and reservations.
     fn slots(&self) -> Option<&dyn Slots> {
         Some(self.ready.slots.get()?)
     }
 
+    /// Whether the rule's counts are replicated to other members.
     fn is_shared(&self, rule: u16) -> bool {
         !self.ready.compiled[usize::from(rule)].is_local
     }
 
+    /// The limit that a newer configuration gives a request which was queued before a reload.
     fn present(&self, counter_name: u64, source: &Source<'_>) -> Option<lifecycle::Present> {
         super::upkeep::present(self.ready, counter_name, source)
     }
@@ -109,6 +122,7 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         self.is_first
     }
 
+    /// Starts a flight. Returns false if the request has been suspended to wait.
     #[cold]
     #[inline(never)]
     fn begin(
@@ -121,6 +135,7 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         self.begin_flight(stage, batch, host, now_ns)
     }
 
+    /// Keeps the request's time in a queue, for `$gabion_queue_time` and `$gabion_status`.
     #[cold]
     fn note_queued(&self, queued: lifecycle::Queued) {
         match self.r.pool().state_or_default() {
@@ -129,10 +144,12 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         }
     }
 
+    /// Whether the request is being decided again after a wait.
     fn is_resumed(&self) -> bool {
         self.resumed().is_some()
     }
 
+    /// Keeps the flight of a decided request until the request ends.
     #[cold]
     #[inline(never)]
     fn conclude(
@@ -153,6 +170,7 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
             Warning::UntrustedPeer(peer) => self.report_untrusted(peer),
             Warning::NeverMatched(rule) => self.report_never_matched(rule),
             Warning::NotANumber(bound, text) => self.report_cost(bound, text),
+            // A reload has replaced the zone. The total is logged once, when the worker exits.
             Warning::RetiredZone => {
                 COUNTED_LATE.fetch_add(1, Ordering::Relaxed);
             }
@@ -161,7 +179,8 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
 }
 
 impl<'r, R: Subject<'r>> Context<'r, R> {
-    /// `None` in a configuration without counters.
+    /// An evaluator for this request. `None` in a configuration without counters, which has no
+    /// hasher for keys.
     #[inline(always)]
     pub(super) fn evaluator(&self) -> Option<Evaluator<'_, Self>> {
         Some(Evaluator {
@@ -196,11 +215,13 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         Some(&evaluation.answer)
     }
 
+    /// The compiled templates of the rule with this index.
     #[inline(always)]
     pub(super) fn compiled(&self, rule: u16) -> Option<&'r Compiled> {
         self.ready.compiled.get(usize::from(rule))
     }
 
+    /// The rule with this index, with its zone and the fixed parts of its headers.
     pub(super) fn bound(&self, rule: u16) -> &'r Bound {
         &self.ready.catalog.rules[usize::from(rule)]
     }

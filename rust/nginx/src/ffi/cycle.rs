@@ -41,9 +41,11 @@ impl<'c> Cycle<'c> {
 
     /// The module's part of it. A cycle that was read before the module was loaded has none.
     pub(super) fn ready(self) -> Option<&'c Ready> {
+        // The first cycle of a process has no configuration at all.
         if self.get().conf_ctx.is_null() {
             return None;
         }
+        // The module's index is valid only in a cycle that has loaded the module.
         let ours = &raw const ngx_http_gabion_module;
         if !self.modules().iter().any(|module| ptr::eq(*module, ours)) {
             return None;
@@ -55,9 +57,9 @@ impl<'c> Cycle<'c> {
 /// What nginx has noted about this process.
 #[derive(Clone, Copy)]
 pub(super) struct Process {
-    /// False in the master and in the cache's helpers.
+    /// False in the master, and in the cache manager and loader. True with `master_process off`.
     pub(super) is_worker: bool,
-    /// Whether its listening sockets come from the master that it replaces.
+    /// Whether this is a binary upgrade, so that its listening sockets come from the old master.
     pub(super) is_upgrade: bool,
     /// Whether it takes no new requests.
     pub(super) is_leaving: bool,
@@ -72,7 +74,8 @@ pub(super) struct Process {
 impl Process {
     /// Reads nginx's flags. Any thread may call this.
     pub(super) fn now() -> Self {
-        // SAFETY: nginx's main thread sets each once. A stale value only delays a hand-over.
+        // SAFETY: nginx's main thread sets each once. A stale value only makes the gossip thread
+        // notice an exit later.
         unsafe {
             let is_terminating = (&raw const ngx_terminate).read_volatile() != 0;
             let is_quitting = (&raw const ngx_quit).read_volatile() != 0;

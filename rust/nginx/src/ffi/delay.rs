@@ -45,6 +45,7 @@ impl Request<'_> {
         } else {
             read.post();
         }
+        // The client may have cancelled already. The write handler then ends the request.
         if self.is_cancelled() {
             self.connection().write().post();
         }
@@ -74,9 +75,11 @@ pub(super) static STAY_PARKED: Option<unsafe extern "C" fn(*mut ngx_http_request
 
 /// What becomes of a suspended request after a write event.
 enum Next {
+    /// The request stays suspended.
     Wait,
     /// The request ends with this status.
     Finalize(ngx_int_t),
+    /// The wait is over, and the phase handler runs again.
     RunPhases,
 }
 
@@ -104,6 +107,9 @@ extern "C" fn on_write_event<const IS_DELAYED: bool>(r: Request<'_>) {
 }
 
 /// Called when the timer fires, which clears `delayed`, and whenever the socket becomes writable.
+///
+/// A writable socket alone does not end the delay: the request then goes on waiting. Once the delay
+/// is over, the client is no longer watched, and the phases resume with the same handler.
 fn continue_delay(r: Request<'_>) -> Next {
     let connection = r.connection();
     let is_due = connection.write().get().delayed() == 0;

@@ -13,6 +13,12 @@
 //! 3. The handler selects the same rules, and `begin_flight` now decides by the rulings.
 //! 4. [`Context::keep_flight`] moves the life cycle into the request's pool, whose cleanup releases
 //!    everything however the request ends.
+//!
+//! A *claim* asks an owner for the quota of one counter, and a *stage* is a group of limits that is
+//! decided together. A `Batch` has the rules and keys of one decision, each pair being a *check*,
+//! and the `Host` gives a life cycle its counters. When limits may have changed, the leader
+//! *recalls* the queued requests: they wake without a ruling, select their rules again, and return
+//! to their places.
 
 use std::cell::{Cell, RefCell};
 use std::iter;
@@ -39,10 +45,12 @@ use crate::relay;
 use crate::reported::{Copies, Reported};
 use crate::slots::SlotZone;
 
-/// A life cycle, with its ticket at the leader. Dropping it returns its grants.
+/// A life cycle, with its ticket at the leader. Dropping it returns its grants. Its slots are
+/// released by `Flight`, which has their memory.
 #[derive(Default)]
 struct TicketedLifecycle {
     life: Lifecycle,
+    /// The number under which the leader knows the claims. `None` until the request is parked.
     ticket: Option<u64>,
 }
 
@@ -81,8 +89,11 @@ impl Drop for TicketedLifecycle {
 /// The life cycle of a request that was admitted.
 pub(super) struct Flight<'r> {
     ticketed: RefCell<TicketedLifecycle>,
+    /// The shared memory in which its slots are released.
     slots: Option<&'r SlotZone>,
-    /// Whether a rule that counts the status has a `cost=`, which may need the whole response.
+    /// Whether a rule that counts the status has a `cost=` or a price, which may need the whole
+    /// response. The flight is then charged when the request ends, and not with the response's
+    /// head.
     pub(super) has_late_cost: bool,
     /// Whether the life cycle began in an error page's location. Its rules then limit that page's
     /// own upstream, so they charge for the page.
@@ -108,6 +119,8 @@ impl Drop for Flight<'_> {
 }
 
 /// A slot that [`Batch::take_if_free`] has taken.
+///
+/// That short path needs no life cycle. Dropping this releases the slot.
 struct Taken<'r> {
     zone: &'r SlotZone,
     slot: Slot,
@@ -123,13 +136,19 @@ impl Drop for Taken<'_> {
 struct Wait<'r, R: Subject<'r>> {
     /// Posted by the leader's answer. Its timer is for a leader that does not answer.
     event: Owned<ngx_event_t>,
+    /// The parked request or stream session.
     subject: R,
+    /// What is needed to wake it.
     suspended: R::Suspended,
+    /// The stage whose decision waits.
     stage: Stage,
+    /// The longest wait for an owner. A leader that has been silent for this long is presumed
+    /// stalled.
     timeout_ns: u64,
     /// A queued request's timer runs in two parts, and this is the length of the second. The client
     /// is watched only during that part, since most waits end sooner. It is 0 outside a queue.
     watched_ms: Cell<u64>,
+    /// The life cycle, until `resume` takes it.
     ticketed: Cell<TicketedLifecycle>,
 }
 
@@ -170,8 +189,9 @@ extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
         return wait.subject.watch();
     }
     event.disarm();
-    // Another worker has a newer copy of a lookup. Selecting rules with the old copy could change
-    // the order of the queue, so the request waits for the new one.
+    // Another worker has a newer copy of a lookup (a list, such as customers' plans). Selecting
+    // rules with the old copy could change the order of the queue, so the request waits for the new
+    // one.
     if caught(false, || wait.is_recalled() && upkeep::awaits_lists()) {
         wait.watched_ms.set(0);
         return event.arm(EXACT_RETRY_MS);
@@ -180,6 +200,7 @@ extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
     let suspended = wait.suspended;
     caught((), || {
         let mut ticketed = wait.ticketed.take();
+        // Resets, flags and lists may have changed during the wait, and selection must see them.
         if ticketed.life.is_queued() {
             upkeep::follow_changes();
         }
@@ -196,7 +217,8 @@ extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
         RULED.set(Some(ticketed));
     });
     subject.wake(suspended);
-    // It may not have been decided, for example because a parallel subrequest was counted instead.
+    // The request may not have been decided, for example because a parallel subrequest was counted
+    // instead. Dropping its life cycle here then returns the grants.
     RESUMED.set(None);
     caught((), || RULED.set(None));
 }
@@ -226,6 +248,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let terms = Terms {
             // A request that resumes runs its earlier stages again first. Those must not park it.
             can_ask: self.ready.settings.exact.is_asking() && self.resumed().is_none(),
+            // The evaluator has already given each check its own `reserve=`.
             estimate: Estimate::Each,
             ..Terms::default()
         };
@@ -242,7 +265,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
         let claims = ticketed.life.begin(batch, host, terms, now_ns);
         let mut previous = None;
-        // The life cycle has started over, so the grants of its earlier ticket must be returned.
+        // If the life cycle has started over, as after a recall, the grants of its earlier ticket
+        // must be returned.
         if !ticketed.life.is_ruled() {
             previous = ticketed.ticket.take();
         }
@@ -278,7 +302,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         true
     }
 
-    /// Takes the life cycle, asks the leader, and waits. `None` if there is no room for that.
+    /// Takes the life cycle, asks the leader, and waits. `None` if this worker has too many parked
+    /// requests or unsent bytes, or nginx is out of memory.
     fn park(
         &self,
         stage: Stage,
@@ -290,6 +315,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
         let timeout = self.ready.settings.exact.timeout;
         let mono_ns = monotonic_ns();
+        // This is set only if the request joins a queue, rather than just asks an owner.
         let queueing = ticketed.life.queueing(mono_ns);
         if queueing.is_some() {
             // This request may have a newer limit than those that already wait, and must not
@@ -298,7 +324,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             super::upkeep::recall_waiters(self.ready);
         }
         // The leader's gossip thread enforces the real deadline. This longer timer only covers a
-        // leader that has stalled. spec: exa-9
+        // leader that has stalled. A worker does not know the round trip, so it assumes the
+        // longest. spec: exa-9
         let backstop_ns = timeout.backstop_ns(&claims, u64::MAX);
         let (first_ns, watched_ns) = match &queueing {
             Some(queueing) => (timeout.min_ns, queueing.time_left_ns(mono_ns) + backstop_ns),
@@ -371,6 +398,10 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
 
     /// Reads now the inputs of costs that an internal redirect would change. nginx caches some of
     /// them once they are evaluated, and the others are returned as copies.
+    ///
+    /// A `slot` here is the number of an attribute, which is a named value that a rule's price
+    /// reads. `of_uri` has the attributes that read the URI, and `assigned` those that read a
+    /// variable of `set`.
     fn copy_inputs(&self, batch: &Batch) -> Copies {
         let mut copies = Copies::default();
         let copy = |&slot: &usize| Some((slot, self.value(Variable::Attribute(slot))?.to_vec()));
@@ -378,6 +409,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             let Some(inputs) = self.compiled(check.rule).map(|rule| &rule.cost_inputs) else {
                 continue;
             };
+            // These are maps of the URI. nginx keeps a map's first result, so reading it is enough.
             for &slot in &inputs.cached {
                 self.value(Variable::Attribute(slot));
             }
@@ -395,6 +427,9 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
 
     /// Whether a check is charged by the response's status, at a cost that may need the whole
     /// response.
+    ///
+    /// `Counted::Read` marks a check that admission only tests. A check that `holds` a slot or a
+    /// reservation is settled at the end anyway. A price is a cost from the rules file.
     fn has_late_cost(&self, check: &Check) -> bool {
         let compiled = &self.ready.compiled[usize::from(check.rule)];
         let has_price = || price::is_set(self.ready.catalog.table.extensions(check.rule));

@@ -70,6 +70,9 @@ impl<'h, T> Handle<'h, T> {
 
 /// Defines methods for the fields that point to structures which last as long as their owner. Those
 /// in `always` are never null when a callback sees them.
+///
+/// For example, `memory = pool: ngx_pool_t` defines `memory()`, which returns a handle to the field
+/// `pool`. The methods in `maybe` return `None` for a null pointer.
 macro_rules! links {
     ($($owner:ty: always {$($name:ident = $field:ident: $target:ty),*}
         maybe {$($some:ident = $optional:ident: $other:ty),*})*) => {$(

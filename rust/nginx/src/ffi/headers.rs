@@ -66,6 +66,9 @@ impl<'r> Request<'r> {
     }
 
     /// Adds a decision's rate-limit headers, whose values mostly share one allocation.
+    ///
+    /// `sent` has the rule, its counter's figures, and the *families* (groups of headers, such as
+    /// `X-RateLimit-*`) to send. A value that no longer fits `room` gets its own allocation.
     #[inline(always)]
     pub(super) fn add_limit_headers(self, sent: &Sent<'_>) -> Result<(), ()> {
         let mut room = self.pool().reserve::<u8>(USUAL_VALUE_BYTES).ok_or(())?;
@@ -129,6 +132,7 @@ impl<'r> Request<'r> {
             let name = ours.get().key;
             for (at, other) in entries.clone() {
                 let ngx_table_elt_t { hash, key, .. } = *other.get();
+                // A visible header loses if it is another module's, or an earlier one of ours.
                 let loses = hash != 0 && (hash != OURS || at < position);
                 if loses && key.as_bytes().eq_ignore_ascii_case(name.as_bytes()) {
                     other.edit(|other| other.hash = 0);
@@ -151,7 +155,8 @@ impl<'r> Request<'r> {
 
     /// Adds a header, unless another module has hidden one of that name.
     fn restore_header(self, name: &'r str, value: &[u8]) -> Result<(), ()> {
-        // A hidden entry keeps its name, or has an empty one.
+        // A hidden entry keeps its name, or has an empty one. Only the first kind can be
+        // recognised.
         let mut entries = self.entries().map(Header::get);
         if entries.any(|entry| entry.hash == 0 && entry.key.as_bytes() == name.as_bytes()) {
             return Ok(());
@@ -161,8 +166,12 @@ impl<'r> Request<'r> {
 
     /// Adds the module's headers again after nginx has emptied the list. A header that another
     /// module has hidden is still in the list, and stays hidden.
+    ///
+    /// The request's state still has the limit that the headers described. A rejection also gets
+    /// the custom headers of its rule again. The caller ignores the result.
     #[cold]
     fn restore_headers(self) -> Option<()> {
+        // Nobody sees the headers of a subrequest.
         if !self.is_main() {
             return None;
         }
@@ -215,7 +224,8 @@ extern "C" fn charging_filter(r: Request<'_>) -> ngx_int_t {
 }
 
 extern "C" fn filter(r: Request<'_>) -> ngx_int_t {
-    // nginx empties the list after an upstream's 103, and when a filter replaces the response.
+    // Only an upstream brings duplicates. nginx empties the list after an upstream's 103, and when
+    // a filter replaces the response. Other responses skip the scan.
     if r.has_upstream() || r.may_be_replaced() {
         let has_own_headers = r.deduplicate_headers();
         if !has_own_headers && (HAS_EARLY_HINTS || r.may_be_replaced()) {

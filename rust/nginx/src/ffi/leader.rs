@@ -1,13 +1,17 @@
 //! A worker's connection to the leader, on nginx's event loop. See [`crate::exact`].
 //!
-//! It is not one of nginx's `worker_connections`, so clients cannot crowd it out, and it neither
-//! keeps a worker from exiting nor is closed while the worker drains.
+//! The connection is not one of nginx's `worker_connections`, so clients cannot crowd it out, and
+//! it neither keeps a worker from exiting nor is closed while the worker drains.
 //!
 //! The *leader* is the worker that runs gossip, and so the only one that can reach the members that
 //! own exact keys. A request that needs an owner's answer, or waits in a queue, is *parked* under a
 //! number called a *ticket*, and is woken when the leader answers. This file does the socket's I/O,
 //! and [`Tickets`] holds the protocol's state. The socket is opened when there is first something
 //! to send.
+//!
+//! The master opens a Unix socket on which each leader in turn accepts the workers. The *lease* in
+//! shared memory elects that leader. To *recall* a queued request (a *waiter*) is to wake it
+//! without an answer, so that it selects its rules again after a reload or a change of a list.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -37,8 +41,10 @@ thread_local! {
 
 /// This worker's side of the connection.
 pub(super) struct Leader {
-    /// Each parked request has an event, which is valid while its ticket is open.
+    /// The open requests, and the bytes to send. Each parked request has an event, which is valid
+    /// while its ticket is open.
     pub(super) tickets: Tickets<*mut ngx_event_t>,
+    /// `None` before the first request, and between a failure and the next attempt.
     socket: Option<UnixStream>,
     /// When the socket was opened, or last had input.
     heard_ns: u64,
@@ -86,6 +92,8 @@ fn connection() -> Connection {
     connection
 }
 
+/// The handler of both events. The write event also fires when output is queued, and when the pause
+/// before reconnecting ends.
 extern "C" fn on_event(event: Event<'_>) {
     let is_readable = event.get().write() == 0;
     caught((), || {
@@ -143,6 +151,7 @@ impl Leader {
         if self.socket.is_some() {
             self.tickets.ask_for_recall();
         } else {
+            // There is no leader to ask, so this worker recalls only its own requests.
             self.tickets.recall(wake);
         }
     }
@@ -162,6 +171,7 @@ impl Leader {
             Some(socket) => socket,
             None if is_readable => return Ok(()), // an event of the previous socket
             None => {
+                // The leader may be a new one, so the open requests are sent again.
                 self.tickets.restart();
                 self.heard_ns = monotonic_ns();
                 self.socket.insert(connect()?)
@@ -181,6 +191,7 @@ impl Leader {
             };
             output.drain(..written);
         }
+        // Input is always watched, and writability only while output is left.
         watch(false, output.is_empty())
     }
 
@@ -205,7 +216,8 @@ impl Leader {
     }
 }
 
-/// The bytes that a read or write moved; `None` if it would block.
+/// The bytes that a read or write moved; `None` if it would block. 0 bytes mean that the leader has
+/// closed the socket, which is an error here.
 fn unless_blocked(result: io::Result<usize>) -> io::Result<Option<usize>> {
     match result {
         Ok(0) => Err(ErrorKind::UnexpectedEof.into()),

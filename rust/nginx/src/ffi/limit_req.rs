@@ -9,6 +9,11 @@
 //! checks. The `Evaluator` does the arithmetic. A *sole* bucket is a location's only one, a *trial*
 //! is the stored charge of a dry run, and the *excess* is nginx's measure of the requests ahead of
 //! this one, in thousandths.
+//!
+//! A stored `Evaluation` that is *final* ends its stage, so that the target of a redirect skips
+//! `gabion_limit_req`. An *exact* zone *parks* (suspends) the request until the member that owns
+//! its key has answered. `scratch` is the worker's reusable buffers, and `shown` is a counter's
+//! figures for headers and variables.
 
 use std::hint::cold_path;
 use std::slice;
@@ -26,6 +31,10 @@ use crate::limit_req::Bucket;
 
 impl<'r> Context<'r> {
     /// Decides the request under the level's buckets, and returns the phase handler's result.
+    ///
+    /// The short path needs a request that the module has not seen before (`is_first`), since
+    /// another may have been counted already. Unlike a rule, a zone has no bound on its key's
+    /// length, hence `u64::MAX`.
     #[inline(never)]
     pub(super) fn limit_req(&self, stage: Stage, limits: &'r Limits) -> ngx_int_t {
         let (Some(sole), [bucket], true) = (limits.sole_bucket, &*limits.buckets, self.is_first)
@@ -41,6 +50,7 @@ impl<'r> Context<'r> {
         let shown = match result {
             Some(Ok(shown)) => shown,
             Some(Err(unfinished)) => return self.finish_sole_bucket(stage, limits, unfinished),
+            // The short path does not apply after all, as when the key is empty.
             None => {
                 cold_path();
                 return self.select_buckets(stage, limits);
@@ -69,6 +79,7 @@ impl<'r> Context<'r> {
         unfinished: Unfinished,
     ) -> ngx_int_t {
         let limited = self.evaluator().and_then(|evaluator| {
+            // A sole bucket is neither a dry run nor exact, which is what the pair says.
             let batch = &mut self.ready.scratch.borrow_mut().batch;
             evaluator.finish_buckets(&limits.buckets, (false, None), unfinished, batch)
         });
@@ -101,6 +112,7 @@ impl<'r> Context<'r> {
             return code::DECLINED;
         };
         let previous = state.and_then(|state| state.trial.get());
+        // These zones have counted the request before the access checks, and are left out.
         let earlier = state.map_or(&[][..], State::counted_zones);
         let mut scratch = self.ready.scratch.borrow_mut();
         // `previous` is a dry run before a redirect, which has already charged its zones. Another
@@ -121,6 +133,7 @@ impl<'r> Context<'r> {
             self.report_internal_error();
             return code::DECLINED;
         };
+        // No zone applies: every key is empty or counted already, or the dry run was skipped.
         let Some(limited) = limited else {
             return code::DECLINED;
         };
@@ -145,7 +158,8 @@ impl<'r> Context<'r> {
     }
 
     /// Stores the result, adds headers, and delays or rejects the request. Only a request with a
-    /// `state` can be in a dry run, or have been in one.
+    /// `state` can be in a dry run, or have been in one. `counted` has the rules of the zones that
+    /// have counted the request.
     #[inline(always)]
     fn act_on(
         &self,
@@ -157,6 +171,7 @@ impl<'r> Context<'r> {
     ) -> ngx_int_t {
         let dry_run = state.is_some() && self.loc.limit_req.is_dry_run();
         let mut evaluation = Evaluation::new(limited.answer, limited.delay);
+        // A dry run leaves the stage open, so that the target of a redirect can still enforce.
         if dry_run {
             evaluation.is_final = false;
         } else if evaluation.is_final {
@@ -169,6 +184,7 @@ impl<'r> Context<'r> {
         if !dry_run && self.loc.level.headers.is_some() {
             self.add_bucket_headers(stage, buckets, answer);
         }
+        // The cause is the bucket that rejects or delays the request, with its excess.
         match limited.cause {
             Some(cause) => self.enforce(answer, cause, limited.delay, dry_run),
             None => code::DECLINED,
@@ -245,7 +261,8 @@ impl<'r> Context<'r> {
         if limits.rules.is_empty() && limits.domain.is_none() {
             return None;
         }
-        // Unlike `Pass::Whole`, this selection reports no untrusted peer.
+        // Nothing is charged here, so the pass only affects logging. Unlike `Pass::Whole`, this one
+        // does not report forwarded headers from an untrusted peer.
         let scope = limits.scope(stage, Pass::Overdrafts);
         let mut scratch = self.ready.scratch.borrow_mut();
         self.evaluator()?.rules_wait_ns(&scope, &mut scratch)

@@ -95,7 +95,9 @@ pub(super) fn outline(cf: &Conf<'_>) -> Vec<Directive> {
     outline
 }
 
-/// Logs the mistakes that show only together with the rules, once `http` has built those.
+/// Warns where an admin or status location inherits a password check but no limit, so that
+/// passwords can be guessed there. That depends on the rules, so it runs once `http` has built
+/// them.
 pub(super) fn check_passwords(cf: &mut Conf<'_>) {
     let draft = cf.draft();
     if let (Some(outline), Some(plan)) = (&draft.outline, &draft.plan) {

@@ -9,8 +9,9 @@
 //!
 //! So a worker whose lists have changed announces their revision in shared memory. The others then
 //! load the copy that it has saved, and delay selecting their queued requests again until they
-//! have. They wait for at most half the exact timeout's maximum or 1 s, whichever is less, and not
-//! beyond a change of leader.
+//! have. They wait for at most half the maximum of `gabion_exact_timeout` or 1 s, whichever is
+//! less. The *leader*, which is the worker that orders the queues, keeps a request's place
+//! meanwhile, so a change of leader ends the wait too.
 
 use std::cell::Cell;
 
@@ -29,7 +30,9 @@ const PATIENCE_MAX_NS: u64 = 1_000_000_000;
 /// The revisions as of this worker's last check.
 #[derive(Clone, Copy)]
 struct Seen {
+    /// The revision of this worker's lists. Revisions are only compared for equality.
     own: u64,
+    /// The revision that any worker has announced last.
     announced: u64,
     /// When this worker stops trying to get the announced revision.
     until_ns: u64,
@@ -45,11 +48,15 @@ thread_local! {
 fn total_name(attributes: &Attributes) -> Option<u64> {
     let names = followed(attributes).map(|lookup| flag_name(lookup.name));
     let all = names.reduce(|all, name| all.rotate_left(1) ^ name)?;
+    // The constant sets this name apart from those of other totals.
     Some(all ^ u64::from_be_bytes(*b"lookups!"))
 }
 
 /// Announces this worker's revision if it is new, or else starts to load that of another worker.
 /// Returns whether the caller should still wait for the other worker's revision.
+///
+/// `attributes` has the policy's lookups. `totals` is the shared memory of denied keys, which also
+/// holds named words. `patience_ns` bounds the wait.
 pub(super) fn catch_up(attributes: &Attributes, totals: &DeniedKeys, patience_ns: u64) -> bool {
     let Some(name) = total_name(attributes) else {
         return false;

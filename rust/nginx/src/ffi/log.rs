@@ -47,13 +47,15 @@ pub(super) fn of(severity: Severity) -> ngx_uint_t {
     }
 }
 
-/// A dry run's line is one step milder than a rejection's.
+/// The next less severe level, down to `info`. A delay or a dry run is logged one step milder than
+/// a rejection.
 pub(super) fn milder(level: ngx_uint_t) -> ngx_uint_t {
     (level + 1).min(INFO)
 }
 
-/// From now on lines that belong to no request go to the log of this cycle. It is the active one,
-/// or is about to be, and so stays until the next call.
+/// From now on lines that belong to no request go to the log of this cycle. The cycle (nginx's name
+/// for a loaded configuration) is active or about to be, so its log stays valid until the next
+/// call.
 pub(super) fn use_log(cycle: Cycle<'_>) {
     // Release: pairs with the acquire in `Log::shared`, so that a thread sees the log's content.
     LOG.store(cycle.error_log().as_ptr(), Ordering::Release);
@@ -190,6 +192,7 @@ unsafe extern "C" fn write_redated(
     unsafe {
         line.copy_from(date.as_ptr(), date.len().min(len));
         let destination = &*(*log).wdata.cast::<Destination>();
+        // nginx sorts the chain from the most verbose log down, so the first miss ends it.
         let mut next = destination.first;
         while Log::of(Handle::new(next)).enabled(destination.shown_as) {
             if let Some(peer) = syslog::peer_of(&*next) {
@@ -207,6 +210,7 @@ unsafe extern "C" fn write_redated(
 
 /// Writes the library's `tracing` events to nginx's log.
 struct LogSubscriber {
+    /// When it was created. A warning of clock skew is routine only soon after a start.
     started_ns: u64,
 }
 
@@ -238,6 +242,7 @@ struct Parts {
     message: String,
     /// ` name=value` for each field but `event`.
     fields: String,
+    /// The line's stable name.
     event: Option<String>,
 }
 
@@ -263,6 +268,7 @@ impl tracing::Subscriber for LogSubscriber {
     fn enabled(&self, about: &tracing::Metadata<'_>) -> bool {
         *about.level() <= tracing::Level::INFO && about.target().starts_with("gabion")
     }
+    // Spans are not logged, so all get the same id.
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
         span::Id::from_u64(1)
     }
@@ -273,12 +279,14 @@ impl tracing::Subscriber for LogSubscriber {
         event.record(&mut parts);
         let name = parts.event.as_deref().unwrap_or("library");
         let uptime_ns = monotonic_ns().saturating_sub(self.started_ns);
+        // nginx shows only errors by default, so a warning is raised to an error, unless it is
+        // routine, meaning that a healthy cluster has it too.
         let level = match *event.metadata().level() {
             tracing::Level::WARN if is_routine(name, &parts.fields, uptime_ns) => WARN,
             tracing::Level::WARN | tracing::Level::ERROR => ERROR,
             _ => NOTICE,
         };
-        // nginx shows only errors by default. An event, such as a reload, must be seen without
+        // A notification for operators, such as that of a reload or a ban, must be seen without
         // looking like an error, so it keeps its level but goes to every log that shows errors.
         let is_event = event.metadata().target() == events::TARGET;
         let shown_as = if is_event { ERROR } else { level };

@@ -5,6 +5,9 @@
 //! had, so that a reload does not empty a list. A [`Handback`] gives old workers the entries of the
 //! new configuration, because their queued requests must follow it. The master prepares both before
 //! it forks.
+//!
+//! `Followers` are those threads. Each saves a *copy* of its list on disk where it can, and the
+//! handoff carries the entries that have no such copy. A *waiter* is a queued request.
 
 use std::sync::Mutex;
 use std::time::Instant;
@@ -23,6 +26,7 @@ use crate::lock;
 struct Prepared {
     handoff: Handoff,
     handback: Handback,
+    /// When the configuration became active. The wait for lists at a start counts from here.
     activated: Instant,
 }
 
@@ -38,11 +42,14 @@ pub(super) fn prepare(old: Option<&Ready>, new: Option<&Ready>) {
     };
     let mut handback = Handback::default();
     if let (Some(old), Some(before)) = (old, before) {
+        // Only workers follow sources, so the master first takes the entries that they have left.
         before.handoff.restore(&old.catalog.table);
+        // The customer names for usage exports must learn who has left a list.
         let names = crate::events::get().map(|events| &**events.names());
         inherit(rules, &old.catalog.table, names);
         handback = before.handback;
     }
+    // This derives the new configuration's handback from the previous one.
     let handback = handback.succeed(rules).unwrap_or_else(|error| {
         let text = format!("waiters will not follow lookups that a reload edits: {error}");
         log::say(log::ERROR, &text, "handoff_unavailable");
@@ -113,8 +120,8 @@ pub(super) fn take_copies() {
     }
 }
 
-/// Saves the keys that requests have sought in stale lists, for the next workers. See
-/// [`Followers::hand_over`].
+/// Saves the keys that requests have sought in stale lists (those whose source fails or is
+/// refused), for the next workers. See [`Followers::hand_over`].
 pub(super) fn hand_over() {
     if let Some(followers) = &*lock(&FOLLOWERS) {
         followers.hand_over();

@@ -2,7 +2,8 @@
 //!
 //! A *zone* is shared memory with a table of counters. The master calls `migrate` when a
 //! configuration becomes active, before it forks the new workers. Besides the counts, a new zone
-//! gets its rules' reset generations, flag settings and times of the last match.
+//! gets its rules' reset generations (numbers that an operator's reset raises), flag settings and
+//! times of the last match. The code calls resets and flag changes *orders*.
 //!
 //! A zone gets new memory if its size or the layout of its rules changes. The master copies the
 //! counts only once nginx can no longer refuse the configuration. An earlier copy would lack the
@@ -13,6 +14,9 @@
 //! from before the copy, and workers then [relay](crate::relay) its late charges (those made after
 //! a response) to the new workers instead of counting them there. It is *retired* after the copy,
 //! and workers then also relay every hit that they count.
+//!
+//! A zone's *plan* describes it, and has a *sub* (a `SubSpec`) for each rule in its table. A *row*
+//! is one key's entry in a table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,13 +62,15 @@ fn replaced_zones<'c>(old: &'c Ready, new: Option<&Ready>) -> Vec<&'c SharedZone
     replaced
 }
 
-/// Copies into each new zone. `old` is `None` at a start, and if the counter secret has changed.
+/// Copies into each new zone. `old` is `None` at a start, and if the secret that hashes keys has
+/// changed, since no request would find the old rows then.
 fn fill_zones(old: Option<&Ready>, new: &Ready) {
     let mut inherited = None;
     for (index, mut table) in new.empty_tables.take() {
         let Some(zone) = new.zones[index].get() else {
             continue;
         };
+        // Tables use the cluster's time, which is monotonic time plus the zone's offset.
         let now_ns = monotonic_ns().saturating_add_signed(zone.offset_ns());
         if let Some(old) = old {
             let plan = &new.catalog.zones[index];
@@ -72,6 +78,8 @@ fn fill_zones(old: Option<&Ready>, new: &Ready) {
             copy_counts(old, inherited.sources(plan), plan, &mut table, now_ns);
             inherited.write(zone, plan);
         }
+        // `pace: strict` must know since when the counts are complete. This comes after the copy,
+        // because it does nothing to a table that has inherited such a time.
         table.mark_started(now_ns);
     }
 }
@@ -96,11 +104,13 @@ fn copy_counts(
         rows += carried.rows;
         lost += carried.left_rows;
     }
+    // A key is lost if it found no room, or was evicted by a later one during the copy.
     report_migration(plan, rows, lost + table.evicted_rows());
 }
 
 fn report_migration(plan: &ZonePlan, rows: u64, lost: u64) {
     let name = &plan.name;
+    // A hidden zone keeps the counts of removed rules, in case a later reload restores them.
     if plan.is_hidden() {
         let text = format!("rules removed from zone \"{name}\" retain the counts of {rows} keys");
         log::say(log::NOTICE, &text, "rules_retained");
@@ -119,7 +129,7 @@ fn report_migration(plan: &ZonePlan, rows: u64, lost: u64) {
 
 /// An index of the previous configuration, so that a reload takes time linear in the rules.
 struct Inherited {
-    /// The old zones that hold each rule's counters.
+    /// The indices of the old zones that hold a rule's counters, by each of its `counter_names`.
     zones: BTreeMap<u64, Vec<usize>>,
     /// Reset generations and flag settings.
     orders: orders::Saved,
@@ -161,7 +171,10 @@ impl Inherited {
             let Some((last_s, counts)) = last else {
                 continue;
             };
+            // Workers have separate copies of the statistics, and the time goes into the first.
             zone.note_match(0, rule, *last_s);
+            // The new zone's statistics start at 0, so the totals of requests with and without the
+            // rule's key are saved in memory that outlasts reloads.
             if let Some(events) = crate::events::get() {
                 events.history().carry_over(counter_name(sub), counts);
             }

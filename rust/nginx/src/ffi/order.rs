@@ -30,6 +30,11 @@
 //! postponed. The handlers in `phase` and `stream` then call `queue_and_take` for such a location.
 //! A *slot* is what a request holds under a concurrency limit, a *bucket* is one
 //! `gabion_limit_req`, and a *level* is a server or a location.
+//!
+//! To *preview* a limit is to test it without charging it. A rule with `overdraft` counts denied
+//! requests too, so `Pass::Overdrafts` charges just those rules when another limit is about to
+//! reject the request. `Pass::Whole` decides all rules that are left. `neighbours` says which of
+//! nginx's own limits the configuration uses.
 // defines: que-14
 
 use std::collections::BTreeMap;
@@ -70,6 +75,9 @@ impl LocConf {
 }
 
 /// Whether any level can need the second handler.
+///
+/// The second handler decides caps and postponed rules. So the cases are those of `arrange`, judged
+/// for the whole configuration. `any_holds` means that a rule has slots or reservations.
 pub(super) fn needs_second_handler(draft: &Draft, table: &RuleTable) -> bool {
     let has_buckets = draft.stock[Family::Req as usize].is_mentioned();
     let may_delay = has_buckets || table.any_delays() || draft.neighbours.has_delay;
@@ -97,6 +105,7 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
     limits.previews_buckets =
         has_delay && !limits.buckets.is_empty() && !loc.limit_req.is_dry_run();
     let mut has_other_limits = !limits.caps.is_empty() || !limits.buckets.is_empty();
+    // `stream` has no `limit_req`.
     if !loc.is_stream {
         has_delay |= limits.buckets.iter().any(Bucket::can_delay) || draft.neighbours.has_delay;
         has_other_limits |= draft.neighbours.has_limit_req;
@@ -113,6 +122,9 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
 }
 
 /// Adds a level's rules and caps to the description that older workers get after a reload.
+///
+/// Their queued requests follow that description. A cap's `number` is its limit. Caps in a dry run
+/// enforce nothing, and are left out.
 pub(super) fn note_enforced(loc: &LocConf, table: &RuleTable, enforced: &mut Enforced) {
     let mut caps = BTreeMap::new();
     for limits in [&loc.early, &loc.deferred] {
@@ -135,6 +147,9 @@ pub(super) fn note_enforced(loc: &LocConf, table: &RuleTable, enforced: &mut Enf
 
 /// Queues a request whose rules are postponed, and then decides those and its caps. nginx calls the
 /// handler again after each wait.
+///
+/// A `DECLINED` from either callback means that the request may go on. Any other result ends this
+/// call, because the request waits or is rejected.
 #[cold]
 #[inline(never)]
 pub(super) fn queue_and_take<'r, R: Subject<'r>>(
@@ -185,6 +200,7 @@ pub(super) fn buckets_refuse<'r, R: Subject<'r>>(r: R, limits: &'r Limits) -> bo
 /// Whether a `gabion_limit_conn` will reject the request anyway, so that it need not join a rule's
 /// queue first.
 fn caps_refuse<'r, R: Subject<'r>>(r: R, limits: &'r Limits) -> bool {
+    // Caps decide a request only once, so they cannot reject it again after a redirect.
     let state = r.pool().state();
     let has_caps_decided = state.is_some_and(|state| state.connection.get().is_some());
     limits.previews_caps

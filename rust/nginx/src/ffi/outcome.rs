@@ -12,6 +12,12 @@
 //! - [`on_end`] settles the rest in the log phase.
 //!
 //! A request is *unserved* if it failed before any upstream or other content received it.
+//!
+//! An unserved request has used nothing, so it does not pay its estimate. Otherwise its cost may be
+//! spread over several upstreams, each of which *reports* its part in headers. A flight's
+//! `reported` keeps the `Answer` of each upstream that a redirect has left behind, and `earlier`
+//! pairs those with the current upstream. The evaluator's `respond` charges by status, and its
+//! `finish` settles the reservations.
 
 use std::fmt::Write as _;
 
@@ -65,7 +71,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         self.sent_upstream().is_none_or(is_any)
     }
 
-    /// How far the latest upstream has come.
+    /// Whether the latest upstream has answered, has only received the request, or was never
+    /// reached. If the bytes sent are unknown, it counts as having received the request.
     fn reception(&self) -> Reception {
         // A colon separates the upstreams of a request.
         let latest = |all: &[u8]| all.rsplit(|byte| *byte == b':').next().is_some_and(is_any);
@@ -78,7 +85,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
-    /// Whether it has failed before any upstream or other content has received it.
+    /// Whether the request has failed before any upstream or other content has received it.
     fn is_unserved(&self) -> bool {
         self.r.has_failed_early() && !self.has_sent_upstream()
     }
@@ -97,6 +104,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let has_no_upstream = self.is_unserved();
         let has_only_page = self.r.has_got_only_error_page();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
+            // An error page's upstream did not serve the original request. Only the rules that
+            // first applied in the page's location pay for it.
             let is_unserved = has_no_upstream || (has_only_page && !flight.is_of_error_page);
             self.close_answers(flight);
             let earlier = (&*flight.reported.borrow(), self.r.upstream());
@@ -134,6 +143,7 @@ impl Context<'_> {
         let status = self.r.earlier_status();
         let upstream = self.r.upstream();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
+            // An upstream that the request had before this flight began is not the flight's to pay.
             let is_served = flight.reported.borrow().is_own(upstream) && self.has_sent_upstream();
             self.close_answers(flight);
             let earlier = (&*flight.reported.borrow(), upstream);
@@ -154,11 +164,14 @@ impl Context<'_> {
         let mut answer = Answer {
             upstream,
             reception: self.reception(),
+            // After a failure, `error_page` with `=` leads to a fallback, which owes its own
+            // report.
             has_successor: has_failed && !self.r.is_error_page(),
             costs: Vec::new(),
             headers: Vec::new(),
         };
         for (rule, compiled) in (0..).zip(&self.ready.compiled) {
+            // These are the headers that a price (a cost from the rules file) reads.
             for header in &compiled.cost_inputs.headers {
                 let value = self.value(Variable::Attribute(header.slot));
                 answer
@@ -185,6 +198,9 @@ pub(super) fn on_leaving_upstream(r: Request<'_>) {
 }
 
 /// The location that serves the request has run its `set` directives.
+///
+/// A price may choose its weights by a variable of `set`. Each flight saves those values for the
+/// coming upstream, since a later location may assign others.
 pub(super) fn on_content(r: Request<'_>) {
     let reads_assigned = |flight: &Flight<'_>| flight.reported.borrow().reads_assigned();
     if !r.pool().flights().any(reads_assigned) {
@@ -199,6 +215,9 @@ pub(super) fn on_content(r: Request<'_>) {
 }
 
 /// The request is about to get an error page, whose upstream is not its own.
+///
+/// If no upstream has received the request so far, that is noted now, because
+/// `$upstream_bytes_sent` will soon include the page's upstream.
 #[cold]
 pub(super) fn on_error_page(r: Request<'_>, state: &State<'_>) {
     if_admitted(r, |context| {
@@ -218,6 +237,7 @@ pub(super) fn on_head(r: Request<'_>) {
         let Some(status) = context.status_in_head() else {
             return;
         };
+        // A flight whose cost may need the whole response waits for `on_end`.
         let flights = r.pool().flights().filter(|flight| !flight.has_late_cost);
         for (flight, evaluator) in flights.zip(context.evaluators()) {
             let earlier = (&*flight.reported.borrow(), r.upstream());

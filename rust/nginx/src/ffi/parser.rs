@@ -44,8 +44,11 @@ pub(super) struct Results<T> {
 
 /// The names of the variables in a configuration.
 pub(super) struct Variables {
+    /// The variables that a module or a directive defines.
     defined: Vec<String>,
+    /// The prefixes of families of variables, such as `http_`.
     prefixes: Vec<String>,
+    /// The variables to which the configuration refers, in the order of nginx's indices.
     pub(super) used: Vec<String>,
 }
 
@@ -98,13 +101,15 @@ impl<'c> Conf<'c> {
         &mut self.main_mut().draft
     }
 
-    /// Whether it is inside `stream`, past its preconfiguration.
+    /// Whether the parser is inside `stream`. It is still false during that block's
+    /// preconfiguration.
     pub(super) fn is_stream(&self) -> bool {
         // This is the value of `NGX_STREAM_MODULE`, which an nginx without `stream` does not
         // declare.
         self.raw().module_type == u32::from_le_bytes(*b"STRM") as ngx_uint_t
     }
 
+    /// The module's part of the current block: a level of `http`, or a level of `stream`.
     pub(super) fn loc_mut(&mut self) -> &mut LocConf {
         #[cfg(ngx_stream)]
         if self.is_stream() {
@@ -113,6 +118,7 @@ impl<'c> Conf<'c> {
         Module::location_conf_mut(self.raw()).expect("nginx creates it on entering a block")
     }
 
+    /// The complete configuration. `None` until nginx has read all blocks.
     pub(super) fn ready(&self) -> Option<&'c Ready> {
         Root::main_conf(self.raw())?.ready.as_deref()
     }
@@ -172,6 +178,8 @@ impl<'c> Conf<'c> {
         }
     }
 
+    /// Whether the current location has a content handler other than `handler`, as from
+    /// `proxy_pass`.
     pub(super) fn has_content_handler_besides(&self, handler: Handler) -> bool {
         let core = NgxHttpCoreModule::location_conf(self.raw());
         let handlers = core.and_then(|core| core.handler).zip(raw(handler));
@@ -203,6 +211,7 @@ impl<'c> Conf<'c> {
     /// The kind of the level that is being merged.
     pub(super) fn block(&self) -> Block {
         if self.is_stream() {
+            // A server of `stream` has no locations, and itself plays their role.
             return Block::Location;
         }
         match NgxHttpCoreModule::location_conf(self.raw()) {
@@ -230,7 +239,8 @@ impl<'c> Conf<'c> {
         core.is_some_and(|core| core.internal != 0 || core.named() != 0)
     }
 
-    /// The variables that `auth_request_set` assigns in the level that is being merged.
+    /// The variables that `auth_request_set` assigns in the level that is being merged. `None` if
+    /// the level has no `auth_request` or no assignments, or nginx lacks that module.
     pub(super) fn auth_request_variables(&self) -> Option<Vec<String>> {
         /// The start of that module's location configuration, which no header declares.
         #[repr(C)]
@@ -261,6 +271,7 @@ impl<'c> Conf<'c> {
             .collect()
     }
 
+    /// The variables of `http` so far. `None` if nginx has no table of them at this point.
     pub(super) fn variables(&self) -> Option<Variables> {
         let core = NgxHttpCoreModule::main_conf(self.raw())?;
         // SAFETY: these are the arrays' element types. `variables` is created on first use.

@@ -2,7 +2,8 @@
 //!
 //! Each location that a request is redirected to evaluates the rules that it has not met yet. As
 //! with `limit_req`, `gabion_limit_req` (a *bucket*) and `gabion_limit_conn` (a *cap*) count a
-//! request only once. Any failure admits the request.
+//! request only once. A panic admits the request. Only a failure of nginx itself, to allocate a
+//! cap's state or to suspend a request, ends it with 500.
 //!
 //! In the preaccess phase, the first handler applies the rules and `gabion_limit_req`, and the
 //! second `gabion_limit_conn`. nginx's own `limit_req` runs between them; [`order`] explains why.
@@ -13,6 +14,11 @@
 //! status to reject it. The request's state records each *stage* (a group of limits) that is done.
 //! Rules are *postponed* to the second handler where they would otherwise queue a request, or give
 //! it a concurrency slot, before `limit_req` delays it.
+//!
+//! Some rules charge after the response. A *reservation* holds an estimate of a request's cost
+//! until then, and is not charged if the request is *unserved*, meaning that it failed before any
+//! upstream or other content received it. `content_marker` records how far a request came, and
+//! `log_handler` settles its charges.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -58,6 +64,8 @@ pub(super) fn guarded<'r, R: Subject<'r>>(
     })
 }
 
+/// Settles what a client's request still owes. Subrequests share its pool, and must not settle it
+/// early.
 extern "C" fn log_handler(r: Request<'_>) -> ngx_int_t {
     if r.is_main() {
         outcome::on_end(r)
@@ -66,21 +74,26 @@ extern "C" fn log_handler(r: Request<'_>) -> ngx_int_t {
     }
 }
 
-/// Runs just before the content. It notes that nothing has refused the request, or else how far the
-/// request came before its error page. Reservations are later settled by that.
+/// Runs just before the content. It notes that nothing has refused the request, or else whether any
+/// upstream received the request before its error page. That decides whether its reservations are
+/// charged. It also saves the inputs of costs that a redirect would lose.
 extern "C" fn content_marker(r: Request<'_>) -> ngx_int_t {
     if !r.is_main() {
         return code::DECLINED;
     }
+    // Without a state, no limit has seen the request, so it owes nothing.
     let Some(state) = r.state() else {
         return code::DECLINED;
     };
     if r.is_error_page() {
         outcome::on_error_page(r, state);
     } else {
+        // Real content follows, so an earlier visit to an error page no longer marks it unserved.
         state.has_failed_unserved.set(false);
         state.has_reached_content.set(true);
     }
+    // An upstream before the content means that a redirect has led here from another location.
+    // nginx forgets the costs in that upstream's headers when it contacts the next one.
     if r.has_upstream() {
         outcome::on_leaving_upstream(r);
     }
@@ -134,6 +147,9 @@ extern "C" fn second_precontent_handler(r: Request<'_>) -> ngx_int_t {
 }
 
 /// Runs the stages that are not done. nginx calls the handler again after a delay.
+///
+/// A `Pass` says which rules are decided. `Pass::Whole` is all that have not decided the request
+/// yet.
 #[inline(always)]
 fn apply<'r>(r: Request<'r>, limits: &'r Limits, rules: Stage, limit_req: Stage) -> ngx_int_t {
     let mut result = if limits.postpones_rules {
@@ -177,6 +193,9 @@ fn apply_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage, pass: Pass)
 }
 
 /// The first handler's part of postponed rules: it rejects or delays, and leaves the rest.
+///
+/// If `gabion_limit_req` is about to reject the request, no rule may delay it first. Only the rules
+/// with `overdraft` then run, because they count denied requests too.
 #[cold]
 #[inline(never)]
 fn preview_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
@@ -189,6 +208,8 @@ fn preview_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_in
     apply_rules(r, limits, stage, pass)
 }
 
+/// The second handler's part of postponed rules: it queues the request, and decides the remaining
+/// rules and the caps.
 #[cold]
 #[inline(never)]
 fn apply_postponed<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
@@ -203,11 +224,14 @@ fn apply_caps<'r>(r: Request<'r>, limits: &'r Limits) -> ngx_int_t {
         return code::DECLINED;
     }
     let state = r.state();
+    // `connection` is the result of the caps, which an earlier location has decided if it is set.
     if state.is_some_and(|state| state.connection.get().is_some()) {
         return code::DECLINED;
     }
     guarded(r, state.is_none(), |context| {
         match context.limit_conn(limits) {
+            // `None` admits, and `Some` is a rejection. `Err` is the handler's result as it stands,
+            // usually `NGX_AGAIN` for a request that waits.
             Ok(None) => code::DECLINED,
             Ok(Some(answer)) => context.reject(&answer, context.loc.limit_conn.status()),
             Err(code) => code,
@@ -254,8 +278,10 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
         preaccess[realip..].rotate_right(1);
     }
     if has_second {
-        // After `limit_req`, so that a request which that delays holds no slot. Handlers run from
-        // the last to the first, which is that of `limit_conn`: a waiter must not hold its slot.
+        // This handler must follow `limit_req`, so that a delayed request holds no slot. Handlers
+        // run from last to first, so it moves to index 0. But if nginx's `limit_conn` is in use and
+        // there are queues, `limit_conn` keeps index 0 and this handler moves to index 1, so that a
+        // queued request does not occupy a connection of `limit_conn` while it waits.
         let handlers = cf.phase(PREACCESS, &[second_preaccess_handler])?;
         handlers[usize::from(waits_before_limit_conn)..].rotate_right(1);
     }

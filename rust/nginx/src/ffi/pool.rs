@@ -26,6 +26,8 @@ use crate::evaluate::State;
 type Cleanup = unsafe extern "C" fn(*mut c_void);
 
 /// Identifies the pool cleanup that holds a [`State`].
+///
+/// It does nothing, since a state has no destructor.
 static STATE_MARKER: Cleanup = {
     extern "C" fn marker(_: *mut c_void) {}
     marker
@@ -124,6 +126,8 @@ impl<'p> Pool<'p> {
         let Entry(entry, data) = self.store(Entry(entry, MaybeUninit::uninit()))?;
         let data = data.write(make()?);
         entry.data = ptr::from_mut(data).cast();
+        // The entry is linked only now, so its handler never runs on data that `make` did not
+        // supply.
         entry.next = std::mem::replace(&mut pool.as_mut().cleanup, entry);
         Some(data)
     }
@@ -139,6 +143,7 @@ impl<'p> Pool<'p> {
         self.keep_as(DROP_FLIGHT, || Some(flight))
     }
 
+    /// The request's flights, newest first.
     pub(super) fn flights(self) -> impl Iterator<Item = &'p Flight<'p>> {
         self.cleanups(DROP_FLIGHT)
     }

@@ -7,6 +7,12 @@
 //! Every worker has a gossip thread, but only the *leader*, which holds a lease in shared memory,
 //! replicates the counters. A worker *drains* when it finishes its open requests and takes no new
 //! ones. `Ready` is the module's part of a loaded configuration.
+//!
+//! The *relay* is a pipe through which old workers pass their hits to the new zones of shared
+//! memory after a reload. To *collect* is to count what that pipe holds. A *lookup* is a list, such
+//! as customers' plans, that threads of each worker keep up to date. A worker holds a `Role` as a
+//! file lock, so that the others can see whether it is still running, and whether it still takes
+//! requests.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::ptr;
@@ -34,7 +40,9 @@ const LINGER: Duration = Duration::from_millis(10);
 
 /// The gossip thread of this process.
 struct Running {
+    /// Tells the thread to end.
     stop: Arc<Stop>,
+    /// Says whether this worker must stay on as the leader while it exits.
     drain: Arc<Drain>,
     thread: JoinHandle<()>,
 }
@@ -49,6 +57,8 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         let old = cycle.previous().and_then(Cycle::ready);
         let ready = cycle.ready();
         if let (Some(ready), Some(core)) = (ready, NgxCoreModule::main_conf(cycle.get())) {
+            // The old master's pid file exists only during a binary upgrade, which is how `duty`
+            // detects one.
             let path = String::from_utf8_lossy(core.oldpid.as_bytes());
             // nginx counts the terminating zero of this name.
             let path = path.trim_end_matches('\0').into();
@@ -57,7 +67,9 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         lookups::prepare(old, ready);
         reloads::activated(ready.and_then(|ready| ready.shared.get()));
         migration::migrate(old, ready);
+        // Requests that are queued in old workers must learn their new limits.
         upkeep::publish_limits(old, ready);
+        // A rule that has just gained a runtime flag gets the setting which the flag already has.
         for (plan, zone) in ready.into_iter().flat_map(Ready::planned_zones) {
             crate::orders::adopt_flags(zone, &plan.order_names);
         }
@@ -79,6 +91,10 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
 }
 
 /// Opens the files and memory through which workers reach each other. They inherit those.
+///
+/// The handoff passes the peers' counts from one leader to the next, and `presence` has the files
+/// of the roles. The bell lets a request wake a sleeping gossip thread. A failure only costs that
+/// feature, so it is logged, and nginx goes on.
 fn open_channels(ready: Option<&Ready>) {
     if let Some(ready) = ready
         && let Err(error) = crate::state::prepare_handoff(&ready.settings)
@@ -105,6 +121,7 @@ pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
         // nginx also calls this in the cache manager and loader. They serve no requests, and their
         // worker number of 0 would clash with the first worker's.
         if Process::now().is_worker {
+            // This lets slow work, such as an admin page, return freed heap to the system.
             gabion_support::heap::allow_trimming();
             Role::Running.take();
             Role::Serving.take();
@@ -116,6 +133,8 @@ pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
                 events::start(ready);
                 start(ready);
                 without_signals(|| lookups::follow(ready));
+                // Old workers wait for this worker's lists before their queues follow the new
+                // limits.
                 upkeep::catch_up_lists(ready);
             }
         }
@@ -133,9 +152,11 @@ pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
             None
         };
         if let Some(ready) = ready {
+            // A fast stop frees no request's pool, so the slots of open requests are released here.
             upkeep::abandon_requests(ready);
         }
         Role::Serving.give_up();
+        // The next workers get the keys that requests have sought in lists whose source has failed.
         lookups::hand_over();
         collect_charges(ready);
         stop(|drain| {
@@ -172,6 +193,7 @@ fn enlarge_pipe(pipe: BorrowedFd<'_>) {
 /// Starts the thread that competes for the lease and runs gossip, if the configuration needs one.
 fn start(ready: &Ready) {
     upkeep::prepare_collection(ready);
+    // Each part is a zone, with the descriptions of its rules that replication needs.
     let parts = Vec::from_iter(ready.planned_zones().map(|(plan, zone)| Part {
         zone: Arc::clone(zone),
         names: ready.retention.names(plan, &ready.catalog),
@@ -245,6 +267,9 @@ fn log_event(what: &Say<'_>, event: &str) {
 
 /// What the gossip thread, which calls this, should do now. A worker that drains resigns only if it
 /// has a successor. In a binary upgrade it has none, but must free the port for the new master.
+///
+/// `Resign` leaves gossip to others, `Drain` keeps it but moves to a temporary port, and `Serve`
+/// competes for the lease as usual.
 fn duty(drain: &Drain, settings: &Settings) -> Duty {
     planted("gossip");
     let process = Process::now();

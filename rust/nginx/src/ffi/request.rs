@@ -62,6 +62,8 @@ pub(super) fn monotonic_ns() -> u64 {
 impl<'r> Subject<'r> for Request<'r> {
     const LIMITING: &'static str = "limiting requests";
 
+    /// The list entry with which `wake` posts the request. It is allocated on parking, so that
+    /// waking cannot fail.
     type Suspended = Handle<'r, ngx_http_posted_request_t>;
 
     fn address(self) -> usize {
@@ -179,9 +181,11 @@ impl<'r> Subject<'r> for Request<'r> {
         handlers.is_some_and(|(handler, parked)| ptr::fn_addr_eq(handler, parked))
     }
 
-    /// Whether the request failed, and only an upstream can have served it. Content without an
-    /// upstream, such as Lua's, may have done the reserved work before it failed, so it does not
-    /// count.
+    /// Whether the request failed, and only an upstream can have served it. The caller then asks
+    /// whether one did. Any status from 300 on is a failure here, and so is an `error_page`.
+    ///
+    /// It is false for content without an upstream, such as Lua's, which may have done the reserved
+    /// work before it failed.
     fn has_failed_early(self) -> bool {
         let has_content = self
             .state()
@@ -198,14 +202,19 @@ impl<'r> Subject<'r> for Request<'r> {
         Some(self.latest_upstream()?.as_ptr().addr())
     }
 
+    /// Whether the latest upstream has sent the head of a response.
     fn has_answer(self) -> bool {
         self.upstream_status() != 0
     }
 
+    /// `err_status` is the status that `error_page` has fixed for the response, or 0.
     fn is_error_page(self) -> bool {
         self.get().err_status >= 400
     }
 
+    /// Whether the request failed before any upstream received it, and got only an error page. It
+    /// then does not pay its reserved cost.
+    ///
     /// The response must be complete. The error page may come from the application, and a client
     /// could otherwise avoid its cost by hanging up.
     fn has_got_only_error_page(self) -> bool {
@@ -254,7 +263,8 @@ impl<'r> Request<'r> {
             .map_or(0, |upstream| upstream.get().headers_in.status_n)
     }
 
-    /// The status with which the request failed, or its upstream answered, before a redirect.
+    /// The status with which the request failed, or its upstream answered, before a redirect. The
+    /// upstream's takes precedence.
     pub(super) fn earlier_status(self) -> Option<u16> {
         match (self.upstream_status(), self.get().err_status) {
             (0, 0) => None,
@@ -265,6 +275,7 @@ impl<'r> Request<'r> {
     /// The first response header called `name`.
     pub(super) fn response_header(self, name: &str) -> Option<&'r [u8]> {
         match name {
+            // nginx keeps this header in a field of its own, outside the list.
             "content-type" => Some(self.get().headers_out.content_type.as_bytes()),
             _ => find(&self.get().headers_out.headers, name),
         }
@@ -275,6 +286,7 @@ impl<'r> Request<'r> {
         find(&self.get().headers_out.trailers, name)
     }
 
+    /// Whether it is a client's request, and not a subrequest.
     pub(super) fn is_main(self) -> bool {
         ptr::eq(self.get().main, self.as_ptr())
     }
@@ -328,6 +340,7 @@ impl<'r> Request<'r> {
         found.map(|header| header.value.as_bytes())
     }
 
+    /// The module's decisions on the request so far. `None` if it has not seen the request.
     #[inline(always)]
     pub(super) fn state(self) -> Option<&'r State<'r>> {
         self.pool().state()
@@ -345,7 +358,8 @@ impl<'r> Request<'r> {
             return code::ERROR;
         };
         let mut content_type = ngx_str(content_type);
-        // The body is discarded, so the client gets no 100 Continue.
+        // The request's body will be discarded. Clearing `Expect` keeps nginx from first asking the
+        // client for that body with 100 Continue.
         self.edit(|r| r.headers_in.expect = ptr::null_mut());
         let mut body = ngx_http_complex_value_t {
             value: ngx_str(body),
@@ -359,8 +373,9 @@ impl<'r> Request<'r> {
 
     /// Sends a response from a phase handler, which returns the result.
     pub(super) fn finish(self, status: u16, content_type: &str, body: &[u8]) -> ngx_int_t {
-        // Finalizing here could free the request under its handles. The phase checker finalizes
-        // with any other code than these, and treats 200 like `NGX_OK`.
+        // Finalizing here could free the request under its handles. The phase checker finalizes for
+        // any code but these three and `NGX_DECLINED`. So they become `SENT`, which is 200, and
+        // ends the request like `NGX_OK` in a content handler.
         match self.send(status, content_type, body) {
             code::OK | code::AGAIN | code::DONE => code::SENT,
             error => error,

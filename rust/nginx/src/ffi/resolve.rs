@@ -8,6 +8,11 @@
 //! A level has two sets of limits: those that run before access checks, and those that
 //! `gabion_after_access` defers. A *bucket* is a `gabion_limit_req`, and a *cap* a
 //! `gabion_limit_conn`.
+//!
+//! The *draft* is the configuration as read so far, and its *plan* has the *catalog* of all rules.
+//! A *domain* is a group of rules from the rules file, which `gabion_domain` applies together.
+//! Those rules read *attributes*, named values of a request whose nginx templates are the catalog's
+//! *sources*. A *slot* is what a request holds under a concurrency limit.
 
 use gabion::pipeline::run::Sole;
 use gabion::rule::dependencies;
@@ -33,12 +38,16 @@ pub(super) fn merge(
     above: &LocConf,
     loc: &mut LocConf,
 ) -> Result<(), ConfError> {
+    // These two come first, while the level's own directives can be told from inherited ones. An
+    // admin or status location drops inherited limits, and an error page applies deferred limits
+    // only if a location names them.
     loc.uninherited = Uninherited::of(cf, loc, above);
     loc.names_limits = match cf.block() {
         Block::Server => false,
         Block::Location | Block::Branch => above.names_limits || selects_limits(loc),
     };
     loc.level.inherit(&above.level);
+    // The origins record which level wrote each directive, for requests that are redirected.
     loc.origins.inherit(&above.origins, cf.block());
     // An `if` block needs its location's form of `gabion_status`. Nested locations get it too, but
     // do not inherit the handler that reads it.
@@ -69,6 +78,7 @@ pub(super) fn merge(
     let Some(plan) = &draft.plan else {
         return Ok(());
     };
+    // The id finds this level again after a reload, for requests in the queue of a cap.
     loc.level_id = above.level_id.child(&name, &mut draft.level_names);
     let Phases { early, deferred } = select(loc, draft, plan)?;
     if loc.level.is_on() {
@@ -145,6 +155,7 @@ pub(super) fn finish(loc: &mut LocConf, (draft, plan): (&Draft, &Plan)) -> Resul
         order::arrange(limits, loc, draft, &plan.catalog.table);
         find_sole_rules(limits, loc, &plan.catalog);
     }
+    // Under `gabion off`, the level keeps its empty limits.
     if loc.level.is_on() {
         loc.origins.rules = [&*early.rules, &deferred.rules].concat();
         loc.origins.domain = early.domain.clone().or_else(|| deferred.domain.clone());
@@ -154,6 +165,7 @@ pub(super) fn finish(loc: &mut LocConf, (draft, plan): (&Draft, &Plan)) -> Resul
     Ok(())
 }
 
+/// Whether a request under this rule asks the member that owns its key.
 fn is_exact(catalog: &Catalog, rule: u16) -> bool {
     catalog.table.exact_name(rule).is_some()
 }
@@ -164,6 +176,7 @@ fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
     let catalog = &plan.catalog;
     let table = &catalog.table;
     let costs = &draft.settings.costs;
+    // `may_park` covers exact rules, queues, slots and reservations.
     let has_flights = table.may_park() || plan.charges_status;
     // The loop is skipped if no rule at all can set a flag. That keeps a reload fast where many
     // locations share a large domain.
@@ -180,11 +193,16 @@ fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
     }
     let domain = limits.domain.as_ref();
     limits.program = domain.and_then(|name| table.program(name.as_bytes()).cloned());
+    // A plain rule reads only its own variables, and neither overrides nor stops other rules.
     limits.is_plain =
         limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
 }
 
 /// Sets the flags that say what the buckets and caps need.
+///
+/// Waiting caps ask an owner or have a queue, while queued caps really make a request wait in one,
+/// which a dry run never does. Buckets may recur if any level defers limits, since a redirect can
+/// lead there.
 fn describe_zones(limits: &mut Limits, loc: &LocConf, draft: &Draft, catalog: &Catalog) {
     let has_exact_bucket = limits
         .buckets
@@ -210,6 +228,7 @@ fn find_sole_rules(limits: &mut Limits, loc: &LocConf, catalog: &Catalog) {
     if let [bucket] = &*limits.buckets
         && !loc.limit_req.is_dry_run()
     {
+        // `depth` is this location's burst, if another location gives the zone a larger one.
         limits.sole_bucket = sole(bucket.rule, bucket.depth);
     }
 }
@@ -244,6 +263,7 @@ impl Finder<'_> {
         let catalog = &self.plan.catalog;
         let at = match self.plan.named.get(name) {
             Some(at) => *at,
+            // The index has only the names in `gabion_limit`. This search also words the error.
             None => catalog.find(name)?,
         };
         if self.draft.is_in_stream(&catalog.rules[at]) != self.is_stream {
@@ -254,6 +274,8 @@ impl Finder<'_> {
     }
 
     /// The index of the rule that stands for the zone of a bucket or a cap.
+    ///
+    /// Each zone of `gabion_limit_req` or `gabion_limit_conn` is one rule of the catalog.
     fn rule_of_zone(&self, family: Family, limit: &Limit) -> Result<u16, ConfError> {
         let zone = self.draft.stock[family as usize].declared.get(&limit.zone);
         let name = zone.and_then(|zone| zone.rule.as_ref());
@@ -281,6 +303,7 @@ fn select(loc: &LocConf, draft: &Draft, plan: &Plan) -> Result<Phases, ConfError
         for name in names {
             let at = finder.rule("gabion_limit", name)?;
             let domain = &catalog.rules[usize::from(at)].rule.domain;
+            // Such a zone has no limit of its own, since each `gabion_limit_conn` gives the number.
             if domain == Family::Conn.name() && catalog.table.holds(at) {
                 let why = "it is a zone of connections; write gabion_limit_conn ZONE NUMBER";
                 return Err(ConfError::new("gabion_limit", name, why));
@@ -308,6 +331,7 @@ fn select(loc: &LocConf, draft: &Draft, plan: &Plan) -> Result<Phases, ConfError
         phase
             .caps
             .extend(Cap::new(limit, catalog, rule, loc.level_id));
+        // `queue_fair_by=` gives the value (the tenant) among which a queue shares its places.
         let tenants = draft.tenants.of(loc.is_stream);
         if let Some(text) = limit.fair_by.as_ref().and_then(|by| tenants.get(by)) {
             phase.tenants.push((rule, text.clone()));
@@ -337,6 +361,9 @@ fn applied<'l>(limits: &'l Limits, catalog: &'l Catalog) -> impl Iterator<Item =
 }
 
 /// Warns about the limits that read a variable which has no value at that moment.
+///
+/// `inputs` knows what each template depends on, and caches that. It is moved out of the draft
+/// while it is in use.
 fn warn_if_too_early(draft: &mut Draft, limits: &Limits, moment: Moment<'_>) {
     let (Some(mut inputs), Some(plan)) = (draft.inputs.take(), &draft.plan) else {
         return;
@@ -360,17 +387,20 @@ fn read_at_decision<'d>(draft: &'d Draft, plan: &'d Plan, at: u16) -> Vec<&'d St
     let catalog = &plan.catalog;
     let bound @ Bound { rule, .. } = &catalog.rules[usize::from(at)];
     let mut templates = draft.templates(bound);
+    // Such a cost is read after the response, so it may use the response's variables.
     let is_charged_late = rule.charge.is_some() || catalog.table.holds(at);
     if is_charged_late {
         templates.cost = None;
     }
     let mut all = templates.into_all();
+    // A rule without templates for its key takes the key from attributes.
     if bound.bindings.is_empty() {
         let names = dependencies::raw(rule, catalog.table.attributes().attributes());
         let sources = catalog.sources.iter().filter(|source| !source.is_status);
         let read = sources.filter(|source| names.contains(source.name.as_bytes()));
         all.extend(read.map(|source| &source.template));
     }
+    // A price is a cost from the rules file, which is computed from attributes too.
     if let Some((_, price)) = Price::on_arrival(rule, catalog.table.extensions(at)) {
         let derived = catalog.table.attributes().attributes();
         let names = Vec::from_iter(price.names().flat_map(|name| derived.sources_of(name)));

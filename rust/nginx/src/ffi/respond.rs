@@ -7,6 +7,11 @@
 //!
 //! A request can be evaluated several times, in different stages and after redirects. Its headers
 //! describe the limit that denies it, or else the limit with the least quota left.
+//!
+//! `Shown` is a counter's figures: its limit, what is left, and for a denial the wait. An answer's
+//! `shown` is what variables and log lines report. `InHeaders` is the same for the response's
+//! headers, which describe only enforced rules. `Families` are the groups of headers to send, such
+//! as `X-RateLimit-*`, and a `Bound` is a rule with its templates and zone.
 
 use gabion::admit::headers::{Families, RuleText, Shown};
 use ngx::ffi::{ngx_int_t, ngx_uint_t};
@@ -40,6 +45,7 @@ impl<'r> Context<'r> {
                 sent = self.r.add_header(name, value.as_bytes());
             }
         }
+        // A rule's own header replaces a rate-limit header of the same name.
         if !denial_headers.is_empty() {
             self.r.deduplicate_headers();
         }
@@ -68,7 +74,8 @@ impl<'r> Context<'r> {
         denial.map_or(&[], |denial| &denial.headers)
     }
 
-    /// Adds rate-limit headers. Those of a tighter limit in an earlier evaluation stay.
+    /// Adds rate-limit headers. Those of a tighter limit in an earlier evaluation stay, unless this
+    /// limit denies the request.
     pub(super) fn add_limit_headers(
         &self,
         families: Families,
@@ -140,10 +147,12 @@ impl<'r> Context<'r> {
     /// Rejects the request. The body is the rule's own, or else the location's, or else nginx's
     /// error page, which returning a status triggers.
     pub(super) fn reject(&self, answer: &Answer, status: u16) -> ngx_int_t {
+        // If a redirect has led here, the request still pays for the upstreams that it has used.
         self.charge_before_redirect();
         let rule = answer.shown.map(|(rule, _)| rule);
-        // A rule with `charge` may limit failed logins. Its error page inherits `auth_basic`, and
-        // would otherwise still tell a right guess from a wrong one.
+        // A rule with `charge`, which counts only certain statuses, may limit failed logins. Its
+        // error page inherits `auth_basic`, and would otherwise still tell a right guess from a
+        // wrong one.
         if rule.is_some_and(|rule| self.bound(rule).rule.charge.is_some()) {
             self.r.discard_credentials();
         }
@@ -177,6 +186,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
+    /// Logs the rule that denies. `how` is added to the message, to mark a dry run.
     #[inline(always)]
     fn log_rejection(&self, answer: &Answer, level: ngx_uint_t, how: &str, event: &str) {
         let Some((rule, shown)) = &answer.shown else {
@@ -195,6 +205,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         self.line(level, &text, event);
     }
 
+    /// The rule's limit in 64 bits. `shown` has only 32, so the state keeps a larger one.
     fn full_limit(&self, rule: u16, shown: &Shown) -> u64 {
         match self.r.pool().state() {
             Some(state) => state.full_limit(rule, shown),

@@ -13,6 +13,11 @@
 //!
 //! Each path stores an [`Evaluation`] in the request, so that the target of an internal redirect
 //! does not count the same rule again.
+//!
+//! To nginx, `DECLINED` lets the request go on, and `AGAIN` keeps it suspended. A `Scope` is the
+//! rules and flags of one pass, and its `program` is the compiled rules of `gabion_domain`. A
+//! level's *origins* say where its directives were written. They let a location's own rules
+//! *replace* those that the target of its redirect only inherits.
 
 use std::hint::cold_path;
 
@@ -30,13 +35,21 @@ use crate::evaluate::{
     Unfinished,
 };
 
-/// Status of a request whose descriptors are too long.
+/// Status of a request whose key values together exceed `gabion_storage_max_descriptor_bytes`.
 const TOO_LARGE: ngx_int_t = 400;
 
 /// Acts on a decision, and gives the handler's result.
+///
+/// HTTP responds and delays, while `stream` only logs and closes. `InHeaders` is the limit that the
+/// response's headers describe.
 type Act<'r, R> = fn(&Context<'r, R>, &Answer, &InHeaders, Option<Delay>) -> ngx_int_t;
 
 impl Limits {
+    /// Describes one pass over these limits.
+    ///
+    /// `flight` is set if the request may wait, or matters after its decision, as with a
+    /// concurrency slot. The pass for overdrafts needs no flight. It only charges the rules that
+    /// count denied requests, when another limit is about to reject this one.
     #[inline(always)]
     pub(super) fn scope(&self, stage: Stage, pass: Pass) -> Scope<'_> {
         Scope {
@@ -110,7 +123,9 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let mut scratch = self.ready.scratch.borrow_mut();
         let mut decided = match evaluator.finish_rules(scope, earlier, unfinished, &mut scratch) {
             Ok(decided) => decided,
+            // The request waits in a queue, or for the member that owns its key.
             Err(Undecided::Parked) => return code::AGAIN,
+            // This partial pass has nothing to decide, and a later pass takes the rules.
             Err(Undecided::Postponed) => return code::DECLINED,
             Err(Undecided::TooLarge) => {
                 self.report_too_large();
@@ -122,6 +137,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             delay = evaluator.delay(&scratch);
         }
         let previous = earlier.and_then(|state| state.latest(stage));
+        // These are the checks whose limit may exceed 32 bits, which headers must show in full.
         let wide = self.r.pool().copy(scratch.wide()).unwrap_or_default();
         let kept = self.remember_all(stage, (decided.answer, delay), previous, wide, &mut scratch);
         if decided.answer.status == Status::Rejected
@@ -152,6 +168,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         scratch: &mut Scratch,
     ) -> Option<&'r Answer> {
         let origins = &self.loc.origins;
+        // A location replaces inherited rules only if its own have charged the request. So that is
+        // worked out only where something is overridden.
         let charged_by = if origins.replaces_any() {
             scratch.charged_by(origins, &self.ready.catalog.table)
         } else {
@@ -164,6 +182,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let evaluation = Evaluation {
             answer,
             delay,
+            // The stage stays open, since the target of a redirect may have further rules.
             is_final: false,
             wide,
             outcomes,
@@ -218,6 +237,8 @@ impl<'r> Context<'r> {
                 let scope = &limits.scope(stage, Pass::Whole);
                 return self.finish_rules(&evaluator, (stage, scope), None, unfinished, Self::act);
             }
+            // The rule needs selection after all: a condition skips it, or its key is empty or too
+            // long.
             None => {
                 cold_path();
                 return self.select_rules(stage, Pass::Whole, limits, None);

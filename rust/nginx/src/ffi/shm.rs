@@ -8,6 +8,10 @@
 //! A zone of counters also stores the member's *identity* (`Kept`): its node id, its clock offset,
 //! and the *counter secret* under which keys are hashed. New zones take these from the previous
 //! configuration, so that peers see the same member after a reload.
+//!
+//! `Ready` is the module's part of a configuration. A zone's *plan* has a *sub* (a `SubSpec`) for
+//! each rule. A zone of counters starts with a *head*, which has a header, statistics and the
+//! gossip status, and its table of counters takes the rest. A *word* is 8 bytes.
 
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};
@@ -59,6 +63,7 @@ enum Content {
     DeniedKeys,
 }
 
+/// The names of the internal zones. nginx finds their memory by these names after a reload.
 const ANNEX_ZONE: &str = "gabion-annex-1";
 const INSTANCE_ZONE: &str = "gabion-lease-1";
 const DENIED_ZONE: &str = "gabion-denied-1";
@@ -87,6 +92,7 @@ fn declarations(ready: &Ready) -> Vec<Declaration> {
     let settings = &ready.settings;
     let mut zones = Vec::new();
     for (at, plan) in ready.catalog.zones.iter().enumerate() {
+        // A zone without rules gets no memory.
         if !plan.subs.is_empty() {
             zones.push(Declaration {
                 content: Content::Counters(at),
@@ -105,6 +111,7 @@ fn declarations(ready: &Ready) -> Vec<Declaration> {
             bytes,
         });
     };
+    // `bind` is the gossip address.
     if has_counters && settings.bind.is_some() {
         let rules = ready.catalog.zones.iter().map(|plan| plan.subs.len()).sum();
         add_internal(Content::Annex, ANNEX_ZONE, annex_bytes(rules) + SLAB_BYTES);
@@ -239,8 +246,11 @@ fn open_counters(
 ) -> Result<(), ConfError> {
     let plan = &ready.catalog.zones[index];
     let active = Cycle::active().and_then(Cycle::ready);
+    // On a reload, the active configuration is still the old one.
     let previous = active.filter(|active| !ptr::eq(*active, ready));
     let is_first = ready.first_zone().is_none();
+    // As in nginx, a reload may not change the key of a `gabion_limit_req_zone` or
+    // `gabion_limit_conn_zone` and keep its size. This is checked once, with the first zone.
     if is_first && let Some(previous) = previous {
         for (new, old) in ready.stock.iter().zip(&previous.stock) {
             new.check_reload(old)?;
@@ -253,6 +263,7 @@ fn open_counters(
     };
     let zone = opened.map_err(|why| ConfError::new("gabion_limit_zone", &plan.name, why))?;
     let zone = Arc::new(zone);
+    // Without a secret that members share, keys are hashed under the zone's random one.
     ready
         .hasher
         .get_or_init(|| KeyHasher::new(zone.kept().secret));
@@ -267,6 +278,7 @@ fn open_counters(
 
 fn open_shared(region: &Region, ready: &Ready) -> Result<(), String> {
     let mut shared = Shared::open(ready.settings.serves_admin, |at, n| region.slice(at, n))?;
+    // Sampled keys are masked, shown or hashed as `gabion_observe_values` says.
     shared.samples.formatter = Disclosure::of(&ready.settings.formatter).formatter();
     ready.shared.get_or_init(|| Arc::new(shared));
     Ok(())
@@ -307,6 +319,7 @@ fn open_slots(region: &Region, ready: &Ready) -> Result<(), String> {
         return Ok(());
     }
     if let Some(zone) = SlotZone::new(std::mem::take(&mut parts)) {
+        // The gossip thread finds the table in the settings, and requests in `ready`.
         let exact = &ready.settings.exact;
         exact.slots.get_or_init(|| Arc::clone(&zone.table));
         ready.slots.get_or_init(|| zone);
@@ -366,6 +379,7 @@ pub(super) fn same_keys(old: &Ready, ready: &Ready) -> bool {
     (!has_shared_secret(old) && !has_shared_secret(ready)) || sample_key(old) == sample_key(ready)
 }
 
+/// Whether the secret comes from the settings, so that all members have it, and is not generated.
 fn has_shared_secret(ready: &Ready) -> bool {
     ready.settings.bind.is_some() || ready.settings.key_secret.is_some()
 }
@@ -395,11 +409,16 @@ fn identity(ready: &Ready, previous: Option<&Ready>) -> Kept {
 }
 
 /// A new identity. The secret of a state file is kept, since its counts are stored under that.
+///
+/// The node id names the member to its peers. The *incarnation* names one run of its counts, so a
+/// new one tells peers that they start over. The *session* numbers its gossip threads within that
+/// run.
 fn fresh(ready: &Ready) -> Kept {
     let stored = ready
         .settings
         .state_file()
         .and_then(|file| file.stored_secret());
+    // Each call gives 64 random bits, which here serve only as a half of the secret.
     let high = u128::from(random_incarnation());
     let low = u128::from(random_incarnation());
     Kept {

@@ -9,6 +9,11 @@
 //!
 //! A session that waits in a queue, or for another member, is *parked*: its read handler is
 //! replaced until the wait ends. A *cap* is one `gabion_limit_conn`.
+//!
+//! `DECLINED` lets a session go on. A *pass* says which rules are decided: `BeforeDelays` only
+//! rejects a session that would be denied anyway, and `Whole` decides the rest. Rules are
+//! *postponed* where they would otherwise charge a session before it queues for a cap, or queue it
+//! before a cap rejects it.
 
 use std::ffi::{CStr, c_void};
 use std::marker::PhantomData;
@@ -45,6 +50,7 @@ const ANY_LEVEL: u32 = NGX_STREAM_MAIN_CONF | NGX_STREAM_SRV_CONF;
 const REJECTED: ngx_int_t = NGX_STREAM_SERVICE_UNAVAILABLE as _;
 
 const GROUPS: Groups = &[
+    // The settings are in two lists only because the first one's length is public.
     (&settings::DIRECTIVES, NGX_STREAM_MAIN_CONF | NGX_CONF_1MORE),
     (
         settings::LATER_DIRECTIVES,
@@ -196,6 +202,7 @@ extern "C" fn postconfiguration(cf: Parser<'_>) -> ngx_int_t {
 fn install(cf: &mut Conf<'_>) -> Option<()> {
     add_variables(cf)?;
     let plan = cf.draft().plan.as_ref();
+    // A reservation holds an estimate of the cost, which is settled when the session ends.
     if plan.is_some_and(|plan| plan.catalog.reserves()) {
         cf.add_stream_handler(LOG, log_handler)?;
     }
@@ -282,6 +289,7 @@ impl<'s> Subject<'s> for Session<'s> {
         Some(read.edit(|event| event.handler.replace(STAY_PARKED)))
     }
 
+    /// With `proxy_half_close`, a client that has closed its side has not left.
     fn watch(self) {
         let has_half_close = self.ready().is_some_and(|ready| ready.has_half_close);
         stream_watch::watch(self.connection(), has_half_close);
@@ -301,6 +309,8 @@ impl<'s> Subject<'s> for Session<'s> {
         handler.is_some_and(|handler| ptr::fn_addr_eq(handler, STAY_PARKED))
     }
 
+    /// The caller also checks that no upstream has received anything, and then waives a reserved
+    /// cost.
     fn has_failed_early(self) -> bool {
         self.get().status >= 400
     }
@@ -333,6 +343,8 @@ fn apply_postponed<'s>(s: Session<'s>, limits: &'s Limits) -> ngx_int_t {
             return result;
         }
     }
+    // Caps with a queue come before the rules, so a session that has waited for a rule is past
+    // them.
     let has_caps_decided = limits.has_queued_caps && resumed == Some(Stage::Rules);
     let apply_rules = |pass| apply_rules(s, limits, pass);
     if has_caps_decided {
@@ -368,6 +380,8 @@ fn apply_caps<'s>(s: Session<'s>, limits: &'s Limits) -> ngx_int_t {
     }
     guarded(s, s.pool().state().is_none(), |context| {
         match context.limit_conn(limits) {
+            // `None` admits, and `Some` is a rejection. `Err` is the handler's result as it stands,
+            // usually `NGX_AGAIN` for a session that waits.
             Ok(None) => code::DECLINED,
             Ok(Some(_)) => REJECTED,
             Err(code) => code,

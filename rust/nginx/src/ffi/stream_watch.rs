@@ -40,6 +40,7 @@ pub(super) fn watch(connection: Handle<'_, ngx_connection_t>, has_half_close: bo
     });
     let _ = read.watch(Direction::Read); // otherwise the queue's timeout ends the session
     read.edit(|event| event.set_ready(was_ready));
+    // The client may have left already, which causes no new event, so the handler runs once now.
     read.post();
 }
 
@@ -52,6 +53,7 @@ extern "C" fn on_read<const HAS_HALF_CLOSE: bool>(read: Event<'_>) {
     // With `use poll`, unread data would otherwise trigger the event again and again.
     let is_watched = read.watch(Direction::Read).is_some();
     let has_left = has_left(connection.get().fd, HAS_HALF_CLOSE);
+    // nginx sets `close` when an exiting worker ends its remaining connections.
     if connection.get().close() != 0 || !is_watched || has_left {
         finalize(connection, NGX_STREAM_OK as _);
     }

@@ -30,6 +30,7 @@ pub(super) trait Subject<'r>: Copy + 'r {
     fn address(self) -> usize;
     /// The client's connection.
     fn client(self) -> Handle<'r, ngx_connection_t>;
+    /// The memory that lasts as long as the subject, and holds the module's state for it.
     fn pool(self) -> Pool<'r>;
     /// The configuration under which it runs.
     fn ready(self) -> Option<&'r Ready>;
@@ -46,7 +47,8 @@ pub(super) trait Subject<'r>: Copy + 'r {
     fn wake(self, suspended: Self::Suspended);
     /// Whether it is suspended, so that the phase handler must return `NGX_AGAIN`.
     fn is_parked(self) -> bool;
-    /// Whether it has ended with an error or a redirect that nginx made before it had content.
+    /// Whether it has ended with an error or a redirect, and only an upstream can have served it.
+    /// If no upstream has received it either, it does not pay its reserved cost.
     fn has_failed_early(self) -> bool;
 
     /// Whether `error_page` has redirected it, and fixed an error as its status. With
@@ -79,7 +81,8 @@ pub(super) trait Subject<'r>: Copy + 'r {
     /// Visits the values of the headers in which proxies name their client. A session has none.
     fn each_forwarded_header(self, _visit: &mut dyn FnMut(&[u8], &[u8])) {}
 
-    /// As [`Subject::evaluate`], with the method that the client sent.
+    /// As [`Subject::evaluate`], with the method that the client sent, which `error_page` may have
+    /// changed to GET.
     fn evaluate_as_sent(self, text: &'r Text) -> Option<&'r [u8]> {
         self.evaluate(text)
     }

@@ -43,6 +43,7 @@ const ANY_LEVEL: u32 = NGX_HTTP_MAIN_CONF | NGX_HTTP_SRV_CONF | NGX_HTTP_LOC_CON
 pub(super) type Groups = &'static [(&'static [&'static str], u32)];
 
 const GROUPS: Groups = &[
+    // The settings are in two lists only because the first one's length is public.
     (&settings::DIRECTIVES, NGX_HTTP_MAIN_CONF | NGX_CONF_1MORE),
     (
         settings::LATER_DIRECTIVES,
@@ -171,10 +172,14 @@ extern "C" fn postconfiguration(cf: Parser<'_>) -> ngx_int_t {
 }
 
 /// Checks that this is the nginx that the module was built for, and defines its variables.
+///
+/// nginx compares only versions and signatures, but some builds that agree on both have other
+/// structures.
 pub(super) fn begin_block(
     cf: Parser<'_>,
     add_variables: fn(&mut Conf<'_>) -> Option<()>,
 ) -> ngx_int_t {
+    // The new cycle's log is not open yet, so warnings go to that of the active one.
     if let Some(cycle) = Cycle::active() {
         log::use_log(cycle);
     }
@@ -190,11 +195,13 @@ pub(super) extern "C" fn share_main_conf(cf: Parser<'_>) -> *mut c_void {
     main.map_or(ptr::null_mut(), |main| ptr::from_mut(main).cast())
 }
 
+/// Builds the rules at the end of `http` or `stream`, before nginx merges their locations.
 pub(super) extern "C" fn end_block(cf: Parser<'_>, _: *mut c_void) -> *mut c_char {
     Conf::run(cf, CONF_RESULTS, build::end_block)
 }
 
-/// ngx's `Merge` trait has no access to the parser, which resolving names needs.
+/// The callback that merges a block with its parent. ngx's `Merge` trait is not used, since it has
+/// no access to the parser, which resolving names needs.
 #[repr(transparent)]
 pub(super) struct Merge(extern "C" fn(Parser<'_>, &LocConf, &mut LocConf) -> *mut c_char);
 
@@ -289,6 +296,7 @@ static MODULES: List<ngx_module_t, 4> = List([
     ptr::addr_of!(ROOT_MODULE),
     #[cfg(ngx_stream)]
     ptr::addr_of!(STREAM_MODULE),
+    // Without `stream`, an earlier null ends the list, and nginx ignores the third name below.
     #[cfg(not(ngx_stream))]
     ptr::null(),
     ptr::null(),

@@ -26,10 +26,13 @@ pub(super) struct Text(pub(super) Form);
 
 #[derive(Clone)]
 pub(super) enum Form {
+    /// Constant text.
     Literal(Box<[u8]>),
-    /// A single variable, which needs no script.
+    /// A single variable, by nginx's index. It needs no script.
     Variable(ngx_uint_t),
+    /// Any other template of `http`.
     Complex(ngx_http_complex_value_t),
+    /// A template of `stream`, which has a script engine of its own.
     #[cfg(ngx_stream)]
     Stream(super::stream::Script),
 }
@@ -81,7 +84,8 @@ fn sole_variable(text: &str) -> Option<&str> {
 }
 
 impl Text {
-    /// See [`super::subject::Subject::evaluate`].
+    /// The template's value in an HTTP request: empty if a variable is not set, and `None` if one
+    /// fails or the template belongs to `stream`.
     #[inline(always)]
     pub(super) fn in_request<'r>(&'r self, r: Request<'r>) -> Option<&'r [u8]> {
         // SAFETY: nginx only reads a complex value. Results point into the configuration, the

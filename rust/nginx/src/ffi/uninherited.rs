@@ -12,7 +12,8 @@ use super::parser::Conf;
 use super::status;
 use crate::evaluate::Block;
 
-/// The directives that a level passes on to nested locations, but does not apply itself.
+/// The directives that a level passes on to nested locations, but does not apply itself. The fields
+/// stand for `gabion_limit`, `gabion_domain`, `gabion_limit_req` and `gabion_limit_conn`.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Uninherited {
     limit: bool,
@@ -34,7 +35,8 @@ impl Uninherited {
     pub(super) fn of(cf: &Conf<'_>, loc: &LocConf, above: &LocConf) -> Self {
         // A content handler, such as `proxy_pass`, overrides `gabion_status`. The level then serves
         // ordinary traffic, and keeps its limits. `gabion_admin` answers before any content
-        // handler.
+        // handler, also in the `if` blocks of its location, for which `above` has it. `report` is
+        // set by `gabion_status`.
         let is_admin = loc.admin.is_some() || above.admin.is_some() && loc.report.is_none();
         if !is_admin && !cf.is_stream() && status::has_other_handler(cf) {
             return Self::default();
@@ -45,6 +47,7 @@ impl Uninherited {
             Block::Location if loc.admin.is_some() || loc.report.is_some() => Self::ALL,
             Block::Location | Block::Server => Self::default(),
         };
+        // A directive that the level has itself (`names` for `gabion_limit`) does apply.
         Self {
             limit: outer.limit && loc.level.names.is_none(),
             domain: outer.domain && loc.level.domain.is_none(),

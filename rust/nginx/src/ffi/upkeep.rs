@@ -13,6 +13,11 @@
 //! A *slot* is what a request holds under a concurrency limit or a reservation. A *lookup* is a
 //! list, such as customers' plans, of which each worker loads its own copy. The *leader* is the
 //! worker that runs gossip and orders the queues.
+//!
+//! After a reload, new workers *hand back* their lookups' entries to the old ones, whose waiters
+//! need them for the new limits. A generation is *starting* until one of its workers has done so.
+//! *Orders* are an operator's commands: resets of counters, and changes of runtime flags. `Ready`
+//! is the module's part of a configuration.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -40,8 +45,11 @@ use crate::relay::Sink;
 /// The versions of everything that can change a waiter's limit in this worker.
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Revisions {
+    /// The latest published configuration.
     generation: u64,
+    /// This worker's copies of the lookups.
     lists: u64,
+    /// The entries that it has taken from newer workers.
     handed_back: u64,
 }
 
@@ -51,12 +59,13 @@ thread_local! {
     static FOLLOWED: Cell<Revisions> = Cell::default();
     /// What [`present`] has last read, and its generation.
     static NEWER: RefCell<(u64, Option<Newer>)> = const { RefCell::new((0, None)) };
-    /// What [`follow_changes`] has last seen.
+    /// The number of commands that [`follow_changes`] has last seen.
     static COMMANDS: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Releases what is recorded under this process id, at the start or the end of a worker. Returns
-/// the number of slots, and their weight.
+/// the number of slots, and their total weight: 1 for each slot of a concurrency limit, and the
+/// estimate for each reservation.
 pub(super) fn release_own(ready: &Ready) -> (usize, u64) {
     match ready.slots.get() {
         Some(zone) => zone.reap(|pid| pid == std::process::id()),
@@ -80,6 +89,7 @@ pub(super) fn abandon_requests(ready: &Ready) {
 pub(super) fn start(cycle: Cycle<'_>, ready: &Ready) {
     let timer = TIMER.with(|timer| *timer);
     timer.bind(on_timer, timer.as_ptr(), cycle.error_log().as_ptr());
+    // A cancelable timer does not keep an exiting worker alive.
     timer.edit(|event| event.set_cancelable(1));
     if (ready.slots.get().is_some() || ready.collects_charges) && !timer.is_armed() {
         timer.arm(SLOT_REAP_MS);
@@ -114,11 +124,17 @@ pub(super) fn prepare_collection(ready: &Ready) {
 }
 
 /// The memory in which workers leave commands and the revisions of lists for each other.
+///
+/// These are named words (*totals*) beside the table of denied keys, which reloads keep.
 fn totals(ready: &Ready) -> Option<&DeniedKeys> {
     Some(ready.first_zone()?.table.denied_keys()?)
 }
 
 /// Tells the workers of `old` the rules of the configuration that becomes active.
+///
+/// The master calls this. Only queued requests need the rules, so nothing is published unless `old`
+/// has a queue. A configuration with queues opens the file, so that its workers inherit it for the
+/// next reload.
 pub(super) fn publish_limits(old: Option<&Ready>, new: Option<&Ready>) {
     let has_queues = |ready: &Ready| ready.catalog.table.any_queues();
     let mut result = Ok(());
@@ -177,6 +193,7 @@ pub(super) fn catch_up_lists(ready: &Ready) -> bool {
     };
     let is_replaced = zone.generation() != ready.generation.get();
     lookups::hand_back(&ready.catalog.table, is_replaced);
+    // This worker has offered its entries, which ends the start if it is of the newest generation.
     zone.note_started(ready.generation.get());
     let attributes = ready.catalog.table.attributes().attributes();
     // The leader keeps the places of recalled waiters for twice as long.
@@ -195,6 +212,8 @@ pub(super) fn present(ready: &Ready, counter_name: u64, source: &Source<'_>) -> 
     }
     NEWER.with_borrow_mut(|(read, newer)| {
         let is_next = generation == ready.generation.get() + 1;
+        // While the very next generation is starting, nothing is read, so waiters keep their
+        // limits. An incomplete description is read again on the next call.
         if !(is_next && zone.is_starting()) {
             lookups::hand_back(&ready.catalog.table, true);
             if *read != generation
@@ -232,6 +251,7 @@ pub(super) fn follow_changes() {
         return;
     }
     for (plan, zone) in ready.planned_zones() {
+        // The gossip thread applies commands only to the zones that are still current.
         if zone.is_retired() {
             orders::catch_up(zone, &plan.order_names, keys);
         }
@@ -261,6 +281,7 @@ extern "C" fn on_timer(_: Event<'_>) {
         let Some(zone) = ready.slots.get() else {
             return;
         };
+        // Each worker records its slots for recovery from a crash. This returns its spare records.
         zone.shrink();
         let (slots, weight) = zone.reap(has_ended);
         if slots > 0 {

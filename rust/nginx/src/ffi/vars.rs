@@ -7,6 +7,10 @@
 //! All variables have one getter, `get`, which nginx calls whenever a log format or a directive
 //! reads one of them. The getter dispatches on the variable's name, to which the variable's `data`
 //! points. `stream` registers the same names with a getter of its own, and shares `shared_value`.
+//!
+//! An *attribute* is a named value of a request that rules read, such as `plan`. It is *derived*
+//! from other attributes, or has an nginx template as its *source*. A request is decided in
+//! *stages*, and the variables show the most severe result among them.
 
 use arrayvec::ArrayString;
 use ngx::ffi::{
@@ -89,6 +93,7 @@ pub(super) fn name_unknown(cf: &mut Conf<'_>) {
     }
     let mut checked = BTreeSet::new();
     for bound in &plan.catalog.rules {
+        // `known` has only the variables of `http`.
         if draft.is_in_stream(bound) {
             continue;
         }
@@ -100,6 +105,7 @@ pub(super) fn name_unknown(cf: &mut Conf<'_>) {
             }
             let place = bound.rule.place.as_ref();
             let place = place.map_or(String::new(), |place| format!(" (rule at {place})"));
+            // The rule may stand for a `gabion_limit_req_zone` or a `gabion_limit_conn_zone`.
             let family = Family::of_domain(&bound.rule.domain);
             let directive = family.map_or("gabion_limit_rule", Family::zone_directive);
             let text = format!(
@@ -174,6 +180,7 @@ fn value<'r>(r: Request<'r>, name: &[u8]) -> Option<&'r [u8]> {
 
 /// The value of a variable that is not an attribute.
 pub(super) fn shared_value<'r>(r: impl Subject<'r>, name: &[u8]) -> Option<&'r [u8]> {
+    // This needs no decision. It is the /64 network of an IPv6 client, or else the whole address.
     if name == b"gabion_client_network" {
         let client = r.peer();
         return match network::of_ipv6(client) {
@@ -194,8 +201,10 @@ pub(super) fn shared_value<'r>(r: impl Subject<'r>, name: &[u8]) -> Option<&'r [
             return r.pool().copy(seconds.as_bytes());
         }
         b"gabion_status" => return Some(state.status()?.as_bytes()),
+        // The remaining variables describe one rule, and `shown` has its counter's figures.
         _ => state.report(&Stage::ALL)?.shown?,
     };
+    // `shown` holds only 32 bits of a limit. The 20 bytes below hold any number of 64 bits.
     let limit = state.full_limit(rule, &shown);
     let bound = r.ready()?.catalog.rules.get(usize::from(rule))?;
     let mut number = ArrayString::<20>::new();

@@ -35,6 +35,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         });
     }
 
+    /// Reports that a rule (`bound`, with its zone) has let a request pass without counting it.
     #[cold]
     pub(super) fn report_uncounted(&self, bound: &Bound, cause: Cause) {
         let text = match cause {
@@ -42,6 +43,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
                 "a rule was left out: a value is longer than gabion_storage_max_key_bytes"
             }
             Cause::PredicateFailed => "a rule was left out: its values could not be evaluated",
+            // `Doorkeeper` is a key's first request in a full table, which may not evict a row yet.
             Cause::TableFull | Cause::Doorkeeper => {
                 "a request was admitted uncounted: the zone has no room for its key; see \
                  gabion_status, and enlarge the zone or raise cardinality="
@@ -56,6 +58,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         self.report(cause, log::ERROR, format_args!("{text}, rule \"{rule}\""));
     }
 
+    /// Reports the live keys that a full zone has evicted. A rule's `cardinality=` bounds its own
+    /// keys, so it may be the cause.
     #[cold]
     pub(super) fn report_evictions(&self, bound: &Bound, zone: &SharedZone) {
         // All workers share one report for each zone, and taking it resets its counts. So a
@@ -79,6 +83,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
+    /// Reports a `cost=` or `reserve=` whose value is no number. The value may be a client's text,
+    /// so it is escaped and masked.
     #[cold]
     pub(super) fn report_cost(&self, bound: &Bound, value: &[u8]) {
         static THROTTLE: LineThrottle = LineThrottle::new();
@@ -102,6 +108,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
+    /// Reports a request whose key values (its descriptors) are too long. Unlike the other causes,
+    /// this one rejects the request.
     #[cold]
     pub(super) fn report_too_large(&self) {
         let text = "the request's descriptors are longer than gabion_storage_max_descriptor_bytes; \
@@ -130,6 +138,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         self.report(Cause::Internal, log::ERROR, format_args!("{text}"));
     }
 
+    /// Counts a cause that belongs to no rule. The first zone holds the instance's statistics.
     fn count_event(&self, event: Cause) {
         if let Some(zone) = self.ready.first_zone() {
             zone.note_event(event);
