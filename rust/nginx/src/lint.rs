@@ -10,6 +10,10 @@
 //! `ffi::lint` and `ffi::build` run the lints while the configuration loads, and log the warnings.
 //! A *family* is `limit_req` or `limit_conn`, each of which this module mirrors under the prefix
 //! `gabion_`. In the names below, *ours* is the prefixed directive and *theirs* is nginx's own.
+//!
+//! The *catalog* has all rules, each as a `Bound`: the rule with the nginx templates of its key
+//! (its *bindings*). A rule without bindings takes its key from *attributes*, such as `path`, whose
+//! templates are the catalog's *sources*. A `local` rule is not shared with other instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,6 +88,9 @@ fn lacks_prefix(directive: &Directive, name: &str, effect: &str) -> String {
 }
 
 /// Warnings about a family's directives and variable where they lack the `gabion_` prefix.
+///
+/// `gossips` says that the instance is part of a cluster. A zone of nginx's own is then reported
+/// even if it works, since it is not shared.
 pub(crate) fn missed_prefixes(
     outline: &[Directive],
     family: Family,
@@ -115,6 +122,7 @@ pub(crate) fn missed_prefixes(
             warnings.insert(lacks_prefix(directive, their_limit, &effect));
         }
     }
+    // Only nginx's own limit sets a variable such as `$limit_req_status`.
     if their_limits.is_empty() {
         let status = format!("{their_limit}_status");
         for directive in &all {
@@ -139,6 +147,8 @@ fn unprefixed(directive: &str) -> &str {
 /// Finds nginx's settings that have no effect, because only the prefixed limit applies there. An
 /// example is `limit_req_status 429` beside a `gabion_limit_req`. A setting is not reported if its
 /// prefixed counterpart has the same value.
+///
+/// `above` has the family's directives that the block inherits, by name.
 fn unused_settings<'d>(
     block: &'d [Directive],
     family: Family,
@@ -191,6 +201,7 @@ impl Definitions {
         })
     }
 
+    /// Collects each directive that defines a variable. `inputs` says which variables it reads.
     fn new(outline: &[Directive], inputs: impl Fn(&Directive) -> Vec<String>) -> Self {
         let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for directive in flatten(outline) {
@@ -199,6 +210,7 @@ impl Definitions {
                 ("map" | "geo" | "split_clients", [_, target]) => target,
                 _ => continue,
             };
+            // A variable can be assigned in several places, whose inputs add up.
             if let Some(name) = variables(target).pop() {
                 all.entry(name).or_default().extend(inputs(directive));
             }
@@ -247,11 +259,13 @@ fn map_inputs(source: &str, entries: &[Directive]) -> Vec<String> {
         let named = variables(value);
         // `variables` leaves out captures such as `$1`, so a surplus `$` shows one.
         captures |= named.len() < value.matches('$').count();
+        // A named capture looks like a variable, but the pattern defines it.
         captures |= named
             .iter()
             .any(|name| pattern.contains(&format!("<{name}>")));
         inputs.extend(named);
     }
+    // A map of constants has no other input, so its value stands for its source.
     if captures || inputs.is_empty() {
         inputs.extend(variables(source));
     }
@@ -286,6 +300,9 @@ pub(crate) fn unshareable_keys(
 }
 
 /// Warnings about directives that ban a counter which clients share.
+///
+/// One client could then get all the others banned. Rules without bindings come from the rules
+/// file, whose parser gives the same warning.
 pub(crate) fn shared_bans(catalog: &Catalog) -> Vec<String> {
     let mut warnings = Vec::new();
     for (bound, at) in catalog.rules.iter().zip(0..) {
@@ -297,8 +314,8 @@ pub(crate) fn shared_bans(catalog: &Catalog) -> Vec<String> {
     warnings
 }
 
-/// Whether different clients can have the same key: by a fallback, or because the key names only a
-/// resource.
+/// Whether different clients can have the same key: by a fallback, which replaces every empty key
+/// with one constant, or because the key names only a resource, such as `$uri`.
 fn has_shared_counter(bound: &Bound) -> bool {
     let mut inputs = bound.bindings.iter().flat_map(|b| variables(&b.template));
     bound.fallback.is_some() || inputs.all(|name| shared_ban::is_of_resource(name.as_bytes()))
@@ -312,6 +329,7 @@ pub(crate) fn unused_rules_file(settings: &Settings) -> Option<String> {
         return None;
     }
     let first = settings.file_rules.first()?;
+    // A rule with `match: request` is applied through its domain, and any other by its name.
     let remedy = match first.matching {
         Matching::Request => format!("gabion_domain {}", first.domain),
         _ => format!("gabion_limit {}", first.name),
@@ -323,7 +341,8 @@ pub(crate) fn unused_rules_file(settings: &Settings) -> Option<String> {
     ))
 }
 
-/// Warnings about the limits that apply nowhere, are lost in a redirect, or come in a costly order.
+/// Warnings about the limits that apply nowhere, are lost in a redirect, or charge a quota for a
+/// request that a later limit rejects.
 pub(crate) fn misplaced_limits(
     outline: &[Directive],
     catalog: &Catalog,
@@ -334,6 +353,7 @@ pub(crate) fn misplaced_limits(
     let blocks = outline
         .iter()
         .filter(|directive| matches!(&*directive.words[0], "http" | "stream"));
+    // A level is a block with the directives that it inherits.
     let tops = Vec::from_iter(blocks.map(Level::of));
     let rules = Rules::new(catalog, settings);
     let mut warnings = unapplied::unapplied_rules(&tops, catalog, settings, zones);

@@ -33,6 +33,9 @@ fn is_forwarded(variable: &str) -> bool {
 
 impl Addresses {
     /// Collects which variables pass on which others, and the proxies that realip trusts.
+    ///
+    /// `values` gets the variables that can be another's whole value. `captures` gets the variables
+    /// that a `map` matches, if its value has a `$` and so may be a part of them.
     pub(crate) fn of(outline: &[Directive]) -> Addresses {
         let mut found = Addresses::default();
         for directive in flatten(outline) {
@@ -57,6 +60,10 @@ impl Addresses {
     }
 
     /// Finds the rules that count by a forwarded address, of which nginx itself knows nothing.
+    ///
+    /// `forwarded` gets, for each rule, the entries of its key (its descriptors) that may hold such
+    /// an address. `blind_rule` gets a rule that sees only the proxy, which the admin API names
+    /// when it explains why clients are missed.
     pub(crate) fn find_forwarded_keys(&mut self, catalog: &Catalog) {
         let mut is_proxied = self
             .values
@@ -87,6 +94,8 @@ impl Addresses {
     }
 
     /// Whether a variable can hold a forwarded address, whole or as a capture of a `map`.
+    ///
+    /// `sources_of` gives a variable, and all whose value can reach it through `map` and `set`.
     fn may_be_forwarded(&self, name: &str) -> bool {
         self.sources_of(name).into_iter().any(|source| {
             let matched = self.captures.get(source).into_iter().flatten();

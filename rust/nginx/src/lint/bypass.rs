@@ -2,7 +2,7 @@
 //!
 //! `return` and `rewrite` run in the rewrite phase, and limits in the later preaccess phase. So the
 //! limit in `location / { gabion_limit api; return 200; }` never runs. The lint warns only if every
-//! request leaves the block that way.
+//! request leaves the block that way, or every request that is not for a file.
 //!
 //! `ffi::build` calls `never_reached` with the *outline*, which is the configuration's text as a
 //! tree of directives. `redirects` uses `exit` to follow a request through rewrites.
@@ -39,7 +39,8 @@ fn covers(pattern: &str, block: &Directive) -> bool {
         || (is_exact && pattern.strip_suffix('$') == Some(path))
 }
 
-/// Whether it is the `if` of a front controller, which takes whatever is not a file.
+/// Whether it is the `if` of a front controller, such as `if (!-e $request_filename)`, which takes
+/// whatever is not a file.
 fn tests_for_missing_file(directive: &Directive) -> bool {
     let mut words = directive.words.iter();
     words.any(|word| word.ends_with("!-e") || word.ends_with("!-f"))
@@ -83,6 +84,7 @@ pub(super) fn is_redirect(rest: &[String]) -> bool {
         .any(|word| word == "permanent" || word == "redirect" || word.contains("://"))
 }
 
+/// The warning if a server or location has a limit of its own that its requests leave before.
 fn warning(block: &Directive) -> Option<String> {
     let limit = block.block.iter().find(|directive| {
         LIMITS.contains(&&*directive.words[0]) && directive.words[1..] != ["off"]
@@ -94,6 +96,7 @@ fn warning(block: &Directive) -> Option<String> {
     {
         return None;
     }
+    // `try_files` runs after the limits, so an answer behind it is limited.
     let remedy = if exit.is("return") || is_redirect(&exit.words[2..]) {
         "move that to a location @answer, and put try_files /none @answer beside the limit"
     } else {

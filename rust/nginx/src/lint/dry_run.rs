@@ -56,6 +56,7 @@ fn active<'d>(level: &Level<'d>, name: &str) -> Option<&'d Directive> {
 
 /// The warning if a level has a limit that the dry run of `kind` leaves enforcing.
 fn other_limit(level: &Level<'_>, kind: &str, switch: &Directive) -> Option<String> {
+    // `active` is also `None` for a missing directive, but the module is on by default.
     let is_module_off = level.contains_key("gabion") && active(level, "gabion").is_none();
     for (name, remedy) in LIMITS {
         let Some(limit) = active(level, name) else {
@@ -106,7 +107,8 @@ fn visit<'d>(
             continue;
         }
         let reach = reaches.entry(*switch).or_default();
-        // A missing prefix has a warning of its own.
+        // A missing prefix has a warning of its own, so `limit_req_dry_run` counts here as covering
+        // `gabion_limit_req`.
         let prefixed = format!("gabion_{kind}");
         reach.has_own_limit |= level.contains_key(kind) || level.contains_key(&*prefixed);
         if reach.warning.is_none() {

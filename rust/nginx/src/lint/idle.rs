@@ -6,6 +6,9 @@
 //!
 //! `ffi::lint` calls `limits_around_endpoints` with the *outline*, the configuration's text as a
 //! tree of directives. The lint stays silent if the block may serve anything else.
+//!
+//! A block's `serves` says what else it may serve: `files` if it has `root` or `alias`, and `other`
+//! if it has any directive that may give it other content.
 
 use super::bypass::LIMITS;
 use super::flatten;
@@ -31,11 +34,13 @@ fn has_only_endpoints(block: &Directive, http: &Directive) -> bool {
     let serves_files = has_root && !block.children("location").any(is_catch_all);
     !serves_files
         && !block.serves.other
+        // A block that is an endpoint itself does apply its own limits.
         && endpoint(&block.block).is_none()
         && block.children("location").all(is_only_endpoint)
 }
 
-/// The warning if an endpoint in `block` lacks a limit of this kind.
+/// The warning if an endpoint in `block` neither has its own directive of this `limit`'s name, nor
+/// switches the module off.
 fn warning(block: &Directive, limit: &Directive) -> Option<String> {
     let name = &limit.words[0];
     let location = block.children("location").find(|location| {

@@ -26,6 +26,7 @@ pub(super) const SELECTORS: [&str; 2] = ["gabion_limit", "gabion_domain"];
 /// The directives of one name in one block, which replace those of the blocks around it.
 pub(super) struct Setting<'d> {
     pub(super) directives: Vec<&'d Directive>,
+    /// The setting that the block would otherwise have inherited.
     replaced: Option<Rc<Setting<'d>>>,
 }
 
@@ -37,10 +38,12 @@ impl<'d> Setting<'d> {
     }
 }
 
-/// `http`, `stream`, or a server, location or branch inside those.
+/// `http`, `stream`, or a server, location, `if` or `limit_except` inside those.
 pub(super) struct Level<'d> {
     pub(super) block: &'d Directive,
     pub(super) children: Vec<Level<'d>>,
+    /// The settings in force, by directive name. Levels that inherit a setting share its `Rc`, so
+    /// equal pointers mean that it was written in the same block.
     settings: BTreeMap<&'d str, Rc<Setting<'d>>>,
 }
 
@@ -64,6 +67,7 @@ impl<'d> Level<'d> {
         Self::inside(block, BTreeMap::new())
     }
 
+    /// Builds a level and all inside it. `settings` are those that it inherits.
     fn inside(block: &'d Directive, mut settings: BTreeMap<&'d str, Rc<Setting<'d>>>) -> Self {
         let mut written = BTreeMap::<&str, Vec<_>>::new();
         for directive in &block.block {
@@ -110,7 +114,8 @@ impl<'d> Level<'d> {
             .filter(|child| child.block.is("location"))
     }
 
-    /// Whether it is a server whose `location /` takes the requests that no other location does.
+    /// Whether it is a server whose `location /` takes the requests that no other location does. No
+    /// request then runs under the server's own level.
     pub(super) fn is_replaced_by_root(&self) -> bool {
         self.block.is("server") && self.locations().any(|child| is_catch_all(child.block))
     }
@@ -163,10 +168,12 @@ impl<'d> Level<'d> {
 /// A rule that a level applies.
 #[derive(Clone, Copy)]
 pub(super) struct Applied<'c> {
+    /// Its index in the catalog, which has all rules of the configuration.
     pub(super) at: RuleIdx,
     pub(super) rule: &'c Rule,
     /// The argument that selects it: its name or its domain.
     pub(super) name: &'c str,
+    /// Whether it runs after the access checks.
     pub(super) is_deferred: bool,
 }
 
@@ -215,6 +222,9 @@ impl<'c> Rules<'c> {
     }
 
     /// Whether a rule charges a request when it admits it, and not once it has been served.
+    ///
+    /// A rule with `charge` waits for the response's status. A rule that `holds` a slot or a
+    /// reservation frees or settles it at the end.
     pub(super) fn charges_on_admission(&self, applied: Applied<'_>) -> bool {
         let Applied { at, rule, .. } = applied;
         rule.mode == Mode::Enforce && rule.charge.is_none() && !self.catalog.table.holds(at)

@@ -36,7 +36,9 @@ pub(super) struct Locations<'l, 'd> {
     pub(super) level: &'l Level<'d>,
     /// Those with `=`, and the named ones.
     exact: BTreeMap<&'d str, &'l Level<'d>>,
+    /// Those that match a start of the path, with or without `^~`.
     prefixes: BTreeMap<&'d str, Self>,
+    /// Those with a regular expression, in the order of the configuration.
     patterns: Vec<(Pattern, Self)>,
 }
 

@@ -82,7 +82,9 @@ enum Role {
 /// A template, and the word that holds it.
 struct Use<'d> {
     role: Role,
+    /// The whole argument, such as `cost=$size`, which the warning quotes.
     word: &'d str,
+    /// The template in it, such as `$size`.
     text: &'d str,
 }
 
@@ -102,6 +104,7 @@ impl<'d> Use<'d> {
         }
         let (name, rest) = word.split_at(word.find([':', '='])?);
         let (role, text) = match (name, rest.split_at(1)) {
+            // `NAME:TEMPLATE` is a named part of the key.
             (_, (":", text)) => (Role::Key, text.trim_matches('"')),
             ("fallback" | "queue_fair_by", (_, text)) => (Role::Key, text),
             ("only_if" | "except_if", (_, text)) => (Role::Condition, text),
@@ -133,12 +136,14 @@ fn definition(directive: &Directive) -> Option<(String, &str)> {
     let (target, source) = match (&*directive.words[0], &directive.words[1..]) {
         ("set" | "auth_request_set", [target, source]) => (target, &**source),
         ("map" | "geo" | "split_clients", [source, target]) => (target, &**source),
+        // `geo` reads the client's address unless it names a source.
         ("geo", [target]) => (target, "$remote_addr"),
         _ => return None,
     };
     Some((variables(target).pop()?, source))
 }
 
+/// The value of a `map` or `geo` when nothing matches, or that of `*` in `split_clients`.
 fn default_of(directive: &Directive) -> Option<&str> {
     let (_, value) = directive
         .values()
@@ -155,6 +160,8 @@ fn cut_name(variable: &Variable<'_>) -> Option<String> {
     let Variable { name, after, .. } = *variable;
     let mut chars = after.chars();
     let separator = chars.next()?;
+    // `after` is the text that follows the name. Braces show that the author meant the name to end
+    // there, and so does a separator that no part of a name follows.
     if variable.has_braces || !chars.next().is_some_and(is_in_name) {
         return None;
     }
@@ -184,7 +191,9 @@ fn lacks_dollar(name: &str) -> String {
 
 /// The variables that the configuration defines.
 struct Defined<'d> {
+    /// The directives that assign each variable.
     by_name: BTreeMap<String, Vec<&'d Directive>>,
+    /// The variables that nginx reads to compute each one.
     definitions: Definitions,
 }
 
@@ -223,6 +232,9 @@ impl<'d> Defined<'d> {
 
     /// The problem if a constant key is the name of a variable or of a header, and so probably
     /// lacks `$`.
+    ///
+    /// `X-Api-Key` suggests `$http_x_api_key`, and `{remote_addr}` suggests `$remote_addr`. Dashes
+    /// are read as underscores only in a name that has an underscore too.
     fn forgotten_dollar(&self, text: &str) -> Option<String> {
         let name = text.trim_matches(['{', '}', '%']).to_ascii_lowercase();
         let underscored = name.replace('-', "_");
@@ -240,6 +252,7 @@ impl<'d> Defined<'d> {
 
     /// Why a condition is always true, if it is.
     fn condition_problem(&self, template: &Template<'_>) -> Option<String> {
+        // What is left with all variables empty is constant text, which every request has.
         let text = template.with_values("");
         if is_true(text.as_bytes()) {
             return Some(format!(
@@ -269,6 +282,9 @@ impl<'d> Defined<'d> {
     }
 
     /// Whether a `map`, `geo` or `split_clients` chooses between constants that are all true.
+    ///
+    /// Without a default, an unmatched value is empty, and so false. A map with a single value is
+    /// not reported.
     fn is_never_false(&self, name: &str) -> bool {
         let Some(map) = self.only(name) else {
             return false;
@@ -282,6 +298,7 @@ impl<'d> Defined<'d> {
 
     /// Why a cost is not always a number, if that can be seen.
     fn cost_problem(&self, template: &Template<'_>) -> Option<String> {
+        // If it is no number even when every variable is 1, the constant text spoils it.
         if cost::parse(template.with_values("1").as_bytes()).is_none() {
             let problem = "is never a number, since nginx does no arithmetic; compute the cost \
                            in a map or in the upstream";
@@ -293,6 +310,7 @@ impl<'d> Defined<'d> {
         }
         let (entry, value) = self.only(&name)?.values().find(|(_, value)| {
             let sample = Template::new(value).with_values("1");
+            // An empty value or `-` is not reported, since it is no misspelt number.
             !matches!(*value, "" | "-") && cost::parse(sample.as_bytes()).is_none()
         })?;
         Some(format!(
@@ -346,7 +364,8 @@ fn early_sets(block: &[Directive]) -> Vec<&Directive> {
     sets
 }
 
-/// Warnings about each `set` that copies a part of the response into one of the late `costs`.
+/// Warnings about each `set` that copies a part of the response into one of the late `costs`, which
+/// are variables that may be read after the response. `set` runs before there is one.
 fn copied_too_early(
     outline: &[Directive],
     defined: &Defined<'_>,
@@ -360,6 +379,8 @@ fn copied_too_early(
         };
         let late = defined.definitions.inputs(variables(source));
         let late = late.iter().find(|name| {
+            // These are variables such as `$bytes_sent` and `$upstream_*`, unless the configuration
+            // defines the name itself.
             let is_late =
                 is_among(name, &MEASURES) || is_among(name, &[UPSTREAM, "request_length"]);
             is_late && defined.of(name).is_empty()
@@ -389,6 +410,7 @@ pub(crate) fn misread_templates(outline: &[Directive]) -> BTreeSet<String> {
                 warnings.insert(warning(directive, used.word, &problem));
             }
             read.extend(variables(used.text));
+            // A rule from the rules file may use any attribute of `gabion_bind` as its late cost.
             let is_attribute = directive.is("gabion_bind");
             if is_attribute || (charges_late && used.word.starts_with("cost=")) {
                 late_costs.extend(variables(used.text));
