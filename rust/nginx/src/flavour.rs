@@ -39,6 +39,7 @@ pub fn of(build: &str, configured: &str) -> Flavour {
     if build.starts_with("openresty") {
         return Flavour::OpenResty;
     }
+    // `nginx/1.22.1 (Ubuntu)` gives `1.22.1`.
     let version = build.rsplit('/').next().unwrap_or_default();
     let version = version.split(' ').next().unwrap_or_default();
     if PATCHED_BY_DEBIAN.contains(&version) && configured.contains(DEBIAN_ARGUMENT) {

@@ -10,6 +10,10 @@
 //! status in the first zone. It stops the driver if it loses the lease, and releases the lease once
 //! a worker that shuts down has a successor. Requests never wait for this thread, and are decided
 //! on local counts if gossip fails. This module does not call nginx.
+//!
+//! A member is *caught up*, or ready, once a driver has received its peers' counts. A zone is
+//! *retired* once a reload has replaced its memory. A *fence* stops a driver from reading the zones
+//! when another worker has taken the lease, so that no hit is announced twice.
 
 mod ending;
 mod fence;
@@ -112,12 +116,17 @@ pub(crate) enum Duty {
 /// A running driver, and when its status was last published.
 struct Running<M: Mem> {
     driver: Arc<DriverHandle>,
+    /// Ends when the lease is acquired again.
     fence: Arc<Fence<M>>,
+    /// Serves the workers' requests that wait in queues or for owners. `None` if no rule needs
+    /// that.
     server: Option<Server>,
+    /// The duty under which the driver started, which decided its port.
     duty: Duty,
     /// Whether it started with the previous driver's peers. Their published list is not overwritten
     /// until this driver has a peer set.
     inherited_peers: bool,
+    /// When the last published snapshot was taken, in monotonic time. 0 before the first.
     posted_mono_ns: u64,
 }
 
@@ -198,8 +207,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             if let Some(running) = &mut running {
                 publish_status(lead, running);
                 let snapshot = running.driver.poll_snapshot();
-                // The configured port is taken. That is expected only during a binary upgrade, so
-                // the driver is told whether one is still going on.
+                // The configured port is taken, and the driver uses another. That is expected only
+                // during a binary upgrade, so the driver is told whether one is still going on.
                 if snapshot.stands_in_for.is_some() {
                     running.driver.set_hosting(hosting(settings));
                 }
@@ -212,6 +221,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 break;
             }
         }
+        // The worker exits. The driver stops after a last save, admin commands get a last turn
+        // without it, and a driver runs once more if other requests have been counted since.
         let duty = duty();
         self.hand_over(lead, running, duty);
         execute(None);
@@ -219,6 +230,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     }
 
     /// Takes or renews the lease, and starts or stops the driver to match.
+    ///
+    /// Starting or stopping a driver can outlast the lease, so `keeping_lease` renews it meanwhile.
     fn poll_lease(
         &self,
         lead: &Zone<M>,
@@ -273,6 +286,13 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
 
     /// Starts a driver under the member's identity in the zone, with a higher session than the
     /// last.
+    ///
+    /// The identity (`kept`) is the node id, the *incarnation*, which names one run of the member's
+    /// counts, and the clock's offset from monotonic time. The driver writes a corrected offset to
+    /// every zone through `on_offset`, and operators' resets and flag changes through `control`.
+    /// `hosting` gives its warnings the names of nginx's directives, and it compares the lookups in
+    /// `attributes` with those of its peers. The server accepts no more workers once
+    /// `is_superseded` holds, so that they wait for the next leader.
     fn start(&self, settings: &Settings, duty: Duty) -> Result<Running<M>, String> {
         // Without an address the driver binds no socket.
         let bind = settings.bind.unwrap_or(cluster::STANDALONE);
@@ -362,6 +382,7 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
     // optional is left out.
     lead.post(|max| {
         let mut state = snapshot.json(max);
+        // A rule's bound says by how much the cluster can exceed its limit.
         state["bounds"] = snapshot.packed_bounds(max);
         if max > 0 {
             if let Some(server) = &running.server {
@@ -380,6 +401,7 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
 }
 
 /// Stops the driver. Call it before releasing the lease, so that the next holder can bind the port.
+/// Returns the driver, whose last save may still be running.
 fn stop_driver<M: Mem>(running: &mut Option<Running<M>>) -> Option<Arc<DriverHandle>> {
     let running = running.take()?;
     if let Some(server) = &running.server {

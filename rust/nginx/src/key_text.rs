@@ -27,6 +27,9 @@ use crate::words::variables;
 const BINARY_ADDRESS: &str = "binary_remote_addr";
 
 /// The template from which a rule takes `key`.
+///
+/// A rule's own templates (its bindings) come first. Otherwise `key` is an attribute, such as
+/// `path`, whose template (its source) all rules share.
 pub(crate) fn template_of<'c>(catalog: &'c Catalog, rule: usize, key: &[u8]) -> Option<&'c str> {
     let bindings = catalog.rules.get(rule)?.bindings.iter();
     let bindings = bindings.map(|b| (&b.key, &b.template));
@@ -47,13 +50,19 @@ impl<M: Mem> View<'_, M> {
     /// What kind of value requests have for `key`, such as an address or a host name, as far as the
     /// template shows. `None` if the key has no template, or if nothing can be said of a composite
     /// one.
+    ///
+    /// The admin API compares a key that an operator types with this form. A `View` is the
+    /// configuration as that API sees it.
     pub(crate) fn key_form(&self, rule: usize, key: &[u8]) -> Option<KeyForm> {
         let template = template_of(self.catalog, rule, key)?;
         let Some(name) = sole_variable(template) else {
             let names = variables(template);
             let has_address = names.iter().any(|name| name.ends_with("remote_addr"));
+            // A constant is never a plain address, and neither is an address with more text.
             return (names.is_empty() || has_address).then_some(KeyForm::NoAddress);
         };
+        // These are the variable itself, and all whose value can reach it through `map` and `set`.
+        // Only the variable itself (`*source == name`) is certain to be the value.
         let sources = self.settings.addresses.sources_of(&name);
         let mut forms = sources.iter().filter_map(|source| {
             let prefixes = match *source {
@@ -88,6 +97,9 @@ pub fn encode(catalog: &Catalog, rule: usize, entries: &[Entry<'_>]) -> Text {
 
 /// As [`encode`]. The binary address of the `peer` is recognised in any variable, such as
 /// one of a `map`.
+///
+/// The `formatter` shows or hashes the values. A value of 4 or 16 bytes may be ordinary text, so it
+/// counts as an address only if it is the client's (`peer`), or its template says so.
 pub(crate) fn encode_for(
     catalog: &Catalog,
     rule: usize,
@@ -131,6 +143,8 @@ pub fn decode(catalog: &Catalog, rule: usize, key: &[u8], value: &[u8]) -> Vec<u
     decode_as(is_binary_address(catalog, rule, key), value)
 }
 
+/// Converts an address to its bytes if the key is binary. Any other text only loses the escapes
+/// that `encode` adds.
 fn decode_as(is_binary_address: bool, value: &[u8]) -> Vec<u8> {
     match String::from_utf8_lossy(value).parse() {
         Ok(IpAddr::V4(address)) if is_binary_address => address.octets().into(),

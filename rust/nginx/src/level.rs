@@ -6,7 +6,7 @@
 //! defaults.
 //!
 //! As in `limit_req`, a level that names rules replaces all of its parent's. Every other directive
-//! is inherited separately. The catalog resolves rule names after parsing.
+//! is inherited separately. Rule names are looked up only after parsing.
 
 use gabion::admit::headers::Families;
 use gabion::rule::policy::yaml::nearest;
@@ -14,7 +14,7 @@ use gabion::rule::policy::yaml::nearest;
 use crate::error::{ConfError, did_you_mean};
 use crate::limits::{REJECT_STATUS_DEFAULT, RULES_PER_REQUEST_MAX};
 
-/// Log level for a rejected request. A dry run logs one level lower.
+/// Log level for a rejected request. A delay or a dry run logs one level lower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     /// The default, as with `limit_req`.
@@ -41,7 +41,8 @@ pub enum Names {
 pub enum Domain {
     /// `gabion_domain off`.
     Off,
-    /// Applies every `match: request` rule of this domain.
+    /// Applies this group of rules from the rules file, as far as they have `match: request`, and
+    /// so match on a request's attributes.
     Of(String),
 }
 

@@ -81,13 +81,16 @@ fn invalid(value: &str, why: &str) -> ConfError {
 
 /// A zone's bucket as one location uses it.
 pub(crate) struct Bucket {
+    /// The zone's name.
     pub(crate) zone: String,
     /// The index of its rule in the catalog.
     pub(crate) rule: u16,
+    /// nginx's burst: how many requests may be ahead of an admitted one.
     burst: u32,
     /// This location's depth, if that is less than the rule's. The rule has the largest depth of
     /// all locations that use the zone.
     pub(crate) depth: Option<u32>,
+    /// The parts of its rate-limit headers that are the same in every response.
     pub(crate) text: RuleText,
     /// The excess that is not delayed, in thousandths.
     delay: u64,
@@ -96,7 +99,8 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// Completes a limit from its zone, whose rule has this index.
+    /// Completes a limit from its zone, whose rule has this index. A limit's `size` is its
+    /// `burst=`. `None` if `zones` has no such zone with a rate.
     pub(crate) fn new(limit: &Limit, zones: &Zones, rule: u16) -> Option<Bucket> {
         let rate = zones.declared.get(&limit.zone)?.rate?;
         let burst = rate.cap(limit.size);
@@ -124,6 +128,7 @@ impl Bucket {
     pub(crate) fn excess(&self, verdict: &Verdict) -> u64 {
         let (whole, rest_ns) = match (verdict.outcome, verdict.reading.used) {
             (Outcome::Denied, _) => (u64::from(self.burst), verdict.retry_after_ns),
+            // `used` is the bucket's debt in requests, rounded up. At most this request is in it.
             (_, 0 | 1) => return 0,
             // `used` includes this request and one that has partly drained.
             (_, used) => (used - 2, verdict.reading.reset_ns),

@@ -17,7 +17,8 @@ pub const RULES_MAX: usize = 65_000;
 pub const RULES_PER_REQUEST_MAX: usize = 16;
 /// Bindings of one rule, which are the variables or texts that make up its key.
 pub const BINDINGS_MAX: usize = 8;
-/// Attributes that one configuration binds.
+/// Attributes (named values of a request that rules read) that one configuration binds to
+/// variables.
 pub const BINDS_MAX: usize = 128;
 /// Default of `gabion_storage_max_key_bytes`: every value that nginx accepts is counted.
 pub const KEY_BYTES_DEFAULT: u64 = u64::MAX;
@@ -65,8 +66,9 @@ pub const PEER_SERIES_MAX: usize = 256;
 pub const LOG_EVERY_S: u64 = 10;
 /// Pause before a worker reconnects to the leader or looks for a list, or a new leader asks again.
 pub(crate) const EXACT_RETRY_MS: u64 = 5;
-/// How long a new leader waits for workers to register their grants. The previous leader may take
-/// [`LEASE_LOOK_MS`] to notice a reload, and keeps their connections until then.
+/// How long a new leader waits for workers to register the grants that their requests still hold.
+/// The previous leader may take [`LEASE_LOOK_MS`] to notice a reload, and keeps their connections
+/// until then.
 pub(crate) const EXACT_HOLDS_MS: u64 = 2 * LEASE_LOOK_MS;
 /// How long a leader that stops waits for its workers to use their grants.
 pub(crate) const EXACT_CLOSE_MS: u64 = 250;

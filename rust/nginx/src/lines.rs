@@ -40,6 +40,7 @@ pub fn fields<'v>(values: impl IntoIterator<Item = (&'v str, &'v [u8])>) -> Stri
 pub(crate) fn shown_fields(values: &[(&str, &[u8])], formatter: &Formatter) -> String {
     let mut text = String::new();
     for &(name, value) in values {
+        // A formatter that shows no values hashes them all. Otherwise only credentials are masked.
         text += &if !formatter.shows_values() {
             fields([(name, formatter.value(value).as_bytes())])
         } else if let Some(masked) = masked_value(formatter, (name.as_bytes(), value)) {
@@ -58,6 +59,7 @@ pub(crate) fn masked_request_line(line: &[u8], formatter: &Formatter) -> Option<
         .split(|byte| *byte == b' ')
         .filter(|word| !word.is_empty());
     let method = str::from_utf8(words.next()?).ok()?;
+    // The target has no name, so only its content can show a credential.
     let target = masked_value(formatter, (b"", words.next()?))?;
     let protocol = str::from_utf8(words.next().unwrap_or_default()).ok()?;
     let mut masked = ArrayString::new();

@@ -10,6 +10,10 @@
 //! records each zone's number of requests when it resigns. Each exiting worker that finds a
 //! different number, and finds the lease free, takes the lease and saves again. With gossip, it
 //! first waits up to 2 s to meet its peers, so that they get those hits too.
+//!
+//! A worker's `Duty` is `Serve` while it competes for the lease, `Drain` while it does so on a
+//! temporary port during a binary upgrade, and `Resign` once it leaves gossip to others. A `Part`
+//! is one zone with its rules (`subs`), and a driver is *caught up* once it has its peers' counts.
 // defines: state-8
 
 use std::thread::sleep;
@@ -79,6 +83,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         sleep(Duration::from_millis(2 * LEASE_LOOK_MS));
         if has_unsaved(&self.parts) {
             let mut running = None;
+            // Even a worker that has resigned needs a driver now, to save the state file.
             let role = match duty {
                 Duty::Drain => Duty::Drain,
                 Duty::Serve | Duty::Resign => Duty::Serve,
@@ -91,6 +96,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
 
 /// A number that rises with every request that may have been charged in a zone. It is only compared
 /// for equality.
+///
+/// `Charged` counts the charges that are made after a response.
 fn requests<M: Mem>(part: &Part<M>) -> u64 {
     let stats = [
         Stat::Passed,

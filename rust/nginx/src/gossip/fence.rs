@@ -25,7 +25,9 @@ use crate::zone::Zone;
 
 /// One worker's tenure of the lease, identified by the number of takeovers at its start.
 pub(super) struct Fence<M: Mem> {
+    /// The first zone, through which the lease is reached.
     lead: Arc<Zone<M>>,
+    /// How often the lease had been acquired when this tenure began.
     takeovers: u64,
 }
 
@@ -43,7 +45,8 @@ impl<M: Mem + Send + Sync + 'static> Fence<M> {
         self.lead.takeovers() != self.takeovers
     }
 
-    /// The tables of `parts`, for the driver of this term.
+    /// The tables of `parts`, joined into one for the driver of this term. A table is closed to the
+    /// driver once the term has ended, or a reload has replaced (retired) its zone.
     pub(super) fn tables(self: &Arc<Self>, parts: &[Part<M>]) -> Joined<M> {
         let tables = parts.iter();
         let tables = tables.map(|part| (Arc::clone(&part.zone.table), part.subs.len()));
