@@ -113,7 +113,9 @@ async fn reset_key(
     let counters = reset_counters(admin, controller, target).await?;
     let scope = reach_text(controller.reach);
     let found = counters.iter().any(|counter| counter.result != ABSENT);
-    let mut message = if counters.iter().any(|counter| counter.result == HELD) {
+    let mut message = if counters.iter().any(|counter| counter.result == BUSY) {
+        "the key was too busy to be reset at this moment; try again".to_owned()
+    } else if counters.iter().any(|counter| counter.result == HELD) {
         format!(
             "its hits were reset {scope}, but requests in flight keep their slots and \
              reservations; reset the whole limiter to free those"
