@@ -2,8 +2,9 @@
 //!
 //! A frame is one datagram between two members, and a *link* is the state for one peer address. A
 //! *hello* carries a nonce, and a peer's session is *verified* (`proven` in the code) once it has
-//! echoed this member's nonce. The receive path calls `open` and then `accept`. The send path calls
-//! `write_hello`, or `begin_frame` before it writes a frame's content.
+//! echoed this member's nonce. A *session* is one start of gossip within an *incarnation*, which is
+//! one run of the member with a given node id. The receive path calls `open` and then `accept`. The
+//! send path calls `write_hello`, or `begin_frame` before it writes a frame's content.
 //!
 //! A frame is either an *introduction*, which has only a hello and is outside the link's sequence,
 //! or a *sequenced* frame of a verified session. A verified session's frames are recognised by
@@ -33,7 +34,9 @@ use crate::membership::Membership;
 
 impl Membership {
     /// Makes the frame a keepalive if one is due, or nearly due and the frame is sent anyway. A
-    /// member that `forwards` sends keepalives less often. spec: link-11
+    /// member that `forwards` spreads its counts through random peers, for use in large clusters.
+    /// It sends keepalives `link.slow` times less often, which bounds their total rate.
+    /// spec: link-11
     pub(crate) fn plan_keepalive(
         &mut self,
         link_id: usize,
@@ -46,6 +49,7 @@ impl Membership {
         };
         let now = cx.now.mono_ns;
         let period_ns = cx.t.idle_heartbeat_ns;
+        // A frame that requests an ack has content, and so is sent anyway.
         let early = if plan.wants_ack() {
             period_ns / KEEPALIVE_EARLY_PART
         } else {
@@ -67,6 +71,7 @@ impl Membership {
     ) -> Result<Option<(usize, Frame<'b>)>, WireError> {
         let header = peek_header(bytes)?;
         header.check_cluster(self.cluster)?;
+        // The peer set may contain this member's own address.
         if header.node == cx.me.node && header.incarnation == cx.me.incarnation {
             return Err(WireError::OwnNode);
         }
@@ -85,6 +90,8 @@ impl Membership {
             return Ok(None);
         }
         if let Some(keys) = &self.keys {
+            // A sequenced frame's signature covers its receiver, so the frame cannot be replayed to
+            // another member or session.
             let me = Receiver {
                 node: cx.me.node,
                 session: self.session,
@@ -98,6 +105,9 @@ impl Membership {
     }
 
     /// Accepts a sequenced frame if it comes from the link's verified session and is not a replay.
+    ///
+    /// A replay is an error. A frame of another session gives `Ok(false)` and prompts a hello, at
+    /// most once in half the shortest hello interval (50 ms by default).
     pub(crate) fn accept(
         &mut self,
         link_id: usize,
@@ -138,13 +148,16 @@ impl Membership {
         !header.is_introduction() && self.links.of_session(name, header.session).is_some()
     }
 
-    /// Applies the rate limit for unverified frames. spec: link-15
+    /// Applies the rate limit for unverified frames. Each source has a budget, and those outside
+    /// the peer set (not `listed`) also share one. spec: link-15
     fn admits_unverified(&mut self, from: SocketAddr, known: Option<usize>, cx: &Context) -> bool {
         let link = known.and_then(|link_id| self.links.get(link_id));
         let listed = link.is_some_and(|link| link.configured);
         self.flood.admits(from, listed, cx.now.mono_ns)
     }
 
+    /// A header from this member. Its version tells peers that this member sends a status, which
+    /// release 0.1 does not, and its send time lets them compare clocks.
     fn header(&self, seq: u64, flags: u8, cx: &Context) -> Header {
         let sent_at_us = cx.now.cluster_ns / 1_000;
         let base = Header::new(self.cluster, cx.me.node, cx.me.incarnation, self.session);
@@ -172,6 +185,7 @@ impl Membership {
         if !timed && (!link.handshake.hello_owed || !self.may_reply(link_id, cx)) {
             return None;
         }
+        // An introduction is outside the link's sequence, so its number is always 1.
         let header = self.header(1, FLAG_INTRODUCTION, cx);
         let link = self.links.get_mut(link_id)?;
         // A nonce of 0 means that none has been drawn.
@@ -195,10 +209,12 @@ impl Membership {
         let hello = Hello {
             nonce: link.handshake.my_nonce,
             echo: link.handshake.peer_nonce,
+            // Asks the peer for hashes of all its counts, to find those that this member lacks.
             wants_digests: std::mem::take(&mut link.handshake.ask_digests),
         };
         w.hello(&hello).ok()?;
         let len = w.finish();
+        // Counts towards the cap on what is sent to an unverified address.
         if !link.up {
             link.handshake.unproven_out += len as u64;
         }

@@ -6,6 +6,16 @@
 //!
 //! A link's health has several levels. It is *up* while a verified peer is heard, *confirmed* once
 //! that peer has acknowledged a frame, and *caught up* once neither side lacks earlier counts.
+//!
+//! These terms recur below:
+//!
+//! - A *frame* is one datagram. A *hello* is the frame of the handshake, and a session is
+//!   *verified* once it has echoed the nonce in this member's hello.
+//! - An *origin* is one run of a member, and a *session* is one start of gossip within that run.
+//! - A *status* is the message in which a member describes itself, such as its release.
+//! - A *limiter* is a rule's set of counters, and a *row* is one count.
+//! - A *digest* is a hash, here of counts or of a *lookup* (an operator's list of keys). *Repair*
+//!   compares digests of counts with the peer, and fetches the rows that differ.
 // defines: link-1
 
 use std::net::SocketAddr;
@@ -31,6 +41,7 @@ pub(crate) const REPLY_GAP_NS: u64 = 2 * MS;
 pub(super) struct Handshake {
     /// The nonce that the peer must echo; 0 until one is drawn.
     pub(super) my_nonce: u64,
+    /// The nonce in the peer's latest hello, which this member must echo.
     pub(super) peer_nonce: Option<u64>,
     /// The peer's nonce that this member last echoed.
     pub(super) echoed: Option<u64>,
@@ -41,7 +52,9 @@ pub(super) struct Handshake {
     pub(super) hello_wait_ns: u64,
     /// When the last hello was sent.
     pub(super) replied_ns: u64,
-    /// Unverified bytes received and sent, which limit amplification.
+    /// The bytes received from and sent to the address while it was unverified. Replies are capped
+    /// at a multiple of the first, so that a spoofed source cannot use this member to amplify
+    /// traffic.
     pub(super) unproven_in: u64,
     pub(super) unproven_out: u64,
     /// Whether the next hello requests the digests of all origins.
@@ -58,8 +71,8 @@ impl Handshake {
     }
 }
 
-/// The state of one link for relaying counts on behalf of members that cannot reach each other. An
-/// *origin* is one run of a member.
+/// The state of one link for relaying counts on behalf of members that cannot reach each other. The
+/// members announce whom they cannot reach, and a member that reaches both ends passes the rows on.
 #[derive(Debug, Default)]
 pub(super) struct Relaying {
     /// Origins whose rows this member relays to the peer.
@@ -77,6 +90,7 @@ impl Relaying {
         self.relay_of.contains(&origin)
     }
 
+    /// Forgets the announcements and relays of a peer that another process has replaced.
     pub(super) fn forget_peer(&mut self) {
         self.relay_of.clear();
         self.unreached.clear();
@@ -132,6 +146,7 @@ pub(crate) struct Peer {
     pub(super) session: u32,
     /// It has sent its leave message.
     pub(super) has_left: bool,
+    /// The sequence numbers that have arrived, for rejecting replays and for writing acks.
     pub(super) window: ReplayWindow,
     /// Its nonce when it was verified. A different nonce may mean a different process.
     pub(super) nonce: Option<u64>,
@@ -165,14 +180,19 @@ pub(crate) struct Link {
     pub(super) id: usize,
     pub(super) handshake: Handshake,
     pub(super) relaying: Relaying,
+    /// Whether whole frames must be copied through a third member, because the direct path fails.
+    /// `relaying`, in contrast, is about passing on the counts of others.
     pub(crate) detour: Detour,
-    /// The peer announces that its keepalives are infrequent. spec: dis-9
+    /// The peer announces that its keepalives are infrequent, because it *forwards*: it sends its
+    /// counts to a few random peers, which pass them on. spec: dis-9
     pub(super) sparse: bool,
     pub(super) addr: SocketAddr,
     /// Whether the address is in the peer set, rather than learnt from a hello.
     pub(super) configured: bool,
     pub(super) created_ns: u64,
+    /// The last verified session, which is kept while the link is down.
     pub(super) peer: Option<Peer>,
+    /// Whether the verified peer has been heard within the timeout, and has not left since.
     pub(super) up: bool,
     /// The peer has acknowledged a frame from this process, so it has verified this session.
     pub(super) confirmed: bool,
@@ -186,7 +206,9 @@ pub(crate) struct Link {
     pub(super) alias_of: Option<usize>,
     /// When the last valid frame arrived.
     pub(super) last_in_ns: u64,
+    /// The acks that this member owes to the peer.
     pub(super) rx: Rx,
+    /// The frames that await the peer's ack, the next sequence number and the round-trip time.
     pub(super) tx: Tx,
     /// When the next keepalive is due.
     pub(super) keepalive_next_ns: u64,
@@ -198,12 +220,15 @@ pub(crate) struct Link {
     pub(super) differences: Differences,
     /// For each of this member's limiters, whether the peer enforces it too.
     pub(super) enforces: Vec<bool>,
-    /// The peer's ordinal for strict pacing.
+    /// The peer's configured number among the members, which selects its share of a limit under
+    /// strict pacing. It is kept to warn about duplicates.
     pub(super) ordinal: Option<u32>,
     pub(super) presence: Presence,
 }
 
 impl Link {
+    /// A link that is down, and whose first frame has the number `seq`. The table of links sets its
+    /// `id`.
     pub(crate) fn new(
         addr: SocketAddr,
         configured: bool,
@@ -264,7 +289,7 @@ impl Link {
         self.caught_up
     }
 
-    /// Whether two of the peer's keepalives are overdue.
+    /// Whether nothing has arrived for 2.5 keepalive intervals, so that two keepalives are missing.
     pub(crate) fn is_silent(&self, now_ns: u64, t: &Tunables) -> bool {
         now_ns.saturating_sub(self.last_in_ns) > t.idle_heartbeat_ns * self.slow * 5 / 2
     }
@@ -316,6 +341,8 @@ impl Link {
     }
 
     /// Whether any of the peer's limiters has arrived, since it connected or reloaded.
+    ///
+    /// Each listed limiter is either one that this member enforces too, or is `not_here`.
     pub(crate) fn has_listed_limiters(&self) -> bool {
         !self.enforces.is_empty() || !self.differences.not_here.is_empty()
     }
@@ -349,7 +376,8 @@ impl Link {
         self.handshake.hello_owed = true;
     }
 
-    /// Records that the peer lacks rows that only repair can deliver.
+    /// Records that the peer lacks rows that can no longer be resent, and that only repair can
+    /// deliver.
     pub(crate) fn fell_behind(&mut self) {
         self.caught_up = false;
     }
@@ -358,8 +386,10 @@ impl Link {
     /// all of this member's updates, or `None` if the peer is unreachable.
     ///
     /// The link is caught up once it has been up for a keepalive interval and nothing is left to
-    /// repair.
+    /// repair. It must also have no frame in flight whose loss would start another comparison of
+    /// digests (`relists`).
     pub(crate) fn review(&mut self, acked_ns: Option<u64>, repaired: bool, cx: &Context) {
+        // Both directions must have worked, so the earlier of the two times counts.
         self.reached_ns = acked_ns.map_or(self.reached_ns, |ns| ns.min(self.last_in_ns));
         let long = self
             .up_since_ns()
@@ -369,11 +399,13 @@ impl Link {
 
     pub(crate) fn on_ack(&mut self, ack: &Ack, now_ns: u64) -> Acked {
         let acked = self.tx.on_ack(ack, now_ns);
+        // An ack is not `ours` if it may be meant for an earlier process at this address.
         self.confirmed |= acked.ours;
         acked
     }
 
-    /// Records a frame that was just written.
+    /// Records a frame that was just written. `plan` is its content, and `carried` is what must be
+    /// sent again if the frame is lost.
     pub(crate) fn sent(&mut self, plan: &Plan, carried: Carried, now_ns: u64) {
         if plan.ack {
             self.rx.acked();

@@ -22,6 +22,8 @@ pub(crate) struct Links {
     /// Indexed by link id. The ids of removed links are reused.
     slots: Vec<Option<Link>>,
     by_address: BTreeMap<SocketAddr, usize>,
+    /// The link of each verified session. An origin is one run of a member, and the number counts
+    /// the starts of gossip within that run.
     by_session: BTreeMap<(Origin, u32), usize>,
     /// The largest sequence number used on any link.
     used_seq: u64,
@@ -70,7 +72,8 @@ impl Links {
         self.primary().filter(|link| link.up)
     }
 
-    /// The primary links whose peers count as members, because they are configured or up.
+    /// The primary links whose peers count as members, because they are in the configured peer set
+    /// or up. A configured peer counts while it is down, since it may still be admitting requests.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Link> {
         self.primary().filter(|link| link.configured || link.up)
     }
@@ -79,6 +82,7 @@ impl Links {
         self.slots.iter_mut().filter_map(Option::as_mut)
     }
 
+    /// The link for an address. An IPv4-mapped IPv6 address is looked up as plain IPv4.
     pub(super) fn at_address(&self, addr: SocketAddr) -> Option<usize> {
         self.by_address.get(&canonical(addr)).copied()
     }
@@ -95,10 +99,12 @@ impl Links {
         };
         self.of_session(origin, header.session).or_else(|| {
             let link_id = self.at_address(from)?;
+            // An alias is unused, so its frames go to the member's link that is in use.
             Some(self.get(link_id)?.alias_of.unwrap_or(link_id))
         })
     }
 
+    /// Adds a link under the lowest free id, and returns that id.
     pub(super) fn insert(&mut self, mut link: Link) -> usize {
         let link_id = match self.slots.iter().position(Option::is_none) {
             Some(free) => free,
@@ -138,6 +144,7 @@ impl Links {
         self.used_seq + 1
     }
 
+    /// Records that sequence numbers up to `seq` are used.
     pub(crate) fn reserve_seq(&mut self, seq: u64) {
         self.used_seq = self.used_seq.max(seq);
     }
@@ -147,7 +154,8 @@ impl Links {
         self.turn
     }
 
-    /// A link sent a frame, so the turn passes to the next one unless it `goes_on`.
+    /// A link sent a frame, so the turn passes to the next one unless it `goes_on`, as a link with
+    /// more counts to send does for a few frames.
     pub(super) fn pass_turn(&mut self, link_id: usize, goes_on: bool) {
         self.reserve_seq(self.get(link_id).map_or(0, |link| link.tx.next_seq - 1));
         let next = if goes_on { link_id } else { link_id + 1 };

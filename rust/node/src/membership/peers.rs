@@ -14,7 +14,11 @@
 //! addresses outside the peer set together get at most 100 replies per second. An address in the
 //! peer set also gets periodic hellos, whatever it has sent.
 //!
-//! When two addresses lead to one member, only one link is used, and the other is its *alias*.
+//! When two addresses lead to one member, only one link is used, and the other is its *alias*. A
+//! link is *configured* if its address is in the peer set, and *confirmed* once its peer has
+//! acknowledged a frame.
+//!
+//! `cx.due` caches when each link next has work, so it is invalidated whenever links change.
 // defines: link-4
 
 use std::collections::BTreeMap;
@@ -42,6 +46,7 @@ impl Membership {
         let mut wanted: Vec<SocketAddr> = set.iter().map(|a| canonical(*a)).collect();
         wanted.sort_unstable();
         wanted.dedup();
+        // Sorting first makes the same addresses survive the cap, whatever their order in `set`.
         cx.peers_left_out = wanted.len().saturating_sub(MAX_PEERS) as u64;
         if cx.peers_left_out > 0 {
             cx.stats.refused_peers += cx.peers_left_out;
@@ -58,6 +63,7 @@ impl Membership {
         }
         for addr in wanted {
             if let Some(link) = self.link_at_address(addr) {
+                // A provisional link whose address is now listed keeps its session.
                 link.configured = true;
             } else {
                 self.add_link(addr, true, cx);
@@ -98,6 +104,7 @@ impl Membership {
             .filter(|link| link.alias_of == Some(link_id))
         {
             link.alias_of = None;
+            // The peer has seen the other link's numbers, so this link continues above them.
             link.tx.next_seq = seq;
             link.handshake.hello_next_ns = now;
         }
@@ -149,12 +156,15 @@ impl Membership {
         if let Some(link) = self.links.get_mut(link_id) {
             link.handshake.unproven_in += bytes as u64;
             let known = link.handshake.peer_nonce == Some(hello.nonce);
+            // The hello shows that a member runs at the address, even if one had stopped there. A
+            // repeated hello on a live link is no news.
             if !known || !link.up {
                 link.presence = Presence::running(cx);
             }
             link.handshake.peer_nonce = Some(hello.nonce);
-            // Reply while either nonce has yet to be echoed. An echo may be lost, so also reply, at
-            // most every 50 ms, until the peer acknowledges a frame.
+            // Reply if the hello does not echo this member's nonce, or if this member has yet to
+            // echo the peer's. An echo may be lost, so also reply, at most every 50 ms, until the
+            // peer acknowledges a frame.
             let first = !known || link.handshake.echoed != Some(hello.nonce);
             let again = !link.confirmed && now >= link.handshake.replied_ns + cx.t.hello_min_ns / 2;
             if proven.is_none() || first || again {
@@ -164,6 +174,7 @@ impl Membership {
         if let Some(proved) = proven {
             self.prove(proved, name, header.session, cx);
         }
+        // Digests (hashes of counts, for repair) go only to a verified peer.
         if hello.wants_digests && self.links.get(link_id).is_some_and(Link::is_up) {
             self.events.push_back((link_id, LinkEvent::WantsDigests));
         }
@@ -177,7 +188,8 @@ impl Membership {
         }
     }
 
-    /// Notes that a peer has announced its stop, under each of its addresses.
+    /// Notes that a peer has announced its final stop, under each of its addresses. A usage export
+    /// then knows that the silent peer has no further counts.
     pub(super) fn on_stop(&mut self, link_id: usize, cx: &Context) {
         for link in self.links.iter_mut() {
             if link.id == link_id || link.alias_of == Some(link_id) {
@@ -192,6 +204,7 @@ impl Membership {
     /// Installs a newly verified session on a link.
     fn prove(&mut self, link_id: usize, name: Origin, session: u32, cx: &mut Context) {
         let now = cx.now.mono_ns;
+        // The link has this session already, so only the nonce can be new.
         if let Some(link) = self.links.get(link_id)
             && link.is_peer(name.node, name.incarnation, session)
         {
@@ -227,6 +240,7 @@ impl Membership {
             since_ns: now,
             has_left: false,
         };
+        // Nothing that was known of the previous peer applies to the new one.
         link.confirmed = false;
         link.tx.restart();
         link.rx = Rx::default();
@@ -256,7 +270,8 @@ impl Membership {
     }
 
     /// Handles a peer with the same incarnation and session but a new nonce. It may be a new
-    /// process whose session was not raised, so its sequence numbers start again.
+    /// process whose session was not raised, so its sequence numbers start again. Does nothing if
+    /// the nonce is unchanged.
     fn restarted_in_place(&mut self, link_id: usize, cx: &mut Context) {
         let Some(link) = self.links.get_mut(link_id) else {
             return;
@@ -280,7 +295,9 @@ impl Membership {
     /// Resolves two links that lead to one member. True if `new` takes over from `old`.
     ///
     /// A configured link beats a provisional one, and otherwise the old link stays while it is up.
-    /// A provisional link that loses is removed, but a configured one must remain.
+    /// A provisional link that loses is removed, but a configured one must remain, since its
+    /// address is in the peer set. An old link then only loses its session, and a new link becomes
+    /// an alias.
     fn prefer(&mut self, new: usize, old: usize, cx: &mut Context) -> bool {
         let is_new_configured = self.links.get(new).is_some_and(|link| link.configured);
         let is_old_configured = self.links.get(old).is_some_and(|link| link.configured);
@@ -316,6 +333,7 @@ impl Membership {
         }
         cx.due.invalidate();
         link.up = true;
+        // The peer may have missed this member's status and counts while the link was down.
         link.status.resend();
         link.caught_up = false;
         link.handshake.hello_wait_ns = cx.t.hello_min_ns;
@@ -324,7 +342,8 @@ impl Membership {
         let Some(name) = link.origin() else {
             return;
         };
-        // With infrequent keepalives, the link id spreads them evenly over their period.
+        // In a large cluster, keepalives may be `slow` intervals apart. The link id then spreads
+        // the links' keepalives evenly over that period.
         link.keepalive_next_ns = now + cx.t.idle_heartbeat_ns * (1 + link_id as u64 % link.slow);
         if let Some(peer) = link.peer.as_mut() {
             peer.since_ns = now;
@@ -404,7 +423,7 @@ impl Membership {
         }
     }
 
-    /// Whether a peer has been up for a while and was heard recently.
+    /// Whether a peer has been up for 2 s, and was heard in the last 2 s.
     pub(super) fn is_settled(link: &Link, cx: &Context) -> bool {
         let now = cx.now.mono_ns;
         let since = link.up_since_ns().unwrap_or(now);
@@ -440,10 +459,12 @@ impl Membership {
         cx.due.invalidate();
         link.up = false;
         link.confirmed = false;
+        // Replication must know from where in its log of counts frames were unacknowledged.
         let in_flight = link.tx.oldest_range();
         link.handshake.hello_next_ns = cx.now.mono_ns;
         link.handshake.hello_wait_ns = cx.t.hello_min_ns;
         link.tx.forget();
+        // Whether the peer's keepalives are infrequent is learnt again from its next frame.
         link.sparse = false;
         let addr = link.addr;
         let node = link.node().unwrap_or(0);

@@ -7,6 +7,9 @@
 //! reach both ends, the one with the lowest node id relays the announcer's rows, naming their
 //! origin explicitly. Relaying stops when the announcements do. A member that uses forwarding, in
 //! which rows travel through random peers anyway, announces nothing.
+//!
+//! A *link* is the state for one peer address, and an *origin* is one run of a member. A link is an
+//! *alias*, and unused, if another link leads to the same member.
 
 use gabion_wire::{Heard, Origin};
 
@@ -44,7 +47,8 @@ fn cannot_reach(link: &Link, other: &Link, now_ns: u64) -> bool {
 }
 
 impl Membership {
-    /// The configured peers with which this member lacks two-way contact.
+    /// The configured peers with which this member lacks two-way contact. A peer that has never
+    /// answered has no known node id, and is named by a hash of its address.
     fn unreached(&self, cx: &Context) -> Vec<u64> {
         let now = cx.now.mono_ns;
         self.links
@@ -71,6 +75,7 @@ impl Membership {
         self.relays.unreached = unreached;
         if has_new {
             let now = cx.now.mono_ns;
+            // The keepalives become due now, so the cached deadlines of links are out of date.
             cx.due.invalidate();
             for link in self.links.iter_mut().filter(|link| link.up) {
                 link.keepalive_next_ns = now;
@@ -127,6 +132,7 @@ impl Membership {
                 cx.due.invalidate();
                 let more = wanted.iter().any(|o| !link.relaying.relay_of.contains(o));
                 link.relaying.relay_of = wanted;
+                // The event lets the peer be offered the rows that it has missed so far.
                 if more {
                     self.events.push_back((to, LinkEvent::RelaysMore));
                 }
@@ -177,20 +183,22 @@ impl Membership {
             .collect()
     }
 
-    /// Whether a link's peer has just stopped acknowledging.
+    /// Whether a link's latest timeout is the one at which its peer becomes unreachable.
     pub(crate) fn became_unreached(&self, link_id: usize) -> bool {
         self.links
             .get(link_id)
             .is_some_and(|link| link.tx.time_outs() == UNREACHED_TIME_OUTS)
     }
 
-    /// Adds this member's unreachable peers and its ordinal to a keepalive.
+    /// Adds this member's unreachable peers and its ordinal to a keepalive, if they fit. The
+    /// *ordinal* is its configured number under strict pacing, which peers check for duplicates.
     pub(crate) fn plan_reach(&mut self, link_id: usize, plan: &mut Plan) {
         let Some(link) = self.links.get_mut(link_id) else {
             return;
         };
         let names = self.relays.unreached.clone();
-        // When the list becomes empty it is sent once more, so that relaying stops at once.
+        // When the list becomes empty, the next keepalive says so, and relaying stops at once. If
+        // that list does not fit or is lost, relaying stops when the last announcement expires.
         let was_announced =
             std::mem::replace(&mut link.relaying.announced_unreached, !names.is_empty());
         // The section has a head of up to 4 bytes, and 8 bytes per name.

@@ -21,8 +21,8 @@ pub struct Standing {
     pub members: usize,
     /// Its rank by node id and incarnation, from 0. Members that see the same peers agree on it.
     pub place: usize,
-    /// The time for an update to reach the furthest live member: one send interval plus half a
-    /// round trip, nanoseconds.
+    /// The time for an update to reach the furthest live member, in nanoseconds: one send interval
+    /// plus half a round trip.
     pub news_ns: u64,
 }
 
@@ -64,7 +64,8 @@ impl Membership {
         }
     }
 
-    /// This member's rank. `floor_ns` is the minimum interval between send rounds.
+    /// This member's rank. `floor_ns` is the minimum interval between the rounds in which it sends
+    /// its counts, and so how long an urgent update may wait.
     pub(crate) fn standing(&self, floor_ns: u64, cx: &Context) -> Standing {
         let me = (cx.me.node, cx.me.incarnation);
         let mut standing = Standing {

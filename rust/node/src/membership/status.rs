@@ -2,15 +2,16 @@
 //! this member's.
 //!
 //! A member sends its status when a link comes up, when it starts to leave, and when a field that
-//! peers need changes, such as its key fingerprint, host clock offset or snapshot state. An idle
-//! link therefore normally carries none. A lost status is resent, and a status that arrives after a
-//! newer one is ignored.
+//! peers need changes, such as its key fingerprint, its host clock offset or the state of a
+//! *snapshot*, the bulk copy of counts for a starting member. An idle link therefore normally
+//! carries none. A lost status is resent, and a status that arrives after a newer one is ignored.
 //!
 //! Received statuses reveal peers with an older release, or with another *counter secret*. That
 //! secret hashes requests into counter keys, and the *key fingerprint* identifies it.
 //!
-//! A *limit digest* is a hash of one limiter's settings. Comparing these shows which limiters a
-//! peer enforces, and whether their settings differ. Each member still enforces its own limits.
+//! A *limiter* is a rule's set of counters, and a *link* is the state for one peer address. A
+//! *limit digest* is a hash of one limiter's settings. Comparing these shows which limiters a peer
+//! enforces, and whether their settings differ. Each member still enforces its own limits.
 // spec: link-17
 
 use std::collections::BTreeMap;
@@ -33,6 +34,7 @@ const LEGACY_RENEW_NS: u64 = 60 * SECOND;
 
 /// How a peer's status relates to its last one.
 pub(crate) struct StatusChange {
+    /// It is the first status of the peer's session.
     pub(crate) is_first: bool,
     /// Its limiters have changed, and it lists them again. spec: link-20
     pub(crate) has_reloaded: bool,
@@ -87,7 +89,8 @@ impl Membership {
         }
     }
 
-    /// Starts a status with membership's fields, if one is due on the link and `bytes` fit.
+    /// Starts a status with membership's fields, if one is due on the link and `bytes` fit. The
+    /// caller fills in the fields of the other components.
     pub(crate) fn take_status(
         &mut self,
         link_id: usize,
@@ -102,12 +105,17 @@ impl Membership {
         link.status.owed = false;
         let mut status = Status::default();
         status.key_fingerprint = self.key_fingerprint;
+        // Only what this member heard itself is passed on, so a report cannot circulate for ever.
         let legacy_ns = self.legacy.heard_until_ns.saturating_sub(cx.now.mono_ns);
         status.legacy_for_s = u32::try_from(legacy_ns / SECOND).unwrap_or(u32::MAX);
         Some(status)
     }
 
     /// Compares a peer's limit digests with this member's, and warns about differences.
+    ///
+    /// The digest `UNLISTED` stands for a limiter that a member does not enforce together with its
+    /// peers: a local rule, or a removed rule whose counts are kept. Such a limiter is not
+    /// compared.
     pub(crate) fn on_limits(
         &mut self,
         link_id: usize,
@@ -155,7 +163,9 @@ impl Membership {
         for link in self.links.iter_mut() {
             let differences = std::mem::take(&mut link.differences);
             let enforces = std::mem::take(&mut link.enforces);
-            // The map keeps the last digest of each limiter.
+            // A shared limiter has this member's digest, unless `differing` overwrites that with
+            // the peer's. `not_here` adds the limiters that only the peer has. With `false`,
+            // `listed_name` gives the current wire name, and not that of release 0.1.
             let mut digests = BTreeMap::new();
             for (index, is_shared) in (0..limiters.len()).zip(enforces) {
                 if is_shared {
@@ -175,6 +185,10 @@ impl Membership {
     }
 
     /// Stores a peer's status and returns how it relates to the last; `None` if it is out of date.
+    ///
+    /// `seq` is the number of its frame, and `lookups` has the hashes of the peer's lookups (the
+    /// operator's lists of keys). A status's *revision* changes with each reload that changes the
+    /// peer's limiters.
     pub(crate) fn keep_status(
         &mut self,
         link_id: usize,
@@ -198,6 +212,7 @@ impl Membership {
         }
         let until_ns = cx.now.mono_ns + u64::from(status.legacy_for_s) * SECOND;
         self.legacy.reported_until_ns = self.legacy.reported_until_ns.max(until_ns);
+        // The peer has handed over all its counts, and will count no more.
         if status.has_stopped() {
             self.on_stop(link_id, cx);
         }
