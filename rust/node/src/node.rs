@@ -18,6 +18,10 @@
 //! - `reload`, `retention` and `retirement` deal with limiters and members that come and go.
 //! - `channels`, `parcels` and `detours` carry messages between two members.
 //! - `status` and `exports` report on the node.
+//!
+//! A *limiter* is a rule's set of counters, a *row* is one count, and the *store* (`cx.cells`) has
+//! every count that the node knows. The *bound* is the node's estimate of how many hits the cluster
+//! may admit beyond a limit.
 
 mod bans;
 mod channels;
@@ -57,10 +61,17 @@ use crate::stalls::Stalls;
 
 /// One member's replication state machine. The crate documentation shows how to drive it.
 pub struct Node {
+    /// What all components share: the settings, the time, the store, pending effects and
+    /// statistics.
     cx: Context,
+    /// The links, with their handshakes, acks and failure detection.
     membership: Membership,
+    /// Decides when local counts are sent, and resends lost ones. Also transfers *snapshots*, the
+    /// bulk copies of counts for a member that starts.
     replication: Replication,
+    /// Compares hashes of counts (*digests*) with peers, and fetches the counts that differ.
     repair: Repairer,
+    /// Optionally spreads counts through a few random peers, instead of sending them to all.
     forwarding: Forwarding,
     /// The replicated values that are not counts, such as resets, flags and bans.
     registers: Registers,
@@ -70,7 +81,9 @@ pub struct Node {
     received_denials: Vec<(u64, Denials)>,
     /// The reliable message streams to peers, for exact limits.
     channels: Channels,
+    /// Single messages to and from peers, which are not resent.
     parcels: parcels::Queues,
+    /// Aligns *cluster time* with the peers, so that their windows begin together.
     clock: Clock,
     /// Decides when the counts of departed origins can be merged.
     compactor: Compactor,
@@ -99,7 +112,8 @@ pub struct Node {
     /// Tells peers that the limiters have changed. It is 0 at first, and then counts from 1 to 255
     /// and round again. spec: link-20
     revision: u8,
-    /// The digests of this member's lookups, which are sent with its status.
+    /// The hashes of this member's lookups (the operator's lists of keys), which are sent with its
+    /// status.
     lookups: Vec<gabion_wire::internal::LookupDigest>,
 }
 
@@ -161,6 +175,7 @@ impl Node {
         self.advance_to(now);
         self.membership.start_session(session, &mut self.cx);
         self.dispatch_events();
+        // Origins may depart while the links are down, so peers are asked for all digests again.
         self.repair.restart_full_lists();
         self.cx.leaving = false;
         self.handing_over = false;
@@ -179,6 +194,7 @@ impl Node {
                 count,
             } => self.on_own(limiter, key, epoch, count),
             Input::Peers(set) => {
+                // This needs the links of the removed addresses, so it comes before `on_peers`.
                 self.forget_unlisted_stops(set);
                 self.membership.on_peers(set, &mut self.cx);
                 self.dispatch_events();
@@ -218,6 +234,7 @@ impl Node {
         self.advance_to(now);
         self.handing_over = true;
         self.membership.announce_status(&mut self.cx);
+        // Orphans are limiters that no remaining peer has. Their counts exist only here.
         let has_orphans = self.retain_orphans();
         self.begin_hand_over(has_orphans);
     }
@@ -240,9 +257,9 @@ impl Node {
         self.cx.now = now;
     }
 
-    /// Stretches the ack delay when send rounds are far apart, as in a large cluster, so that acks
-    /// are piggybacked on the next round instead of needing their own frames. An ack then waits up
-    /// to 1.25 rounds, and at most 250 ms. spec: link-7, rep-3
+    /// Stretches the ack delay when the rounds in which counts are sent are far apart, as in a
+    /// large cluster, so that acks are piggybacked on the next round instead of needing their own
+    /// frames. An ack then waits up to 1.25 rounds, and at most 250 ms. spec: link-7, rep-3
     fn pace_acks(&mut self) {
         let floor_ns = Replication::floor_ns(&self.forwarding, &self.cx);
         let next_round_ns = (floor_ns.saturating_mul(5) / 4).min(self.cx.t.rto_max_ns / 4);
@@ -276,6 +293,7 @@ impl Node {
                     self.compactor.note_alive(new.incarnation, now);
                 }
                 LinkEvent::Up(_) => {
+                    // The new peer may have exact rules, or counts that this member lacks.
                     self.review_channel(link_id);
                     self.pace_acks();
                     self.replication
@@ -284,7 +302,9 @@ impl Node {
                         .request_full_list(&mut self.membership, &mut self.cx);
                 }
                 LinkEvent::Down { node, restarts, .. } => {
-                    // A new nonce is usually the same process. If not, the channel times out.
+                    // `restarts` means that the peer's session has come back with a new handshake
+                    // nonce. That is usually the same process, so the channel stays. If not, the
+                    // channel times out.
                     if !restarts {
                         self.close_channel(link_id);
                     }
@@ -295,7 +315,9 @@ impl Node {
                 }
                 LinkEvent::TimedOut(lost) => {
                     self.on_lost(link_id, &lost);
-                    // Upkeep announces the peer as unreachable, so that a relay takes over at once.
+                    // Upkeep, which otherwise runs once a second, announces the peer as
+                    // unreachable. Another member then relays this member's counts to the peer at
+                    // once.
                     if self.membership.became_unreached(link_id) {
                         self.timers.run_upkeep_at(now);
                     }

@@ -16,6 +16,10 @@
 //!   spec: ban-13
 //! - Denials only inform operators of which keys are being denied. Each member sends its own
 //!   directly to its peers.
+//!
+//! A *lifting* ends a ban early, and is written as a ban of length 0. A `Dated` is the packed word
+//! of start time and length, and a `Scope` names a rule's counters. Registers are logged in order
+//! of change, and `Node::orders_head` is the position of the latest entry in that log.
 
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
@@ -33,6 +37,7 @@ impl Node {
     pub fn publish_ban(&mut self, subject: (Scope, Key), ban: Dated) {
         let (scope, key) = subject;
         let tombstones = self.registers.tombstones();
+        // The key's stored ban, if any. Its word is in the field `forgiven`.
         let known = tombstones.resets(key, scope.0, 0).next();
         let until_ms = match ban.until_ms() {
             // A lifting has no end of its own. It must outlast the ban that it ends, or a peer
@@ -54,11 +59,12 @@ impl Node {
     /// Sends this member's denials of a key to its peers, and to those that join while the key is
     /// recent or banned.
     ///
-    /// The caller (the pump) limits this traffic. At an interval of 500 ms for each 32 peers, it
-    /// publishes up to 2,048 / min(peers, 32) of the keys that the member has denied since, each
-    /// with the member's own count. The log keeps the last 8,192 keys. Each link sends the log as
-    /// it sends the registers, but after all other content, and nobody forwards it. The receiving
-    /// pump adds up the latest count of each peer, for up to 32,768 pairs of key and peer.
+    /// The caller limits this traffic. That is the *pump*, which connects the node to the counters
+    /// that decide requests. At an interval of 500 ms for each 32 peers, the pump publishes up to
+    /// 2,048 / min(peers, 32) of the keys that the member has denied since, each with the member's
+    /// own count. The log keeps the last 8,192 keys. Each link sends the log as it sends the
+    /// registers, but after all other content, and nobody forwards it. The receiving pump adds up
+    /// the latest count of each peer, for up to 32,768 pairs of key and peer.
     // spec: ban-8
     pub fn publish_denials(&mut self, denials: Denials, ban: Dated) {
         self.denials.push(denials, ban.until_ms());
@@ -125,7 +131,7 @@ impl Node {
 
     /// Merges a peer's entries. An entry from a clock that is far ahead is dropped, since it would
     /// beat every later command. An exemption disables limits, so it needs authenticated gossip.
-    /// spec: ban-14
+    /// The entries are merged so that they are not sent back to that peer. spec: ban-14
     pub(super) fn on_manual(&mut self, link_id: usize, mut entries: Vec<ManualEntry>) {
         let now_ms = self.cx.now.cluster_ns / MS;
         entries.retain(|ManualEntry { manual, .. }| {

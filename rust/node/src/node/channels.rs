@@ -9,6 +9,10 @@
 //!
 //! A link has a channel while it is up, both ends have exact rules or *slots* (limits on requests
 //! in flight), and they share the secret that counter keys are hashed with.
+//!
+//! A channel is *open* once the peer has answered. If the peer then acknowledges nothing for 250
+//! ms, it is *silent*: this member gives up on it, and its keys move to other owners. A *link* is
+//! the state for one peer address, and an *origin* is one run of a member.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -28,6 +32,7 @@ use crate::ownership::{Event, ExactStatus, Inexact, Outgoing, Owner, Ownership, 
 /// The channels of a node. There are none unless it has exact rules.
 #[derive(Debug, Default)]
 pub(super) struct Channels {
+    /// Whether this member has exact rules or slots.
     pub(super) is_enabled: bool,
     /// The channels by link id, and the link ids by member id.
     by_link: BTreeMap<usize, Channel>,
@@ -35,9 +40,13 @@ pub(super) struct Channels {
     /// The latest generation of any channel. A generation numbers one start of a channel's stream.
     /// It survives a reset, so that new channels supersede old ones at the peers.
     generation: u64,
+    /// Whether a peer has given up on this member since the last reset. The caller then starts the
+    /// protocol again, since this member's keys may have moved.
     was_given_up: bool,
+    /// How often this member has given up on a peer, and the address of the last such peer.
     peer_timeouts: u64,
     last_silent: Option<SocketAddr>,
+    /// The openings, closings and messages of all channels, until the caller polls them.
     events: VecDeque<Event>,
 }
 
@@ -51,6 +60,7 @@ impl Channels {
         self.by_link.get(&link_id).map(|channel| channel.is_silent)
     }
 
+    /// Whether a message on a link's channel should have been acknowledged by now.
     pub(super) fn is_overdue(&self, link_id: usize, now_ns: u64) -> bool {
         let channel = self.by_link.get(&link_id);
         channel.is_some_and(|channel| channel.is_overdue(now_ns))
@@ -81,6 +91,7 @@ impl Node {
                 last_silent: self.channels.last_silent,
                 ..Channels::default()
             };
+            // The status tells peers whether this member keeps channels.
             self.membership.announce_status(&mut self.cx);
             for link_id in 0..self.membership.links().len() {
                 self.review_channel(link_id);
@@ -127,6 +138,8 @@ impl Node {
     }
 
     /// Queues messages. Call [`Node::publish_all`] first if any is [`Outgoing::after_counts`].
+    ///
+    /// A message for a peer without an open channel is dropped, since a new channel starts afresh.
     pub fn send_messages(&mut self, messages: impl Iterator<Item = Outgoing>) {
         for out in messages {
             let Some(&link_id) = self.channels.link_of.get(&out.to) else {
@@ -141,7 +154,8 @@ impl Node {
                 continue;
             };
             // A key's new owner must know this member's hits before it grants anything, so such a
-            // message waits until the peer has acknowledged all published rows.
+            // message waits until the peer has acknowledged the log of published counts up to its
+            // present end.
             if out.after_counts {
                 channel
                     .deferred
@@ -156,6 +170,8 @@ impl Node {
     /// Pings the next peer by member id, so that a death is noticed without traffic. spec: exa-12
     pub fn ping_successor(&mut self) {
         let all = &self.channels.link_of;
+        // The first open channel after this member's id, wrapping round. Each member thus watches
+        // one peer, and is watched by another.
         let mut ring = all.range(self.member_id()..).chain(all);
         let next = ring.find(|(_, link_id)| self.channels.by_link[*link_id].is_open());
         let ping = next.map(|(&to, _)| Outgoing {
@@ -225,7 +241,7 @@ const SETTLE_NS: u64 = SECOND;
 const SUSPECT_NS: u64 = 10 * SECOND;
 
 /// Whether a link's peer is of a release that serves queued requests in order of arrival, and so
-/// ignores `fair_by`.
+/// ignores `fair_by`, the option that serves groups of requests in turn.
 fn is_unfair(link: &Link) -> bool {
     let release = link.release();
     link.is_up() && release.is_some_and(|release| release < RELEASE_WITH_TENANTS)
@@ -262,6 +278,7 @@ impl Node {
         }
         channels.close(link_id);
         if let Some(member) = member {
+            // The member has moved to this link from another address, and has only one channel.
             if let Some(&other) = channels.link_of.get(&member) {
                 channels.close(other);
             }
@@ -272,12 +289,15 @@ impl Node {
         self.cx.due.invalidate();
     }
 
-    /// Closes the channel of a link that went down, even if it has come back up since.
+    /// Closes the channel of a link that went down, even if it has come back up since. Also drops
+    /// the link's unsent parcels, the single messages that travel outside a channel.
     pub(super) fn close_channel(&mut self, link_id: usize) {
         self.parcels.forget(link_id);
         self.channels.close(link_id);
     }
 
+    /// Passes a received *segment*, the part of a frame with a channel's messages and ack, to the
+    /// link's channel.
     pub(super) fn on_segment(&mut self, link_id: usize, segment: Segment) {
         if let Some((channel, mut env)) = self.channel(link_id) {
             let is_given_up = channel.is_given_up(&segment);
@@ -318,6 +338,9 @@ impl Node {
     ///
     /// Joins, departures and reloads delay requests but keep their verdicts. So only a disturbance
     /// that lasts, or that was not announced, counts against a rule. spec: exa-14
+    ///
+    /// The *roster* has the owners that this member knows of, and is *agreed* if all peers have
+    /// announced the same owners. A rule gets the first reason that applies.
     #[doc(hidden)]
     pub fn exact_status(&self, ownership: &Ownership, now: Now) -> ExactStatus {
         let roster = ownership.roster();
@@ -346,6 +369,7 @@ impl Node {
             rules.push((name, RuleStatus { inexact }));
         }
         let owners = roster.all_owners().map(|(member, rules)| {
+            // Every owner but this member has a channel, and so a link.
             let link = self.link_to(member);
             let origin = link.and_then(Link::origin).unwrap_or(self.cx.me);
             Owner {

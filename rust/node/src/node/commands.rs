@@ -11,6 +11,11 @@
 //! Tombstones also record retired origins and retained limiters, so those arrive here as well. A
 //! retired origin is a past run of a member whose counts are compacted, and a retained limiter is a
 //! removed rule whose counts are kept. Released names call a command an *order*.
+//!
+//! Registers are logged in the order of their changes, so callers poll for news by *log position*
+//! (`place`). A *limiter* is a rule's set of counters, and an *epoch* is one of its time buckets.
+//! The *pump* is the node's caller, which copies counts to and from the *counter table*, where a
+//! key's *row* decides its requests.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +47,8 @@ impl Node {
         }
     }
 
-    /// Sets a flag (`gabion_rule::flag_name`); `None` restores its declared default.
+    /// Sets a flag (`gabion_rule::flag_name`) to be on for a `share` of the keys; `None` restores
+    /// its declared default.
     ///
     /// Flags can disable limits, so they replicate only over authenticated gossip. Without signing
     /// keys, a change applies to this member only, and the result says so. The change then lasts
@@ -148,7 +154,8 @@ impl Node {
         self.merge_without_echo(link_id, |node| {
             follow_ups = node.apply_tombstones(tombstones)
         });
-        // The sender does not have these, so they must go to it as well.
+        // The follow-ups are resets that this member has derived. The sender does not have them, so
+        // they are applied outside `merge_without_echo` and go to the sender as well.
         self.apply_tombstones(&follow_ups);
     }
 
@@ -191,6 +198,7 @@ impl Node {
         if resets.len() > self.registers.tombstones().resets_left() {
             return Err(OrderError::TooManyResets);
         }
+        // The resets forgive this member's unpublished hits too, so peers must get those hits.
         self.replication
             .publish_all(&mut self.forwarding, &mut self.cx);
         self.merge_tombstones(&resets);
@@ -211,8 +219,8 @@ impl Node {
         self.cx.outbox.take_resets()
     }
 
-    /// The keys whose own count a peer or a file has raised since the last call. Their rows may
-    /// lack those hits. spec: pmp-12
+    /// The keys for which a peer or a file had a higher count of this member's own hits than the
+    /// node did, since the last call. Their rows may lack those hits. spec: pmp-12
     #[doc(hidden)]
     pub fn take_returned_keys(&mut self) -> Vec<(RuleIdx, Key)> {
         self.cx.outbox.take_returned()
@@ -221,6 +229,8 @@ impl Node {
     /// The cluster time of a key's latest reset, in milliseconds.
     #[doc(hidden)]
     pub fn last_reset_ms(&self, limiter: RuleIdx, key: Key) -> Option<u64> {
+        // A token bucket's resets are stored under the wire name of its time slots. `series` is a
+        // sample slot, whose epoch selects that name. For a window, any epoch gives its name.
         let series = self.cx.limiters.series(limiter);
         let epoch = series.map_or(0, |series| series.epoch());
         let name = self.cx.limiters.wire_name(limiter, epoch)?;
@@ -254,6 +264,8 @@ impl Node {
 
     /// Sets whether saved counts are still being restored. Meanwhile this member retires no origins
     /// itself, but still applies the retirements that it receives.
+    ///
+    /// Retiring an origin merges the counts that are known here, which are incomplete until then.
     pub fn set_restoring(&mut self, restoring: bool) {
         self.restoring = restoring;
         self.review_tombstones();
@@ -286,8 +298,8 @@ impl Node {
         let mut follow_ups = Vec::new();
         for tombstone in tombstones {
             match *tombstone {
-                // A reset with an expiry of 0 is only the state file's encoding of a base (see
-                // `saved`), and forgives nothing.
+                // A reset with an expiry of 0 forgives nothing. It is the state file's encoding of
+                // a *base*, the hits that an earlier reset took out of a row (see `saved`).
                 Tombstone::Reset(KeyReset { until_ms: 0, .. }) => {} // a saved base
                 Tombstone::Reset(reset) => {
                     follow_ups.extend(self.apply_reset(reset).into_iter().map(Tombstone::Reset))
@@ -303,7 +315,8 @@ impl Node {
             }
         }
         if !retired.is_empty() {
-            // Retiring moves counts between origins, so running snapshots must start over.
+            // Retiring moves counts between origins, so the bulk copies of counts (snapshots) that
+            // are being sent to peers must start over.
             self.cx.cells.retire(retired, self.cx.me);
             self.replication.rescan_snapshots();
         }
@@ -318,6 +331,7 @@ impl Node {
         if !self.store_tombstone(Tombstone::Reset(reset)) {
             return Vec::new();
         }
+        // A reset of a limiter that this member lacks is only stored and passed on.
         let Some(limiter) = limiter else {
             return Vec::new();
         };
@@ -338,7 +352,8 @@ impl Node {
     }
 
     /// Publishes an own count that a peer or a file has raised. If the key was reset, its row must
-    /// be rebuilt as well.
+    /// be rebuilt as well. `id` is the count's record in the store, and `shelf` groups the records
+    /// of one limiter and epoch.
     pub(super) fn own_count_returned(&mut self, shelf: u32, id: u32) {
         self.replication
             .queue(shelf, id, &mut self.forwarding, &mut self.cx);

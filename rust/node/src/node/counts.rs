@@ -11,7 +11,19 @@
 //! make up a *shelf* of the store. A cell, named by its `id`, holds every origin's count of one
 //! key.
 //!
-//! For a token bucket, the epoch is a time slot and the count is an encoded [`Record`].
+//! For a token bucket, the epoch is a time slot and the count is an encoded [`Record`]. A *limiter*
+//! is a rule's set of counters, an *epoch* is a time bucket, and this *incarnation* is this run of
+//! this member.
+//!
+//! Three more terms select branches here:
+//!
+//! - A row is *deferred* if its sender held it back for longer than usual, so that more hits share
+//!   one update. Its increase then does not show the key's rate.
+//! - A total is *undated* if it rose by hits that may be old. Under a token bucket such hits must
+//!   not be charged as if they were new.
+//! - A link is *caught up* once neither side lacks earlier counts. Until then, and during a
+//!   *repair* (a request for rows that a comparison of hashes showed to be missing), old rows
+//!   arrive.
 
 use std::cmp::Ordering;
 
@@ -44,7 +56,8 @@ impl Batch {
 }
 
 impl Node {
-    /// Handles [`Input::Own`].
+    /// Handles [`Input::Own`]: raises this member's count of a key, and queues it for publication.
+    /// A count for an epoch that has expired or is too far ahead is dropped.
     pub(super) fn on_own(&mut self, limiter: RuleIdx, key: Key, epoch: u64, count: u32) {
         if self.cx.classify_epoch(limiter, epoch) != Some(Ordering::Equal) {
             self.cx.stats.drop_own += 1;
@@ -69,6 +82,7 @@ impl Node {
             let has_gathered = self.replication.deferred.has_gathered(shelf, id, &self.cx);
             let before = if has_gathered { cell.own } else { cell.emitted };
             let jump = hits_between(epoch, before, count);
+            // `NO_ORIGIN` stands for this member.
             self.note_flow(limiter, NO_ORIGIN, hits, jump);
             self.replication.deferred.note_hit(&self.cx);
             self.replication
@@ -100,7 +114,8 @@ impl Node {
         let Some(peer) = self.membership.links().get(link_id).and_then(Link::origin) else {
             return;
         };
-        // A sender names itself as the origin only for rows that it has deferred.
+        // A section without an origin has its sender's own rows. A sender names itself only for
+        // rows that it has deferred, and it may then be holding back more.
         if scope.origin == Some(peer) {
             self.replication.deferred.note_arrival(self.cx.now.mono_ns);
         }
@@ -119,6 +134,9 @@ impl Node {
 
     /// Merges the rows of one origin, and relays the increases to peers that the origin cannot
     /// reach.
+    ///
+    /// The peer's hits leave less quota, which can make a key's unpublished local hits urgent, so
+    /// each key that rose is evaluated again (`requeue`).
     fn take_rows(
         &mut self,
         link_id: usize,
@@ -211,9 +229,9 @@ impl Node {
         }
     }
 
-    /// Merges a forwarded section, which has rows of many origins, and passes its increases on. A
-    /// member does this whatever its own fanout, so that members with different settings
-    /// interoperate. spec: dis-1, dis-12, dis-13
+    /// Merges a forwarded section, which has rows of many origins, and passes its increases on to
+    /// random peers. A member does this even if it sends its own rows to every peer, so that
+    /// members with different settings interoperate. spec: dis-1, dis-12, dis-13
     pub(super) fn on_spread(&mut self, link_id: usize, spread: &Spread<'_>) {
         let now = self.cx.now.mono_ns;
         let rows = spread.rows().count() as u64;
@@ -231,6 +249,7 @@ impl Node {
         // The section refers to origins by number, and 0 is its sender.
         let names: Vec<Origin> = std::iter::once(sender).chain(spread.origins()).collect();
         let before = self.cx.stats.rows_raised;
+        // Rows that answer this member's repair request are passed on only at a limited rate.
         let answer = self.repair.is_answer(link_id, limiter, spread.epoch);
         let forward = self.forwarding.may_forward(rows, answer, now);
         let mut rises = self.take_spread(shelf, spread, &names, forward);
@@ -246,6 +265,7 @@ impl Node {
             }
         }
         let raised = self.cx.stats.rows_raised - before;
+        // Credits the rows to a pending *whole* repair, which covers all origins of the shelf.
         self.repair.whole_progressed(
             link_id,
             limiter,
@@ -299,6 +319,9 @@ impl Node {
 
     /// Merges the forwarded counts of one key: `own` for this incarnation, and `counts` for other
     /// origins. Afterwards `counts` has only the origins that rose, each with its increase in hits.
+    ///
+    /// With `forward`, the increases count as recent and are passed on, except for those of an
+    /// *archive*, the merged counts of departed origins.
     fn take_key(
         &mut self,
         shelf: u32,
@@ -307,7 +330,8 @@ impl Node {
         counts: &mut Vec<(OriginIdx, u32)>,
         forward: bool,
     ) {
-        // A new cell is charged to its first remote origin's share, unless it has local hits.
+        // Each origin may create only a share of the store's cells. A new cell counts towards that
+        // of its first remote origin, unless it has local hits.
         let creator = counts.first().map(|(origin, _)| *origin);
         let creator = if own > 0 { None } else { creator };
         let all = counts.clone();
@@ -419,8 +443,8 @@ impl Node {
         }
     }
 
-    /// Re-evaluates whether a key's unpublished hits are urgent, given a debt of `used` hits in the
-    /// `current` slot.
+    /// Re-evaluates whether a key's unpublished hits are *urgent*, and so go out in the next send
+    /// round. Its token bucket lacks `used` tokens in the `current` slot.
     pub fn reconsider(&mut self, limiter: RuleIdx, key: Key, current: Slot, used: u64) {
         for back in 0..=WAITING_SLOTS {
             let slot = current.at(current.start_ns.saturating_sub(back * current.width_ns));
@@ -440,8 +464,8 @@ impl Node {
         self.cx.outbox.take_undated((limiter, key, epoch))
     }
 
-    /// Records that a count was dropped between the table and the node. The limiter's bound allows
-    /// for that until the epoch stops counting. spec: bnd-13
+    /// Records that a count was dropped on its way between the node and the table that decides
+    /// requests. The limiter's bound allows for that until the epoch stops counting. spec: bnd-13
     pub fn note_loss(&mut self, limiter: RuleIdx, epoch: u64) {
         if usize::from(limiter) < self.cx.limiters.len() {
             self.cx.cells.note_loss(limiter, epoch);

@@ -9,6 +9,9 @@
 //! works as before, and the replay window drops whichever copy arrives second.
 //!
 //! A relay uses only links that need no detour themselves, so a detour has exactly two hops.
+//!
+//! A *link* is the state for one peer address. Envelopes travel as *parcels*, single messages that
+//! go out in a link's next frame. `touch` updates a link's deadline, so that it sends them at once.
 
 use gabion_wire::internal::{Envelope, Parcel, Piece, RELEASE_WITH_DETOURS};
 use gabion_wire::peek_header;
@@ -55,6 +58,8 @@ impl Node {
         let turn = link.detour.turn.wrapping_add(usize::from(is_unanswered));
         let relay = relays[turn % relays.len()];
         let now_ns = self.cx.now.mono_ns;
+        // The envelope also says for how long this member wants copies in return. If an ack is
+        // overdue, the peer's frames may be the ones that are lost.
         let owes_ack = self.channels.is_overdue(link_id, now_ns);
         for (piece, bytes) in pieces(frame) {
             let envelope = Envelope {
@@ -85,6 +90,9 @@ impl Node {
     }
 
     /// Handles an envelope that has arrived on a link.
+    ///
+    /// It names its receiver on the way to the relay, and its sender once it `is_forwarded`. It is
+    /// dropped if it names an unknown member, or the member that it has just come from.
     pub(super) fn on_envelope(&mut self, from: usize, envelope: Envelope) {
         match self.link_named_by(&envelope) {
             Some(named) if named == from => {}
@@ -150,9 +158,11 @@ impl Node {
         if is_known && !(takes_envelopes(link) && has_channels(link)) {
             return false;
         }
+        // A detour is in use while either end is known to miss the other's direct frames.
         link.detour.is_in_use(self.cx.now.mono_ns) || self.is_unanswered(link)
     }
 
+    /// Whether a channel's ack, a keepalive or the answer to a hello is overdue.
     fn is_unanswered(&self, link: &Link) -> bool {
         let now_ns = self.cx.now.mono_ns;
         self.channels.is_overdue(link.id(), now_ns) || link.is_overdue(now_ns, &self.cx.t)
@@ -164,6 +174,8 @@ impl Node {
     }
 }
 
+/// Whether a link is up and still sends. An alias is an unused second address of a member, and
+/// `has_left` means that this member has sent its leave message.
 fn is_in_service(link: &Link) -> bool {
     link.is_up() && !link.is_alias() && !link.has_left()
 }

@@ -14,6 +14,11 @@
 //! sends one when its hand-over has timed out. So the member that stops announces the fact in its
 //! status. Its peers write the stop into a *register* (a replicated value) for its address, which
 //! reaches later members too. Whoever hears a hello from that address overwrites the register.
+//!
+//! To *hand over* is to send a stopping member's counts to its peers, and a *hello* is the first
+//! message of a handshake. A *link* is the state for one peer address, and is *caught up* once
+//! neither side lacks earlier counts. A `Presence` is the latest sign of whether a member runs at
+//! an address: a hello or a stop, with its time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -85,17 +90,19 @@ pub const STOPS: u64 = u64::from_be_bytes(*b"stopped ");
 /// The register of a stop lasts this long. Members that list its address renew it half-way.
 const KEPT_S: u64 = 600;
 
-/// How far this member's own stop has come.
+/// How far this member's own stop has come. It stays `No` if the stop cannot be announced.
 pub(super) enum Stop {
     No,
-    /// `lagging` has the links that were not caught up, and therefore get all counts.
+    /// The counts are on their way. `lagging` has the links that were not caught up, and therefore
+    /// get a full copy of this member's counts and those of departed members.
     HandingOver {
         lagging: Vec<usize>,
     },
+    /// Every peer that is up has the counts, and the status says that this member has stopped.
     Announced,
 }
 
-/// The id of an address's register.
+/// The id of an address's register: its 64-bit hash, in the form of a counter key.
 fn id_of(addr: SocketAddr) -> Key {
     let hash = address_hash(addr);
     Key::new(hash, hash >> 48)
@@ -288,6 +295,7 @@ impl Node {
         self.registers.former().refusals
     }
 
+    /// Merges a peer's former keys, except for those with an implausibly late expiry.
     pub(super) fn on_former(&mut self, link_id: usize, mut entries: Vec<FormerKey>) {
         let latest_s = self.cx.now.cluster_ns / SECOND + KEPT_MAX_S;
         entries.retain(|entry| entry.until_s <= latest_s);
@@ -300,7 +308,8 @@ impl Node {
     #[doc(hidden)]
     pub fn hand_over_for_good(&mut self, now: Now) {
         self.hand_over(now);
-        // Forwarded rows go to a few peers, so no ack shows that all peers have them.
+        // A member that forwards sends its counts to a few random peers only. No ack then shows
+        // that all peers have them, so it announces no stop.
         if !self.forwarding.is_active() {
             let lagging = self
                 .replication
@@ -324,6 +333,8 @@ impl Node {
                 && (link.is_caught_up() || lagging.contains(&link.id()));
             link.is_up() && !is_reached
         });
+        // Counts may also be missing while saved ones are still being restored, or if peers have
+        // retired this member as departed, and so no longer add up its counts.
         if !misses_peer && self.has_handed_over() && !self.restoring && !self.is_retired() {
             self.stop = Stop::Announced;
             self.membership.announce_status(&mut self.cx);
@@ -365,6 +376,7 @@ impl Node {
                 continue;
             }
             let expires_soon = register.is_none_or(|register| register.until_s < renew_before_s);
+            // This member has a later sign than the register, or must renew the register.
             if link.presence() > shared || expires_soon {
                 changed.push(self.register_of(link.addr(), link.presence().max(shared)));
             }
@@ -382,6 +394,7 @@ impl Node {
                 && presence.has_stopped
                 && !listed.iter().any(|addr| canonical(*addr) == link.addr())
             {
+                // It must be later than the stop to replace it, even if this clock is behind.
                 let unknown = Presence {
                     at_ns: presence.at_ns.saturating_add(1).max(self.cx.now.cluster_ns),
                     has_stopped: false,
@@ -393,7 +406,9 @@ impl Node {
     }
 
     /// Encodes a presence as its time in big-endian bytes, followed by 1 for a stop or 0 for a
-    /// return. Of two registers the greater text wins, so the time comes first.
+    /// return. Of two registers the greater text wins, so the time comes first. The bytes go into
+    /// `sealed` unencrypted, and a `left_s` of 0 marks the register as a note that is not a real
+    /// former key.
     fn register_of(&self, addr: SocketAddr, presence: Presence) -> FormerKey {
         let mut sealed = presence.at_ns.to_be_bytes().to_vec();
         sealed.push(presence.has_stopped.into());

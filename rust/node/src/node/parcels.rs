@@ -10,6 +10,10 @@
 //!   handles these itself.
 //!
 //! Peers are named by *member id*, a hash of node id and incarnation.
+//!
+//! A *link* is the state for one peer address, and a peer's *status* is the message in which it
+//! states its release and features. A *limiter* is a rule's set of counters. It is *unlisted* if it
+//! is local or removed, and so is not compared with those of peers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -53,7 +57,9 @@ pub(super) struct Queues {
     pub(super) role: Option<LeaseRole>,
     /// Encoded parcels that wait to be sent, by link id. No queue is empty.
     by_link: BTreeMap<usize, VecDeque<Vec<u8>>>,
+    /// What has arrived about leases, and the peers that have left.
     arrivals: VecDeque<Arrival>,
+    /// The survey messages that have arrived.
     pub(super) surveys: VecDeque<SurveyArrival>,
     /// The envelopes of the frame that is being read. They are handled after it.
     pub(super) envelopes: Vec<Envelope>,
@@ -164,6 +170,7 @@ impl Node {
     #[doc(hidden)]
     pub fn open_for_parcels(&mut self, role: LeaseRole) {
         let old = self.parcels.role.replace(role);
+        // Until now, the status has said that this member has no leases.
         if old.unwrap_or(LeaseRole::Without) != role {
             self.membership.announce_status(&mut self.cx);
         }
@@ -179,6 +186,7 @@ impl Node {
                 let status = link.status().peer()?;
                 Some(Peer {
                     member: origin_weight(link.origin()?),
+                    // `exact` says that the peer has exact rules or concurrency slots.
                     role: status.exact.then(|| status.lease_role()),
                     is_leaving: status.leaving,
                 })
@@ -191,6 +199,7 @@ impl Node {
     /// Unstable.
     #[doc(hidden)]
     pub fn send_parcel(&mut self, member: u64, parcel: &Parcel) {
+        // `link_to` is a quick lookup, but knows only the peers with exact rules or slots.
         let known = self.link_to(member).filter(|link| link.is_up());
         let link = known.or_else(|| {
             self.reachable_links()
@@ -240,6 +249,7 @@ impl Node {
         self.parcels.arrivals.pop_front()
     }
 
+    /// The links that are up, and whose peers hash keys with the same secret as this member.
     fn reachable_links(&self) -> impl Iterator<Item = &Link> {
         let links = self.membership.links().live();
         links.filter(|link| !self.membership.has_other_secret(link))
@@ -256,6 +266,7 @@ impl Node {
             (Some(origin), Some(release)) if release >= Surveying::RELEASE_WITH_INQUIRIES => {
                 Respondent::Member(origin_weight(origin))
             }
+            // The release number is 0 up to release 0.2, which has no surveys.
             (Some(origin), Some(1..)) => Respondent::WithoutInquiries(origin_weight(origin)),
             // The peer has sent no status. Unless the cluster has members of release 0.1, which
             // send none, the status is still on its way.

@@ -6,7 +6,8 @@
 //! of the error budget, and then goes out in the next *send round*. Other counts wait for a flush
 //! within the heartbeat (500 ms by default), or longer if they are *deferred*. Replication
 //! implements that schedule. These methods pass it what only the caller knows: which counts are
-//! refunds, which keys have limits of their own, and which limiters may be deferred.
+//! refunds, which keys have limits of their own, and which limiters (rules' sets of counters) may
+//! be deferred.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +17,9 @@ use crate::node::Node;
 
 impl Node {
     /// During a burst, the time until the next send round may run, so that the caller can collect
-    /// new hits by then. A quiet member saves up rounds, which it can then run faster than usual.
-    /// `None` unless a round has just run and saved rounds remain. spec: rep-3, pmp-8
+    /// new hits by then. Rounds are rate-limited, but a quiet member saves some up, and can then
+    /// run those faster than usual. `None` unless a round has just run and saved rounds remain.
+    /// spec: rep-3, pmp-8
     pub fn hurries_ns(&self) -> Option<u64> {
         self.replication
             .burst_round_in_ns(&self.forwarding, &self.cx)
@@ -45,8 +47,8 @@ impl Node {
             .publish_undeferred(&mut self.forwarding, &mut self.cx);
     }
 
-    /// Lets the rows of the limiters with these digests wait for up to 1.75 s, so that more hits
-    /// share an update. spec: rep-27
+    /// Lets the rows of the limiters with these digests (hashes of their settings) wait for up to
+    /// 1.75 s, so that more hits share an update. spec: rep-27
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -71,9 +73,11 @@ impl Node {
             return;
         };
         let is_urgent = match key {
-            // The mark tells peers that the rule has refunds, so only its first count matters.
+            // This reserved key tells peers that the rule has refunds, so only its first count
+            // matters. `emitted` is the count that was last published.
             Key::REFUND_MARK => cells.cell(id).emitted == 0,
-            // Refunds are counted under a second key, at a fixed offset from a key with hits.
+            // Refunds are counted under a second key, at a fixed offset from the key with the hits.
+            // So this key counts refunds if undoing the offset gives a known key.
             _ => self.counter(limiter, key.refunded()).is_known(),
         };
         if is_urgent {
@@ -87,8 +91,8 @@ impl Node {
     /// In a window whose keys have limits of their own, that limit decides when the key's hits are
     /// urgent. Decisions leave that limit for the pump, which passes their counts to the node, in a
     /// direct-mapped cache of 16,384 keys. A key that is not in the cache gets the rule's smallest
-    /// limit, and so is published too early rather than too late. The reported bound uses the
-    /// largest limit that this member has seen.
+    /// limit, and so is published too early rather than too late. The reported bound on
+    /// over-admission uses the largest limit that this member has seen.
     ///
     /// Unstable.
     // defines: rep-26

@@ -7,6 +7,16 @@
 //! Membership authenticates the frame and finds its link. An *introduction* only advances the
 //! handshake. A *sequenced* frame is accepted once, and only from the link's verified session. Any
 //! section can change a link, so link events are dispatched after each.
+//!
+//! These terms recur below:
+//!
+//! - A *hello* is the message of the handshake, which *verifies* a peer's session.
+//! - A *status* describes its sender, such as its release, its clock and whether it is leaving.
+//! - *Registers* are the replicated values that are not counts: limiter resets (*eras*), flags, key
+//!   resets (*tombstones*), manual bans, and customers' names and *former* keys for usage exports.
+//! - A *channel* is a reliable stream for exact limits, and a *segment* is its part of a frame. A
+//!   *parcel* is a single message that is not resent.
+//! - A *snapshot* is a bulk copy of counts for a member that is catching up.
 
 use std::net::SocketAddr;
 
@@ -39,13 +49,14 @@ impl Node {
             self.cx.stats.drop_frame(cause);
             let is_hello = peek_header(bytes).is_ok_and(|header| header.is_introduction());
             if is_hello {
-                // A member that returns with a wrong key serves requests all the same.
+                // A member that returns with a wrong key serves requests all the same, so its
+                // address must no longer count as stopped.
                 self.membership.on_refused_hello(from, &self.cx);
             }
             match cause {
                 WireError::WrongCluster => self.cx.note(Note::ForeignCluster { addr: from }),
-                // After a reload, peers still sign for the earlier session. A peer with the wrong
-                // key never gets beyond introductions.
+                // This needs no warning. After a reload, peers still sign for the earlier session,
+                // whereas a peer with the wrong key never gets beyond introductions.
                 WireError::BadMac if !is_hello => {}
                 WireError::BadMac | WireError::UnknownKey | WireError::NotSigned => {
                     self.cx.note(Note::BadSignature { addr: from });
@@ -75,6 +86,8 @@ impl Node {
             self.touch(link_id);
             taken
         };
+        // Tracks whether the direct path works. Any direct frame shows that it does, even a
+        // duplicate. A relayed frame suggests the opposite only if it is no duplicate.
         if let Some(link) = self.membership.link_mut(link_id) {
             match path {
                 Path::Direct => link.detour.on_direct_frame(),
@@ -103,6 +116,14 @@ impl Node {
     }
 
     /// Accepts a frame of the link's verified session, and applies each of its sections.
+    ///
+    /// A *sparse* header says that the peer *forwards*: it spreads counts through random peers, and
+    /// sends keepalives less often, so the link's timeouts must change. Forwarded counts come in
+    /// `Spread` sections, and are repaired by *whole* digests, which cover all members' counts.
+    ///
+    /// `Heard` lists the members that the peer cannot reach, `Limits` has hashes of its rules'
+    /// settings, and `Place` is its number under strict pacing. `NotKept` says that it lacks the
+    /// counts that a repair asked for. After a `Leave`, the peer's counts may be compacted sooner.
     fn take_sequenced(
         &mut self,
         link_id: usize,
@@ -239,7 +260,8 @@ impl Node {
         self.on_lost(link_id, &acked.lost);
     }
 
-    /// Queues the content of lost frames again. Rows are resent with their current counts.
+    /// Queues the content of lost frames again. Rows are resent with their current counts. What
+    /// cannot be resent is left to repair, by sending the peer a list of digests (`relist`).
     /// spec: link-9
     pub(super) fn on_lost(&mut self, link_id: usize, lost: &[Sent]) {
         self.cx.stats.frames_lost += lost.len() as u64;
@@ -250,8 +272,9 @@ impl Node {
             self.repair.relist(link_id);
         }
         if self.revision > 0 && lost.iter().any(|sent| sent.carried.status) {
-            // The resent status may be the first to tell the peer of a reload, and then makes it
-            // forget this member's limiters. They must therefore be listed again.
+            // A `revision` above 0 means that a reload has changed the limiters. The resent status
+            // may be the first to tell the peer of a reload, and then makes it forget this member's
+            // limiters. They must therefore be listed again.
             self.repair.list_again(link_id);
         }
         for packets in lost.iter().rev().filter_map(|sent| sent.carried.packets) {
@@ -287,6 +310,7 @@ impl Node {
             header.sent_at_us * 1_000,
             self.cx.now.mono_ns,
         );
+        // True if the status completes the snapshot that this member was receiving.
         if self.replication.follow_status(
             link_id,
             &status,
@@ -300,7 +324,8 @@ impl Node {
             .choose_snapshot_source(&mut self.membership, &mut self.cx);
         if status.leaving && self.handing_over {
             // Both members are leaving, and the peer may have been the last other member with some
-            // limiter. The remaining members must then be made to keep that limiter's counts.
+            // limiter. The remaining members must then be made to keep that limiter's counts, so
+            // all counts are handed over.
             let has_orphans = self.retain_orphans();
             if has_orphans {
                 self.begin_hand_over(true);

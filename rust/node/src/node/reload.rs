@@ -5,6 +5,9 @@
 //! old limiter is therefore matched to the new one that counts under the same name, and the
 //! resulting [`Renumbering`] is applied to every component. A removed limiter is *retained*: it is
 //! no longer enforced, but its counts are kept in case it returns.
+//!
+//! A *limiter* is a rule's set of counters, and is named in frames by a hash, its *wire name*. A
+//! *link* is the state for one peer, and a *channel* is a link's message stream for exact limits.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,7 +26,8 @@ use crate::slot::Slot;
 pub struct Settings {
     /// As in [`crate::Config`].
     pub limiters: Vec<LimiterSpec>,
-    /// The arguments of [`Node::name_bucket`] for each replayed token bucket.
+    /// The arguments of [`Node::name_bucket`] for each token bucket whose history is replicated, as
+    /// counts per time slot.
     pub buckets: Vec<(RuleIdx, u64, Slot)>,
     /// As in [`crate::Config`].
     pub keys: Option<KeyRing>,
@@ -42,6 +46,7 @@ impl Node {
         for (limiter, name, series) in settings.buckets {
             limiters.name_bucket(limiter, name, series);
         }
+        // Retained limiters come after the configured ones, and are not listed to peers.
         let has_changed = limiters[..] != self.cx.limiters[..self.cx.limiters.configured()];
         let mut renumbering = self.match_limiters(&limiters);
         let retained = self.keep_removed(&mut limiters, &mut renumbering);
@@ -51,6 +56,7 @@ impl Node {
         let old = std::mem::replace(&mut self.cx.limiters, limiters);
         self.renumber(&old, &renumbering);
         self.retune(settings.tunables, settings.keys);
+        // Tells all members to keep the counts of the limiters that this reload has removed.
         for limiter in retained {
             self.retain(limiter);
         }
@@ -87,6 +93,7 @@ impl Node {
         let mut successors = Vec::new();
         for (limiter, name) in old.counter_names() {
             // A retained limiter keeps its index after its retention ends, but has no successor.
+            // `added` finds it by name only while the retention lasts.
             let is_live =
                 usize::from(limiter) < old.configured() || old.added(name) == Some(limiter);
             let successor = match by_name.get_mut(&name) {
@@ -102,7 +109,8 @@ impl Node {
     /// travel under the same wire name as before.
     fn renumber(&mut self, old: &Limiters, renumbering: &Renumbering) {
         let new = &self.cx.limiters;
-        // A token bucket's plain epochs, for release 0.1, get another name with another rate.
+        // For release 0.1, a token bucket also has plain counts per epoch. Their name changes with
+        // the rate, so they are dropped then, whereas its time slots stay.
         self.cx.cells.renumber(new, renumbering, |limiter, epoch| {
             let new_name = renumbering
                 .get(limiter)
@@ -110,6 +118,7 @@ impl Node {
             new_name == Some(old.wire_name(limiter, epoch))
         });
         self.cx.outbox.renumber(renumbering);
+        // This cache of individual keys' limits is by limiter index, and is filled again by use.
         self.cx.key_limits = Default::default();
         self.flows.renumber(renumbering);
         self.bases.renumber(renumbering);
@@ -133,6 +142,7 @@ impl Node {
             .choose_dissemination(&mut self.membership, cx);
         self.dispatch_events();
         self.pace_acks();
+        // The limiters' epochs and every link's deadline may have changed.
         self.timers.expire_now();
         self.cx.due.invalidate();
     }
@@ -145,8 +155,8 @@ impl Node {
         for link in self.membership.links().iter().filter(|link| link.is_up()) {
             self.repair.list_again(link.id());
         }
-        // A peer answers a new revision with its digests, but a peer of an earlier release must be
-        // asked for them.
+        // A peer answers a new revision with its digests (hashes of its counts, from which this
+        // member finds what it lacks), but a peer of an earlier release must be asked for them.
         Repairer::request_all_digests(&mut self.membership, &mut self.cx);
     }
 }

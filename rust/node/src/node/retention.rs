@@ -21,6 +21,10 @@
 //! can remove a rule too. A state file therefore describes every limiter that has counts, and a
 //! leaving member writes tombstones for the limiters that no remaining peer has (*orphans*).
 //! spec: ret-2, ret-3
+//!
+//! The node's list of limiters has the *configured* ones first, including the unlisted. After them
+//! come those that were *added* because of a tombstone. On the wire, a limiter tombstone is a kind
+//! of `Retirement`.
 // defines: ret-1
 
 use std::collections::BTreeSet;
@@ -53,6 +57,8 @@ impl Node {
     /// The entries that only a state file needs: the limiters that have counts, in case it is
     /// loaded by a member that lacks some of them, and the bases of [`Node::keep_base`], which
     /// record what resets have taken out of the table.
+    ///
+    /// An expiry of 0 leaves it to the member that loads the file to start the retention.
     pub fn file_tombstones(&self) -> Vec<Tombstone> {
         let described = self
             .counting()
@@ -92,8 +98,8 @@ impl Node {
         all.filter(|limiter| usize::from(*limiter) < self.cx.limiters.configured())
     }
 
-    /// The content of a limiter's tombstone. A token bucket is described by the name of its slots,
-    /// and an epoch length of 0.
+    /// The content of a limiter's tombstone. A token bucket, which has a `series` of time slots, is
+    /// described by the name of those slots and an epoch length of 0.
     fn describe(&self, limiter: RuleIdx, until_ms: u64) -> Option<RetainedLimiter> {
         let spec = self.cx.limiters.get(usize::from(limiter))?;
         let (name, epoch_ns) = match self.cx.limiters.series(limiter) {
@@ -139,6 +145,7 @@ impl Node {
             let mut staying = links
                 .filter(|link| link.is_up() && !link.is_leaving())
                 .peekable();
+            // If no peer remains, there is nobody to keep the counts.
             staying.peek().is_some() && !staying.any(|link| link.enforces(limiter))
         })
     }
@@ -154,6 +161,7 @@ impl Node {
             return;
         }
         let is_new = self.store_tombstone(Tombstone::Retirement(of_limiter(limiter)));
+        // A limiter that is known here accepts its counts already.
         if !is_new || is_known {
             return;
         }
@@ -162,6 +170,7 @@ impl Node {
                 let spec = self.cx.limiters[usize::from(index)];
                 self.cx.cells.push_limiter(spec);
             }
+            // Every limiter index is taken. This counts the refusal, and warns.
             None => self.merged(Merged::Refused),
         }
     }

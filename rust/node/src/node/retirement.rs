@@ -40,7 +40,8 @@ impl Node {
     pub fn next_incarnation(&self, now: Now) -> u64 {
         let random = origin_weight(self.cx.me);
         let mut incarnation = dated_incarnation(now.cluster_ns, random);
-        // A member whose clock ran ahead may have retired this minute.
+        // A dated incarnation has its minute in the high bits, and ranges of them can be retired. A
+        // member whose clock ran ahead may have retired this minute.
         while let Some(range) = self.cx.cells.retired_ranges().around(incarnation) {
             // Skip the range, and add 24 random bits so that members do not all pick one number.
             incarnation = range.end + (random >> 40);
@@ -58,12 +59,15 @@ impl Node {
         self.advance_to(now);
         self.cx.me.incarnation = incarnation;
         self.bases = Default::default();
-        // The store moves this member's counts to the old origin, where they are remote counts.
-        // Every remote total therefore changes, and is reported again.
+        // The bases, which record what key resets took out of the old incarnation's counts, are
+        // void now. The store moves this member's counts to the old origin, where they are remote
+        // counts. Every remote total therefore changes, and is reported again. `disown` returns how
+        // many counts did not fit.
         if self.cx.cells.disown(old, self.cx.me) > 0 {
             self.cx.refused(Refused::Full, None);
         }
         self.queue_all_totals();
+        // Rejoining drops all links, so the peer set is passed in again.
         let links = self.membership.links().iter();
         let listed = links.filter(|link| link.is_configured());
         let peers: Vec<_> = listed.map(|link| link.addr()).collect();
@@ -72,6 +76,9 @@ impl Node {
     }
 
     /// Drops expired tombstones, and retires departed origins if that is safe.
+    ///
+    /// The same kind of tombstone also keeps the counts of a removed limiter, which are released
+    /// when it expires. Manual bans and the keys that have left a lookup expire here too.
     pub(super) fn review_tombstones(&mut self) {
         let expired = self.registers.expire_tombstones(self.cx.now);
         self.cx.due.invalidate(); // the log may have changed
@@ -114,7 +121,9 @@ impl Node {
                 by_range &= DATED.contains(&peer.incarnation);
             }
         }
-        // The review runs even while waiting, since it times how long counts stay unchanged.
+        // The review runs even while waiting, since it times how long counts stay unchanged. It
+        // tells that from a hash of each origin's counts. `until_ms` is when the last of their
+        // windows ends, and with it the retirement of a single origin.
         let (digests, until_ms) = self.cx.cells.compactable(at_ms, by_range);
         let eligible = self
             .compactor

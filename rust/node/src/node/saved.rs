@@ -33,7 +33,8 @@ pub struct Base {
     pub epoch: u64,
     /// How many hits.
     pub count: u32,
-    /// The pump's sequence number for the row rebuild that produced it.
+    /// The pump rebuilds a key's row after each reset. This is the sequence number of the rebuild
+    /// that produced the base.
     pub rebuild: u64,
 }
 
@@ -59,6 +60,10 @@ impl Bases {
 impl Node {
     /// About `batch` counts from `cursor` on, and the next cursor unless the scan is complete.
     /// A scan starts at 0 and sees every count that exists throughout it.
+    ///
+    /// The cursor is the id of a *cell*, the store's record of one limiter, epoch and key. A cell
+    /// has a count for each *origin* (run of a member), and its *shelf* gives its limiter and
+    /// epoch.
     pub fn export(&self, mut cursor: u32, batch: usize) -> (Vec<Count>, Option<u32>) {
         let mut counts = Vec::with_capacity(batch);
         let mut remote = Vec::new();
@@ -102,6 +107,7 @@ impl Node {
     /// Returns how many belong to a known limiter and a live epoch.
     pub fn restore(&mut self, counts: &[Count], now: Now) -> usize {
         self.advance_to(now);
+        // Restored counts may be stale, so the member must still fetch a copy from a peer.
         self.replication.note_restore();
         let mut live = 0;
         for count in counts.iter().filter(|count| count.value > 0) {
@@ -118,6 +124,7 @@ impl Node {
         live
     }
 
+    /// Merges one count. `LOSS_MARK` is a reserved key, which says that its epoch lacks counts.
     fn restore_one(&mut self, limiter: RuleIdx, count: &Count) -> Result<(), Refused> {
         let cells = &mut self.cx.cells;
         if count.key == LOSS_MARK {
@@ -126,11 +133,14 @@ impl Node {
         let shelf = cells.shelf_or_new(limiter, count.epoch)?;
         if count.origin == self.cx.me {
             let id = cells.find_or_insert(shelf, count.key, None, count.value)?;
+            // The count is higher than the node's, so it is published and the pump is told.
             if cells.raise_own(id, count.value) {
                 self.own_count_returned(shelf, id);
             }
             return Ok(());
         }
+        // An archive (the merged counts of departed origins) is skipped if it covers other origins
+        // than the archive here, since hits could count twice.
         if !cells.accepts(shelf, count.origin) {
             return Ok(());
         }
@@ -139,6 +149,8 @@ impl Node {
             .ok_or(Refused::Origins)?;
         let id = cells.find_or_insert(shelf, count.key, Some(origin), count.value)?;
         if cells.raise_remote(shelf, id, origin, count.value)? > 0 {
+            // The new total is reported as hits of unknown age. It leaves less quota, which can
+            // make unpublished local hits urgent.
             self.cx.queue_undated_total(shelf, id);
             self.replication
                 .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
@@ -165,6 +177,7 @@ impl Node {
         std::mem::take(&mut self.bases.restored)
     }
 
+    /// Drops the bases of epochs that no longer count.
     pub(super) fn expire_bases(&mut self) {
         let cx = &self.cx;
         self.bases.kept.retain(|&(limiter, _, epoch), _| {

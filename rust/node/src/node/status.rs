@@ -39,8 +39,9 @@ impl Node {
         .estimate(now)
     }
 
-    /// Sets this member's ordinal for strict pacing. Keepalives announce it, so that duplicates are
-    /// reported, but not while this member uses forwarding. spec: pace-6
+    /// Sets this member's *ordinal*, the configured number that selects its share of a limit under
+    /// strict pacing. Keepalives announce it, so that duplicates are reported. They do not while
+    /// this member *forwards*, which is to spread counts through random peers. spec: pace-6
     pub fn set_place(&mut self, place: Option<u32>) {
         self.membership.set_place(place);
     }
@@ -68,7 +69,8 @@ impl Node {
         self.membership.peers_with_other_secret()
     }
 
-    /// Whether every responsive peer has acknowledged what [`Node::hand_over`] sent.
+    /// Whether every responsive peer has acknowledged the counts that [`Node::hand_over`] sent
+    /// before this member's stop, and any announcement of that stop.
     pub fn has_handed_over(&self) -> bool {
         let has_sent_counts =
             self.replication
@@ -93,6 +95,10 @@ impl Node {
     }
 
     /// How far this member has caught up. Scans every link.
+    ///
+    /// Counts are still in transfer while a snapshot runs, or while the caller has yet to poll the
+    /// totals that have arrived. After that, every configured peer must have answered, and the
+    /// clock must have been compared with the peers'.
     pub fn progress(&self) -> Progress {
         let links = self.membership.links();
         if self.replication.is_catching_up()
@@ -127,6 +133,8 @@ impl Node {
     /// enough for them. Key resets wait for that, since a reset forgives only the hits that are
     /// known here. spec: ord-12
     pub fn is_warm(&self, now: Now) -> bool {
+        // How long after its start the node stops waiting. It waits longer while counts arrive than
+        // for a peer that may be down.
         let wait_ns = match self.progress() {
             _ if self.restoring => WARM_CATCH_UP_NS,
             Progress::CaughtUp => 0,
@@ -158,6 +166,7 @@ impl Node {
         })
     }
 
+    /// The age of the oldest update that a link's peer has not acknowledged; 0 if the link is down.
     pub(super) fn staleness_ns(&self, link: &Link) -> u64 {
         if !link.is_up() {
             return 0;
@@ -195,8 +204,8 @@ impl Node {
     }
 
     /// Whether a member of release 0.2 or before was heard in the last ten minutes. Such a member
-    /// counts a client with an override under another key, which is then used here too.
-    /// spec: rule-37
+    /// counts a client with an override (a limit of its own) under another key, which is then used
+    /// here too. spec: rule-37
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -204,6 +213,7 @@ impl Node {
         let since_ns = self.cx.now.mono_ns.saturating_sub(EARLIER_PEER_MEMORY_NS);
         let links = self.membership.links().iter();
         let mut recent = links.filter(|link| !link.has_left() && link.last_in_ns() >= since_ns);
+        // Release 0.1 sends no status, and the status of release 0.2 has the release number 0.
         self.has_legacy_peer() || recent.any(|link| link.release() == Some(0))
     }
 }

@@ -9,6 +9,16 @@
 //!
 //! Computing a link's deadline asks every component, so deadlines are cached. Code that changes one
 //! link calls [`Node::touch`], and code that may affect all links invalidates the cache.
+//!
+//! These terms recur below:
+//!
+//! - *Cluster time* is the wall clock that the members keep aligned. It is corrected gradually (a
+//!   *slew*) or at once (a *step*).
+//! - A *digest* is a hash of counts, and *repair* fetches the rows of digests that differ. A
+//!   *snapshot* is a bulk copy of counts for a member that is catching up.
+//! - With *forwarding*, counts spread as *packets* through random peers, and are compared by
+//!   *whole* digests, which cover the counts of all members.
+//! - *Registers* are replicated values such as resets, and *parcels* are single messages to a peer.
 
 use crate::api::{Effect, Note};
 use crate::chore::Chore;
@@ -33,7 +43,9 @@ const EXPIRE_MAX_NS: u64 = SECOND;
 /// When the node's periodic work is next due; initially at once.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
+    /// The next check for expired epochs.
     expire: Chore,
+    /// The next run of the tasks that are due once a second.
     upkeep: Chore,
     /// Cluster time minus monotonic time at the last expiry check.
     clock_base: u64,
@@ -62,6 +74,7 @@ impl Node {
         self.dispatch_events();
         self.run_repairs();
         let members = usize::try_from(self.cx.members).unwrap_or(1);
+        // The clock may step more freely until this member has published a count.
         let published = self.cx.stats.rows_published > 0;
         let correction = self.clock.adjust(self.cx.now, published, members);
         if let Some(Correction { offset_ns, step }) = correction {
@@ -139,6 +152,7 @@ impl Node {
     /// When to call again with [`crate::Input::Tick`], on the monotonic clock; `None` if nothing is
     /// scheduled.
     pub fn next_deadline(&self) -> Option<u64> {
+        // This method cannot refresh a stale cache, so it then computes every link's deadline.
         let links = if self.cx.due.is_stale() {
             (0..self.membership.links().len())
                 .map(|link_id| self.due_ns(link_id))
@@ -150,6 +164,8 @@ impl Node {
             self.cx.due.is_stale() || self.deadline_cache_is_valid(),
             "a cached link deadline is wrong"
         );
+        // Periodic work sets a deadline only if it has something to work on, so that an idle node
+        // without peers can sleep.
         let links = links.filter(|due_ns| *due_ns < u64::MAX);
         let cells = (self.cx.cells.len() > 0 || self.cx.stats.shelves > 0)
             .then_some(self.timers.expire.deadline_ns());
@@ -184,13 +200,16 @@ impl Node {
         if !link.is_up() {
             return u64::MAX;
         }
-        // These request no ack, so they need no space in the link's window.
+        // These request no ack, so they need no space in the link's *window*, which limits the
+        // frames that are unacknowledged.
         if self.repair.has_wholes(link_id) || self.parcels.has_any(link_id) {
             return self.cx.now.mono_ns;
         }
         if !link.tx().may_send() {
             return u64::MAX;
         }
+        // A list of digests waits until the rows from before the link came up are acknowledged
+        // (`has_resumed`), or the peer would repair rows that are in flight.
         let has_content = self.replication.has_rows(link, &self.registers)
             || self.forwarding.queued_packets(link_id) > 0
             || self.replication.has_denials(link_id, &self.denials)
@@ -203,7 +222,8 @@ impl Node {
         }
     }
 
-    /// Checks the cached deadlines against a full scan. That is expensive, so most calls skip it.
+    /// Checks the cached deadlines against a full scan. That is expensive, so it is done only while
+    /// the number of received frames is a multiple of 16. All deadlines in the past count as equal.
     fn deadline_cache_is_valid(&self) -> bool {
         let now = self.cx.now.mono_ns;
         self.cx.stats.frames_in % 16 != 0
@@ -258,6 +278,7 @@ impl Node {
                 && !self.replication.is_catching_up();
             let link = self.membership.links().get(link_id);
             let reached = link.filter(|link| self.membership.is_reached(link, now, &self.cx));
+            // The time up to which the peer has all of this member's updates.
             let acked_ns = reached
                 .map(|link| now.saturating_sub(self.replication.unacknowledged_ns(link, now)));
             if let Some(link) = self.membership.link_mut(link_id) {
@@ -267,6 +288,10 @@ impl Node {
     }
 
     /// The work that runs once a second: warnings, link health, expiry, relays and gauges.
+    ///
+    /// Besides sending warnings, it retries a snapshot that has lost its source, and frees what has
+    /// expired. It also makes the cluster keep the counts of removed rules (`retain_unlisted`), and
+    /// has other members relay counts to the peers that this member cannot reach.
     fn upkeep(&mut self) {
         let now = self.cx.now.mono_ns;
         self.timers.upkeep = Chore::after(now, UPKEEP_EVERY_NS);
@@ -309,8 +334,8 @@ impl Node {
         }
     }
 
-    /// Whether the pump has taken all that the node has for the table, so that the driver may rest
-    /// (sleep until the next request). spec: pmp-18
+    /// Whether the caller has taken all that the node has for its counter table, so that the gossip
+    /// thread (the *driver*) may sleep until the next request. spec: pmp-18
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -318,7 +343,8 @@ impl Node {
         self.cx.outbox.is_empty()
     }
 
-    /// Notes that the driver is not needed before this monotonic time, so its absence is no stall.
+    /// Notes that the driver is not needed before this monotonic time, so its absence is no
+    /// *stall*, a pause that would raise the reported bound on over-admission.
     ///
     /// Unstable.
     #[doc(hidden)]

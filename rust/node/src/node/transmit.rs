@@ -6,6 +6,11 @@
 //! or a flag, and a *digest* is a hash of counts that lets the peer find lost rows. A *snapshot* is
 //! a bulk copy of counts for a peer that is catching up.
 //!
+//! The *window* limits a link's unacknowledged frames. A *status* describes this member to its
+//! peers, a *channel* is a reliable stream for exact limits, and a *parcel* is a single message.
+//! With *forwarding* (`spread`), rows travel in *packets* through random peers, and are compared by
+//! *whole* digests, which cover the counts of all members.
+//!
 //! Links send one frame at a time, or up to 32 while a link has published rows left, so that its
 //! peer wakes once for them.
 //!
@@ -45,6 +50,8 @@ impl Node {
                 .emit_due(&mut self.forwarding, &mut self.cx);
             self.run_repairs();
         }
+        // Forwarding, and its periodic comparison of whole digests, queue content for random links.
+        // The cached deadlines of those links must be updated (`touch`).
         let mut chosen = self
             .forwarding
             .spread_round(rng, &self.membership, &mut self.cx);
@@ -57,6 +64,7 @@ impl Node {
         for link_id in chosen {
             self.touch(link_id);
         }
+        // Keepalives take turns to carry the digests of members that have departed.
         self.repair
             .choose_departed_digest(&self.forwarding, &self.membership, &self.cx);
         self.refresh();
@@ -70,6 +78,7 @@ impl Node {
                 let sent = self.frame_for(link_id, buf, rng);
                 self.touch(link_id);
                 if let Some((addr, len)) = sent {
+                    // If the direct path seems broken, a copy goes through a third member.
                     self.copy_through_relay(link_id, &buf[..len]);
                     self.cx.stats.frames_out += 1;
                     // A peer that gets its frames together wakes up once for them.
@@ -106,6 +115,7 @@ impl Node {
             buf,
             &self.cx,
         )?;
+        // `carried` records what must be sent again if the frame is lost.
         let carried = plan.write(
             &mut w,
             |w| self.forwarding.write_packets(w, &plan.spread),
@@ -120,6 +130,9 @@ impl Node {
     }
 
     /// The content of a link's next frame, most urgent first; `None` when the link is down.
+    ///
+    /// `may_send` means that the window has space. Channel messages, parcels and whole digests
+    /// request no ack of the frame, and so go out even if it has none.
     fn plan(&mut self, link_id: usize, buffer_bytes: usize) -> Option<Plan> {
         let link = self.membership.links().get(link_id)?;
         if !link.is_up() {
@@ -158,8 +171,9 @@ impl Node {
         let forwards = self.forwarding.is_active();
         self.membership
             .plan_keepalive(link_id, forwards, &mut plan, &self.cx);
-        // With forwarding, digests of all origins replace these, and updates route around broken
-        // links. spec: dis-10
+        // A keepalive also carries digests, and names the peers that this member cannot reach. With
+        // forwarding, whole digests replace the first, and updates route around broken links by
+        // themselves. spec: dis-10
         if plan.keepalive && !forwards {
             self.repair
                 .plan_digests(link_id, drained, &mut plan, &self.cx);
@@ -179,7 +193,8 @@ impl Node {
                 .plan_denials(link_id, &mut plan, &self.denials);
         }
         let link = self.membership.links().get(link_id)?;
-        // The leave message is a link's last, so it follows all rows unless the window is full.
+        // The leave message is a link's last, so it follows all rows unless the window is full. It
+        // also waits while the link must relay frames for another peer.
         plan.leave = self.cx.leaving && (drained || !may_send) && !self.stays_as_relay(link);
         plan.ack = link.rx().adds_ack(&plan, self.cx.now.mono_ns);
         Some(plan)
@@ -196,6 +211,8 @@ impl Node {
             .forwarding
             .plan_packets(link_id, &mut plan.free_bytes, &mut self.cx);
         self.repair.plan_answers(link, plan, &mut self.cx);
+        // The dirty log lists the published rows. A link skips an entry that a later one
+        // supersedes, but the reported bound must still allow for that update's age.
         let overran = self.replication.plan_log(link_id, plan, &mut self.cx);
         self.replication
             .note_superseded(link, plan.range, &plan.superseded, &self.cx);
@@ -211,7 +228,8 @@ impl Node {
     }
 
     /// Adds this member's status, if the link owes one and it fits. Each component supplies its own
-    /// fields.
+    /// fields. `exact` says that this member keeps channels, and the revision changes when a reload
+    /// changes its limiters.
     fn plan_status(&mut self, link_id: usize, plan: &mut Plan) {
         let bytes = Status::MAX_BYTES + LookupDigest::section_bytes(self.lookups.len());
         if let Some(mut status) = self.membership.take_status(link_id, plan, bytes, &self.cx) {
