@@ -24,7 +24,8 @@
 //!
 //! These exchange messages over ordered channels and read counters through [`Books`], so a model
 //! checker can run them without a node or a table. A member that owns a key itself sends itself the
-//! same messages. `docs/spec/exact.md` specifies what members must agree on.
+//! same messages. A member's *view* is the set of members that it takes for owners.
+//! `docs/spec/exact.md` specifies what members must agree on.
 //!
 //! # Guarantee
 //!
@@ -71,9 +72,9 @@ pub use status::{ExactStatus, Inexact, Owner, RuleStatus};
 pub enum Event {
     /// Messages can be sent.
     Opened(u64),
-    /// All that the peer said is void.
+    /// The channel has closed, so all that the peer said is void.
     Closed(u64),
-    /// Its next message.
+    /// The peer's next message.
     Message(u64, Message),
 }
 
@@ -97,7 +98,7 @@ pub struct Settled {
     pub hits: u32,
     /// When, in cluster time.
     pub at_ns: u64,
-    /// Its [`Books::own_counts`] at that time.
+    /// The reporting member's [`Books::own_counts`] at that time.
     pub counts: [u32; 2],
 }
 
@@ -109,14 +110,14 @@ pub struct Settled {
 pub trait Books {
     /// The verdict on a claim by all hits that this member knows of, without charging it.
     fn peek(&mut self, claim: &Claim) -> Option<Verdict>;
-    /// This member's counts of a window in the epoch of `at_ns` and in the next.
+    /// This member's counts of a window, in the epoch (time bucket) of `at_ns` and in the next.
     fn own_counts(&mut self, counter: Counter, at_ns: u64) -> [u32; 2];
     /// Called before a counter's first grant, and with `false` after its last has ended.
     fn set_granting(&mut self, counter: Counter, is_granting: bool);
     /// Makes [`Books::peek`] include hits that may not have been replicated yet.
     fn settle(&mut self, counter: Counter, settled: Settled);
 
-    /// The least time until a claim's counter has admitted this many hits more.
+    /// The least time in which a claim's counter can admit this many further hits.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -217,12 +218,16 @@ pub struct Ownership {
     ledger: Ledger,
     gauges: Gauges,
     queues: Queues,
+    /// The messages that `advance` has yet to handle or return.
     out: Vec<Outgoing>,
 }
 
 impl Ownership {
     /// Starts as member `me` with these exact limiters, and no peers. Requests that are parked or
     /// hold grants continue.
+    ///
+    /// No owner knows of those asks any more, so they are sent again once there are owners. The
+    /// peers' slots count as stale until the peers have sent them again.
     pub fn restart(&mut self, me: u64, rules: BTreeSet<u64>) {
         self.roster = Roster::new(me, rules);
         self.ledger = Ledger::default();
@@ -251,8 +256,8 @@ impl Ownership {
         self.roster.peers().next().is_some()
     }
 
-    /// Whether this member or any peer still takes this member for an owner. A member's *view* is
-    /// the set of members that it takes for owners.
+    /// Whether this member or any peer still takes this member for an owner. A member that stops
+    /// waits until none does.
     pub fn is_named(&self) -> bool {
         self.roster.is_named()
     }
@@ -288,6 +293,7 @@ impl Ownership {
         (&mut self.asker, &mut self.ledger, step)
     }
 
+    /// Runs `act` with the queues, which also need the asker to send and withdraw asks.
     fn with_queues(
         &mut self,
         books: &mut dyn Books,
@@ -308,6 +314,7 @@ impl Ownership {
         });
     }
 
+    /// The number of queued requests, by the wire name of their rule.
     pub(crate) fn waiters(&self) -> BTreeMap<u64, u64> {
         self.queues.waiting()
     }
@@ -337,7 +344,8 @@ impl Ownership {
     }
 
     /// Holds the claim of an admitted request until its response is reported, even if the owner has
-    /// not granted it. [`Self::take_reported`] returns the claim once it has ended.
+    /// not granted it. `claim_id` is the request's ticket and the claim's index.
+    /// [`Self::take_reported`] returns the claim once it has ended.
     ///
     /// A rule that is charged after the response has no hits yet for the requests in flight. So a
     /// member counts the requests that it has admitted under such a rule in its slot table, until
@@ -400,7 +408,8 @@ impl Ownership {
         asker.report(counter, how, &mut step);
     }
 
-    /// Sends peers the weights of these ids, where they have changed.
+    /// Sends peers this member's slot weights for these ids, where they have changed. Asks that
+    /// wait here for those slots are evaluated again.
     pub fn publish(&mut self, ids: &[u64], books: &mut dyn Books) {
         for id in ids {
             gauges::publish(*id, &self.roster, books, &mut self.out);
@@ -408,7 +417,8 @@ impl Ownership {
         }
     }
 
-    /// Queues a message. False if the member has no open channel.
+    /// Queues a message from outside the protocol. False if `to` has no open channel, in which case
+    /// the message will not be delivered.
     pub fn send(&mut self, to: u64, message: Message) -> bool {
         send(&mut self.out, to, message);
         self.roster.peers().any(|peer| peer == to)
@@ -420,6 +430,9 @@ impl Ownership {
     }
 
     /// Processes an event of a channel.
+    ///
+    /// The gauges see the event before the roster does, since they must know whether a peer's
+    /// greeting is its first.
     pub fn handle(&mut self, event: Event, books: &mut dyn Books, times: Times) {
         self.gauges
             .handle(event, &self.roster, books, &mut self.out);
@@ -429,6 +442,7 @@ impl Ownership {
         }
         let (asker, ledger, mut step) = self.parts(books, times);
         match event {
+            // The peer has forgotten any request to confirm its slots.
             Event::Opened(member) => ledger.ask_again(member),
             Event::Closed(member) => {
                 asker.forget(|other| other == member);
@@ -485,10 +499,13 @@ impl Ownership {
                     queuer.expire();
                 });
             }
+            // A mark tells all members that a key has queued requests, so that new requests do not
+            // overtake them. It travels like a slot in use.
             for mark in self.queues.marks.take_changes() {
                 self.gauges
                     .set_mark(mark, &self.roster, books, &mut self.out);
             }
+            // The queues are balanced once no queued request has an ask to send or withdraw.
             if self.out.is_empty() && self.queues.is_balanced() {
                 return for_peers;
             }
@@ -505,7 +522,7 @@ impl Ownership {
         self.asker.awaits_reports()
     }
 
-    /// Whether it has no ask and no grant, as an asker or as an owner.
+    /// Whether this member has no ask and no grant, as an asker or as an owner.
     pub fn is_idle(&self) -> bool {
         self.asker.is_idle() && self.deadline_ns().is_none()
     }

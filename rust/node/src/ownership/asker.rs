@@ -8,8 +8,9 @@
 //! A *claim* is a request's need for hits on one counter. An *ask* is the message that requests
 //! them from the counter's owner. The owner grants it, denies it, or reports the limit as *full*:
 //! only grants to other requests are in the way, and it will answer when those end. The adapter
-//! later ends each claim, and the asker *releases* the grant with the hits that were charged.
-//! spec: exa-7, exa-8
+//! later ends each claim, and the asker *releases* the grant with the hits that were charged. A
+//! claim is for quota or for a *slot*, which a request in flight holds under a concurrency limit.
+//! Its `hold` says how long its grant lasts. spec: exa-7, exa-8
 //!
 //! # Avoiding deadlock
 //!
@@ -69,10 +70,11 @@ type ClaimId = (u64, usize);
 /// What an owner has said about an ask.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reply {
-    /// Grants and slots exhaust the limit.
+    /// Grants and slots in use exhaust the limit, so the ask waits until some of them end.
     Full,
-    /// The ask waits for quota, for at least this many nanoseconds.
+    /// The ask is from a queue and waits for quota, for at least this many nanoseconds.
     Expected(u64),
+    /// The ask is granted or denied.
     Ruled(Ruling),
 }
 
@@ -82,7 +84,7 @@ struct Request {
     claims: Vec<Claim>,
     /// The rulings on the claims before the *current* claim, which is the first that is still open.
     rulings: Vec<Ruling>,
-    /// How many claims have been asked.
+    /// How many claims, counted from the first, have been asked or need no ask.
     asked: usize,
     /// The rulings on claims after the current one, by index.
     early: BTreeMap<usize, Ruling>,
@@ -97,19 +99,21 @@ struct Request {
     /// Whether the deadline has been put off for a change of owners.
     is_extended: bool,
     /// The members that have confirmed their slots while an owner was silent, each with the index
-    /// of that claim.
+    /// of that claim. Their slots can deny the request in place of the owner (see `deadlines`).
     witnesses: Vec<(usize, u64)>,
 }
 
 /// A claim that has been asked.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Ask {
+    /// Identifies the ask in messages.
     id: u64,
     claim: Claim,
     is_granted: bool,
     /// Whether its owner has said that it must wait.
     is_full: bool,
-    /// The member that was asked, while its channel lasts.
+    /// The member that was asked. `None` if the key had no owner, if the message stream (*channel*)
+    /// to the owner has closed, or if the claim was registered as already granted.
     owner: Option<u64>,
     /// The later owners that were told of the grant.
     heirs: Vec<u64>,
@@ -126,15 +130,17 @@ pub(super) struct Ask {
 pub(super) struct Asker {
     /// By ticket.
     parked: BTreeMap<u64, Request>,
-    /// The hits that parked requests want from each counter.
+    /// The hits that parked requests want from each counter, for `is_crowded`.
     wanted: BTreeMap<Counter, u64>,
     /// The parked requests whose owner has said that grants exhaust the limit.
     full: BTreeSet<u64>,
     /// The deadline and ticket of each parked request.
     deadlines: BTreeSet<(u64, u64)>,
+    /// The asks that wait for an answer, and the grants that are held.
     asks: BTreeMap<ClaimId, Ask>,
     /// The claim of each ask, by the id that its messages carry.
     by_id: BTreeMap<u64, ClaimId>,
+    /// The serial number of the latest ask. The id 0 is reserved for reports.
     last_id: u64,
     /// When any member's view of who the owners are last changed.
     pub(super) changed_ns: u64,
@@ -150,7 +156,8 @@ pub(super) struct Asker {
 }
 
 impl Request {
-    /// Adds the ruling on the current claim, and the early ones that follow it, up to a denial.
+    /// Adds the ruling on the current claim, and then those that the following claims already have,
+    /// from an early answer or from a queue. Stops after a denial.
     fn record(&mut self, ruling: Option<Ruling>) {
         let mut next = ruling.or(self.turn(self.rulings.len()));
         while let Some(ruling) = next {
@@ -188,7 +195,7 @@ impl Request {
 }
 
 impl Ask {
-    /// Why it is decided locally if it has no answer.
+    /// The reason to give if the ask gets no answer, and is decided locally.
     pub(super) fn lapse(&self) -> Lapse {
         if self.owner.is_some() {
             Lapse::Timeout
@@ -197,6 +204,7 @@ impl Ask {
         }
     }
 
+    /// The ask as a message. With `held`, it registers an existing grant, and gets no answer.
     fn message(&self) -> Message {
         Message::Ask {
             id: self.id,
@@ -210,6 +218,9 @@ impl Ask {
 }
 
 /// The message that ends an ask.
+///
+/// It carries this member's counts, so that the owner need not wait for gossip. `cost` is the real
+/// cost of a request that held only an estimate, and otherwise 0.
 fn release(id: u64, counter: Counter, how: Ending, step: &mut Step<'_>) -> Message {
     let (charged, at_ns, cost) = match how {
         Ending::Charged(at_ns) => (true, at_ns, 0),
@@ -273,6 +284,7 @@ impl Asker {
         for claim in &claims {
             *self.wanted.entry(claim.counter).or_default() += u64::from(claim.hits);
         }
+        // With 0, `proceed` sends the asks one at a time.
         let at_once = if self.asks.len() < AT_ONCE_MAX {
             claims.len()
         } else {
@@ -315,7 +327,8 @@ impl Asker {
         self.rulings.push((ticket, rulings));
     }
 
-    /// Records the ruling on a request's current claim, and asks for the next or finishes.
+    /// Records the ruling on a request's current claim, and asks for the next or finishes. A new
+    /// request has no `ruling` yet, and only gets its deadline and any missing ask.
     fn proceed(&mut self, ticket: u64, ruling: Option<Ruling>, step: &mut Step<'_>) {
         let Some(request) = self.parked.get_mut(&ticket) else {
             return;
@@ -336,7 +349,8 @@ impl Asker {
             return self.finish(ticket, Ruling::Local(Lapse::Timeout));
         }
         let wait_ns = times.timeout.for_claims(index + 1, times.round_trip_ns);
-        // Even if earlier claims have used up the wait, this one gets time for its answer.
+        // Even if earlier claims have used up the wait, this one gets four round trips: its own,
+        // that of the grants ahead of it, and a retransmission.
         let least_ns = times.mono_ns + 4 * times.round_trip_ns + NEXT_CLAIM_NS;
         let deadline_ns = (request.started_ns + wait_ns).max(least_ns).min(last_ns);
         request.set_deadline(ticket, deadline_ns, &mut self.deadlines);
@@ -347,7 +361,8 @@ impl Asker {
         }
     }
 
-    /// Withdraws a parked request's asks from the claim with index `from` on, granted or not.
+    /// Withdraws a parked request's asks from the claim with index `from` on, granted or not. Turns
+    /// from queues are kept.
     fn give_back(&mut self, ticket: u64, from: usize, step: &mut Step<'_>) {
         let Some(request) = self.parked.get_mut(&ticket) else {
             return;
@@ -381,7 +396,8 @@ impl Asker {
         let current = request.rulings.len();
         if index == current {
             self.full.insert(ticket);
-            // The deadline was put off only until the slots' holders answered, as they now have.
+            // The owner reports slots as full only once their holders have confirmed them. The
+            // deadline was put off only for that, so the request is due now.
             if request.is_for_slot() && request.is_extended {
                 request.set_deadline(ticket, step.times.mono_ns, &mut self.deadlines);
             }
@@ -404,6 +420,7 @@ impl Asker {
                 None
             }
             Message::Confirm {
+                // A peer has confirmed its slots. Lower tokens are for this member as an owner.
                 token: token @ OF_ASKER..,
                 is_reply: true,
                 ..
@@ -423,6 +440,7 @@ impl Asker {
                 reset_ns,
                 wait_ns,
             } => {
+                // A flag in the id marks an answer that only estimates the wait.
                 if let Some(id) = ask_id::estimated(id) {
                     let ((ticket, _), ask) = self.awaiting(id, from)?;
                     ask.is_full = true;
@@ -462,6 +480,8 @@ impl Asker {
             }
             return;
         };
+        // If the request is not admitted yet, the report was for another request. It is counted,
+        // and `close` passes it on.
         match self.asks.get_mut(&claim_id) {
             Some(ask) if !ask.is_running => ask.reports = ask.reports.saturating_add(1),
             _ => {
@@ -523,12 +543,14 @@ impl Asker {
             send(step.out, to, ask.message());
         }
         let (ticket, _) = claim_id;
+        // What an owner said about an earlier ask no longer holds.
         self.full.remove(&ticket);
         self.by_id.insert(ask.id, claim_id);
         self.asks.insert(claim_id, ask);
     }
 
-    /// Hands out a request's rulings, with `rest` for the claims that have none.
+    /// Hands out a request's rulings, with `rest` for the claims that have none. A turn from a
+    /// queue always stands.
     fn finish(&mut self, ticket: u64, rest: Ruling) {
         if let Some(mut request) = self.unpark(ticket) {
             request.rulings.resize(request.claims.len(), rest);
@@ -597,7 +619,9 @@ impl Asker {
         }
     }
 
-    /// See [`super::Ownership::run`].
+    /// Holds the claim of an admitted request until its response is reported, and lists it in
+    /// `reported` then. A claim without a grant is registered as one. If there is no capacity for
+    /// that, it ends at once. See [`super::Ownership::run`].
     pub(super) fn run(&mut self, claim_id: ClaimId, claim: Claim, step: &mut Step<'_>) {
         let (ticket, _) = claim_id;
         self.unpark(ticket);
@@ -632,6 +656,7 @@ impl Asker {
         step: &mut Step<'_>,
     ) -> Option<Ask> {
         let ask = self.take(claim_id)?;
+        // Another member's report may end this grant before the owner has the release.
         if ask.claim.hold == Hold::Report {
             self.withdrawn.insert(ask.id, ask.claim.counter);
             if self.withdrawn.len() > WITHDRAWN_MAX {
@@ -657,7 +682,8 @@ impl Asker {
         Some(ask)
     }
 
-    /// Notes that these members no longer know of any ask.
+    /// Notes that these members no longer know of any ask, because their channels have closed.
+    /// `follow_owners` then finds new owners for the asks.
     pub(super) fn forget(&mut self, is_gone: impl Fn(u64) -> bool) {
         for ((ticket, _), ask) in &mut self.asks {
             ask.heirs.retain(|heir| !is_gone(*heir));
@@ -674,6 +700,8 @@ impl Asker {
         self.changed_ns = step.times.mono_ns;
         let mut moved = Vec::new();
         for (claim_id, ask) in &mut self.asks {
+            // The judge is the key's owner, or this member for slots under a rule that is not
+            // exact.
             match step.judge(&ask.claim) {
                 owner if owner == ask.owner => {}
                 _ if !ask.is_granted => moved.push((*claim_id, ask.claim, Tag::of(ask.id))),
@@ -699,7 +727,8 @@ impl Asker {
         self.asks.get(&claim_id).is_some_and(|ask| ask.is_full)
     }
 
-    /// Whether all asks belong to requests in queues, and their owners have told them to wait.
+    /// Whether all asks belong to requests in queues, and their owners have told them to wait. Only
+    /// a message or a deadline can then bring work.
     pub(super) fn awaits_only_turns(&self) -> bool {
         self.parked.is_empty() && self.asks.values().all(|ask| ask.is_full && !ask.is_granted)
     }

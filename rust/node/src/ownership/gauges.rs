@@ -18,6 +18,11 @@
 //!
 //! In nginx the slot table outlives the *driver*, the gossip loop that runs this code. A new driver
 //! therefore rewrites the weights that the earlier driver left, once it has heard from every peer.
+//!
+//! `Books` is the access to the slot table, and the `Roster` lists the peers with an open channel.
+//! A channel starts with all gauges and then the message `Greeted`. The *ledger* is the part of a
+//! key's owner that answers requests. Before it denies one for a peer's slots, it has that peer
+//! *confirm* them, since the gauge may be out of date.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +52,8 @@ pub(super) struct Gauges {
     all: BTreeMap<(u64, u64), Gauge>,
     /// When the stale gauges of each member are dropped; `None` until `advance` has set that time.
     stale: BTreeMap<u64, Option<u64>>,
-    /// Whether every peer has sent its gauges since this member started.
+    /// Whether every peer has sent its gauges since this member started. Until then the ledger does
+    /// not judge slots by them.
     pub(super) is_complete: bool,
     /// The gauges that there was no memory for.
     pub(super) dropped: u64,
@@ -62,7 +68,8 @@ pub(super) struct Gauges {
     sweep_ns: Option<u64>,
 }
 
-/// Sends every peer this member's weight of an id, if that has changed.
+/// Sends every peer this member's weight of an id, if that has changed. The slot table remembers
+/// what was last sent.
 pub(super) fn publish(id: u64, roster: &Roster, books: &mut dyn Books, out: &mut Vec<Outgoing>) {
     if let Some(weight) = books.publish(id) {
         for to in roster.peers() {
@@ -81,7 +88,8 @@ impl Gauges {
         }
     }
 
-    /// Sets or clears a mark in the slot table, and at the peers if it is shared.
+    /// Sets or clears a mark in the slot table, and at the peers if it is shared. A mark is not
+    /// shared if this member judges the key's queue by itself.
     pub(super) fn set_mark(
         &mut self,
         mark: Mark,
@@ -172,7 +180,8 @@ impl Gauges {
                     self.dropped += u64::from(weight > 0);
                 }
                 self.store(id, books);
-                // The key is in use elsewhere, so slots that seemed far from the limit may not be.
+                // This member may not have sent its own slots, because they were far from the
+                // limit. The key is in use elsewhere too, so they may matter now.
                 if weight > 0 && !books.is_published(id) {
                     publish(id, roster, books, out);
                 }
@@ -185,7 +194,9 @@ impl Gauges {
                     is_reply: false,
                 },
             ) => {
-                // Requests wait for the key, so they need its next release at once.
+                // Requests wait for the key, so they need its next release at once: `watch` has the
+                // slot table report that. The gauge goes out before the reply, and so is current
+                // when the reply arrives.
                 let (_, key) = counter;
                 books.watch(key.slot_id());
                 publish(key.slot_id(), roster, books, out);
@@ -218,6 +229,8 @@ impl Gauges {
             }
             self.drop_stale(member, books);
         }
+        // A member becomes an owner only after it has heard from all peers, and each peer sends its
+        // gauges before it answers a greeting. So all gauges are here.
         if !self.is_complete && roster.is_owner() && books.has_slots() && roster.is_answered() {
             self.is_complete = true;
             // If the earlier driver left marks, the sweep waits. The marks keep new requests from
@@ -225,6 +238,7 @@ impl Gauges {
             let awaits_waiters = books.remote_ids().contains(&HAS_MARKS);
             self.sweep_ns = Some(now_ns + if awaits_waiters { STALE_NS } else { 0 });
         }
+        // The sweep rewrites every remote weight from the gauges, which clears the leftovers.
         if self.sweep_ns.take_if(|due_ns| *due_ns <= now_ns).is_some() {
             for id in books.remote_ids() {
                 self.store(id, books);

@@ -28,7 +28,9 @@
 //! *orphans*, since the member may only be reloading and will then register them again.
 //!
 //! A *slot* is what a request in flight holds under a concurrency limit, and a *gauge* is a peer's
-//! report of its slots in use. A *channel* is the reliable message stream to one peer.
+//! report of its slots in use. A *channel* is the reliable message stream to one peer. A peer
+//! *confirms* its gauge on request, because an old one must not deny an ask. A *tenant* is a group
+//! of queued requests, and an *inherited* grant is one that an earlier owner gave.
 // defines: que-6
 
 mod account;
@@ -77,12 +79,12 @@ pub(super) struct Ledger {
     /// For counters that have no account at present, what each tenant of a fair queue has cost
     /// beyond its estimates.
     debts: IdleDebts,
-    /// The counters that may have waiting asks.
+    /// The counters that may have waiting asks, and are evaluated at every step.
     asked: BTreeSet<Counter>,
     /// The counters whose asks wait for a slot or in a queue, by their slots' id. They are not in
     /// `asked`, so they cost nothing until something changes.
     asleep: BTreeSet<(u64, Counter)>,
-    /// When to wake those that wait for quota.
+    /// When to wake each sleeping counter that waits for quota.
     alarms: BTreeSet<(u64, Counter)>,
     /// The grants without a channel, by the time at which they end.
     orphans: BTreeSet<(u64, Counter, AskId)>,
@@ -97,6 +99,13 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
+    /// Handles a message for the owner's side: an ask, the release of an ask or grant, or a
+    /// confirmation.
+    ///
+    /// An ask that is `held` registers a grant that its member has already, and `until` encodes how
+    /// long a grant lasts. A release's `cost` is the real cost if the grant held only an estimate,
+    /// and otherwise 0. The difference moves the tenant's next turn. Confirmations with a token
+    /// from `OF_ASKER` on are for this member's asking side.
     pub(super) fn handle(&mut self, from: u64, message: Message, step: &mut Step<'_>) {
         match message {
             Message::Ask {
@@ -194,7 +203,7 @@ impl Ledger {
         self.asked.extend(asleep.map(|(_, counter)| counter));
     }
 
-    /// Whether all its asks are asleep, and it has no other grants.
+    /// Whether every counter with an account is asleep.
     pub(super) fn is_asleep(&self) -> bool {
         self.asked.is_empty() && self.accounts.len() == self.asleep.len()
     }
@@ -280,6 +289,7 @@ impl Ledger {
         }
         for (id, claim, stays) in found {
             if stays {
+                // The member's next process may reuse the id, so the orphan gets a fresh one.
                 let orphan = (member, ORPHAN | self.arrivals);
                 // No report may end an orphan, since its holder could not be told.
                 let hold = Hold::Response;
@@ -339,8 +349,11 @@ impl Ledger {
         account.is_some_and(|account| !account.asks.is_empty())
     }
 
-    /// As [`super::Roster::may_answer`], except for the claims that a member judges itself. Those
-    /// only need the gauges of all peers.
+    /// Whether this member may answer for a counter, as in [`super::Roster::may_answer`]. If not,
+    /// the error names any rival that some member takes for the owner.
+    ///
+    /// A claim with `Hold::Confirm` is for slots under a rule that is not exact, and each member
+    /// judges its own. That only needs the gauges of all peers.
     fn may_answer(&self, counter: Counter, step: &Step<'_>) -> Result<(), Option<u64>> {
         let account = self.accounts.get(&counter).ok_or(None)?;
         let first_ask = account.asks.values().next();
@@ -369,6 +382,7 @@ impl Ledger {
             }
             return false;
         }
+        // `watch` has the slot table report the next change of this member's slots.
         let may_sleep = match next {
             Next::Soon => false,
             // A slot that was freed before the watch began would go unnoticed.
@@ -386,6 +400,8 @@ impl Ledger {
         !may_sleep
     }
 
+    /// When `answer` is next due. Orphans have no deadline of their own, and are checked at least
+    /// as often as the pings are due.
     pub(super) fn deadline_ns(&self) -> Option<u64> {
         if !self.asked.is_empty() {
             Some(self.retry_ns)

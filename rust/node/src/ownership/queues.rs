@@ -9,18 +9,32 @@
 //!
 //! A waiter joins the [`Line`] of its key and limit, and sends an ask to the key's owner. The owner
 //! serves tenants and members in turn, and its grant is the waiter's *turn*. A request first gets a
-//! turn in each of its queues, one after the other, and then the asker collects its other claims.
+//! turn in each of its queues, one after the other, and then the *asker*, the component that sends
+//! all asks, collects its other claims. A request is identified by its *ticket*, and its *adapter*
+//! is the proxy module or server that received it.
 //!
 //! # Which waiters ask
 //!
 //! A line has a *lane* for each tenant, in order of arrival. All its requests ask at once, until
 //! the owner reports the key as full. From then until it is empty, the line is *contended*. Slots
-//! come free one by one, so only the *front* of each lane then asks: one request for every 8 slots
-//! of the limit, from 1 to 64.
+//! come free one by one, so in a contended line for slots only the *front* of each lane asks: one
+//! request for every 8 slots of the limit, from 1 to 64. In a line for quota all waiters go on
+//! asking, unless the line was *paused* because a grant could not be had or used.
 //!
 //! An ask that gets neither a grant nor that report within the exact timeout's maximum *lapses*,
 //! which means that it is decided locally. Its request is admitted if this member's own slots and
 //! counts leave room, and otherwise rejoins.
+//!
+//! # Marks and recalls
+//!
+//! Under a rule that is not exact, a new request takes a free slot without asking, and could
+//! overtake the waiters. A *mark* is a flag on the key that makes new requests at every member ask
+//! the owner too. A contended line holds its key's mark, and so does a waiter that keeps a turn
+//! while it waits in another line.
+//!
+//! After a reload, a flag change, a reset or a ban, other rules may apply to a waiter. A *recall*
+//! then returns all waiters to their adapter, which selects their rules again and queues them anew.
+//! They come back in any order, so no line asks until the recall ends.
 //!
 //! # When a waiter is denied
 //!
@@ -74,14 +88,15 @@ pub(super) struct Queues {
     lines: BTreeMap<LineId, Line>,
     /// The lines whose front may have changed.
     unbalanced: BTreeSet<LineId>,
-    /// When to look at each ticket again.
+    /// The time and the ticket of each waiter's next timer, which `rearm` sets.
     timers: BTreeSet<(u64, u64)>,
     /// When each paused line asks again.
     pauses: BTreeSet<(u64, LineId)>,
     /// When every wait ends, because the member stops.
     closing_ns: Option<u64>,
-    /// Set while the waiters are back at their adapter, to be selected again.
+    /// Set during a recall.
     recall: Option<Recall>,
+    /// Counts the holders of each mark.
     pub(super) marks: Marks,
 }
 
@@ -98,7 +113,10 @@ impl Queues {
         lines.map(|(_, line)| line.len()).sum()
     }
 
-    /// The number of waiters, by the name of their rule.
+    /// The number of requests that are known to be queued, by the name of their rule, for metrics.
+    ///
+    /// A line that is not contended only awaits the owner's answer, and is left out. So are the
+    /// requests beyond a line's size, which are in their grace period.
     pub(super) fn waiting(&self) -> BTreeMap<u64, u64> {
         let mut waiting = BTreeMap::new();
         for (((name, _), _), line) in self.lines.iter().filter(|(_, line)| line.is_contended) {
@@ -112,12 +130,12 @@ impl Queues {
         self.waiters.contains_key(&ticket)
     }
 
-    /// Whether [`Queuer::balance`] has nothing to do.
+    /// Whether [`Queuer::balance`] has nothing to do. That is always so during a recall.
     pub(super) fn is_balanced(&self) -> bool {
         self.unbalanced.is_empty() || self.recall.is_some()
     }
 
-    /// Marks all lanes of a line for [`Queuer::balance`], since the length of the front has
+    /// Queues all lanes of a line for [`Queuer::balance`], since the length of the front has
     /// changed.
     fn unbalance(&mut self, id: LineId) {
         if let Some(line) = self.lines.get_mut(&id) {
@@ -165,6 +183,8 @@ impl Queuer<'_, '_> {
             waiter.current = index;
             return self.enter(waiter);
         }
+        // A need is a claim with its queue and turn. The request waits in no line any more, so its
+        // turns need no marks.
         for need in &mut waiter.needs {
             self.queues.marks.release_turn(need);
         }
@@ -206,7 +226,7 @@ impl Queuer<'_, '_> {
         self.queues.unbalanced.insert(id);
         if has_lacked_quota {
             // This member's counter has just turned down a grant. The owner would grant again at
-            // once, for as long as it lacks some of this member's hits.
+            // once, for as long as it lacks some of this member's hits. So the line pauses.
             self.pause(id, self.step.times.timeout.min_ns);
         }
         if is_contended {
@@ -221,6 +241,7 @@ impl Queuer<'_, '_> {
     }
 
     /// Returns whether a request can join its line, if necessary in the place of another waiter.
+    /// `is_crowded` says that this member has the most waiters that it allows.
     fn make_room(&mut self, waiter: &Waiter, is_crowded: bool) -> bool {
         let id @ (counter, limit) = waiter.line();
         let is_key_full = self.queues.len_of_key(counter) >= OF_KEY_MAX;
@@ -265,8 +286,12 @@ impl Queuer<'_, '_> {
         self.queues.unbalance(id);
     }
 
-    /// Starts a request's wait in a contended line. The request gives up those of its turns in
-    /// other queues that it must not keep, since two requests could otherwise wait for each other.
+    /// Starts a request's wait in a contended line. The request gives up some of its turns in other
+    /// queues, since two requests could otherwise wait for each other.
+    ///
+    /// While it waits for a slot, it keeps only its turns for slots that come earlier in the common
+    /// order of queues. While it waits for quota, it keeps its slots and its earlier quota if it is
+    /// the oldest of its lane, and otherwise nothing. It asks for the rest again afterwards.
     /// spec: que-5
     fn begin_wait(&mut self, ticket: u64) {
         let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
@@ -313,6 +338,12 @@ impl Queuer<'_, '_> {
         self.queues.lines.get_mut(&id)?.next_move(front)
     }
 
+    /// Sends or withdraws a waiter's ask.
+    ///
+    /// `turn_ns` is when an unanswered ask lapses. An `early_grant` is a grant of quota that the
+    /// waiter cannot use until this member's own counter has room, and is given back with the ask.
+    /// With `AskFirst`, the owner puts the ask before the others of its lane, which are for newer
+    /// requests.
     fn make_move(&mut self, ticket: u64, next: Move) {
         let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
             return;
@@ -335,7 +366,8 @@ impl Queuer<'_, '_> {
         self.queues.rearm(ticket);
     }
 
-    /// Takes a request out of its line. Its asks stay as they are.
+    /// Takes a request out of its line. Its asks stay as they are. A line that is left empty is
+    /// removed, and releases its mark.
     fn take(&mut self, ticket: u64) -> Option<Waiter> {
         let mut waiter = self.queues.waiters.remove(&ticket)?;
         self.queues.timers.remove(&(waiter.due_ns, ticket));
@@ -376,8 +408,9 @@ impl Queuer<'_, '_> {
         self.asker.rule(waiter.ticket, rulings);
     }
 
-    /// Denies a request that is in no line. Without an estimate from the owner, nothing tells when
-    /// a slot will be free, so the client is told to wait for 1 s.
+    /// Denies a request that is in no line. `exit` says whether it timed out or found no room.
+    /// Without an estimate from the owner, nothing tells when a slot will be free, so the client is
+    /// told to wait for 1 s.
     fn refuse(&mut self, waiter: Waiter, exit: Exit) {
         let line = self.queues.lines.get(&waiter.line());
         let now_ns = self.step.times.mono_ns;
@@ -391,6 +424,7 @@ impl Queuer<'_, '_> {
 
     /// Forgets a request whose client has left, or whose claims its adapter has ended.
     pub(super) fn leave(&mut self, ticket: u64) {
+        // A recalled request's old claims end when it comes back, and the last one ends the recall.
         self.queues.note_return(ticket, self.step.times.mono_ns);
         if let Some(mut waiter) = self.take(ticket) {
             self.withdraw_all(&mut waiter);

@@ -13,9 +13,10 @@
 //! it is in every announced view, and ranks highest in their union. spec: exa-4, exa-5
 //!
 //! A channel begins with a *greeting*: the sender's exact rules, itself if it is an owner, and
-//! `Greeted`. The peer replies with its view and `Synced`. View changes wait until the receiver has
-//! the sender's counts, and follow the registration of held grants, so a new owner knows every
-//! earlier grant or its hits. spec: exa-3, exa-6
+//! `Greeted`. The peer replies with its view and `Synced`. A view travels as changes, `Added` and
+//! `Removed`. View changes wait until the receiver has the sender's counts, and follow the
+//! registration of held grants, so a new owner knows every earlier grant or its hits. spec: exa-3,
+//! exa-6
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use gabion_wire::Message;
 use super::{Event, Outgoing, send};
 use crate::limits::{MAX_LIMITERS, MAX_PEERS};
 
-/// A member's rank for a counter, by rendezvous hashing. spec: exa-2
+/// A member's rank for a counter, by rendezvous hashing. The member id breaks ties. spec: exa-2
 pub fn rank(member: u64, counter: Counter) -> (u64, u64) {
     let (_, key) = counter;
     (mix(mix(member ^ key.a) ^ key.b), member)
@@ -46,8 +47,11 @@ struct Peer {
     rules: Arc<BTreeSet<u64>>,
     /// The rules of a greeting that is not complete yet.
     next_rules: BTreeSet<u64>,
+    /// The peer's view, as it has announced it.
     view: BTreeSet<u64>,
+    /// Whether its first greeting is complete, so that its rules are known.
     has_greeted: bool,
+    /// Whether it has answered a greeting, so that its view, grants and counts have arrived.
     has_synced: bool,
     /// This member's view, as last announced to the peer.
     told: BTreeSet<u64>,
@@ -60,6 +64,7 @@ struct Peer {
 /// This member's view, and its peers'.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Roster {
+    /// This member's id.
     me: u64,
     rules: Arc<BTreeSet<u64>>,
     /// The rules that a reload has added. This member answers no ask under them until every peer
@@ -70,6 +75,7 @@ pub(crate) struct Roster {
     is_ready: bool,
     /// Whether some peer's channel is not open yet.
     is_opening: bool,
+    /// Whether this member offers itself as an owner, by putting itself in its own view.
     is_owner: bool,
     /// Whether the view must be computed again.
     is_stale: bool,
@@ -125,6 +131,7 @@ impl Roster {
         &self.rules
     }
 
+    /// A member's exact rules; `None` if they are unknown.
     fn rules_of(&self, member: u64) -> Option<&Arc<BTreeSet<u64>>> {
         if member == self.me {
             return Some(&self.rules);
@@ -138,6 +145,7 @@ impl Roster {
             .is_some_and(|rules| rules.contains(&name))
     }
 
+    /// The members of the view that have the rule with this wire name.
     pub(crate) fn owners(&self, name: u64) -> impl Iterator<Item = u64> + '_ {
         let view = self.view.iter().copied();
         view.filter(move |member| self.has_rule(*member, name))
@@ -156,6 +164,7 @@ impl Roster {
             .all(|peer| peer.has_synced && peer.view == self.view)
     }
 
+    /// Whether any view, this member's included, has this member as an owner.
     pub(super) fn is_named(&self) -> bool {
         self.named.contains(&self.me)
     }
@@ -181,6 +190,7 @@ impl Roster {
         });
         match named.max_by_key(|member| rank(*member, counter)) {
             Some(first) if first == self.me && self.is_accepted => Ok(()),
+            // This member ranks highest, but some view lacks it, and may give the key to another.
             Some(first) if first == self.me => Err(None),
             other => Err(other),
         }
@@ -252,12 +262,14 @@ impl Roster {
 
     fn on_message(&mut self, from: u64, message: Message, out: &mut Vec<Outgoing>) {
         if message == Message::Synced {
-            // A member that was alone must hear from all others first, as a new one does.
+            // If this is the first peer to sync, the member was alone until now. It stops being an
+            // owner until it has heard from all others, as a new member must.
             self.is_owner &= self.peers.values().any(|peer| peer.has_synced);
         }
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
+        // The caps bound the memory that a peer can take. Messages beyond them are ignored.
         match message {
             Message::Rule(name) if peer.next_rules.len() < MAX_LIMITERS => {
                 peer.next_rules.insert(name);
@@ -277,7 +289,8 @@ impl Roster {
             }
             Message::Removed(member) => {
                 peer.view.remove(&member);
-                // Find out whether it has died. spec: exa-12
+                // The peer may have found that member dead, and a ping checks that here too.
+                // spec: exa-12
                 send(out, member, Message::Ping);
             }
             _ => return,
@@ -329,6 +342,7 @@ impl Roster {
             });
             let syncs = std::mem::take(&mut peer.syncs_owed);
             changes.extend((0..syncs).map(|_| Message::Synced));
+            // With `after_counts`, a message waits until the peer has this member's counts.
             out.extend(changes.into_iter().map(|message| Outgoing {
                 to,
                 message,

@@ -40,7 +40,8 @@ pub struct RuleStatus {
 
 /// Why a rule is not exact. A rule is reported as exact unless one of these holds.
 ///
-/// Its over-admission bound stays that of `pace: fast`, and applies whenever the rule is not exact.
+/// A rule's reported bound on over-admission stays that of `pace: fast`, and applies whenever the
+/// rule is not exact.
 // defines: exa-14
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -51,7 +52,8 @@ pub enum Inexact {
     /// silent in the last 10 s. So may any peer while this member reaches fewer than half of the
     /// listed members. A peer that has announced its leave does not count.
     PeerUnreachable,
-    /// The members still disagree on the owners a second after their views last changed.
+    /// The members still disagree on the owners a second after any member's list of owners last
+    /// changed.
     OwnersChanging,
     /// A peer whose link has been up for a second enforces the rule without asking: it is of an
     /// earlier release, or has another pace.
@@ -74,7 +76,7 @@ impl Inexact {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Owner {
-    /// Its member id.
+    /// Its member id, which changes with each run of the member.
     pub member: u64,
     /// Its node id.
     pub node: u64,

@@ -6,9 +6,9 @@
 //! *full* if only grants to other requests are in the way. *Slots* and *reservations* are quota
 //! that requests in flight hold.
 //!
-//! A request waits at most the timeout's minimum plus four round trips for each counter, up to the
-//! maximum. The round trip is the longest smoothed one to a peer. With the default of 50 to 500 ms
-//! and a round trip of 5 ms, a request with two counters waits up to 90 ms. Then:
+//! A request usually waits for the timeout's minimum plus four round trips for each counter, up to
+//! the maximum. The round trip is the longest smoothed one to a peer. With the default of 50 to 500
+//! ms and a round trip of 5 ms, a request with two counters waits up to 90 ms. Then:
 //!
 //! - If the owner has reported the limit as full, the request is denied, with a wait of 1 s.
 //! - Otherwise that counter is decided from local counts, which is a *lapse*.
@@ -17,9 +17,12 @@
 //! cases. One is while the members' views of the owners are changing, since an answer is likely to
 //! come soon. The other is when the peers' slots or reservations leave no room. The member then
 //! asks their holders to confirm them, and denies the request if they do. Those holders are called
-//! *witnesses* here, since they stand in for the silent owner.
+//! *witnesses* here, since they stand in for the silent owner. A request for a slot can wait up to
+//! the maximum instead.
 //!
-//! An adapter whose driver does not answer at all lapses by itself, after twice the usual wait.
+//! A member's *view* is the set of members that it takes for owners. The *adapter*, which received
+//! the request, runs apart from this code. If it gets no answer at all, it lapses by itself after
+//! twice the usual wait.
 // defines: exa-9
 
 use std::collections::BTreeMap;
@@ -37,6 +40,8 @@ use crate::ownership::{Step, send};
 pub(in crate::ownership) const OF_ASKER: u64 = 1 << 63;
 
 /// Whether this member's slots, and those of the `holders`, leave no room for a claim.
+///
+/// False if the holders have no slots, since no peer's slots are then in the way.
 fn is_filled(claim: &Claim, holders: &[u64], step: &mut Step<'_>) -> bool {
     let (_, key) = claim.counter;
     let all = step.gauges.holders(key.slot_id());
@@ -61,6 +66,7 @@ impl Asker {
             if self.extend(ticket, step) {
                 continue;
             }
+            // The current claim is the first without a ruling.
             let claim_id = (ticket, self.parked[&ticket].rulings.len());
             let ruling = match self.withdraw(claim_id, Ending::Unused, step) {
                 // A full limit denies, or a burst would pass by making its own requests time out.
@@ -113,6 +119,7 @@ impl Asker {
         let usual_ns = times
             .timeout
             .for_claims(request.rulings.len() + 1, times.round_trip_ns);
+        // 1.75 times the usual wait.
         let deadline_ns = (request.started_ns + usual_ns / 4 * 7).min(last_ns);
         request.set_deadline(ticket, deadline_ns, &mut self.deadlines);
         request.is_extended = true;
@@ -129,6 +136,7 @@ impl Asker {
             let request = &self.parked[ticket];
             let current = request.rulings.len();
             for (index, claim) in request.claims.iter().enumerate().skip(current + 1) {
+                // Many requests make the same claim, so each claim is evaluated once.
                 let verdict = *known
                     .entry(*claim)
                     .or_insert_with(|| step.books.peek(claim));
@@ -141,6 +149,7 @@ impl Asker {
         for (ticket, current, index, verdict) in hopeless {
             self.withdraw((ticket, current), Ending::Unused, step);
             if let Some(request) = self.parked.get_mut(&ticket) {
+                // The claims before the denied one no longer matter.
                 request.rulings.resize(index, Ruling::Unasked);
             }
             self.proceed(ticket, Some(Ruling::Denied(verdict)), step);
@@ -159,6 +168,7 @@ impl Asker {
         };
         let counter @ (_, key) = ask.claim.counter;
         let holders = Vec::from_iter(step.gauges.holders(key.slot_id()).map(|(member, _)| member));
+        // This member judges a `Confirm` claim itself, and has asked the holders already.
         if ask.claim.hold == Hold::Confirm || !is_filled(&ask.claim, &holders, step) {
             return false;
         }

@@ -12,17 +12,18 @@
 //! waits, because a grant may come back unused. spec: exa-7
 //!
 //! Ordinary asks are answered in order of arrival. Asks from queues are in a [`Schedule`], which
-//! serves tenants in turn; those for quota are kept until they fit instead of being denied.
-//! spec: que-10
+//! serves *tenants* (groups of requests, such as one customer's) in turn. Those for quota are kept
+//! until they fit instead of being denied. A *reservation* is a grant for an estimated cost, and
+//! what a tenant's reservations cost beyond their estimates is its *debt*. spec: que-10
 //!
 //! # Confirming slots
 //!
 //! A peer's gauge (the weight of its slots in use) may be out of date, so it never denies a request
-//! by itself. If the member's own slots leave room and the gauges do not, the request is parked,
-//! and each holder is asked for its gauge. Only weights that were confirmed after the request
-//! arrived count against it. If they leave no room, the request waits for a release until its
-//! timeout, and is then denied with a wait of 1 s. If a holder does not answer within the timeout's
-//! maximum, the request is admitted.
+//! by itself. If the member's own slots leave room and the gauges do not, the request waits, and
+//! each holder is asked for its gauge. Only weights that were confirmed after the request arrived
+//! count against it. If they leave no room, the request waits for a release until its timeout, and
+//! is then denied with a wait of 1 s. If a holder does not answer within the timeout's maximum, the
+//! request is admitted.
 //!
 //! The member's own slots need no confirmation, and deny at once as with nginx's `limit_conn`. In
 //! gabiond they make the request wait too, since Envoy releases them only after the response.
@@ -93,6 +94,7 @@ pub(super) struct Account {
     /// The hits in use after the latest grant, which bounds what the next answer reports. Members
     /// compute delays from that figure, so hits that count twice for a while must not show in it.
     latest_used: u64,
+    /// The asks that wait, by asking member and id.
     pub(super) asks: BTreeMap<AskId, Record>,
     /// The asks that are in no schedule, by [`Record::number`].
     unscheduled: BTreeSet<(u64, AskId)>,
@@ -100,7 +102,8 @@ pub(super) struct Account {
     schedules: BTreeMap<u32, Schedule>,
     /// What tenants without asks have cost beyond their estimates.
     pub(super) debts: Debts,
-    /// The asks in schedules that have had no reply, by limit and number.
+    /// The asks in schedules that have had no estimate or report of a full limit, by limit and
+    /// number.
     unanswered: BTreeSet<(u32, u64, AskId)>,
     /// For each member that holds slots, how far its gauge has been confirmed.
     confirmations: BTreeMap<u64, Confirmation>,
@@ -118,6 +121,7 @@ struct Confirmation {
 /// What an ask gets at present.
 #[derive(Clone, Copy)]
 enum Fit {
+    /// There is room for it.
     Granted,
     /// Charged hits leave no room for it.
     Denied,
@@ -131,6 +135,7 @@ enum Fit {
 /// variants are ordered by urgency, so `min` picks the earliest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Next {
+    /// At the ledger's next step.
     Soon,
     /// After this many nanoseconds.
     After(u64),
@@ -139,7 +144,7 @@ pub(super) enum Next {
 }
 
 impl Next {
-    /// When to evaluate an ask that waits with this verdict, and not for a known time. Charged hits
+    /// When to evaluate a waiting ask again, if the time at which it fits is unknown. Charged hits
     /// expire with time, so only an ask that waits for slots alone can sleep.
     fn of(claim: &Claim, verdict: Option<Verdict>) -> Next {
         let is_uncharged = verdict.is_some_and(|verdict| verdict.reading.used == 0);
@@ -206,11 +211,13 @@ impl Account {
     pub(super) fn add(&mut self, ask: AskId, mut record: Record) {
         let (_, id) = ask;
         let Claim { limit, hits, .. } = record.claim;
-        // The waiters of earlier releases have no tag, and must not overtake the others.
+        // The id of an ask from a queue has a *tag* with its tenant. Earlier releases send none, so
+        // an untagged ask for a slot joins any schedule, and does not overtake it.
         let joins_waiters = record.claim.hold.is_for_slot() && self.schedules.contains_key(&limit);
         match Tag::of(id).or(joins_waiters.then(Tag::default)) {
             Some(tag) => {
                 let schedule = self.schedules.entry(limit).or_default();
+                // The debt from the tenant's earlier asks delays its turn.
                 schedule.correct(tag.tenant, self.debts.take(tag.tenant));
                 record.entry = Some(schedule.add(ask, tag, hits));
                 self.unanswered.insert((limit, record.number, ask));
@@ -303,7 +310,8 @@ impl Account {
         true
     }
 
-    /// Records a member's reply to the confirmation that was requested with `token`.
+    /// Records a member's reply to the confirmation that was requested with `token`. A reply
+    /// confirms no more than was asked, and an old reply takes nothing back.
     pub(super) fn on_confirmed(&mut self, member: u64, token: u64) {
         if let Some(Confirmation { asked, confirmed }) = self.confirmations.get_mut(&member) {
             *confirmed = token.min(*asked).max(*confirmed);
@@ -367,7 +375,8 @@ impl Account {
         }
     }
 
-    /// Grants an ask that fits, or denies one whose verdict does.
+    /// Answers an ask: denies it if `verdict` is a denial, and otherwise grants it. The caller has
+    /// checked that it fits then.
     fn rule(&mut self, ask: AskId, record: Record, verdict: &Verdict, step: &mut Step<'_>) {
         let mut used = verdict.reading.used;
         self.remove_ask(ask);
@@ -388,7 +397,8 @@ impl Account {
         send(step.out, member, answer);
     }
 
-    /// Answers the asks that can be answered.
+    /// Answers the asks that can be answered: first the ordinary ones, and then each schedule, from
+    /// the largest limit down. Returns when to evaluate the rest.
     pub(super) fn answer(&mut self, step: &mut Step<'_>) -> Next {
         let verdicts = &mut Verdicts::default();
         let mut next = self.answer_unscheduled(verdicts, step);
@@ -400,6 +410,7 @@ impl Account {
 
     /// Answers in order of arrival. An ask that must wait holds up no other.
     fn answer_unscheduled(&mut self, verdicts: &mut Verdicts, step: &mut Step<'_>) -> Next {
+        // `Slot` is the least urgent, so it stands unless an ask needs more.
         let mut next = Next::Slot;
         let mut in_doubt = None;
         for (_, ask) in Vec::from_iter(self.unscheduled.iter().copied()) {
@@ -411,6 +422,7 @@ impl Account {
             let record = self.asks[&ask];
             let verdict = verdicts.of(record.claim, step.books);
             next = next.min(Next::of(&record.claim, verdict));
+            // Without a verdict, this member cannot read the counter, and the ask goes on waiting.
             let Some(verdict) = verdict else { continue };
             match self.fit(&record, &verdict, step) {
                 Fit::Granted | Fit::Denied => self.rule(ask, record, &verdict, step),
@@ -426,6 +438,7 @@ impl Account {
                 }
             }
         }
+        // This is the newest ask in doubt, and its confirmation covers the older ones.
         if let Some(record) = in_doubt {
             self.confirm(record.claim.counter, record.number, step);
         }
@@ -453,6 +466,7 @@ impl Account {
             let is_for_slot = claim.hold.is_for_slot();
             match self.fit(&record, &verdict, step) {
                 Fit::Granted => {
+                    // The ask fits, but may have to wait for room for its tenant's debt.
                     if let Some(wait_ns) = self.debt_wait_ns(&claim, step) {
                         self.send_estimates(limit, step);
                         return Next::After(wait_ns);
@@ -468,6 +482,7 @@ impl Account {
                     self.confirm(claim.counter, newest.number.max(record.number), step);
                     return Next::of(&claim, Some(verdict));
                 }
+                // Each ask is told once that it must wait.
                 Fit::Full if is_for_slot => {
                     for (member, id) in self.take_unanswered(limit) {
                         send(step.out, member, Message::Full(id));
@@ -488,8 +503,11 @@ impl Account {
         Next::Slot
     }
 
-    /// Moves the schedule on to the next tenant and member. Must be called before the first ask of
-    /// the schedule is granted.
+    /// Moves the schedule on to the next tenant and member. Must be called just before the ask at
+    /// the head of the schedule is granted.
+    ///
+    /// The turn pays any debt of its tenant. A reservation that had to wait makes its tenant the
+    /// *rival* of the others, whose debts then make them wait too (see `debt_wait_ns`).
     fn end_turn(&mut self, ask: AskId, record: &Record, now_ns: u64) {
         let Claim { limit, hold, .. } = record.claim;
         let (Some(entry), Some(schedule)) = (record.entry, self.schedules.get_mut(&limit)) else {
@@ -498,6 +516,7 @@ impl Account {
         if schedule.first_debt().is_some() {
             self.debts.note_payment();
         }
+        // An ask gets a reply before its grant only if it has to wait.
         let has_waited = !self.unanswered.contains(&(limit, record.number, ask));
         if has_waited && hold.outlasts_decision() && !hold.is_for_slot() {
             self.debts.note_awaited_turn(entry.tenant, now_ns);
@@ -535,7 +554,8 @@ impl Account {
         };
         let due_ns = now_ns.saturating_add(wait_ns);
         let expected_ns = schedule.due_ns.unwrap_or(due_ns);
-        // A grant counts twice between its charge and its end, so only charged hits tell.
+        // The setback is how much longer the charged hits make the ask wait than was expected. Open
+        // grants are left out, since a grant counts twice between its charge and its end.
         let setback_ns = verdict
             .retry_after_ns
             .saturating_sub(expected_ns.saturating_sub(now_ns));
@@ -544,6 +564,7 @@ impl Account {
             return;
         }
         schedule.due_ns = Some(due_ns);
+        // `estimate` needs the asks of each tenant and member in their order.
         let mut asks = Vec::new();
         for (ask, record) in &self.asks {
             if record.claim.limit == limit

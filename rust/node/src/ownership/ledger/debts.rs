@@ -33,13 +33,14 @@ const COUNTERS_MAX: usize = 256;
 /// For how long after its turn a tenant is expected back.
 const RIVAL_NS: u64 = 60 * SECOND;
 
+/// When a tenant's ask was served.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Turn {
     tenant: Tenant,
     at_ns: u64,
 }
 
-/// The debts under one counter.
+/// The debts under one counter, in hits.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Debts {
     by_tenant: BTreeMap<Tenant, i64>,
@@ -53,11 +54,12 @@ impl Debts {
         self.awaited = Some(Turn { tenant, at_ns });
     }
 
+    /// Notes that a tenant in debt has had its turn, which pays the debt and ends the rivalry.
     pub(super) fn note_payment(&mut self) {
         self.awaited = None;
     }
 
-    /// Whether another tenant has had to wait lately.
+    /// Whether the last ask that had to wait was another tenant's, and was served within a minute.
     pub(super) fn has_rival(&self, tenant: Tenant, now_ns: u64) -> bool {
         self.awaited
             .is_some_and(|turn| turn.tenant != tenant && now_ns < turn.at_ns + RIVAL_NS)

@@ -74,6 +74,7 @@ impl<K: Copy + Ord> Rotation<K> {
     pub(super) fn set(&mut self, key: K, cost: Option<u32>) {
         match (self.remove(key), cost) {
             (Some(party), Some(cost)) => self.insert(key, Party { cost, ..party }),
+            // The party leaves, and its balance is kept for its return.
             (Some(party), None) => self.correct(key, party.balance),
             (None, Some(cost)) => self.join(key, cost),
             (None, None) => {}
@@ -89,7 +90,8 @@ impl<K: Copy + Ord> Rotation<K> {
         }
     }
 
-    /// Ends a party's turn. [`Rotation::set`] puts it at the back.
+    /// Ends a party's turn, which pays any debt, and removes the party. The caller's next
+    /// [`Rotation::set`] adds it again, starting from the new clock.
     pub(super) fn serve(&mut self, key: K) {
         let Some(party) = self.remove(key) else {
             return;
@@ -102,7 +104,8 @@ impl<K: Copy + Ord> Rotation<K> {
         self.correct(key, unused_credit);
     }
 
-    /// Notes that a party's turn has cost `excess` more than its estimate, or less.
+    /// Notes that a party's turn has cost `excess` more than its estimate, or less if that is
+    /// negative.
     pub(super) fn correct(&mut self, key: K, excess: i64) {
         if excess == 0 {
             return;

@@ -48,6 +48,7 @@ struct Backlog {
     lanes: BTreeMap<u64, Lane>,
     /// The order in which the tenant's lanes are served.
     members: Rotation<u64>,
+    /// The sum of the costs in all lanes.
     cost: u64,
 }
 
@@ -56,14 +57,17 @@ struct Backlog {
 pub(super) struct Entry {
     pub(super) tenant: Tenant,
     member: u64,
+    /// Orders the asks of a lane. It is signed, because an ask can be added at the front.
     pub(super) position: i64,
 }
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Schedule {
     backlogs: BTreeMap<Tenant, Backlog>,
+    /// The order in which the tenants are served.
     tenants: Rotation<Tenant>,
-    /// When the first ask was expected to have its quota. A grant clears it.
+    /// When the first ask was expected to have its quota. The account compares with this to notice
+    /// a setback, and then sends new estimates. A grant clears it.
     pub(super) due_ns: Option<u64>,
 }
 
@@ -81,7 +85,8 @@ impl Schedule {
         Some((member, *id))
     }
 
-    /// The tenant whose turn it is, if it has a debt.
+    /// The tenant whose turn it is, if it has a *debt*: hits that its earlier turns have cost
+    /// beyond their estimates.
     pub(super) fn first_debt(&self) -> Option<(Tenant, u64)> {
         self.tenants.first_debt()
     }
@@ -91,7 +96,8 @@ impl Schedule {
         self.tenants.balances()
     }
 
-    /// Adds an ask at the end of its lane, or at the front if its tag says so.
+    /// Adds an ask at the end of its lane, or at the front if its tag says that its request is
+    /// older than the others.
     pub(super) fn add(&mut self, (member, id): AskId, tag: Tag, cost: u32) -> Entry {
         let backlog = self.backlogs.entry(tag.tenant).or_default();
         let lane = backlog.lanes.entry(member).or_default();
@@ -127,6 +133,7 @@ impl Schedule {
         self.tenants.correct(tenant, excess);
     }
 
+    /// Removes an ask that was served or withdrawn.
     pub(super) fn remove(&mut self, entry: Entry) {
         let Some(backlog) = self.backlogs.get_mut(&entry.tenant) else {
             return;
@@ -155,6 +162,7 @@ impl Schedule {
         }
         let of_tenant = backlog.members.first().map(|(_, cost)| cost);
         if of_tenant.is_none() {
+            // This does nothing after `serve`, which has taken the tenant out of the rotation.
             self.tenants.credit_wait(tenant);
             self.backlogs.remove(&tenant);
         }
@@ -179,6 +187,7 @@ impl Schedule {
                 *behind += u64::from(*cost);
                 lane.cost + u64::from(*cost) - *behind
             };
+            // The tenant's other lanes are served in turn meanwhile, and so are the other tenants.
             let of_tenant = share(backlog.lanes.values().map(|lane| lane.cost), of_lane);
             let backlogs = self.backlogs.values().map(|backlog| backlog.cost);
             all.push_front(share(backlogs, of_tenant));

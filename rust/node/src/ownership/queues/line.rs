@@ -6,8 +6,9 @@
 //! A line has a *lane* for each tenant (the requests with one value of `fair_by`), in order of
 //! arrival. The line sends nothing itself, but answers two questions:
 //!
-//! - Which waiters should ask the key's owner? Only the first few of each lane, its *front*.
-//!   [`Line::next_move`] returns the changes that get there, one at a time.
+//! - Which waiters should ask the key's owner? The oldest of each lane, its *front*, whose length
+//!   the caller gives and which may be the whole lane. [`Line::next_move`] returns the changes that
+//!   get there, one at a time.
 //! - Which waiter must leave a full queue? The newest of the longest lane, so that a tenant with
 //!   many requests does not crowd out a tenant with few.
 //!
@@ -40,9 +41,11 @@ type Arrival = (u64, u64);
 /// What a waiter must do so that exactly the front of its lane asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Move {
+    /// Send an ask, which the owner puts at the end of the lane.
     Ask,
-    /// It is older than others that ask already.
+    /// Send an ask that the owner puts first, since the waiter is older than all that ask already.
     AskFirst,
+    /// Take the ask back, and go on waiting behind the front.
     Withdraw,
 }
 
@@ -115,14 +118,16 @@ pub(super) struct Line {
     tentative: BTreeSet<Position>,
     /// How many may wait.
     pub(super) size: usize,
-    /// Whether its requests are known to wait for their turn, and not only for the owner.
+    /// Whether the key is known to be full (*contended*), so that the requests wait for their turn,
+    /// and not only for the owner's answer.
     pub(super) is_contended: bool,
-    /// While the line is contended, it holds this mark, which keeps new requests from overtaking
-    /// its waiters.
+    /// While the line is contended, it holds this *mark*: a flag on the key that makes new requests
+    /// ask the owner, and so keeps them from overtaking. `None` if they ask anyway.
     pub(super) mark: Option<MarkId>,
-    /// Whether only the front of each lane asks while it is contended.
+    /// Whether only a few waiters of each lane ask while the line is contended, rather than all.
+    /// That is so for slots, and for quota after a pause.
     pub(super) asks_with_front: bool,
-    /// Until then it does not ask.
+    /// The line sends no asks until this time, because no grant could be had or used before.
     pub(super) paused_until_ns: u64,
     /// The owner's latest estimate of the earliest time at which a waiter will be served.
     pub(super) expected_ns: Option<u64>,
@@ -207,6 +212,8 @@ impl Line {
     /// new waiter itself.
     pub(super) fn displaced_by(&self, position: Position) -> Option<u64> {
         let newer = self.newest_of(position.tenant, |other| **other > position);
+        // Lanes compare by length and then by their newest waiter. The candidates are the new
+        // waiter's lane as it would be, and the longest lane as it is.
         let joined = (
             self.len_of(position.tenant) + 1,
             newer.unwrap_or(position.arrival()),
@@ -223,6 +230,8 @@ impl Line {
         if self.len - self.tentative.len() <= self.size {
             return None;
         }
+        // The loser is the newest waiter of the longest lane, but other tentative waiters keep
+        // their grace period.
         let is_settled = |other: &&Position| !self.tentative.contains(other);
         let candidate = |tenant| Some((self.len_of(tenant), self.newest_of(tenant, is_settled)?));
         let longest = self

@@ -22,9 +22,10 @@ use super::waiter::Need;
 /// A change of whether a key has waiters here.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(in crate::ownership) struct Mark {
+    /// The id under which the mark is stored among the slots, which is derived from the key.
     pub(in crate::ownership) id: u64,
     pub(in crate::ownership) is_set: bool,
-    /// Whether peers are told.
+    /// Whether peers are told. They are not if this member judges the key's queue by itself.
     pub(in crate::ownership) is_shared: bool,
 }
 
@@ -59,7 +60,8 @@ impl Marks {
         }
     }
 
-    /// Holds the mark of a turn that is kept, or a new request would take its slot.
+    /// Holds the mark of a turn that is kept, or a new request would take its slot. A `Need` is a
+    /// waiter's place in one queue, and holds its mark at most once.
     pub(super) fn hold_turn(&mut self, need: &mut Need) {
         if !need.holds_mark
             && let Some(mark) = need.mark()
@@ -78,7 +80,7 @@ impl Marks {
         }
     }
 
-    /// Adds a holder to every mark that is set, and returns those marks.
+    /// Adds a holder to every mark that is set, for a recall, and returns those marks.
     pub(super) fn hold_all(&mut self) -> Vec<MarkId> {
         for holders in self.holders.values_mut() {
             *holders += 1;

@@ -30,15 +30,16 @@ pub(super) struct Recall {
     absent: BTreeSet<u64>,
     /// The marks that the recall holds.
     marks: Vec<MarkId>,
-    /// Whether something has changed again, perhaps after an absent waiter was selected.
+    /// Whether the rules have changed again during the recall. An absent waiter may have had its
+    /// rules selected before that, so another recall must follow.
     is_outdated: bool,
     /// When the lines ask again.
     pub(super) until_ns: u64,
 }
 
 impl Queuer<'_, '_> {
-    /// Ends every waiter's request with no claim asked, oldest first, so that its adapter selects
-    /// it again.
+    /// Returns every waiter to its adapter, oldest first. The ruling `Unasked` on all its claims
+    /// (the counters that it needs) tells the adapter to select its rules again.
     pub(in crate::ownership) fn recall(&mut self) {
         if let Some(recall) = &mut self.queues.recall {
             recall.is_outdated = true;
@@ -81,7 +82,8 @@ impl Queuer<'_, '_> {
 }
 
 impl Queues {
-    /// Notes that the adapter has ended a ticket.
+    /// Notes that the adapter has ended a request's old ticket, because the request is coming back
+    /// or has gone. After the last one, the recall ends early.
     pub(super) fn note_return(&mut self, ticket: u64, now_ns: u64) {
         let Some(recall) = &mut self.recall else {
             return;

@@ -10,15 +10,16 @@
 //!
 //! # Waiting for quota
 //!
-//! A window or a token bucket with a queue is exact, and excludes `delay`, `overdraft`, `paced`,
-//! `strict` and nginx's `local`. Each request joins its line, and every waiter asks. The owner
-//! keeps an ask that does not fit, replies with an estimate of its wait, and grants it when it
-//! fits. A cost above the limit, a ban and a limit of 0 are denied at once, since waiting would not
-//! help.
+//! A window or a token bucket with a queue is *exact*, which means that the owner grants every
+//! request. It excludes the options `delay`, `overdraft`, `paced`, `strict` and nginx's `local`.
+//! Each request joins its line, and every waiter asks. The owner keeps an ask that does not fit,
+//! replies with an estimate of its wait, and grants it when it fits. A cost above the limit, a ban
+//! and a limit of 0 are denied at once, since waiting would not help.
 //!
 //! A member uses a grant only once its own counter agrees, so that a clock which is behind charges
 //! no window that is used up. If the decision lacks the quota all the same, the request rejoins,
-//! and its line asks nothing for the exact timeout's minimum.
+//! and its line asks nothing for the minimum of the *exact timeout*, the range of time for which a
+//! request waits for an owner (50 to 500 ms by default).
 //!
 //! An owner of release 0.3 or before denies such asks instead of keeping them. The line then pauses
 //! for the wait that the denial names, and asks again with only the front of each lane.
@@ -61,6 +62,7 @@ impl Queuer<'_, '_> {
             Reply::Ruled(Ruling::Denied(verdict)) if is_for_quota && claim.hits <= claim.limit => {
                 self.ask_later(ticket, verdict.retry_after_ns);
             }
+            // Any other denial is final, since waiting would not help.
             Reply::Ruled(ruling) => {
                 if let Some(waiter) = self.take(ticket) {
                     self.dismiss(waiter, ruling);
@@ -69,7 +71,8 @@ impl Queuer<'_, '_> {
         }
     }
 
-    /// Undoes a [`Queuer::pause`], once the owner keeps a line's asks again.
+    /// Has all waiters of a line ask again, and not only the fronts as after a [`Queuer::pause`].
+    /// An estimate shows that the owner keeps the asks that do not fit.
     fn ask_with_all(&mut self, id: LineId) {
         if let Some(line) = self.queues.lines.get_mut(&id)
             && line.asks_with_front
@@ -120,6 +123,7 @@ impl Queuer<'_, '_> {
         if denial.retry_after_ns > times.timeout.min_ns {
             return self.ask_later(ticket, denial.retry_after_ns);
         }
+        // The waiter's timer gives it the turn at `turn_ns`.
         waiter.early_grant = Some(reading);
         waiter.turn_ns = times.mono_ns + denial.retry_after_ns;
         self.queues.rearm(ticket);
@@ -149,7 +153,7 @@ impl Queuer<'_, '_> {
     }
 
     /// Restarts the lapse timers after asks have moved to new owners, which must answer in time
-    /// too.
+    /// too. An ask that its owner has told to wait has no such timer.
     pub(in crate::ownership) fn follow_owners(&mut self) {
         let times = self.step.times;
         let lines = self.queues.lines.values();

@@ -35,13 +35,14 @@ impl Queues {
         } else {
             NEVER
         };
+        // `until_ns` is the caller's deadline, which always applies.
         let deadline_ns = timeout_ns.min(waiter.until_ns);
         self.timers.remove(&(waiter.due_ns, ticket));
         waiter.due_ns = deadline_ns.min(waiter.turn_ns).min(waiter.grace_ns);
         self.timers.insert((waiter.due_ns, ticket));
     }
 
-    /// Ends every wait by this time.
+    /// Makes every wait in a contended line end by this time, because the member is stopping.
     pub(in crate::ownership) fn close(&mut self, mono_ns: u64) {
         self.closing_ns = Some(mono_ns);
         for ticket in Vec::from_iter(self.waiters.keys().copied()) {
@@ -68,6 +69,7 @@ impl Queuer<'_, '_> {
             && due_ns <= now_ns
         {
             self.queues.pauses.pop_first();
+            // The pause is over, so the line is queued to send its asks again.
             self.queues.unbalance(id);
         }
         while let Some(&(due_ns, ticket)) = self.queues.timers.first()
@@ -87,7 +89,8 @@ impl Queuer<'_, '_> {
         } else if let Some(reading) = waiter.early_grant {
             self.give_turn(ticket, Turn::Granted(reading));
         } else if waiter.turn_ns <= now_ns || !is_contended {
-            // The owner has not answered. Only a key that is known to be full may deny a request.
+            // The owner has not answered, by the lapse timer or by the caller's deadline. Only a
+            // key that is known to be full may deny a request, so the claim lapses.
             let ask = self
                 .asker
                 .withdraw((ticket, waiter.current), Ending::Unused, self.step);
@@ -120,6 +123,8 @@ impl Queuer<'_, '_> {
         waiter.grace_ns = next_ns;
         let mut displaced = None;
         if is_contended && let Some(line) = self.queues.lines.get_mut(&waiter.line()) {
+            // The waiter counts towards the size from now on. If the line is then too long, it or a
+            // waiter of a tenant with more requests must leave.
             displaced = line.settle(waiter.position());
         }
         self.queues.rearm(ticket);

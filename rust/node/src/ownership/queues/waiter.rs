@@ -17,14 +17,16 @@ use crate::limits::SECOND;
 
 pub(super) const NEVER: u64 = u64::MAX;
 
-/// A counter and a limit. Tiers that share a counter have a line each, so none blocks another.
+/// A counter and a limit. Tiers (clients with different limits under one rule) that share a counter
+/// have a line each, so none blocks another.
 pub(super) type LineId = (Counter, u32);
 
 /// Why a claim waits no longer.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) enum Turn {
-    /// With the owner's reading.
+    /// The owner has granted it, and reported this state of the counter.
     Granted(Reading),
+    /// No owner has answered, so the claim is decided from local counts.
     Lapsed(Lapse),
 }
 
@@ -32,8 +34,10 @@ pub(super) enum Turn {
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Need {
     pub(super) claim: Claim,
-    /// Its queue and tenant; `None` if the claim's rule has no queue.
+    /// Its queue and tenant (the group of requests that shares a turn); `None` if the claim's rule
+    /// has no queue.
     pub(super) place: Option<Place>,
+    /// `None` until the claim has had its turn, and again if the waiter gives that turn up.
     pub(super) turn: Option<Turn>,
     /// Whether it has had to wait because the key was full, rather than being served at once.
     pub(super) has_waited: bool,
@@ -47,8 +51,9 @@ impl Need {
     }
 
     /// The *mark* for this key: a flag that makes new requests ask the owner, so that they do not
-    /// overtake waiters. `None` under an exact rule, whose requests ask anyway. Peers are not told
-    /// of the mark of a claim that this member judges itself.
+    /// overtake waiters. `None` without a queue, and under an exact rule, whose requests ask
+    /// anyway. Peers are not told of the mark of a claim that this member judges itself
+    /// (`Hold::Confirm`).
     pub(super) fn mark(&self) -> Option<MarkId> {
         let (_, key) = self.claim.counter;
         let is_shared = self.claim.hold != Hold::Confirm;
@@ -63,8 +68,9 @@ impl Need {
 
     /// The ruling that its turn amounts to; `None` if it has had none.
     ///
-    /// A ruling also tells the adapter whether the request has waited: a grant with nothing
-    /// remaining means that it has. A grant without a wait therefore reports at least 1 remaining.
+    /// A ruling also tells the adapter (the proxy module or server that has the request) whether
+    /// the request has waited: a grant with nothing remaining means that it has. A grant without a
+    /// wait therefore reports at least 1 remaining.
     pub(super) fn ruling(&self) -> Option<Ruling> {
         Some(match self.turn? {
             Turn::Granted(_) if self.has_waited => Exit::Served.ruling(&self.claim, SECOND),
@@ -88,7 +94,8 @@ pub(super) struct Waiter {
     /// Whether the request has waited before, and is being queued again with its first arrival
     /// time.
     pub(super) is_returning: bool,
-    /// Whether its adapter has just turned down a grant of quota.
+    /// Whether the request was granted quota but is queued again, because this member's own counter
+    /// had no room for it.
     pub(super) has_lacked_quota: bool,
     /// When its caller needs a ruling.
     pub(super) until_ns: u64,
@@ -99,7 +106,7 @@ pub(super) struct Waiter {
     pub(super) early_grant: Option<Reading>,
     /// If the waiter arrived at a full queue, when it must fit, displace another or be denied.
     pub(super) grace_ns: u64,
-    /// Its entry in the timers.
+    /// The earliest of its times, under which it is listed in the timers.
     pub(super) due_ns: u64,
 }
 
@@ -166,7 +173,8 @@ impl Waiter {
         self.need().place.map_or(0, |place| place.queue.size) as usize
     }
 
-    /// When its wait in its current queue times out.
+    /// When its wait in its current queue times out. The timeout counts from the request's first
+    /// arrival, and so includes its waits in earlier queues.
     pub(super) fn timeout_at_ns(&self) -> u64 {
         let timeout_ns = self.need().place.map_or(0, |place| place.queue.timeout_ns);
         self.arrived_ns + timeout_ns
@@ -177,7 +185,8 @@ impl Waiter {
     ///
     /// No two requests wait for each other: turns of one kind are kept only in their order, and
     /// quota is never kept while waiting for a slot. Only a request that is next in line keeps
-    /// anything while it waits for quota, so a paced client cannot tie up a backend.
+    /// anything while it waits for quota, so a client that is being slowed down cannot hold many
+    /// slots.
     pub(super) fn keeps(&self, other: &Need, is_first: bool) -> bool {
         let is_earlier = other.order() < self.need().order();
         match (self.need().is_for_slot(), other.is_for_slot()) {
