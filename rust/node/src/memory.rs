@@ -6,11 +6,11 @@
 //! below are estimates of the bytes per entry of each table, which `memory_bound` multiplies by the
 //! caps.
 //!
-//! The default budget, which the driver chooses, is one cell per 40 bytes of table, and at least
-//! 4,096. It is one per 16 bytes if any rule is a token bucket or has more than two live buckets. A
-//! budget allows an average of four remote origins per cell, and one known origin per 32 cells,
-//! from 4,096 to 60,000. All other capacities derive from the budget and the rules.
-//! `gabion_driver::memory_bound` computes the total for a member.
+//! The default budget, which the driver chooses, is one cell per 40 bytes of the table that decides
+//! requests, and at least 4,096. It is one per 16 bytes if any rule is a token bucket or has more
+//! than two live buckets. A budget allows an average of four remote origins per cell, and one known
+//! origin per 32 cells, from 4,096 to 60,000. All other capacities derive from the budget and the
+//! rules. `gabion_driver::memory_bound` computes the total for a member.
 //!
 //! A *cell* holds the counts of one limiter, epoch and key, a *shelf* holds the cells of one
 //! limiter and epoch, and a *chunk* holds two remote origins' counts of a cell. An *origin* is one
@@ -44,10 +44,11 @@ const FIXED_BYTES: u64 = 12 << 20;
 
 impl Tunables {
     /// Sets `max_cells` and every capacity that follows from it. `live_epochs` has one item for
-    /// each limiter.
+    /// each limiter: the number of its epochs (time buckets) that count towards its limit.
     pub fn set_cell_budget(&mut self, cells: u32, live_epochs: impl IntoIterator<Item = u32>) {
         let defaults = Tunables::default();
-        // One more epoch than is accepted at a time, since expiry runs a little late.
+        // Besides its live epochs, a limiter accepts some that have just ended or are about to
+        // begin. One more is allowed for, since expiry runs a little late.
         let extra = GRACE_EPOCHS + FUTURE_EPOCHS_MAX + 1;
         let epochs: u64 = live_epochs
             .into_iter()
@@ -61,6 +62,8 @@ impl Tunables {
         self.max_origins = u16::try_from((cells / 32).min(ORIGINS_MAX))
             .unwrap_or(u16::MAX)
             .max(defaults.max_origins);
+        // The dirty log lists the published counts that links have yet to send, and urgent rows
+        // wait for the next send round. Both shrink with a small budget, the log to 65,536.
         self.dirty_log_entries = defaults.dirty_log_entries.min(cells.max(1 << 16));
         self.urgent_rows = defaults.urgent_rows.min(cells as usize);
     }
@@ -73,8 +76,10 @@ impl Tunables {
     /// The most reset generations, key resets and retirements, each: one per 128 cells, and at
     /// least 4,096. Flags have a fixed limit of 1,024 instead. spec: ord-15
     ///
-    /// The limits include the generations and flags that a member only passes on. Further names are
-    /// rejected, logged and counted (`refused_registers`), and existing ones keep working.
+    /// These are *registers*, the replicated values that are not counts. A generation restarts a
+    /// limiter, and a retirement merges the counts of a departed origin. The limits include the
+    /// generations and flags that a member only passes on. Further names are rejected, logged and
+    /// counted (`refused_registers`), and existing ones keep working.
     // defines: ord-6
     pub(crate) fn max_registers(&self) -> usize {
         MAX_TOMBSTONES.max(self.max_cells as usize / 128)
@@ -85,6 +90,7 @@ impl Tunables {
         // A dirty log entry takes 4 bytes, and a queued urgent row up to 24.
         let queues = 4 * u64::from(self.dirty_log_entries).next_power_of_two()
             + 24 * self.urgent_rows as u64;
+        // `FIXED_BYTES` covers the least number of registers, so only those beyond it are added.
         FIXED_BYTES
             + queues
             + CELL_BYTES * u64::from(self.max_cells)

@@ -29,18 +29,22 @@ const RETURNED_MAX: usize = 1 << 14;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
+    /// Events and warnings, in order.
     effects: VecDeque<Effect>,
     /// Cells whose new total waits to be polled.
     totals: VecDeque<u32>,
+    /// The store's capacity, which bounds `totals`.
     max_cells: usize,
     /// Keys that were reset, whose rows the pump must rebuild.
     resets: BTreeSet<(RuleIdx, Key)>,
     /// Keys whose own count has *returned*: a peer or a state file had a higher count for this
     /// member than the node did. The table may lack those hits.
     returned: Vec<(RuleIdx, Key)>,
-    /// Token buckets' plain totals per epoch, kept for release 0.1, that rose by hits of unknown
-    /// age.
+    /// The queued totals that rose by hits of unknown age, by limiter, key and epoch. This matters
+    /// only for the plain counts per epoch that token buckets keep for release 0.1. The pump must
+    /// not charge such hits as new.
     undated: BTreeSet<(RuleIdx, Key, u64)>,
+    /// Throttles repeated warnings (*notes*).
     notes: Notes,
 }
 
@@ -52,7 +56,8 @@ impl Outbox {
         }
     }
 
-    /// Whether nothing waits for the pump.
+    /// Whether nothing waits for the pump. `undated` only qualifies the totals, so it does not
+    /// count.
     pub(crate) fn is_empty(&self) -> bool {
         self.effects.is_empty()
             && self.totals.is_empty()
@@ -115,6 +120,7 @@ impl Outbox {
         self.undated.insert(total);
     }
 
+    /// Whether a total that was just polled rose by hits of unknown age. It says so only once.
     pub(crate) fn take_undated(&mut self, total: (RuleIdx, Key, u64)) -> bool {
         self.undated.remove(&total)
     }
@@ -155,6 +161,8 @@ impl Outbox {
         }
         while let Some(id) = self.totals.pop_front() {
             cells.clear_flag(id, TOTAL_QUEUED);
+            // A cell's shelf gives its limiter and epoch. A cell that was evicted or has expired
+            // since it was queued has none.
             let Some(shelf) = cells.shelf_of(id) else {
                 continue;
             };

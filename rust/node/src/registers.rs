@@ -20,6 +20,9 @@
 //! acknowledged. A control command therefore survives if its writer dies after reaching one peer.
 //! The value is not echoed to its sender if that link was up to date, so one command costs between
 //! n - 1 and n (n - 1) frames in a cluster of n.
+//!
+//! A flag switches a rule for a percentage of keys. A *retirement* merges the counts of a departed
+//! member, and a *lookup* is an operator's list of keys. Released names call a command an *order*.
 // spec: ord-10, ord-11
 
 use std::collections::BTreeMap;
@@ -46,6 +49,7 @@ pub use names::NameSource;
 use tombstones::Expiry;
 pub(crate) use tombstones::Tombstones;
 
+/// The space that a frame reserves for one generation, for one flag, and for a section's head.
 const ERA_BYTES: usize = 12;
 const FLAG_BYTES: usize = 25;
 const SECTION_HEAD_BYTES: usize = 3;
@@ -55,11 +59,12 @@ const SECTION_HEAD_BYTES: usize = 3;
 pub(crate) struct Changes {
     eras: Vec<EraEntry>,
     flags: Vec<FlagEntry>,
-    /// Already encoded.
+    /// Already encoded, as are `manual` (bans and exemptions) and `former` (keys that left a
+    /// lookup).
     tombstones: Vec<u8>,
     manual: ManualBytes,
     former: Vec<u8>,
-    /// Already sealed.
+    /// Customers' names, already encrypted (*sealed*).
     names: Vec<u8>,
 }
 
@@ -67,6 +72,8 @@ impl Changes {
     /// The most space that registers take in a frame, which leaves about half of it for counts.
     pub(crate) const MAX_BYTES: usize = 3 * SECTION_HEAD_BYTES + FLAG_BYTES * REGISTERS_PER_FRAME;
 
+    /// The most space that these registers take. The heads of the sections for generations, flags
+    /// and tombstones are always counted, and the others only if they are used.
     pub(crate) fn bytes(&self) -> usize {
         let optional = [
             &self.manual.keys,
@@ -136,7 +143,7 @@ pub enum OrderError {
 pub enum Reach {
     /// Every member.
     Cluster,
-    /// This member only, until it restarts.
+    /// This member only, as for a flag without authenticated gossip.
     Local,
 }
 
@@ -177,6 +184,7 @@ pub(crate) struct Registers {
     pub(crate) names: NameLog,
     /// The register whose latest change is at each position.
     log: BTreeMap<u64, Name>,
+    /// The position of the latest change. Positions count from 1.
     head: u64,
     /// The position of the latest change that a peer must have before it is sent a snapshot, the
     /// bulk copy of counts for a member that is catching up.
@@ -209,6 +217,7 @@ impl Registers {
         self.head_before_bans
     }
 
+    /// The number of generations and flags. Other registers are not counted.
     pub(crate) fn len(&self) -> usize {
         self.eras.len() + self.flags.len()
     }
@@ -308,10 +317,13 @@ impl Registers {
         let mut revived = BTreeMap::new();
         self.tombstones
             .expire(now, |tombstone, expiry, pos| match expiry {
+                // The tombstone's last minute begins.
                 Expiry::Lingers => {
                     self.log.remove(&pos);
                 }
                 Expiry::Revived => {
+                    // The clock was wrong, and the tombstone has not expired after all. It returns
+                    // to the log, in its old order among the revived.
                     revived.insert(pos, *tombstone);
                 }
                 Expiry::Dropped => dropped.push(*tombstone),
@@ -339,6 +351,7 @@ impl Registers {
         }
         self.head += 1;
         self.log.insert(self.head, name);
+        // Only a change that affects counts holds up a snapshot.
         match &name {
             Name::Tombstone(tombstone) if ban_of(tombstone).is_some() => {}
             Name::Manual(_) | Name::Former(_) => {}
@@ -357,6 +370,7 @@ impl Registers {
         let Name::Tombstone(tombstone) = name else {
             return false;
         };
+        // A ban of length 0 lifts the ban.
         let lift = ban_of(tombstone).filter(|(_, ban)| ban.value() == 0);
         lift.is_some_and(|((_, key), _)| {
             let mut resets = self.tombstones.resets_of(key);
@@ -376,6 +390,9 @@ impl Registers {
 
     /// One frame's worth of the registers that changed after `cursor`, and the next cursor. Flags
     /// and exemptions are included only on `signed` links. spec: ord-8, ban-14
+    ///
+    /// The run ends early at a lifting that must wait for a reset (see `awaits_reset`). The cursor
+    /// moves past the registers that are left out for lack of signing.
     pub(crate) fn changes_after(
         &self,
         cursor: u64,
@@ -393,6 +410,7 @@ impl Registers {
             return (changes, end);
         }
         let next_name = self.names.next_position(cursor).unwrap_or(u64::MAX);
+        // If no register is left before the next name, the cursor moves over the empty positions.
         let mut end = self.head.min(next_name - 1);
         for (pos, name) in self
             .log

@@ -3,7 +3,8 @@
 //! A *lookup* is an operator's list of keys, such as customers, and a *register* is a value that
 //! every member stores and passes on. A usage export lists the keys of a lookup, and must still
 //! list a customer who was removed during the period. Each removal is therefore replicated, and
-//! kept until its expiry. The same registers carry *notes*, which say what an export may lack.
+//! kept until its expiry. The same registers carry *notes*, which tell an export what it may lack,
+//! such as the times at which a list was missing or a member stopped.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ pub(crate) struct FormerKeys {
     entries: BTreeMap<Key, (FormerKey, u64)>,
     /// How many of the entries are [notes](is_note).
     notes: usize,
-    /// Rises with every change.
+    /// Rises when an entry is added or replaced, but not when one expires.
     pub(crate) revision: u64,
     /// How often there was no room for an entry.
     pub(crate) refusals: u64,
@@ -52,8 +53,9 @@ fn is_note(entry: &FormerKey) -> bool {
     entry.left_s == 0
 }
 
-/// Orders the values of one register: the later departure wins, and then the greater text. A
-/// withheld text is empty, so an entry that has its text beats one without.
+/// Orders the values of one register: the later departure wins, and then the greater text. The text
+/// (`sealed`) is the encrypted key. It is empty if its member withholds it, so an entry that has
+/// its text beats one without.
 fn rank(entry: &FormerKey) -> impl Ord + '_ {
     (entry.left_s, &entry.sealed, entry.until_s)
 }
