@@ -7,6 +7,10 @@
 //! An entry has a *term*, which says when the ban or exemption was given and when it ends, and a
 //! separate expiry of the register. An entry that has ended or was lifted stays until that expiry,
 //! so that an older copy at a peer cannot bring it back.
+//!
+//! The entry's own `until_ms` is that expiry, and `term.until_ms()` is the end of the ban or
+//! exemption. An entry is identified by its *name*: what it applies to, and whether it is a ban or
+//! an exemption.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,6 +37,10 @@ fn end_of(manual: &Manual) -> (u64, manual::Name) {
 impl Registers {
     /// Merges an entry. The greater term wins, which is the command that was given later. The later
     /// expiry is kept, whichever entry it came with.
+    ///
+    /// Returns `Newer` if the entry has changed, and `Refused` if the set is full of active
+    /// entries. `Older` covers every other case, including an entry that has expired or is known
+    /// already.
     pub(crate) fn merge_manual(&mut self, mut new: ManualEntry, now_ms: u64) -> Merged {
         if new.until_ms <= now_ms {
             return Merged::Older;
@@ -84,6 +92,7 @@ impl Registers {
         })
     }
 
+    /// Removes the entries whose register has expired, which can be long after their term ended.
     pub(crate) fn expire_manual(&mut self, now_ms: u64) {
         let ManualEntries { entries, by_end } = &mut self.manual;
         let expired = entries.extract_if(.., |_, (entry, _)| entry.until_ms <= now_ms);

@@ -31,12 +31,15 @@ pub trait NameSource: Debug + Send + Sync + RefUnwindSafe {
 
 #[derive(Clone, Copy, Debug)]
 struct Change {
+    /// The position in the register log. Names and other registers draw from one sequence, so a
+    /// link needs only one cursor for both.
     position: u64,
     place: u32,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NameLog {
+    /// The adapter's store. No names are sent until the adapter has set it.
     pub(crate) source: Option<Arc<dyn NameSource>>,
     /// In the order of their positions.
     changes: Vec<Change>,
@@ -44,6 +47,7 @@ pub(crate) struct NameLog {
     distinct: usize,
     /// Sealed names from peers and from the state file.
     pub(crate) waiting: Vec<Vec<u8>>,
+    /// The bytes of `waiting` that came from peers.
     received_bytes: usize,
 }
 
@@ -60,12 +64,15 @@ impl NameLog {
         &self.changes[first..]
     }
 
+    /// The position of the first change after `cursor`, which is where a link has got to.
     pub(super) fn next_position(&self, cursor: u64) -> Option<u64> {
         Some(self.after(cursor).first()?.position)
     }
 
     /// Seals as many of the names after position `cursor` and before position `before` as fit in
-    /// `room` bytes. Returns the bytes, and the position of the last name in them.
+    /// `room` bytes. Returns the bytes, and the position of the last name in them. The caller
+    /// passes the position of the next other register as `before`, so that the link's cursor skips
+    /// none.
     pub(super) fn section(&self, cursor: u64, before: u64, room: usize) -> Option<(Vec<u8>, u64)> {
         let changes = self.after(cursor);
         let due = changes.iter().take_while(|change| change.position < before);
@@ -75,6 +82,7 @@ impl NameLog {
         Some((sealed, changes.get(used.checked_sub(1)?)?.position))
     }
 
+    /// Keeps sealed names from a peer for the adapter, or drops them if too many are waiting.
     pub(crate) fn receive(&mut self, sealed: Vec<u8>) {
         if self.received_bytes < RECEIVED_BYTES_MAX {
             self.received_bytes += sealed.len();
@@ -87,7 +95,8 @@ impl NameLog {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Keeps only the latest change of each place, once half of the log may be outdated.
+    /// Keeps only the latest change of each place, once half of the log may be outdated. A log of
+    /// up to 16,384 changes is left as it is.
     fn compact(&mut self) {
         if self.changes.len() > 2 * self.distinct.max(1 << 13) {
             let mut seen = BTreeSet::new();

@@ -9,14 +9,15 @@
 //! member drops them a minute later, in case its clock is wrong. It neither sends nor saves them in
 //! that minute, so restarts and reloads do not prolong it.
 //!
-//! Each kind has its own capacity, and further tombstones are rejected. A member keeps as many key
-//! resets as reset generations, as many retirements again, and 65,535 retained limiters.
+//! Each kind has its own capacity, and further tombstones are rejected. A member keeps `max` key
+//! resets, `max` retirements of origins or ranges, `MAX_BANS` bans and 65,535 retained limiters.
 //!
 //! A *retired origin* is a past run of a member, whose counts have been merged with those of other
 //! past runs. A *retained limiter* is a removed rule whose counts are kept. Both use the
-//! `Retirement` record, and a ban uses the record of a key reset. A *register* is a value that
-//! members pass on to each other through a log, and this module keeps each tombstone's position in
-//! that log.
+//! `Retirement` record, and a ban uses the record of a key reset, with an epoch that no count has.
+//! An *epoch* is one time bucket, and a *range* retires all runs whose numbers lie in it. A
+//! *register* is a value that members pass on to each other through a log, and this module keeps
+//! each tombstone's position in that log.
 // spec: ord-15
 
 use std::collections::BTreeMap;
@@ -79,6 +80,8 @@ impl Entry {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tombstones {
+    /// Resets sort by key, limiter, epoch and then the forgiven amount, so that those of one key
+    /// are adjacent.
     entries: BTreeMap<Tombstone, Entry>,
     /// The most key resets, and the most retirements of origins.
     pub(super) max: usize,
@@ -115,6 +118,7 @@ impl Tombstones {
         self.entries.len() == self.bans
     }
 
+    /// Whether there is any tombstone. Unlike `is_empty`, this counts bans.
     pub(crate) fn has_any(&self) -> bool {
         !self.entries.is_empty()
     }
@@ -124,7 +128,7 @@ impl Tombstones {
         self.max.saturating_sub(self.resets)
     }
 
-    /// The resets of a key under one wire name, from `epoch` on.
+    /// The resets of a key from `epoch` on. `limiter` is the id by which members name the limiter.
     pub(crate) fn resets(
         &self,
         key: Key,
@@ -155,6 +159,9 @@ impl Tombstones {
 
     /// Stores a new tombstone. Returns it as stored, since ranges are joined, and the log positions
     /// of those that it supersedes.
+    ///
+    /// `pos` is its position in the log. An error says why it was not stored: it is known, it is
+    /// outdated, or its kind is at capacity.
     pub(super) fn insert(
         &mut self,
         new: Tombstone,
@@ -213,7 +220,7 @@ impl Tombstones {
         &mut self,
         new: Retirement,
     ) -> Result<(Retirement, Vec<Retirement>), Merged> {
-        // The entries that are left after these retire origins, and have a capacity of their own.
+        // All remaining entries retire origins or ranges, and share one capacity.
         let others = self.resets + self.bans + self.limiters.len();
         let is_full = self.entries.len() - others >= self.max;
         match Subject::of(&new) {
@@ -226,6 +233,7 @@ impl Tombstones {
                 } else if is_full && old.is_empty() {
                     return Err(Merged::Refused);
                 }
+                // A range that touches others replaces them, so it fits even in a full set.
                 let joined = of_range(self.ranges.insert(range));
                 Ok((joined, old.into_iter().map(of_range).collect()))
             }
@@ -255,6 +263,7 @@ impl Tombstones {
                 Tombstone::Reset(_) if ban_of(tombstone).is_some() => self.bans -= 1,
                 Tombstone::Reset(_) => self.resets -= 1,
                 Tombstone::Retirement(retirement) => {
+                    // A range never expires, so `ranges` needs no update.
                     if let Subject::Limiter(limiter) = Subject::of(retirement) {
                         self.limiters.remove(&limiter.name);
                     }
@@ -264,6 +273,7 @@ impl Tombstones {
         });
     }
 
+    /// Records that a tombstone has moved in the register log.
     pub(super) fn set_position(&mut self, tombstone: &Tombstone, pos: u64) {
         if let Some(entry) = self.entries.get_mut(tombstone) {
             entry.pos = pos;
