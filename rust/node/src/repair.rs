@@ -10,7 +10,8 @@
 //! 2. A member whose own digest differs queues a *repair* (`queue`). It splits the keys into
 //!    partitions of about 64 rows, and sends the peer its sum of row hashes for each partition.
 //! 3. The peer queues that request as a *job*, and replies with the rows of the partitions whose
-//!    sums differ. They travel as ordinary rows, within a rate limit per link (`session`).
+//!    sums differ. They travel as ordinary rows, within a rate limit per *link*, the state for one
+//!    peer (`session`).
 //!
 //! If one row of 10,000 is missing, the request thus has 256 sums and the reply about 40 rows.
 //! spec: rep-7, rep-8
@@ -19,7 +20,8 @@
 //!
 //! A repair ends when the digest matches, or when the peer has none of the rows and replies "not
 //! kept". Some differences last, as when a store is full, so the retries depend on the outcome.
-//! They start over whenever the peer reconnects.
+//! They start over whenever the peer reconnects. A peer's *nonce* is the random number of its
+//! handshake, and a new one means that the peer may have lost what it was sent.
 //!
 //! | Outcome | Retry |
 //! |---|---|
@@ -56,10 +58,11 @@ use crate::store::origins::is_archive;
 #[derive(Default)]
 pub(crate) struct Repairer {
     repairs: Repairs,
+    /// Picks the digests to announce for origins that no longer run.
     announcer: Announcer,
     /// Indexed by link.
     sessions: Vec<Session>,
-    /// The shelf after which the next exchange of whole digests starts.
+    /// The limiter and epoch after which the next exchange of whole digests starts.
     walk: Option<(u16, u64)>,
     /// The backoff of whole repairs, by limiter and epoch.
     waits: BTreeMap<(u16, u64), WholeBackoff>,
@@ -85,6 +88,7 @@ impl Repairer {
             });
         cx.stats.repairs_started += started;
         if started > 0 {
+            // `due` caches when each link next has something to send, which has now changed.
             cx.due.invalidate();
         }
         due
@@ -105,9 +109,11 @@ impl Repairer {
         self.repairs.retain(|r| {
             cx.cells.shelf_at(r.limiter, r.epoch).is_some_and(|shelf| {
                 let matches = match r.origin {
+                    // `ALL` stands in for the origin in a whole repair.
                     ALL => cx.cells.whole_of(shelf, cx.me) == r.announced,
                     origin => Self::held_digest(shelf, origin, cx) == Some(r.announced),
                 };
+                // A saturated shelf has lost counts to a full store, and would lose them again.
                 !matches && !cx.cells.is_saturated(shelf)
             })
         });
@@ -122,6 +128,7 @@ impl Repairer {
             return;
         }
         let now = cx.now.mono_ns;
+        // The long wait was set when the repair was queued, so `None` just leaves it in place.
         let Some(wait) = r.retry_ns(cx.t.repair_backoff_ns) else {
             return;
         };
@@ -129,11 +136,13 @@ impl Repairer {
             return;
         };
         if let Some(backoff) = Self::backoff(shelf, r.origin, cx) {
+            // Later waits also start again near the base.
             backoff.doublings = backoff.doublings.min(1);
             backoff.next_ns = backoff.next_ns.min(now + wait);
         }
     }
 
+    /// When `repairs_on_time` next has something to do.
     pub(crate) fn repairs_deadline_ns(
         &self,
         replication: &Replication,
@@ -147,7 +156,7 @@ impl Repairer {
         )
     }
 
-    /// The next request for a link, with this member's own sums.
+    /// The next request for a link, with this member's sums for `n` partitions from `first` on.
     fn next_request(&mut self, link: &Link, cx: &mut Context) -> Option<Request> {
         let now = cx.now.mono_ns;
         let peer = link.origin();
@@ -161,6 +170,8 @@ impl Repairer {
             parts_log2: bits,
             ..
         } = *r;
+        // A member can also fetch its own counts, which a peer may still hold. The store names
+        // remote origins by an index, and this member by `None`.
         let own = origin == cx.me;
         let idx = cx.cells.origins().find(origin);
         let whole = origin == ALL;
@@ -174,6 +185,7 @@ impl Repairer {
             // This member holds nothing, so every partition that has rows at the peer will differ.
             _ => vec![0; n as usize],
         };
+        // Limiter indexes differ between members, so a frame has the limiter's shared id.
         let short = cx.limiters.wire_name(limiter, epoch)?;
         // A request that names no origin is about the peer's own counts.
         let named = (!whole && (peer != Some(origin) || own)).then_some(origin);
@@ -187,16 +199,20 @@ impl Repairer {
             },
             parts_log2: bits,
             first,
+            // Only 32 bits of each sum are sent.
             sums: sums.into_iter().map(low_half).collect(),
         })
     }
 
-    /// Whether rows of a scope that arrive on a link may be the answer to a repair.
+    /// Whether rows of a `subject` (limiter, epoch and origin) that arrive on a link may be the
+    /// answer to a repair.
     pub(crate) fn awaits(&self, link_id: usize, subject: (u16, u64, Origin)) -> bool {
         self.repairs.awaits(link_id, subject)
     }
 
-    /// Credits rows that arrived to the repair that is waiting for them, if any.
+    /// Credits rows that arrived to the repair that is waiting for them, if any. `raised` is how
+    /// many of them raised a count. The link's round-trip time (`srtt`) sets how long the repair
+    /// waits for more.
     pub(crate) fn repair_progressed(
         &mut self,
         link_id: usize,
@@ -223,6 +239,7 @@ impl Repairer {
     ) {
         cx.stats.requests_in += 1;
         let scope = request.scope;
+        // `None` for an unknown limiter, or an epoch that is too old or too far ahead.
         let limiter = cx.accept_scope(scope.limiter, scope.epoch, 0);
         let own = scope.origin.is_none_or(|o| o == cx.me);
         let origin = if own { None } else { scope.origin };
@@ -236,11 +253,13 @@ impl Repairer {
             return;
         };
         let session = &mut self.sessions[link_id];
-        // A peer whose release cannot take an archive is told that there is none.
+        // An *archive* has the merged counts of departed origins. A peer of release 0.1 would add
+        // it to the counts that it replaces, and so is told that there is none.
         if !kept || (origin.is_some_and(is_archive) && !link.takes_archives()) {
             if session.not_kept.len() < MAX_JOBS_PER_LINK {
                 session.not_kept.push_back(NotKept {
                     scope,
+                    // The wire format has this hint, but `on_not_kept` does not read it.
                     backoff_ms: 60_000,
                 });
             }
@@ -273,6 +292,7 @@ impl Repairer {
                 .partition_sums(shelf, origin, job.parts_log2, job.first, n);
             let mut parts = job.differing(mine);
             parts.reverse();
+            // They are popped from the end, and so go out in ascending order.
             job.differ = Some(parts);
         }
         loop {
@@ -332,6 +352,7 @@ impl Repairer {
             .iter()
             .filter(|l| l.is_up() && !self.sessions[l.id()].asked)
             .min_by_key(|l| l.origin().map(|o| o.node));
+        // Each peer is asked once, and the queue limits how many are asked and how soon.
         if let Some(link) = next.map(Link::id).and_then(|id| membership.link_mut(id)) {
             self.sessions[link.id()].asked = true;
             cx.due.invalidate();

@@ -15,9 +15,13 @@
 //!   lately, so the lowest holder does the work, and holders that disagree still find out.
 //!   spec: rep-10
 //!
-//! A member that uses forwarding sends none of these, because its whole digests (see `entropy`)
-//! cover every origin. Nor does it announce unreachable peers, because forwarded updates route
-//! around broken links.
+//! A member that uses *forwarding*, in which rows travel through random peers, sends none of these,
+//! because its whole digests (see `entropy`) cover every origin. Nor does it announce unreachable
+//! peers, because forwarded updates route around broken links.
+//!
+//! A *link* is the state for one peer. An epoch (time bucket) is *lasting* if it is needed for
+//! longer than one keepalive interval. Other epochs would be over before a repair could help, so
+//! their digests are neither sent nor compared.
 // defines: dis-10
 
 use gabion_wire::{Digest, Origin, Scope};
@@ -40,7 +44,8 @@ const FOREIGN_STEPS: usize = 64;
 const MAX_DOUBLINGS: u8 = 6;
 
 impl Repairer {
-    /// This member's digest of one shelf; `None` when it holds nothing of that origin.
+    /// This member's digest of one shelf; `None` when it holds nothing of that origin. An `origin`
+    /// of `None` is this member itself.
     pub(super) fn digest_of(shelf: u32, origin: Option<OriginIdx>, cx: &Context) -> Option<Digest> {
         let s = cx.cells.shelf(shelf)?;
         let (rows, hash, name) = match origin {
@@ -102,7 +107,8 @@ impl Repairer {
                     };
                     list.origins += 1;
                     // The list includes the peer's own counts, which the peer may have lost, the
-                    // origins that are relayed to it, and on request the departed origins.
+                    // origins whose rows this member passes on because they cannot reach the peer,
+                    // and on request (`foreign`) the departed origins.
                     if cx.cells.origins().name(sum.origin).is_some_and(|o| {
                         link.origin() == Some(o)
                             || link.relays(o)
@@ -122,7 +128,8 @@ impl Repairer {
         session.list = Some(list);
     }
 
-    /// The next own digest in a link's keepalive rotation.
+    /// The next own digest in a link's keepalive rotation. After the last shelf it returns `None`
+    /// once, and then starts again.
     pub(super) fn rotate_digest(session: &mut Session, cx: &Context) -> Option<Digest> {
         for _ in 0..FOREIGN_STEPS {
             let Some((shelf_id, shelf)) = cx.cells.shelf_after(session.rotate) else {
@@ -139,8 +146,8 @@ impl Repairer {
         None
     }
 
-    /// The next digest of a departed origin that no peer with a lower node id is serving.
-    /// spec: rep-10
+    /// The next digest of a departed origin that no peer with a lower node id is serving. The
+    /// announcer keeps the place in the walk over all shelves and their origins. spec: rep-10
     fn next_departed_digest(&mut self, membership: &Membership, cx: &Context) -> Option<Digest> {
         let now = cx.now.mono_ns;
         for _ in 0..FOREIGN_STEPS {
@@ -192,7 +199,8 @@ impl Repairer {
         }
     }
 
-    /// Whether the process that announced the same digest has been up ever since.
+    /// Whether the process that announced the same digest has been up ever since. A peer that has
+    /// reconnected may have restarted without those counts.
     fn still_serves(sum: &OriginSum, membership: &Membership) -> bool {
         membership.links().iter().filter(|l| l.is_up()).any(|l| {
             l.origin().is_some_and(|o| o.node == sum.served_by)
@@ -222,10 +230,12 @@ impl Repairer {
             return;
         }
         let origin = scope.origin.unwrap_or(sender);
+        // The shelf is created if need be, since this member may have missed the entire epoch.
         let Ok(shelf) = cx.cells.shelf_or_new(limiter, scope.epoch) else {
             return;
         };
-        // This is the archive of another set of retired origins, which must not be merged.
+        // An *archive* is a made-up origin with the summed counts of departed ones. The archive of
+        // another set of origins could count hits twice, and must not be merged.
         if !cx.cells.accepts(shelf, origin) {
             return;
         }
@@ -237,6 +247,7 @@ impl Repairer {
             }
             // The digests match, so a pending repair is unnecessary.
             self.repairs.cancel(link_id, (limiter, scope.epoch, origin));
+            // That peer announces this third origin, so this member can stop doing so.
             if !direct && sender.node < cx.me.node {
                 Self::mark_served(shelf, origin, sender.node, now, cx);
             }
@@ -247,6 +258,7 @@ impl Repairer {
             // The holders disagree, so this member announces its own digest again.
             Self::mark_served(shelf, origin, 0, now, cx);
         }
+        // A peer without rows has nothing to send.
         if rows > 0 {
             self.want_repair(link_id, shelf, origin, rows, hash, cx);
         }
@@ -305,6 +317,7 @@ impl Repairer {
         let now = cx.now.mono_ns;
         let base = cx.t.repair_backoff_ns;
         let (held, _) = Self::held_digest(shelf, origin, cx).unwrap_or_default();
+        // A saturated shelf has lost counts to a full store, and would lose them again.
         let full = self.repairs.is_full() || cx.cells.is_saturated(shelf);
         let Some(s) = cx.cells.shelf(shelf) else {
             return;
@@ -321,6 +334,8 @@ impl Repairer {
             cx.stats.repairs_backed_off += 1;
             return;
         }
+        // The wait is set as if the repair will change nothing. `repair_ended` shortens it if the
+        // repair raises counts or gets no reply.
         backoff.hash = low_half(hash);
         backoff.next_ns = now + (base << backoff.doublings);
         backoff.doublings = (backoff.doublings + 1).min(MAX_DOUBLINGS);

@@ -16,6 +16,10 @@
 //! After 16 such fruitless repairs, peers with fewer rows are skipped. Repair pauses while the
 //! store is full. Repairs start in order of arrival, and a repair from a peer with fewer rows is
 //! not retried. A starting member requests all whole digests from three peers in turn.
+//!
+//! A *link* is the state for one peer, and a *cell* holds all origins' counts of one key on a
+//! shelf. A *packet* is a numbered batch of encoded rows, which `Forwarding` queues for a link. The
+//! origin `ALL` marks a repair or job as covering all origins.
 // defines: dis-8
 
 use gabion_rule::RuleIdx;
@@ -32,9 +36,9 @@ use crate::store::origins::NO_ORIGIN;
 
 /// Most whole digests in one exchange, and in one frame. spec: dis-6
 const PER_EXCHANGE: usize = 16;
-/// The maximum encoded size of a whole digest.
+/// The maximum encoded size of a whole digest, with the header of its section.
 const WHOLE_BYTES: usize = 3 + 1 + 1 + 8 + 7 + 5 + 8;
-/// Most reply packets queued on one link.
+/// No further reply is encoded while a link has this many packets queued.
 const ANSWER_QUEUE: usize = 32;
 /// Most reply digests queued on one link.
 const ANSWERS_MAX: usize = 32;
@@ -57,6 +61,7 @@ impl Repairer {
             return None;
         }
         let link_id = Forwarding::choose_one(rng, membership)?;
+        // A list that is still being sent to this peer continues instead.
         self.sessions[link_id].whole.get_or_insert(WholeList {
             after: self.walk,
             left: PER_EXCHANGE,
@@ -112,6 +117,8 @@ impl Repairer {
         out
     }
 
+    /// This member's whole digest of a shelf. `None` if the shelf has no rows, or if its epoch is
+    /// not *lasting*: it ends within one keepalive interval, too soon for a repair to help.
     fn whole_digest(limiter: RuleIdx, epoch: u64, cx: &Context) -> Option<Digest> {
         if !cx.is_lasting(limiter, epoch) {
             return None;
@@ -136,12 +143,14 @@ impl Repairer {
     ) {
         cx.stats.digests_in += 1;
         let Digest { scope, rows, hash } = whole.digest;
+        // `None` for an unknown limiter, or an epoch that is too old or too far ahead.
         let Some(limiter) = cx.accept_scope(scope.limiter, scope.epoch, 0) else {
             return;
         };
         if !cx.is_lasting(limiter, scope.epoch) {
             return;
         }
+        // The shelf is created if need be, since this member may have missed the entire epoch.
         let Ok(shelf) = cx.cells.shelf_or_new(limiter, scope.epoch) else {
             return;
         };
@@ -181,6 +190,7 @@ impl Repairer {
         let (announced_rows, _) = announced;
         let now = cx.now.mono_ns;
         let queued = self.repairs.contains((limiter, epoch, ALL));
+        // A saturated shelf has lost counts to a full store, and would lose them again.
         let full = self.repairs.is_full() || cx.cells.is_saturated(shelf);
         let wait = self.waits.entry(name).or_default();
         // If this member's digest is the same as at the last repair, that repair brought nothing.
@@ -196,13 +206,15 @@ impl Repairer {
         }
         wait.fruitless = fruitless;
         wait.held = held;
+        // With the default of 2 s, the wait is 0.5 s, or 1 s after a fruitless repair.
         let base = cx.t.repair_backoff_ns / 4;
         wait.next_ns = now + (base << fruitless.min(DOUBLINGS));
         self.repairs
             .push(link_id, (limiter, epoch, ALL), announced, held_rows);
     }
 
-    /// Queues a peer's request for the rows of all origins.
+    /// Queues a peer's request for the rows of all origins. A request for a shelf that is not held,
+    /// or beyond the link's limit on jobs, gets no reply.
     pub(crate) fn on_whole_request(
         &mut self,
         link_id: usize,
@@ -226,6 +238,9 @@ impl Repairer {
     }
 
     /// Turns the request at the head of a link's jobs into packets, a few frames' worth at a time.
+    ///
+    /// It stops at a job for a single origin, which `plan_jobs` serves. Each row takes a token from
+    /// the link's rate limit for repairs.
     pub(crate) fn feed_whole_jobs(
         &mut self,
         link: &Link,
@@ -240,6 +255,7 @@ impl Repairer {
             let Some(mut job) = session.jobs.pop_front() else {
                 return;
             };
+            // The job is dropped here. The peer finds what it still lacks from later digests.
             if tokens == 0 {
                 return;
             }
@@ -252,6 +268,7 @@ impl Repairer {
                 continue;
             }
             session.jobs.push_front(job);
+            // The tokens that are left would not cover another batch.
             if tokens < rows + REPAIR_BATCH_ROWS {
                 return;
             }
@@ -260,6 +277,9 @@ impl Repairer {
 
     /// Encodes a job's next cells. Returns the packet numbers, the row count, and whether it is
     /// done.
+    ///
+    /// An *archive* has the merged counts of departed origins. `archives` is false for a peer of
+    /// release 0.1, which would add it to the counts that it replaces.
     fn whole_packets(
         job: &mut Job,
         archives: bool,
@@ -272,6 +292,7 @@ impl Repairer {
             let Some((shelf, cell)) = Self::whole_next(job, cx) else {
                 break;
             };
+            // `emitted` is this member's own published count, and `NO_ORIGIN` stands for it.
             if cx.cells.cell(cell).emitted > 0 {
                 updates.push(Update {
                     shelf,
@@ -294,7 +315,8 @@ impl Repairer {
         (forwarding.packets_of(&updates, cx), rows, done)
     }
 
-    /// The shelf and id of the next cell to send for a job; `None` when the job is done.
+    /// The shelf and id of the next cell to send for a job; `None` when the job is done. The first
+    /// call finds the partitions that differ, whose cells are then listed one partition at a time.
     fn whole_next(job: &mut Job, cx: &Context) -> Option<(u32, u32)> {
         let shelf = cx.cells.shelf_at(job.limiter, job.epoch)?;
         if job.differ.is_none() {
@@ -317,7 +339,8 @@ impl Repairer {
         self.repairs.awaits(link_id, (limiter, epoch, ALL))
     }
 
-    /// Credits forwarded rows to the whole repair that is waiting for them, if any.
+    /// Credits forwarded rows to the whole repair that is waiting for them, if any. `raised` is how
+    /// many of them raised a count.
     pub(crate) fn whole_progressed(
         &mut self,
         link_id: usize,

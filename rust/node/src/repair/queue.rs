@@ -8,6 +8,9 @@
 //!
 //! Only a few repairs run at once. Every peer may hold the rows of a third member, so those are
 //! fetched from one peer at a time; otherwise a joining member would get each row from all of them.
+//!
+//! A *link* is the state for one peer. A *whole* repair, whose origin is `ALL`, covers the rows of
+//! every origin at once. A *slot* is a place for one running repair.
 
 use gabion_wire::Origin;
 
@@ -38,6 +41,7 @@ pub(super) struct Repair {
     pub(super) limiter: u16,
     pub(super) epoch: u64,
     pub(super) origin: Origin,
+    /// The keys are split into 2^`parts_log2` partitions.
     pub(super) parts_log2: u8,
     /// The next partition to request.
     next: u32,
@@ -101,6 +105,8 @@ impl Repair {
     /// Schedules a retry if there was no reply, since a frame may have been lost. False if the
     /// repair is over. spec: rep-9
     fn schedule_retry(&mut self, now_ns: u64) -> bool {
+        // Only partitions that differ get a reply, and a peer with fewer rows may have none in
+        // them. Its silence is therefore no sign of loss.
         if self.answered || self.peer_has_fewer || self.unanswered >= UNANSWERED_MAX {
             return false;
         }
@@ -118,6 +124,7 @@ impl Repair {
         self.asked_ns = 0;
     }
 
+    /// Whether partitions remain to be requested, and the reply to the previous batch has ended.
     fn has_request(&self, now_ns: u64) -> bool {
         self.active && self.next < self.parts() && now_ns >= self.due_ns()
     }
@@ -203,6 +210,7 @@ impl Repairs {
         self.queue.retain(keep);
     }
 
+    /// Follows a reload, which can change the limiters' indexes. Repairs of removed limiters end.
     pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
         self.queue.retain_mut(|r| renumbering.apply(&mut r.limiter));
     }
@@ -252,6 +260,7 @@ impl Repairs {
         slots: usize,
         peer_on: &'a impl Fn(usize) -> Option<Origin>,
     ) -> impl Iterator<Item = usize> + 'a {
+        // The link, if any, from which rows of other origins are being fetched already.
         let source = self
             .active()
             .find(|r| peer_on(r.link) != Some(r.origin))
@@ -288,13 +297,15 @@ impl Repairs {
         }
     }
 
+    /// When a running repair next ends or has a request, or a waiting one can start.
     pub(super) fn deadline_ns(
         &self,
         slots: usize,
         now_ns: u64,
         peer_on: impl Fn(usize) -> Option<Origin>,
     ) -> Option<u64> {
-        // A request that is already due is covered by its link's deadline.
+        // A request that is already due waits only for its link to send, and the link has a
+        // deadline of its own for that.
         let running = self
             .active()
             .filter(|r| !r.has_request(now_ns))
@@ -330,6 +341,7 @@ impl Repairs {
         let first = r.next;
         let parts = SUMS_PER_REQUEST.min(r.parts() - r.next);
         r.next += parts;
+        // 0 would mean that nothing has been asked.
         r.asked_ns = now_ns.max(1);
         // The first row gets a long wait, since the peer must compute its sums. Later rows follow
         // closely.
@@ -350,12 +362,16 @@ impl Repairs {
             if r.active && r.link == link && r.is_of(subject) {
                 r.answered = true;
                 r.raised += raised;
+                // The reply counts as ended after four round trips without a row.
                 r.quiet_ns = now_ns + (4 * rtt_ns).max(20 * MS);
             }
         }
     }
 
     /// Whether it is time to ask another peer for the digests of all origins.
+    ///
+    /// A member that has been away learns of the origins that departed meanwhile only by asking. It
+    /// asks the first peer at once, and up to two more a second apart.
     pub(super) fn wants_full_list(&self, now_ns: u64) -> bool {
         self.lists_asked == 0
             || (self.lists_asked < PEERS_ASKED && now_ns >= self.list_asked_ns + SECOND)
@@ -366,6 +382,7 @@ impl Repairs {
         self.list_asked_ns = now_ns;
     }
 
+    /// Starts asking again, as after a time without peers.
     pub(crate) fn restart_full_lists(&mut self) {
         self.lists_asked = 0;
     }

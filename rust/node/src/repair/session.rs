@@ -30,6 +30,8 @@ use crate::repair::Repairer;
 use crate::repair::state::{List, REPAIR_BATCH_ROWS, Session, WholeList};
 
 impl Repairer {
+    /// Keeps a link's repair state in step with the link. `forwards` says whether this member sends
+    /// its rows through random peers.
     pub(crate) fn on_link_event(
         &mut self,
         link_id: usize,
@@ -50,18 +52,23 @@ impl Repairer {
         }
         let session = &mut self.sessions[link_id];
         match *event {
+            // `Proven` means that a new process or session has completed the handshake. What was
+            // under way with its predecessor no longer applies.
             LinkEvent::Removed | LinkEvent::Proven { .. } => {
                 session.jobs.clear();
                 session.not_kept.clear();
                 self.repairs.cancel_link(link_id);
             }
-            // The peer may be the same process with another nonce, which does not list its digests
-            // again. Its repairs therefore start over, and are not cancelled.
+            // The peer has repeated the handshake with another random number (*nonce*). It may be
+            // the same process, which does not list its digests again. Its repairs therefore start
+            // over, and are not cancelled.
             LinkEvent::Restarted => self.repairs.restart_link(link_id),
-            // The peer needs the digests of the origins that are now relayed to it.
+            // This member has begun to pass on the rows of an origin that cannot reach the peer.
+            // The peer needs that origin's digests too.
             LinkEvent::RelaysMore => session.list = Some(List::default()),
             LinkEvent::Up(origin) => {
                 session.list = Some(List::default());
+                // Replies may have been lost while the link was down, so repairs need not wait.
                 Self::forget_backoff(origin, cx);
             }
             LinkEvent::Down {
@@ -71,9 +78,11 @@ impl Repairer {
                 session.whole = None;
                 session.jobs.clear();
                 session.answers.clear();
+                // With `restarts`, the link comes straight back up and its repairs go on.
                 if !restarts {
                     self.repairs.cancel_link(link_id);
                 }
+                // No other link is up.
                 if was_last {
                     self.restart_full_lists();
                 }
@@ -99,7 +108,8 @@ impl Repairer {
         }
     }
 
-    /// Starts a link's list from the beginning.
+    /// Starts a link's list from the beginning, even if one is under way. A list that included
+    /// departed origins (`foreign`) still does.
     pub(crate) fn list_again(&mut self, link_id: usize) {
         let list = &mut self.sessions[link_id].list;
         *list = Some(List {
@@ -153,10 +163,12 @@ impl Repairer {
         self.sessions[link_id].list.is_some()
     }
 
+    /// Whether whole digests wait to be sent on a link, as a list or as replies.
     pub(crate) fn has_wholes(&self, link_id: usize) -> bool {
         self.sessions[link_id].whole.is_some() || !self.sessions[link_id].answers.is_empty()
     }
 
+    /// Whether this member has no repair of its own, running or waiting.
     pub(crate) fn is_idle(&self) -> bool {
         self.repairs.is_empty()
     }
@@ -193,6 +205,7 @@ impl Repairer {
             plan.digests
                 .extend(Self::rotate_digest(&mut self.sessions[link_id], cx));
         }
+        // A departed origin no longer runs, so the members that hold its counts announce them.
         if let Some(foreign) = self.announcer.digest
             && plan.take(DIGEST_BYTES)
         {
@@ -200,7 +213,8 @@ impl Repairer {
         }
     }
 
-    /// Adds the "not kept" replies, and this member's next repair request.
+    /// Adds the "not kept" replies, which say that the requested rows are not held here, and this
+    /// member's next repair request.
     pub(crate) fn plan_answers(&mut self, link: &Link, plan: &mut Plan, cx: &mut Context) {
         let link_id = link.id();
         let session = &mut self.sessions[link_id];
@@ -228,11 +242,13 @@ impl Repairer {
                 break;
             }
             while let Some((shelf, id, origin)) = Self::job_next(&mut job, cx) {
+                // For this member's own row, that is the published count, which its digest covers.
                 let count = cx.cells.announced(id, origin);
                 if count == 0 {
                     continue;
                 }
                 if plan.repaired >= tokens || !plan.row(shelf, origin, id, count) {
+                    // The next frame continues with this row.
                     job.ids.push(id);
                     session.jobs.push_front(job);
                     session.spend_tokens(plan.repaired);
@@ -244,7 +260,8 @@ impl Repairer {
         session.spend_tokens(plan.repaired);
     }
 
-    /// Adds the next part of a link's list: limit entries first, then digests. spec: rep-8
+    /// Adds the next part of a link's list: limit entries (the digests of the limiters' settings)
+    /// first, then the digests of counts. spec: rep-8
     pub(crate) fn plan_list(
         &mut self,
         link: &Link,
@@ -258,10 +275,12 @@ impl Repairer {
             return;
         };
         let from = list.limits.min(MAX_LIMITERS);
+        // Release 0.1 knows a token bucket by another name, which is listed while it has a member.
         let has_legacy_peer = membership.has_legacy_peer(cx);
         for (index, spec) in cx.limiters.iter().enumerate().skip(from) {
-            // A limiter that is only retained has no settings to compare.
+            // A local limiter, or a removed one whose counts are kept, has no settings to compare.
             if spec.digest != LimiterSpec::UNLISTED {
+                // The 3 bytes allow for the header of a section.
                 if plan.limits.len() == LIST_LIMITS || !plan.take(LIMIT_BYTES + 3) {
                     return;
                 }
@@ -283,6 +302,7 @@ impl Repairer {
         }
         Self::list_digests(session, link, most, &mut plan.digests, membership, cx);
         plan.free_bytes -= plan.digests.len() * DIGEST_BYTES;
+        // If a frame with this flag is lost, the peer gets a new list.
         plan.listed = !plan.digests.is_empty();
         if !plan.listed || !plan.limits.is_empty() {
             return;

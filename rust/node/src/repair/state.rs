@@ -30,7 +30,7 @@ pub(crate) const REPAIR_BATCH_ROWS: u64 = 64;
 pub(super) struct Job {
     pub(super) limiter: u16,
     pub(super) epoch: u64,
-    /// `None` = this member's own counts.
+    /// `None` for this member's own counts, and `ALL` for those of every origin.
     pub(super) origin: Option<Origin>,
     /// The keys are split into 2^`parts_log2` partitions.
     pub(super) parts_log2: u8,
@@ -40,7 +40,7 @@ pub(super) struct Job {
     pub(super) sums: Vec<u32>,
     /// The differing partitions still to send; `None` until they have been computed.
     pub(super) differ: Option<Vec<u32>>,
-    /// Cells of the partition being sent.
+    /// The store's ids of the cells (one per key) that are left in the partition being sent.
     pub(super) ids: Vec<u32>,
 }
 
@@ -72,14 +72,16 @@ impl Job {
     }
 }
 
-/// The progress of a digest list.
+/// The progress of a *digest list*, which a peer gets when its link comes up or has lost rows. It
+/// has a digest of each limiter's settings, and then the digests of the counts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct List {
     /// The last shelf that has been listed completely.
     pub(super) after: Option<(u16, u64)>,
     /// On the shelf after `after`: origins already listed, the own one included.
     pub(super) origins: usize,
-    /// Whether to include departed origins.
+    /// Whether to include departed origins, which no longer run. A peer gets those on request, or
+    /// after it has reloaded.
     pub(super) foreign: bool,
     /// How many limiters have been listed.
     pub(super) limits: usize,
@@ -105,14 +107,16 @@ impl WholeList {
 /// The backoff for whole repairs of one shelf.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WholeBackoff {
+    /// The earliest time for the next repair.
     pub(super) next_ns: u64,
     /// Repairs in a row that changed nothing.
     pub(super) fruitless: u8,
-    /// This member's whole digest at the last repair.
+    /// This member's whole digest (row count and hash) at the last repair. If that is still the
+    /// same, the repair changed nothing.
     pub(super) held: (u32, u64),
 }
 
-/// The repair state of one link.
+/// The repair state of one *link*, that is, for one peer.
 #[derive(Debug, Default)]
 pub(super) struct Session {
     /// Whole digests to be sent.
@@ -121,7 +125,7 @@ pub(super) struct Session {
     pub(super) answers: VecDeque<(u16, u64)>,
     /// Whether this peer has been asked for the digests of all origins.
     pub(super) asked: bool,
-    /// When the peer's last request for all digests was honoured.
+    /// When the peer's last request for all digests was honoured; 0 for never.
     pub(super) last_list_ns: u64,
     /// The digest list that is being sent.
     pub(super) list: Option<List>,
@@ -143,6 +147,7 @@ impl Session {
         let per_second = per_second.max(1);
         let gained = u128::from(now_ns.saturating_sub(self.tokens_ns)) * u128::from(per_second);
         let whole = u64::try_from(gained / 1_000_000_000).unwrap_or(u64::MAX);
+        // The time advances only with a whole token, or frequent calls would never gain one.
         if whole > 0 {
             self.tokens = self.tokens.saturating_add(whole).min(per_second / 20 + 256);
             self.tokens_ns = now_ns;
