@@ -13,6 +13,9 @@
 //!   counts over in the same way (`catch_up`, `transfer`, `snapshot`).
 //!
 //! Whatever still gets lost is found by the digests of `repair`.
+//!
+//! A *frame* is one datagram to a peer. The *reported bound* is this member's estimate of how many
+//! hits the cluster may admit beyond a limit.
 
 pub(crate) mod catch_up;
 pub(crate) mod deferred;
@@ -73,17 +76,22 @@ impl Replication {
         }
         let stream = &mut self.streams[link_id];
         match event {
-            // The peer may be a new process, which has none of what was acknowledged so far.
+            // The peer has completed a new handshake. It may be a new process, which has none of
+            // what was acknowledged so far. `relay` holds other members' rows that were to be
+            // passed on to it.
             LinkEvent::Proven { .. } | LinkEvent::Restarted => {
                 stream.resume = None;
                 stream.relay.clear();
             }
             LinkEvent::Up(_) => {
                 stream.cursor = stream.resume.take().unwrap_or(self.log.start());
+                // The list of digests waits until the log is acknowledged up to here.
                 stream.up_at = self.log.head();
-                // Registers (resets and flags) and denials are sent again from the start.
+                // Registers (replicated settings, such as resets and flags) and the list of denied
+                // keys are sent again from the start.
                 stream.register_cursor = 0;
                 stream.denial_cursor = 0;
+                // The peer's latest status message may already ask for a snapshot; 0 means none.
                 let status = membership
                     .links()
                     .get(link_id)
@@ -94,7 +102,9 @@ impl Replication {
                 stream.forget_lost();
             }
             LinkEvent::Down { in_flight, .. } => {
+                // `in_flight` is the oldest log position that was sent and not acknowledged.
                 stream.resume = Some(stream.oldest_unacked(*in_flight));
+                // Resuming there covers the ranges that were waiting to be resent.
                 stream.forget_lost();
                 stream.snapshot = Default::default();
                 stream.relay.clear();
@@ -107,16 +117,19 @@ impl Replication {
         self.catch_up.is_running()
     }
 
+    /// Records that counts were loaded from saved state. They may be stale, so the member still
+    /// takes a snapshot.
     pub(crate) fn note_restore(&mut self) {
         self.catch_up.note_restore();
     }
 
+    /// Whether any row has too many unpublished hits to wait for the periodic flush.
     pub(crate) fn has_urgent_rows(&self) -> bool {
         !self.emit.urgent.is_empty()
     }
 
-    /// Whether a single hit has had to wait for the flush at `since_ns` or later, which the
-    /// reported bound must allow for.
+    /// Whether a row's only unpublished hit, which a quiet member sends at once, has had to wait
+    /// for the periodic flush at `since_ns` or later, which the reported bound must allow for.
     pub(crate) fn held_since(&self, since_ns: u64) -> bool {
         self.emit.held_since(since_ns)
     }

@@ -52,7 +52,8 @@ pub enum Progress {
 /// Decides which peer to take a snapshot from, one at a time.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUp {
-    /// How many counts each new peer announced, by link, until the offer is used or discarded.
+    /// How many counts each new peer announced, by *link* (the index of the peer), until the offer
+    /// is used or discarded.
     offers: BTreeMap<usize, u64>,
     /// The link from which the running snapshot comes.
     pub(super) source: Option<usize>,
@@ -60,8 +61,10 @@ pub(crate) struct CatchUp {
     request: u32,
     /// The largest offer taken so far, from a peer that was not catching up itself.
     pub(super) taken: Option<u64>,
+    /// Whether this member has loaded counts from saved state.
     restored: bool,
-    /// The counts that this member held before the running snapshot and those that led up to it.
+    /// How many counts this member held before it began to take snapshots. It stays the same when
+    /// one source replaces another, and is `None` once no snapshot is needed.
     held_before: Option<u64>,
     /// The end of the log of published counts when this member began to leave. Peers must
     /// acknowledge the log up to here before it stops.
@@ -94,6 +97,7 @@ impl CatchUp {
             .map_or(held, |before| held.min(before.max(1)))
     }
 
+    /// Records a peer's offer, for the next `choose`.
     pub(crate) fn offer(&mut self, link: usize, counts: u64) {
         self.offers.insert(link, counts);
     }
@@ -106,7 +110,8 @@ impl CatchUp {
             self.source = None;
             let offer = self.offers.remove(&link);
             // A source that delivered far more than it offered was itself catching up. Its offer is
-            // not recorded, so that any peer with more counts qualifies next.
+            // not recorded, so that any peer with more counts qualifies next. After a restore,
+            // `held` includes restored counts and shows no such thing.
             let whole = offer.filter(|offer| self.restored || *offer >= held / PARTIAL_FACTOR);
             self.taken = self.taken.max(whole);
         }
@@ -114,10 +119,12 @@ impl CatchUp {
     }
 
     /// Keeps the source while it is usable and no offer is far larger, or else picks the largest
-    /// offer worth taking.
+    /// offer worth taking. `held` is how many counts this member has, and `usable` tests whether
+    /// counts can be exchanged over a link.
     pub(super) fn choose(&mut self, held: u64, usable: impl Fn(usize) -> bool) {
         // An offer must exceed `enough`. After one snapshot that is a sixteenth more than is known,
-        // since digests repair a small difference more cheaply than another snapshot would.
+        // since digests repair a small difference more cheaply than another snapshot would. `taken`
+        // counts as known because a full store may have kept only part of it.
         let fresh = if self.restored { 0 } else { held };
         let enough = self.taken.map_or(fresh, |taken| {
             let known = taken.max(held);
@@ -141,6 +148,7 @@ impl CatchUp {
             .map(|(link, _)| *link);
         if self.source.is_some() {
             self.held_before.get_or_insert(held);
+            // A new number keeps an earlier snapshot's completion from ending this one.
             self.request += 1;
         } else {
             self.held_before = None;

@@ -1,20 +1,25 @@
 //! Holds back non-urgent rows under heavy load, so that more hits share one update.
 //!
 //! A *row* is this member's count for one key and epoch, and is named by the id of its *cell* in
-//! the store. It is *urgent* once it has as many unpublished hits as its share of the error budget
-//! allows. Other (*cold*) rows normally wait for a flush within the heartbeat, 500 ms by default.
-//! When so many keys change that the flush comes early, most rows carry a single hit. Such a flush
-//! therefore *defers* the rows of rules that only count. They reach every member within 1.75 s, or
-//! within the heartbeat once this member has no more hits. A deferred row still becomes urgent as
-//! any other does (see `emit`).
+//! the store. It is *urgent* once it has as many unpublished hits as one member may hold back,
+//! which is its share of the rule's *error budget*. Other (*cold*) rows normally wait for a flush
+//! within the heartbeat, 500 ms by default. When so many keys change that the flush comes early,
+//! most rows carry a single hit. Such a flush therefore *defers* the rows of rules that only count.
+//! They reach every member within 1.75 s, or within the heartbeat once this member has no more
+//! hits. A deferred row still becomes urgent as any other does (see `emit`).
 //!
 //! These rows are never deferred:
 //!
 //! - A row whose epoch or slot ends within 1.75 s, and any row while 131,072 are deferred.
-//! - Those of a rule with a pace other than `fast`, a queue, slots, reservations, limits per key or
-//!   `notify`, or of a rule that a usage export lists. The runtime names the other rules with
-//!   [`Deferred::allow`].
+//! - Those of a rule with a pace other than `fast`, a queue, a limit on concurrent requests,
+//!   reserved costs, limits per key or `notify`, or of a rule that a usage export lists. The
+//!   runtime names the other rules with [`Deferred::allow`].
 //! - Any row if the heartbeat is not the default, or with forwarding.
+//!
+//! An *epoch* is one time bucket, and a token bucket's epochs are called *slots*. A *shelf* holds
+//! the cells of one limiter and epoch. A cell's `own` is the local count, and `emitted` the count
+//! that was last published. The *bound* is the member's estimate of how many hits the cluster may
+//! admit beyond a limit.
 // defines: rep-27
 
 use std::collections::{BTreeSet, VecDeque};
@@ -27,7 +32,8 @@ use crate::slot::{Slot, hits_between};
 use crate::store::COLD;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
-/// The time within which a deferred row reaches every member. An export allows a link 2 s.
+/// The time within which a deferred row reaches every member. It is below the 2 s that a usage
+/// export allows for a peer's counts to arrive.
 pub const DEFERRAL_NS: u64 = 1_750 * MS;
 /// No further batch is deferred while this many rows are.
 const ROWS_MAX: usize = 1 << 17;
@@ -62,9 +68,11 @@ impl CellSet {
 
 #[derive(Debug, Default)]
 pub(crate) struct Deferred {
-    /// The digests of the limiters whose rows may wait.
+    /// The limiters whose rows may wait, each by the hash of its settings (`LimiterSpec::digest`).
     limiters: BTreeSet<u64>,
+    /// Oldest first.
     batches: VecDeque<Batch>,
+    /// The number of ids in all batches.
     rows: usize,
     /// The rows of the batches that have not been published since.
     waiting: CellSet,
@@ -87,6 +95,7 @@ impl Deferred {
         }
     }
 
+    /// Has every batch published at the next opportunity.
     pub(super) fn make_due(&mut self) {
         for batch in &mut self.batches {
             batch.due_ns = 0;
@@ -112,6 +121,7 @@ impl Deferred {
             for id in &ids {
                 self.waiting.set(*id, true);
             }
+            // `COLD_EARLY_NS` is a margin for the time that the rows take to reach the peers.
             let due_ns = since_ns + DEFERRAL_NS - COLD_EARLY_NS;
             self.batches.push_back(Batch { due_ns, ids });
         }
@@ -130,7 +140,8 @@ impl Deferred {
         let spec = &cx.limiters[usize::from(shelf.limiter)];
         let end_ns = match Slot::of(shelf.epoch) {
             Some(slot) => slot.after_ns(1),
-            // Release 0.1 dates a token bucket's hits by their arrival.
+            // A token bucket's row that is not a slot is kept for members of release 0.1. They date
+            // its hits by their arrival, so a delay would make the bucket refill late.
             None if cx.limiters.series(shelf.limiter).is_some() => return false,
             None => (shelf.epoch + 1).saturating_mul(spec.epoch_ns),
         };
@@ -156,13 +167,14 @@ impl Deferred {
     pub(super) fn note_update(&mut self, shelf: u32, id: u32, cx: &mut Context) {
         self.late.set(id, self.has_gathered(shelf, id, cx));
         if self.waiting.contains(id) {
-            // Its next hit waits for the ordinary flush.
+            // `COLD` says that the cell is queued. Without it, the next hit queues the cell again
+            // for the ordinary flush.
             cx.cells.clear_flag(id, COLD);
             self.waiting.set(id, false);
         }
     }
 
-    /// Clears the marks of a batch that has left. Publishing a row clears its mark too, but some
+    /// Removes a released batch's rows from `waiting`. Publishing a row does that too, but some
     /// rows may have been dropped instead.
     pub(super) fn forget(&mut self, ids: &[u32]) {
         for id in ids {
@@ -170,8 +182,9 @@ impl Deferred {
         }
     }
 
-    /// The origin under which a published row is sent. A late row names this member explicitly,
-    /// which is otherwise implied, and so tells the peer that it was deferred.
+    /// The origin (counting member) under which a published row is sent. That is normally implied.
+    /// A late row names this member explicitly (`NO_ORIGIN`), which tells the peer that the row was
+    /// deferred.
     pub(super) fn origin_of(&self, id: u32) -> Option<OriginIdx> {
         self.late.contains(id).then_some(NO_ORIGIN)
     }
@@ -180,6 +193,7 @@ impl Deferred {
         Some(self.batches.front()?.due_ns.min(self.idle_ns))
     }
 
+    /// Takes the cell ids of the oldest batch, if it is due or the member has become idle.
     pub(super) fn pop_due(&mut self, now_ns: u64) -> Option<Vec<u32>> {
         if self.deadline_ns()? > now_ns {
             return None;
@@ -196,6 +210,7 @@ impl Deferred {
     }
 
     /// Whether a row of a limiter may have been waiting, here or at a peer, at `since_ns` or later.
+    /// The bound must then allow for the longer delay.
     pub(crate) fn has_held(&self, spec: &LimiterSpec, since_ns: u64) -> bool {
         (self.rows > 0 || self.released_ns >= Some(since_ns))
             && self.limiters.contains(&spec.digest)

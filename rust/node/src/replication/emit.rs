@@ -39,7 +39,12 @@
 //!
 //! In the code, a row is a *cell* of the store, on the *shelf* of its limiter and epoch (time
 //! bucket). The cell's `own` is the local count, and `emitted` the count that was last published.
-//! The node calls `queue` when a local count rises, and `emit_due` as time passes.
+//! Its flags `URGENT` and `COLD` say in which queues it waits. The node calls `queue` when a local
+//! count rises, and `emit_due` as time passes.
+//!
+//! Published rows go to the *dirty log*, from which each peer's connection (*link*) sends. With
+//! *forwarding* they go instead to a few random peers, which pass them on. A token bucket's epochs
+//! are called *slots*. Its usage is its *debt*, the tokens that are spent and not yet refilled.
 // defines: rep-3, rep-18
 
 use crate::api::LimiterSpec;
@@ -92,8 +97,10 @@ pub(super) struct Emitter {
 }
 
 impl Emitter {
-    /// Spends the allowance for one eager round. Cold rows join its frames.
+    /// Spends the allowance for one eager round. Cold rows join its frames. Returns false if the
+    /// allowance is used up.
     fn take_eager_round(&mut self, peers: u64, now_ns: u64) -> bool {
+        // This is a token bucket of frames, kept as a time. A round takes one frame per peer.
         let allowed = self.eager_ns < now_ns + EAGER_BURST_FRAMES * EAGER_FRAME_NS;
         if allowed {
             self.eager_ns = self.eager_ns.max(now_ns) + peers * EAGER_FRAME_NS;
@@ -127,6 +134,7 @@ pub(crate) fn is_far_from_limit(spec: &LimiterSpec, used: u64, members: u64) -> 
     spec.error_budget_ppm > 0 && used + members <= u64::from(spec.limit / 2)
 }
 
+/// The urgency of a row with `pending` unpublished hits, whose key has `used` so much of its limit.
 fn urgency(spec: &LimiterSpec, pending: u64, used: u64, members: u64) -> Urgency {
     if pending < share(spec, used, members) {
         Urgency::Cold
@@ -162,6 +170,7 @@ fn is_needed(shelf: u32, cx: &Context) -> bool {
 impl Replication {
     /// The floor: the minimum average interval between send rounds.
     pub(crate) fn floor_ns(forwarding: &Forwarding, cx: &Context) -> u64 {
+        // A round then goes to only a few peers, and forwarding sets its own pace.
         if forwarding.is_active() {
             return forwarding.floor_ns().max(cx.t.min_emit_interval_ns);
         }
@@ -199,12 +208,13 @@ impl Replication {
     }
 
     /// The time until the next round, if a round has just run and saved rounds remain. The driver
-    /// then collects new hits sooner than usual.
+    /// (the loop that calls the node) then collects new hits sooner than usual.
     pub(crate) fn burst_round_in_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
         let now = cx.now.mono_ns;
         let last_ns = self.emit.last_ns?;
         let lately = now < last_ns + 2 * MS;
         let next = self.next_round_ns(forwarding, cx);
+        // Only a saved round can come sooner than one floor after the last.
         let saved = next < last_ns + Self::floor_ns(forwarding, cx);
         (lately && saved).then(|| next.saturating_sub(now))
     }
@@ -245,7 +255,7 @@ impl Replication {
             self.queue_urgent(shelf, id, forwarding, cx);
         } else if !cell.has(COLD) {
             cx.cells.set_flag(id, COLD);
-            // The margin covers an idle turn of both drivers and the network delay.
+            // The margin covers the network delay, and a sleep of both members' drivers.
             let early_ns = COLD_EARLY_NS.min(cx.t.heartbeat_ns / 4);
             if self.emit.cold.is_empty() {
                 self.emit.cold_since_ns = now;
@@ -253,6 +263,7 @@ impl Replication {
             }
             self.emit.cold.push(id);
             if self.emit.cold.len() > cx.t.cold_queue_rows.min(FLUSH_ROWS) {
+                // Only a configured bound counts as an overflow. `FLUSH_ROWS` is routine.
                 if self.emit.cold.len() > cx.t.cold_queue_rows {
                     cx.stats.cold_overflow += self.emit.cold.len() as u64;
                 }
@@ -285,15 +296,18 @@ impl Replication {
         self.emit.urgent.push(id);
     }
 
+    /// The urgency of a cell. A token bucket's is judged by its debt, `owed`, and a window's by the
+    /// key's counts.
     fn urgency_of(shelf: u32, id: u32, pending: u64, owed: u64, cx: &Context) -> Urgency {
         let Some(s) = cx.cells.shelf(shelf) else {
             return Urgency::Cold;
         };
         let spec = &cx.limiters[usize::from(s.limiter)];
+        // A slot's count also encodes a time, so its hits must be decoded.
         if Slot::of(s.epoch).is_some() {
             let cell = cx.cells.cell(id);
             return match hits_between(s.epoch, cell.emitted, cell.own) {
-                // The row is a checkpoint of a token bucket's debt, which has no hits to gather.
+                // The row is a *checkpoint*, which states a debt and has no hits to gather.
                 0 => Urgency::Urgent,
                 hits => urgency(spec, hits.into(), owed, cx.members),
             };
@@ -374,6 +388,7 @@ impl Replication {
             rows.sort_by_cached_key(|id| std::cmp::Reverse(Self::fullness(*id, cx)));
         }
         for id in &rows {
+            // The id may have been reused, so publish only cells that are still flagged.
             if cx.cells.cell(*id).has(URGENT) {
                 cx.cells.clear_flag(*id, URGENT);
                 if let Some(shelf) = cx.cells.shelf_of(*id) {
@@ -381,6 +396,7 @@ impl Replication {
                 }
             }
         }
+        // The allocation is kept for the next round.
         rows.clear();
         self.emit.urgent = rows;
     }
@@ -421,11 +437,13 @@ impl Replication {
         let cell = cx.cells.cell(id);
         if cell.own > cell.emitted {
             self.deferred.note_update(shelf, id, cx);
+            // The cell remembers its position in the log, so that links skip its older entries.
             cx.cells.publish(shelf, id, self.log.head());
             if forwarding.is_active() {
                 forwarding.queue_update(shelf, id, NO_ORIGIN, cx);
             } else {
                 self.log.push(id, cx.now.mono_ns);
+                // `due` caches when each link next has something to send.
                 cx.due.invalidate();
             }
             cx.stats.rows_published += 1;
@@ -441,6 +459,7 @@ impl Replication {
     /// Publishes the urgent and the cold rows now.
     pub(crate) fn publish_undeferred(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
         self.flush_cold(forwarding, cx);
+        // Without a last round, the next one is due at once.
         self.emit.last_ns = None;
         self.emit_due(forwarding, cx);
     }

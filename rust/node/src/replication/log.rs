@@ -21,9 +21,11 @@ const FULL_REPLAY_ENTRIES: u64 = 4_096;
 
 #[derive(Debug)]
 pub(crate) struct DirtyLog {
+    /// Grows to `cap` entries, and then overwrites the oldest.
     ring: Vec<u32>,
     cap: usize,
     head: u64,
+    /// When the entries were appended, approximately.
     timestamps: Timestamps,
 }
 
@@ -48,7 +50,8 @@ impl DirtyLog {
     }
 
     /// Where a new peer's cursor starts. A short log is sent in full, which survives loss better
-    /// than repair does. With a long one, the peer requests what it lacks. spec: rep-12
+    /// than repair does. With a long one, the peer finds what it lacks by comparing digests, and
+    /// requests it (*repair*). spec: rep-12
     pub(crate) fn start(&self) -> u64 {
         if self.head <= FULL_REPLAY_ENTRIES {
             self.tail()
@@ -62,7 +65,8 @@ impl DirtyLog {
         usize::try_from(pos & (self.cap as u64 - 1)).unwrap_or(0)
     }
 
-    /// How long ago an entry was appended, rounded up.
+    /// How long ago an entry was appended, rounded up. The age of the oldest entry that a peer
+    /// lacks tells how stale that peer's counts may be.
     pub(crate) fn age_ns(&self, pos: u64, now_ns: u64) -> u64 {
         self.timestamps.age_ns(pos, now_ns)
     }

@@ -14,6 +14,11 @@
 //!
 //! Frames are never retransmitted as they were. A loss rewinds a cursor or queues a range of the
 //! log, so the next frame carries the current counts.
+//!
+//! An *origin* is one run of a member, and a *shelf* holds the cells of one limiter and epoch (time
+//! bucket). A *register* is a replicated setting, and has a log and a cursor of its own. A
+//! *tombstone* is a register that cancels or moves counts, or bans a key. A *digest list* has
+//! hashes of this member's counts, from which the peer finds and requests the rows that it lacks.
 
 use crate::context::Context;
 use crate::denials::DenialLog;
@@ -43,6 +48,7 @@ impl Replication {
         origin: OriginIdx,
         cx: &mut Context,
     ) -> bool {
+        // `due` caches when each link next has something to send.
         cx.due.invalidate();
         let queue = &mut self.streams[to].relay;
         let fits = queue.len() < MAX_RELAY_ROWS;
@@ -74,6 +80,8 @@ impl Replication {
         let Some(link) = membership.links().get(link_id) else {
             return;
         };
+        // `register_cursor` is set if this frame carries registers. Those are not recorded as in
+        // flight yet, so `lacks_tombstones` would take them for acknowledged.
         let wanted = self.streams[link_id].snapshot.has_rows() && plan.register_cursor.is_none();
         if !wanted || self.lacks_tombstones(link, registers) {
             return;
@@ -108,11 +116,15 @@ impl Replication {
         oldest.unwrap_or(head)
     }
 
+    /// Whether the link's next register may be sent. The lifting of a ban waits while a reset of
+    /// its key is in flight, or the peer would find the counter full and ban the key again.
     fn has_registers(&self, link: &Link, registers: &Registers) -> bool {
         let cursor = self.streams[link.id()].register_cursor;
         registers.has_next(cursor, &|pos| link.tx().has_registers_in_flight(pos))
     }
 
+    /// Sends all registers again on every link, after a reload has turned authentication on or off.
+    /// Flags and exemptions are left out of frames that are not signed.
     pub(crate) fn resend_registers(&mut self) {
         for stream in self.streams.iter_mut() {
             stream.register_cursor = 0;
@@ -139,6 +151,7 @@ impl Replication {
                 link.tx().has_registers_in_flight(pos)
             });
         plan.free_bytes -= changes.bytes();
+        // The frame remembers the old cursor, to which its loss rewinds the link.
         plan.register_cursor = Some(std::mem::replace(&mut stream.register_cursor, end));
         plan.registers = changes;
     }
@@ -147,15 +160,18 @@ impl Replication {
         log.has_changes_after(self.streams[link_id].denial_cursor)
     }
 
+    /// Adds the changes to the list of denied keys that the link has not sent.
     pub(crate) fn plan_denials(&mut self, link_id: usize, plan: &mut Plan, log: &DenialLog) {
         log.plan(&mut self.streams[link_id].denial_cursor, plan);
     }
 
-    /// Adds published rows: those of lost frames first, then new ones. True if the link has fallen
-    /// behind the log. spec: rep-5, link-9
+    /// Adds published rows: those of lost frames first, then new ones. True if the log has
+    /// overwritten entries that the link had not sent, so that the peer needs a digest list.
+    /// spec: rep-5, link-9
     pub(crate) fn plan_log(&mut self, link_id: usize, plan: &mut Plan, cx: &mut Context) -> bool {
         let stream = &mut self.streams[link_id];
         while let Some((from, to)) = stream.resend.pop_front() {
+            // Entries before the log's tail have been overwritten.
             let from = plan.clamp_to_tail(from, self.log.tail());
             let end = Self::plan_range(&self.log, &self.deferred, from, to, plan, cx);
             if end < to {
@@ -167,6 +183,7 @@ impl Replication {
                 plan.resent = true;
                 return false;
             }
+            // The frame is full, or enough entries were scanned for one frame.
             if end < to {
                 return false;
             }
@@ -201,7 +218,8 @@ impl Replication {
                 continue;
             };
             let cell = cx.cells.cell(id);
-            // The row has been republished, and is sent from its later position. spec: rep-5
+            // The row has been republished, and is sent from its later position. Or nothing is
+            // published in the cell (`emitted`), as when it was freed. spec: rep-5
             if cell.pos != crate::store::low_byte(pos) || cell.emitted == 0 {
                 plan.superseded.push((pos, Some(id)));
                 continue;
@@ -209,6 +227,7 @@ impl Replication {
             let Some(shelf) = cx.cells.shelf_of(id) else {
                 continue;
             };
+            // A row that was held back under load names its origin, to tell the peer so.
             if !plan.row(shelf, deferred.origin_of(id), id, cell.emitted) {
                 return pos;
             }
@@ -216,6 +235,7 @@ impl Replication {
         to.min(from.saturating_add(LOG_ENTRIES_PER_FRAME))
     }
 
+    /// Adds the queued rows of other origins, with their current counts, until the frame is full.
     pub(crate) fn plan_relays(&mut self, link_id: usize, plan: &mut Plan, cx: &Context) {
         let stream = &mut self.streams[link_id];
         while let Some((id, origin)) = stream.relay.front().copied() {
@@ -270,6 +290,7 @@ impl Replication {
         self.streams[link_id].drained(self.log.head())
     }
 
+    /// How many log entries a link has yet to read, apart from those of lost frames.
     pub(crate) fn backlog(&self, link_id: usize) -> u64 {
         self.log.head().saturating_sub(self.streams[link_id].cursor)
     }
@@ -304,6 +325,8 @@ impl Replication {
             if !fits {
                 link.fell_behind();
             }
+            // `carried.relist` marks content that is not resent: part of a digest list, or relayed
+            // or repaired rows.
             relist |= sent.carried.relist || !fits;
             if let Some(cursor) = sent.carried.register_cursor {
                 stream.register_cursor = stream.register_cursor.min(cursor);
@@ -313,7 +336,8 @@ impl Replication {
             }
         }
         let served = stream.snapshot.settle(|seq| link.tx().is_in_flight(seq));
-        // The status section tells the peer that its snapshot is complete.
+        // The *status*, in which a member describes itself, tells the peer that its snapshot is
+        // complete. It is also sent again if it was lost.
         if served || lost.iter().any(|sent| sent.carried.status) {
             link.resend_status();
         }

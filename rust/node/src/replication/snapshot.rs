@@ -33,6 +33,7 @@ struct Transfer {
     /// The next cell id to read, and whether all have been read.
     next_id: u32,
     scanned: bool,
+    /// Rows that have been read or lost, and wait to be sent.
     queue: VecDeque<RowRef>,
     /// The rows of each unacknowledged frame, by sequence number.
     in_flight: Vec<(u64, Vec<RowRef>)>,
@@ -46,6 +47,7 @@ impl Transfer {
         while batch.len() < BATCH_ROWS && self.next_id < cells.id_limit() {
             let id = self.next_id;
             self.next_id += 1;
+            // A free id has no shelf.
             let Some(shelf) = cells.shelf_of(id) else {
                 continue;
             };
@@ -86,7 +88,9 @@ impl SnapshotSender {
 
     /// Applies the peer's request: a new number starts a snapshot, and 0 cancels one.
     pub(crate) fn request(&mut self, request: u32) {
+        // A hand-over has the number 0 itself, so a request of 0 does not cancel it.
         if request != self.transfer.as_ref().map_or(0, |t| t.request) {
+            // The peer repeats a number until it learns that the snapshot is complete.
             let wanted = request != 0 && request != self.served;
             self.transfer = if wanted {
                 Some(Box::new(Transfer {
@@ -99,8 +103,9 @@ impl SnapshotSender {
         }
     }
 
-    /// Starts an unsolicited transfer of all but the `skipped` origins. A running transfer
-    /// continues instead, and starts over if nothing may be skipped.
+    /// Starts an unsolicited transfer of all but the `skipped` origins. Those are the origins whose
+    /// counts reach the peer anyway. If a transfer is running, it continues instead. With an empty
+    /// `skipped` it starts over, to cover what it has left out.
     pub(crate) fn hand_over(&mut self, mut skipped: Vec<OriginIdx>) {
         skipped.sort_unstable();
         match &mut self.transfer {
@@ -141,6 +146,8 @@ impl SnapshotSender {
             };
             let remote = (origin != NO_ORIGIN).then_some(origin);
             let is_wanted = archives || !cells.origins().is_archive(origin);
+            // The count is read only now, so it is current. For this member, it is the published
+            // one.
             let count = cells.announced(id, remote);
             if is_wanted
                 && count > 0
@@ -160,7 +167,8 @@ impl SnapshotSender {
         rows
     }
 
-    /// Starts a running transfer over, because compaction has moved counts between origins.
+    /// Starts a running transfer over, because compaction (the merging of retired origins) has
+    /// moved counts between origins, possibly in cells that were read already.
     pub(crate) fn rescan(&mut self) {
         if let Some(transfer) = &mut self.transfer {
             transfer.next_id = 0;
@@ -179,7 +187,8 @@ impl SnapshotSender {
         }
     }
 
-    /// Forgets acknowledged frames; true when that completes the transfer.
+    /// Forgets acknowledged frames; true when that completes the transfer. Call `lost` first, since
+    /// any frame that is no longer in flight is taken for acknowledged.
     pub(crate) fn settle(&mut self, is_in_flight: impl Fn(u64) -> bool) -> bool {
         let Some(transfer) = &mut self.transfer else {
             return false;

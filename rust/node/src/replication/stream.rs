@@ -5,6 +5,9 @@
 //! published rows, in the log of registers (replicated settings, such as resets), and in the log of
 //! denied keys. A position in the dirty log is unacknowledged if it is at or after the cursor, in a
 //! frame in flight, or in a lost range that waits to be resent.
+//!
+//! `Tx` is the link's record of its frames in flight, and `head` is the end of the dirty log.
+//! *Repair* is the slower way to recover rows, in which members compare hashes of their counts.
 
 use std::collections::VecDeque;
 
@@ -23,7 +26,8 @@ pub(super) struct Stream {
     /// The oldest unacknowledged position, where the link resumes if the same process reconnects.
     /// spec: rep-12
     pub(super) resume: Option<u64>,
-    /// The head of the dirty log when the link came up.
+    /// The head of the dirty log when the link came up. The peer is sent the list of hashes for
+    /// repair only once everything before it is acknowledged.
     pub(super) up_at: u64,
     /// The cursor in the register log. spec: ord-10
     pub(super) register_cursor: u64,
@@ -34,8 +38,10 @@ pub(super) struct Stream {
     /// Entries that were skipped because their row was published again later, and whose updates the
     /// peer still lacks. spec: bnd-4
     pub(super) superseded: Superseded,
-    /// Other members' counts to pass on, each as a cell id and an origin.
+    /// Counts of members that cannot reach the peer, to pass on. Each is named by the store's id
+    /// for its key and epoch (a cell), and the member that counted it (an origin).
     pub(super) relay: VecDeque<(u32, OriginIdx)>,
+    /// The bulk copy of all counts, for a peer that joins or when this member leaves.
     pub(super) snapshot: SnapshotSender,
 }
 
@@ -53,7 +59,8 @@ impl Stream {
         true
     }
 
-    /// The oldest dirty log position that is unsent, in flight or lost.
+    /// The oldest dirty log position that is unsent, in flight or lost. `in_flight` is the oldest
+    /// position in an unacknowledged frame.
     pub(super) fn oldest_unacked(&self, in_flight: Option<u64>) -> u64 {
         let waiting = self.resend.iter().map(|(from, _)| *from);
         let oldest = in_flight.into_iter().chain(waiting).min();
@@ -78,7 +85,8 @@ impl Stream {
         superseded.into_iter().chain(waiting).min()
     }
 
-    /// Discards the record of losses when the link goes up or down.
+    /// Discards the record of losses when the link goes up or down. The link either resumes from
+    /// its oldest unacknowledged position, which covers them, or starts afresh.
     pub(super) fn forget_lost(&mut self) {
         self.resend.clear();
         self.superseded.clear();

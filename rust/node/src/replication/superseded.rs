@@ -60,6 +60,7 @@ impl Superseded {
         if let Some(known) = self.rows.iter().position(|row| row.latest == skipped) {
             oldest = self.rows.swap_remove(known).oldest;
         }
+        // Acknowledged rows are removed only when their space is needed.
         if self.rows.len() >= MAX_SUPERSEDED_ROWS {
             self.rows.retain(|row| lacks(row.latest));
         }
@@ -68,6 +69,7 @@ impl Superseded {
         match (later, known) {
             (_, Some(row)) => row.oldest = oldest.min(row.oldest),
             (Some(latest), None) if has_space => self.rows.push(Row { latest, oldest }),
+            // The row cannot be tracked. Its latest entry is before `head` at any rate.
             _ => {
                 let from = self.others.map_or(oldest, |(from, _)| from.min(oldest));
                 self.others = Some((from, head));

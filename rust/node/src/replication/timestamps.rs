@@ -16,7 +16,8 @@ pub(crate) struct Timestamps {
 }
 
 impl Timestamps {
-    /// Records that position `pos` is written at `now_ns`.
+    /// Records that position `pos` is written at `now_ns`. Entries of the same moment share the
+    /// timestamp of the first.
     pub(crate) fn push(&mut self, pos: u64, now_ns: u64) {
         if self
             .stamps

@@ -10,6 +10,10 @@
 //! (earlier runs of members). It sends those to its *heir*: the newest peer that is not leaving
 //! too, which is likely to stay longest. It then waits for the acks for half its shutdown time, at
 //! most 5 s, and gives up on a peer after three retransmissions.
+//!
+//! A *link* is the state for one peer, and a *row* is one count. A peer is *caught up* if neither
+//! side lacks counts from before the link came up. Counts *can be shared* with a peer if frames
+//! pass in both directions and it hashes keys with the same secret.
 // defines: rep-17
 
 use gabion_wire::Status;
@@ -39,6 +43,10 @@ fn live_origins(membership: &Membership, cx: &Context) -> Vec<OriginIdx> {
 
 impl Replication {
     /// Whether every responsive peer has acknowledged all that a leaving member must pass on.
+    ///
+    /// That is any snapshot, the rows that were published before the hand-over began, and two kinds
+    /// of *register* (replicated record): tombstones, such as key resets and bans, and the names of
+    /// customers for usage exports.
     pub(crate) fn has_handed_over(
         &self,
         registers: &Registers,
@@ -62,6 +70,7 @@ impl Replication {
     /// Starts a snapshot if one is needed, and gives up on a source that has gone silent.
     pub(crate) fn choose_snapshot_source(&mut self, membership: &mut Membership, cx: &mut Context) {
         let mut catch_up = std::mem::take(&mut self.catch_up);
+        // A peer of release 0.1 sends no status, and cannot serve a snapshot.
         let before = catch_up.source;
         catch_up.choose(cx.cells.counts(), |link_id| {
             let link = membership.links().get(link_id);
@@ -71,6 +80,7 @@ impl Replication {
         });
         // A new status cancels the request at the old source, and makes it at the new one.
         if catch_up.source != before {
+            // `due` caches when each link next has something to send.
             cx.due.invalidate();
             for link_id in before.into_iter().chain(catch_up.source) {
                 if let Some(link) = membership.link_mut(link_id) {
@@ -84,6 +94,7 @@ impl Replication {
     /// Starts catch-up again after a clock step, since rows rejected for their epoch may count now.
     pub(crate) fn restart_catch_up(&mut self, membership: &mut Membership, cx: &mut Context) {
         self.catch_up.source = None;
+        // Forgets the snapshots so far, so that any peer with more counts qualifies again.
         self.catch_up.taken = None;
         for link_id in 0..membership.links().len() {
             let link = membership.links().get(link_id);
@@ -99,7 +110,8 @@ impl Replication {
         self.streams[link_id].snapshot.is_running()
     }
 
-    /// Starts all running snapshots over, because compaction has moved counts between origins.
+    /// Starts all running snapshots over, because compaction (the merging of departed origins) has
+    /// moved counts between origins.
     pub(crate) fn rescan_snapshots(&mut self) {
         for stream in &mut self.streams {
             stream.snapshot.rescan();
@@ -133,6 +145,7 @@ impl Replication {
         let done = self
             .catch_up
             .complete(link_id, status.snapshot_served, held);
+        // The next status withdraws the request.
         if done && let Some(link) = membership.link_mut(link_id) {
             link.resend_status();
         }
@@ -141,7 +154,8 @@ impl Replication {
 
     /// Publishes pending rows, and sends departed origins' counts to the newest peer that is
     /// staying, along with this member's own if that peer is not caught up. With `everything` it
-    /// sends all counts, because that peer has lacked a limiter until now.
+    /// sends all counts, because the remaining peers lack one of this member's limiters, and have
+    /// been dropping its counts until now.
     pub(crate) fn begin_hand_over(
         &mut self,
         everything: bool,
@@ -169,6 +183,7 @@ impl Replication {
         if everything {
             skipped.clear();
         } else if heir.is_caught_up() {
+            // `NO_ORIGIN` is this member, whose rows reach that peer as usual.
             skipped.push(NO_ORIGIN);
         }
         self.streams[heir.id()].snapshot.hand_over(skipped);
@@ -176,7 +191,8 @@ impl Replication {
     }
 
     /// Sends this member's counts, and those of departed origins, to each peer that is not caught
-    /// up. Returns their links.
+    /// up. Returns their links. Such a peer would have fetched the rest from this member, which is
+    /// about to stop.
     pub(crate) fn hand_over_to_lagging(
         &mut self,
         membership: &Membership,
