@@ -20,6 +20,10 @@
 //! and chunks from two shared pools, so an idle rule holds none. When a pool is full, `evict`
 //! decides which count is lost. Rejections and evictions are logged and counted by cause, and they
 //! widen the over-admission bound that the rule reports.
+//!
+//! A *row* is one origin's count of one key. *Repair* is how members fetch the rows behind digests
+//! that differ. The local count (`own`) rises with each hit, and peers are sent only its
+//! *published* part (`emitted`). Origins are stored as 16-bit indexes.
 // defines: rep-2
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -91,14 +95,16 @@ pub(crate) struct Cells {
     free_shelves: Vec<u32>,
     /// The shelf id of each (limiter, epoch).
     by_epoch: BTreeMap<(u16, u64), u32>,
-    /// Dropped shelves whose cells are still being freed. Their indexes are not reused until that
-    /// is done, so a stale cell id never resolves to a new shelf.
+    /// Dropped shelves whose cells are still being freed. Their ids are not reused until that is
+    /// done, so a stale cell id never resolves to a new shelf.
     dropped: VecDeque<(u32, DroppedPages)>,
     /// Shelves that still count, ordered by the cluster time at which they stop.
     live: BTreeSet<(u64, u32)>,
     /// Shelves that no longer count but are still kept (their grace period), by the cluster time at
     /// which it ends.
     ended: BTreeSet<(u64, u32)>,
+    /// Indexed by limiter. After the configured limiters come the *retained* ones: removed rules
+    /// whose counts are kept in case they return.
     limiters: Vec<LimiterSpec>,
     /// How many cells and chunks each rule holds, which decides whose counts are evicted.
     cell_usage: Usage,
@@ -112,6 +118,7 @@ pub(crate) struct Cells {
     cells: Pool<Cell>,
     chunks: Pool<Chunk>,
     origins: Origins,
+    /// The departed origins whose counts are merged into one count per key, the *archive*.
     retired: Retired,
     /// For limiters that have lost counts, the cluster time until which those would have counted.
     losses: BTreeMap<u16, u64>,
@@ -162,10 +169,12 @@ impl Cells {
         self.origins.collect();
     }
 
+    /// The number of cells.
     pub(crate) fn len(&self) -> u32 {
         self.count
     }
 
+    /// The number of rows: remote counts and published own counts. A cell can have several.
     pub(crate) fn counts(&self) -> u64 {
         self.counts
     }
@@ -198,6 +207,7 @@ impl Cells {
 
     /// The ids of a shelf's cells.
     pub(crate) fn ids_on(&self, shelf: u32) -> Vec<u32> {
+        // A split of the keys into 2^0 partitions has them all in partition 0.
         self.whole_ids(shelf, 0, 0)
     }
 
@@ -222,17 +232,21 @@ impl Cells {
             return Ok(shelf_id);
         }
         let is_full = self.by_epoch.len() >= self.max_shelves as usize;
+        // The epoch has ended and only usage exports would read it, so it must displace nothing.
         if is_full && self.is_expendable(limiter, epoch) {
             self.give_up(limiter, epoch);
             return Err(Refused::Shelves);
         }
         if is_full
+            // `true` allows the limiter's own previous period to go, if it is shorter than a day.
             && !self.drop_ended_shelf(limiter, epoch, true)
             && !self.drop_retained_shelf_for(limiter)
         {
             self.note_loss(limiter, epoch);
             return Err(Refused::Shelves);
         }
+        // Retirements that are known already apply to the new shelf: they decide which archive it
+        // accepts, and whether this member's own counts are part of that.
         let (archive, own_role) = self.retired.summary(self.span_ms(limiter, epoch));
         let shelf = Shelf {
             limiter,
@@ -262,6 +276,7 @@ impl Cells {
     }
 
     /// The cell of a key, created if need be for a `count` of `origin` (`None` = this member).
+    /// Those two only decide what a full store evicts. The caller stores the count.
     pub(crate) fn find_or_insert(
         &mut self,
         shelf: u32,
@@ -315,6 +330,8 @@ impl Cells {
         self.cells.get(id)
     }
 
+    /// Sets one of the flags that say in which queues a cell waits. They share a word with the id
+    /// of its first chunk.
     pub(crate) fn set_flag(&mut self, id: u32, flag: u32) {
         if let Some(c) = self.cells.get_mut(id) {
             c.chain |= flag;
@@ -471,7 +488,9 @@ impl Cells {
                 if s.origins.len() == s.origins.capacity() {
                     s.origins.reserve_exact(s.origins.len() / 4 + 1);
                 }
+                // The origin's index must not be reused while this shelf refers to it.
                 self.origins.hold(origin);
+                // A retired origin's counts may be in the archive already. See `remote_total`.
                 s.has_late_counts |= role == Role::Retired;
                 s.origins.insert(
                     i,
@@ -503,7 +522,9 @@ impl Cells {
 
     /// Sum of all origins but this incarnation.
     pub(crate) fn remote_total(&self, id: u32) -> u64 {
-        // Some of these counts may be in the archive as well, and must not be added twice.
+        // Some of these counts may be in the archive as well, and must not be added twice. The
+        // counts of a token bucket's time slot (`Slot`) also encode a time, and are read through
+        // `each_value` instead.
         if let Some(shelf) = self.shelf(self.cell(id).shelf)
             && shelf.overlaps_archive()
             && Slot::of(shelf.epoch).is_none()

@@ -19,6 +19,10 @@
 //! The store has a *cell* for each key's counts in one *epoch* (time bucket), and a *shelf* for the
 //! cells of one limiter and epoch. A token bucket's epochs are called *slots*. An *incarnation* is
 //! the number of one run, and a *dated* one sorts by its start time, which makes ranges possible.
+//!
+//! A cell has this member's count (`own`), and a linked list (*chain*) of *chunks* with two remote
+//! counts each. A shelf has a *digest* (row count and hash) of each remote origin's counts, with
+//! the origin's role.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +57,9 @@ impl Span {
         self.start_ms <= at_ms && self.end_ms.saturating_sub(at_ms) > MIN_REMAINING_MS
     }
 
-    /// Whether the retirement of a single origin applies. spec: rep-19
+    /// Whether the retirement of a single origin applies. It covers the windows that had begun at
+    /// its time and had over ten minutes left, provided that they end before it expires.
+    /// spec: rep-19
     fn is_under(self, retirement: &Retirement) -> bool {
         !self.is_slot && self.outlasts(retirement.at_ms) && self.end_ms <= retirement.until_ms
     }
@@ -62,12 +68,14 @@ impl Span {
 /// How an origin's counts enter the totals of a shelf.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Role {
+    /// Not retired, so its counts are simply added.
     #[default]
     Active,
     /// Retired by the compaction that is running: not yet in the archive.
     Retiring,
     /// Its counts may be in the archive already.
     Retired,
+    /// The archive itself.
     Archive,
 }
 
@@ -85,6 +93,7 @@ impl Role {
 /// The counts of one key, combined by [`Role`].
 #[derive(Default)]
 struct Sums {
+    /// Tells `combine` how to add: a window's counts are summed, while a slot's also encode a time.
     epoch: u64,
     active: u64,
     retiring: u64,
@@ -127,6 +136,7 @@ pub(super) struct Retired {
     ranges: Ranges,
     /// The part of an archive's name that stands for the ranges.
     ranges_hash: u64,
+    /// This member, once `set_me` has been called.
     me: Option<Origin>,
     /// Whether peers have retired this member, which they took for departed.
     includes_me: bool,
@@ -162,6 +172,7 @@ impl Retired {
         }
         let applying = self.entries.iter().filter(|r| span.is_under(r));
         let mut origins: Vec<_> = applying.map(|r| r.origin).collect();
+        // One origin can have several retirements, which are adjacent.
         origins.dedup();
         let hash = self.ranges_hash.wrapping_add(hash_of(origins));
         (hash, self.me.map_or(Role::Active, |me| self.role(me, span)))
@@ -178,6 +189,7 @@ impl Retired {
                 }
             }
         }
+        // A range is hashed like an origin that is made of its two ends.
         self.ranges_hash = hash_of(self.ranges.iter().map(|range| Origin {
             node: range.start,
             incarnation: range.end,
@@ -241,6 +253,8 @@ impl Cells {
             f(shelf.own_role, own);
         }
         self.each_origin(id, &mut |origin, count| {
+            // Without an overlap, even the archive can be added like an active origin, which saves
+            // a lookup for each count.
             let sum = if shelf.overlaps_archive() {
                 shelf.origin(origin)
             } else {
@@ -265,20 +279,25 @@ impl Cells {
         }
     }
 
-    /// [`Cells::remote_total`] in a window where counts overlap the archive.
+    /// [`Cells::remote_total`] in a window where counts overlap the archive: the key's total, with
+    /// each hit counted once, less this member's own count.
     pub(super) fn compacted_total(&self, shelf: &Shelf, id: u32) -> u64 {
         let mut sums = Sums::new(shelf.epoch);
         let own = u64::from(self.cell(id).own);
         self.each_role(shelf, id, |role, count| sums.add(role, count));
         if shelf.own_role == Role::Retired && own == 0 {
-            // The table may hold own hits that are in the archive and have not been read yet.
+            // The counter table, which decides requests, adds this total to its local hits. It may
+            // hold hits that are in the archive but have not reached this cell yet, and those would
+            // count twice.
             sums.archive = 0;
         }
         sums.active + sums.archived() - own
     }
 
     /// The origins that could be retired at `at_ms`, with a digest of their counts; and when the
-    /// last of their windows ends. Slots are compacted `by_range` only.
+    /// last of their windows ends. The caller watches the digests to see that the counts no longer
+    /// change. Slots are included only with `by_range`, which says that every member can apply
+    /// ranges.
     pub(crate) fn compactable(&self, at_ms: u64, by_range: bool) -> (BTreeMap<Origin, u64>, u64) {
         let mut digests = BTreeMap::new();
         let mut until_ms = 0;
@@ -321,6 +340,8 @@ impl Cells {
         }
     }
 
+    /// Drops an expired retirement. No shelf is rewritten, since the epochs that it covered have
+    /// ended.
     pub(crate) fn forget_retirement(&mut self, expired: &Retirement, me: Origin) {
         self.retired.entries.remove(expired);
         self.retired.set_me(me);
@@ -357,6 +378,7 @@ impl Cells {
             }
             role == Role::Active
         });
+        // The shelf has no counts to move.
         if roles.is_empty() && own_role == Role::Active {
             return;
         }
@@ -401,7 +423,8 @@ impl Cells {
     }
 
     /// Turns this member's counts into those of the departed origin `old`, so that it can continue
-    /// as `new`. Returns how many counts did not fit. spec: rep-25
+    /// as `new` after its peers have retired it by mistake. Returns how many counts did not fit.
+    /// spec: rep-25
     pub(crate) fn disown(&mut self, old: Origin, new: Origin) -> u64 {
         self.retired.set_me(new);
         let mut lost = 0;

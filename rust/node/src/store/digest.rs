@@ -4,10 +4,11 @@
 //! limiter and epoch) into 2^`bits` partitions of keys, and comparing a sum of row hashes for each
 //! partition. Only the partitions that differ are sent. spec: rep-7
 //!
-//! In the mesh, those sums cover one origin (one run of a member); an origin of `None` is this
-//! member. With forwarding they cover all origins, and are called *whole* sums. A whole digest adds
-//! up each origin's digest times a hash of the origin's name, its *weight*, so two members match
-//! only if they hold the same counts from the same origins. spec: wire-82
+//! When each member sends directly to every peer, those sums cover one origin (one run of a
+//! member); an origin of `None` is this member. With forwarding they cover all origins, and are
+//! called *whole* sums. A whole digest adds up each origin's digest times a hash of the origin's
+//! name, its *weight*, so two members match only if they hold the same counts from the same
+//! origins. spec: wire-82
 //!
 //! A *cell* holds one key's counts, with those of remote origins in a linked list (its *chain*) of
 //! *chunks*, which have two places each. A *row* is one origin's count of one key. *Forwarding* is
@@ -33,6 +34,7 @@ impl Cells {
         self.shelf_mut(shelf)?.origin_mut(origin)
     }
 
+    /// When this member may next fetch its own counts on a shelf from a peer.
     pub(crate) fn own_backoff(&mut self, shelf: u32) -> Option<&mut Backoff> {
         Some(&mut self.shelf_mut(shelf)?.own_backoff)
     }
@@ -52,6 +54,8 @@ impl Cells {
         };
         s.index.visit(bits, first as usize, n, &mut |id| {
             let key = self.cells.get(id).key();
+            // For this member, that is the published count (`emitted`), which is all that peers can
+            // have. `visit` may also yield keys of neighbouring partitions, which are skipped.
             let count = self.announced(id, origin);
             if count > 0
                 && let Some(offset) = partition_of(key, bits).checked_sub(first)
@@ -142,6 +146,7 @@ impl Cells {
                     gap = Some(Gap { chunk, slot: 1 });
                 }
             }
+            // Updates the origin's digest.
             self.account(shelf, origin, cell.key(), old, new);
             counts.push((origin, new - old));
         }
@@ -204,7 +209,7 @@ impl Cells {
         sums
     }
 
-    /// Ids in one partition that hold any count.
+    /// The ids of all cells in one partition.
     pub(crate) fn whole_ids(&self, shelf: u32, bits: u8, partition: u32) -> Vec<u32> {
         let mut ids = Vec::new();
         if let Some(s) = self.shelf(shelf) {

@@ -18,6 +18,10 @@
 //! that origin is probably being flooded with keys.
 //!
 //! Eviction can cause an undercount, but never a double count.
+//!
+//! Each shelf has a running *digest* (hash) of each origin's counts. Members compare those, and
+//! *repair* a shelf by fetching the counts that differ. A shelf is `lossy` once it has refused or
+//! evicted a count.
 // defines: rep-13
 
 use gabion_admit::period::Priority;
@@ -66,6 +70,7 @@ impl Cells {
     /// Whether repairing a shelf is pointless: it has dropped counts and would drop them again.
     pub(crate) fn is_saturated(&self, shelf: u32) -> bool {
         self.shelf(shelf).is_some_and(|s| {
+            // A rule can grow if the pool has space, or if another rule would be the donor.
             let cells = self.cells.has_headroom() || self.cell_usage.is_small(s.limiter);
             let chunks = self.chunks.has_headroom() || self.chunk_usage.is_small(s.limiter);
             s.lossy && !(cells && chunks)
@@ -97,13 +102,15 @@ impl Cells {
             if !self.dropped.is_empty() {
                 self.reclaim(1);
             } else if self.is_expendable(limiter, epoch) {
-                // The count is for a period that has ended, which must displace nothing.
+                // The count is for a fixed window's period that has ended, under a rule of the
+                // lowest priority. It must displace nothing, so the period is no longer repaired.
                 self.give_up(limiter, epoch);
                 return Err(Refused::Full);
             } else if !self.drop_ended_shelf(limiter, epoch, is_donor) {
                 let victim = self.choose_victim(resource, claim);
                 // Either the victim's shelf or the new count's shelf loses a count, which is
-                // recorded for the reported bound. A refusal then returns at the `?`.
+                // recorded for the reported bound on over-admission. A refusal then returns at the
+                // `?`.
                 if victim.is_err()
                     && let Some(shelf) = self.shelf_mut(claim.shelf)
                 {
@@ -141,11 +148,13 @@ impl Cells {
         let victim = victim.ok_or(Refused::Full)?;
         let total = u64::from(claim.count) + claim.cell.map_or(0, |id| self.worth(id));
         let limit = self.limiters[usize::from(shelf.limiter)].limit;
+        // A token bucket's count also encodes a time, so its hits must be decoded.
         let hits = crate::slot::hits_between(shelf.epoch, 0, total.try_into().unwrap_or(u32::MAX));
         if donor != shelf.limiter || 2 * u64::from(hits) >= u64::from(limit) {
             return Ok(victim);
         }
         let held = claim.origin.and_then(|origin| shelf.origin(origin));
+        // `share` is half of the store's cells by default.
         let floods = held.is_some_and(|sum| sum.rows >= self.share);
         match total.cmp(&self.worth(victim)) {
             std::cmp::Ordering::Less => Err(Refused::Full),
@@ -185,13 +194,14 @@ impl Cells {
         resource == Resource::Cell || self.cell(id).chain & CHAIN_MASK != CHAIN_END
     }
 
-    /// The least valuable of a sample of a rule's cells that hold `resource`.
+    /// The least valuable of a sample of a rule's cells that hold `resource`, other than `spare`.
     fn lowest_of(&self, rule: u16, resource: Resource, spare: Option<u32>) -> Option<u32> {
         let shelf = self.sample_shelf(rule, resource)?;
         let ids = shelf.index.ids_from(self.sample_seed).take(SEARCH_CELLS);
         let sample = ids.filter(|id| Some(*id) != spare && self.holds(*id, resource));
-        // Among equal totals, prefer to keep queued cells, and then cells with an own count, which
-        // the counter table would only pass to the node again.
+        // Among equal totals, prefer to keep cells that wait in a queue (the flags above
+        // `CHAIN_MASK`). Then keep cells with an own count, since the counter table, which decides
+        // requests, would only insert those again.
         sample.take(SAMPLE_CELLS).min_by_key(|id| {
             let cell = self.cell(*id);
             (self.worth(*id), cell.has(!CHAIN_MASK), cell.own > 0)
@@ -208,6 +218,7 @@ impl Cells {
             return;
         };
         shelf.lossy = true;
+        // `emitted` is the published part of the own count, which is what the digest covers.
         shelf.own_sum = super::move_sum(shelf.own_sum, key, cell.emitted, 0);
         shelf.own_rows -= u32::from(cell.emitted > 0);
         for &(origin, count) in &counts {

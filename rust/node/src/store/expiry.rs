@@ -15,6 +15,10 @@
 //!
 //! Shelves are queued by deadline, so the cost depends on how many expire, not on the number of
 //! rules.
+//!
+//! A rule holds *quotas* if it lasts over a day or is a window whose keys have limits of their own.
+//! That gives it a higher priority in a full store. *Cluster time* is the clock on which the
+//! members agree.
 
 use gabion_admit::period::{DAY_NS, Periods};
 
@@ -23,7 +27,9 @@ use crate::limits::{GRACE_EPOCHS, GRACE_MAX_NS};
 use crate::slot::Slot;
 
 impl Cells {
-    /// The cluster times at which an epoch stops counting and at which its grace period ends.
+    /// The cluster times at which an epoch stops counting and at which its grace period ends. An
+    /// epoch counts for `live_epochs` epoch lengths from its start, and a slot for `Slot::LIVE`
+    /// slot widths.
     pub(crate) fn deadlines_ns(&self, limiter: u16, epoch: u64) -> (u64, u64) {
         if let Some(slot) = Slot::of(epoch) {
             return (slot.after_ns(Slot::LIVE), slot.after_ns(Slot::LIVE));
@@ -46,7 +52,8 @@ impl Cells {
         Periods::of_epochs(spec.epoch_ns, spec.live_epochs)
     }
 
-    /// The cluster time until which a decision or an export can need an epoch. spec: use-1
+    /// The cluster time until which a decision or an export can need an epoch. Only a period is
+    /// needed during its grace period, and not if it was *given up* for lack of space. spec: use-1
     pub(crate) fn needed_until_ns(&self, limiter: u16, epoch: u64) -> u64 {
         let (end_ns, drop_ns) = self.deadlines_ns(limiter, epoch);
         let is_given_up = self.given_up.get(&limiter) == Some(&epoch);
@@ -97,6 +104,7 @@ impl Cells {
         let mut ended = self.ended.iter();
         let found = ended.find_map(|&(_, shelf_id)| {
             let shelf = self.shelf(shelf_id)?;
+            // The shelf that needs the space must stay.
             let is_claimant = (shelf.limiter, shelf.epoch) == (limiter, epoch);
             let is_own_cost = is_donor && shelf.limiter == limiter;
             let may_go = !is_claimant && !self.keeps_previous(shelf.limiter, is_own_cost);
@@ -105,6 +113,7 @@ impl Cells {
         let Some((shelf_id, shelf)) = found else {
             return false;
         };
+        // Exports would have read this period, so dropping it is a loss.
         if shelf.cell_count > 0 && self.periods_of(shelf.limiter).is_some() {
             self.give_up(shelf.limiter, shelf.epoch);
         }
@@ -166,8 +175,10 @@ impl Cells {
             let Some((shelf_id, pages)) = self.dropped.front_mut() else {
                 break;
             };
+            // Each step costs at least 1, so that empty pages bound the work too.
             cells -= 1;
             let Some(ids) = pages.pop_page() else {
+                // No cell refers to the shelf's id any more, so the id can be reused.
                 self.free_shelves.push(*shelf_id);
                 self.dropped.pop_front();
                 continue;

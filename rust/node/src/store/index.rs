@@ -24,6 +24,7 @@ const EMPTY: u32 = u32::MAX;
 /// With 12 tag bits, the id 5 of a key whose hash ends in `0xabc1_2345` is stored as `0xabc0_0005`.
 #[derive(Debug)]
 struct Page {
+    /// How many leading bits all keys of the page share.
     depth: u8,
     /// Shrinks as larger ids arrive. No id fills all its bits, so no slot in use equals `EMPTY`.
     tag_bits: u8,
@@ -120,6 +121,7 @@ impl DroppedPages {
 #[derive(Debug)]
 pub(crate) struct Index {
     depth: u8,
+    /// For each value of a key's leading `depth` bits, the position of its page in `pages`.
     directory: Vec<u32>,
     pages: Vec<Page>,
 }
@@ -136,7 +138,8 @@ fn home(key: Key, slots: usize) -> usize {
     usize::try_from(((hash(key) >> 32) * slots as u64) >> 32).unwrap_or(0)
 }
 
-/// The next size of a page.
+/// The next size of a page. A small page doubles up to the size at which it splits, and a page that
+/// cannot split doubles beyond that.
 fn bigger(slots: usize) -> usize {
     if slots < PAGE_SLOTS_SPLIT {
         (slots * 2).min(PAGE_SLOTS_SPLIT)
@@ -170,7 +173,8 @@ impl Index {
         &self.pages[self.directory[prefix(key, self.depth)] as usize]
     }
 
-    /// The content of the slot at which a search for `key` starts.
+    /// The content of the slot at which a search for `key` starts. Callers read it only to bring
+    /// the slot into the CPU's cache.
     pub(crate) fn first_slot(&self, key: Key) -> u32 {
         let slots = &self.page(key).slots;
         slots[home(key, slots.len())]
@@ -230,6 +234,7 @@ impl Index {
     /// Every id once, starting at a position that `seed` selects, so that eviction can take a
     /// different sample each time.
     pub(crate) fn ids_from(&self, seed: u64) -> impl Iterator<Item = u32> + '_ {
+        // A made-up key from the scrambled seed picks the first page, and the first slot of each.
         let mixed = (seed ^ (seed >> 31)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let start = Key::new(mixed >> 16, seed);
         let first = self.directory[prefix(start, self.depth)] as usize;
@@ -279,6 +284,7 @@ impl Index {
             }
             side.put(key, id);
         }
+        // The page has only one entry, so the directory doubles to give each half its own.
         if depth == self.depth {
             self.directory = self.directory.iter().flat_map(|p| [*p, *p]).collect();
             self.depth += 1;

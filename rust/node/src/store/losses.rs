@@ -19,6 +19,7 @@ impl Cells {
         let (end_ns, _) = self.deadlines_ns(limiter, epoch);
         let until_ns = self.losses.entry(limiter).or_default();
         *until_ns = end_ns.max(*until_ns);
+        // This bounds the queue, in case the pump does not empty it.
         if self.lost_epochs.len() < self.max_shelves as usize {
             self.lost_epochs.insert((limiter, epoch));
         }
@@ -45,6 +46,7 @@ impl Cells {
         self.lost_epochs.insert((limiter, epoch));
     }
 
+    /// The limiter and epoch of each mark that the state file must have.
     pub(crate) fn loss_marks(&self) -> impl Iterator<Item = (u16, u64)> + '_ {
         let marks = self.loss_marks.iter().copied();
         marks.filter(|mark| self.is_kept(*mark))
@@ -53,6 +55,7 @@ impl Cells {
     /// Whether the epoch of a loss mark has yet to be dropped.
     fn is_kept(&self, (limiter, epoch): (u16, u64)) -> bool {
         let (_, drop_ns) = self.deadlines_ns(limiter, epoch);
+        // `expired_ns` is the time up to which the store has dropped old epochs.
         self.expired_ns < drop_ns
     }
 
@@ -70,7 +73,8 @@ impl Cells {
             .is_some_and(|until_ns| cluster_ns < *until_ns)
     }
 
-    /// The index of an origin that has counts for `shelf`; `None`, and a loss, if none is free.
+    /// The store's 16-bit index for an origin (one run of a member) that has counts for `shelf`;
+    /// `None`, and a loss, if none is free.
     pub(crate) fn intern_on(&mut self, shelf: u32, origin: Origin) -> Option<OriginIdx> {
         let index = self.intern(origin);
         if index.is_none() {

@@ -25,10 +25,12 @@ pub(crate) fn is_archive(origin: Origin) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Origins {
     by_name: BTreeMap<Origin, OriginIdx>,
+    /// The origin of each index; `None` for an index in `free`.
     names: Vec<Option<Origin>>,
     /// For each index, how many shelves hold its counts.
     shelves: Vec<u32>,
     free: Vec<OriginIdx>,
+    /// The most indexes, apart from those of archives.
     max: u16,
 }
 
@@ -49,7 +51,8 @@ impl Origins {
         self.name(idx).is_some_and(is_archive)
     }
 
-    /// The index of an origin, allocated if necessary; `None` when the table is full.
+    /// The index of an origin, allocated if necessary; `None` when the table is full. Unless the
+    /// caller calls `hold`, the next `intern` of another origin may free the index again.
     pub(crate) fn intern(&mut self, name: Origin) -> Option<OriginIdx> {
         if let Some(idx) = self.find(name) {
             return Some(idx);

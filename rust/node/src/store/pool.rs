@@ -22,12 +22,14 @@ pub(super) trait Record: Copy + Default {
 
 #[derive(Debug)]
 struct Page<T> {
+    /// A bit for each slot that is in use.
     occupied: u128,
     records: [T; PAGE_RECORDS as usize],
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Pool<T> {
+    /// `None` for a page without records, whose memory has been returned.
     pages: Vec<Option<Box<Page<T>>>>,
     /// Pages with a free slot, allocated or not.
     open: BTreeSet<u32>,
@@ -49,7 +51,8 @@ impl<T: Record> Pool<T> {
         self.len >= self.capacity
     }
 
-    /// Whether more than an eighth of the capacity is free.
+    /// Whether more than an eighth of the capacity is free. The store waits for that before it
+    /// fetches counts that it has had to drop.
     pub(super) fn has_headroom(&self) -> bool {
         self.capacity.saturating_sub(self.len) > self.capacity / 8
     }

@@ -71,6 +71,8 @@ impl Cells {
         cell.chain & CHAIN_MASK
     }
 
+    /// Whether the store is too large to stay in the CPU's caches. Otherwise the extra loads would
+    /// only cost time.
     fn exceeds_caches(&self) -> bool {
         self.count >= PREFETCH_FROM_CELLS
     }

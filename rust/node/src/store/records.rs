@@ -74,8 +74,10 @@ impl Cell {
 #[derive(Clone, Copy, Debug)]
 #[repr(C)]
 pub(super) struct Chunk {
+    /// `NO_ORIGIN` marks an unused place.
     pub(super) origin: [OriginIdx; 2],
     pub(super) count: [u32; 2],
+    /// The id of the next chunk, or `CHAIN_END`.
     pub(super) next: u32,
 }
 

@@ -27,6 +27,9 @@ impl Cells {
                 self.drop_shelf(shelf_id);
             }
         }
+        // `loss_marks`, `losses`, `given_up` and `lost_epochs` record where a full store has lost
+        // counts. Like every collection that is keyed by limiter, they move to the new indexes, and
+        // the entries of limiters that are gone are dropped.
         self.loss_marks
             .retain(|&(limiter, epoch)| stay(limiter, epoch));
         renumbering.set(&mut self.loss_marks, |(limiter, _)| limiter);
@@ -40,8 +43,9 @@ impl Cells {
         for shelf in self.shelves.iter_mut().flatten() {
             renumbering.apply(&mut shelf.limiter);
         }
-        // Deadlines follow from the limiters' settings, so all are computed again. The next call of
-        // `expire` moves the epochs that have ended back to `ended`.
+        // `live` and `ended` order the shelves by when they stop counting and when they are
+        // dropped. Those deadlines follow from the limiters' settings, so all are computed again.
+        // The next call of `expire` moves the epochs that have ended back to `ended`.
         self.ended.clear();
         self.live = self
             .by_epoch
@@ -60,19 +64,24 @@ impl Cells {
         let share = u64::from(t.max_cells) * share_ppm / 1_000_000;
         self.share = u32::try_from(share).unwrap_or(u32::MAX).max(1);
         self.cells.set_capacity(t.max_cells);
+        // A chunk holds two peers' counts of a cell. Its id must be below the mark that ends a
+        // list.
         self.chunks.set_capacity(t.max_chunks.min(CHAIN_END));
         self.origins.set_capacity(t.max_origins);
         self.max_shelves = t.max_shelves;
+        // What the cell budget allows beyond the configured limiters is left for retained ones.
         self.spare_shelves = Tunables::most_shelves(t.max_cells).saturating_sub(t.max_shelves);
         self.sums_left = t.max_origin_sums();
         // The tunables cover only configured limiters. Retained ones, which are removed rules whose
         // counts are kept, add their own shelves.
         for spec in self.limiters.clone() {
+            // `UNLISTED` marks a retained limiter, and also a local one.
             if spec.digest == LimiterSpec::UNLISTED {
                 self.add_shelves_for(&spec);
             }
         }
-        // `sums_left` is the room for further per-origin digests, so those in use are subtracted.
+        // Each shelf has a digest (a hash of the counts) for each member that has counts on it.
+        // `sums_left` is the room for further digests, so those in use are subtracted.
         let sums = self
             .shelves
             .iter()
@@ -83,6 +92,8 @@ impl Cells {
 }
 
 impl Usage {
+    /// The number of records that each rule holds, under the new indexes. The rules' priorities
+    /// start at the default, and must be set again after a reload.
     fn renumbered(&self, rules: usize, renumbering: &Renumbering) -> Usage {
         let mut usage = Usage::new(rules);
         for (old, new) in renumbering.pairs() {

@@ -3,6 +3,9 @@
 //! A member keeps the counts of a rule that was removed from the configuration, so that the rule is
 //! right at once if it returns. Such a limiter gets spare shelves (one holds the cells of one
 //! epoch), and gives them up when a configured limiter needs one.
+//!
+//! An *epoch* is one time bucket, and a *cell* holds one key's counts in it. A retained limiter has
+//! `UNLISTED` in place of the hash of its settings (`digest`), as a local limiter has.
 
 use super::Cells;
 use crate::api::LimiterSpec;
@@ -22,8 +25,9 @@ impl Cells {
     /// Raises the shelf limit for a retained limiter, since the tunables cover configured ones
     /// only.
     ///
-    /// The limiter may be a token bucket, which needs a shelf for each time slot that it keeps, so
-    /// it asks for at least three times that many shelves. All retained limiters draw from
+    /// The limiter may be a token bucket, which keeps `Slot::LIVE` time slots. Each has a shelf for
+    /// hits and one for checkpoints of the debt, and some buckets add a series of long slots. So
+    /// the limiter asks for at least three times that many shelves. All retained limiters draw from
     /// `spare_shelves`, which bounds their memory.
     pub(super) fn add_shelves_for(&mut self, spec: &LimiterSpec) {
         let epochs = u64::from(spec.live_epochs.max(3 * Slot::LIVE)) + GRACE_EPOCHS;
@@ -32,6 +36,7 @@ impl Cells {
             .min(self.spare_shelves);
         self.spare_shelves -= more;
         self.max_shelves += more;
+        // Each shelf also needs a hash of the counts of each member that it has counts of.
         self.sums_left += SUMS_PER_SHELF * u64::from(more);
     }
 
@@ -48,6 +53,7 @@ impl Cells {
             Some((&(last, epoch), &shelf_id))
                 if self.is_retained(last) && !self.is_retained(limiter) =>
             {
+                // If the rule returns, it must report that it lacks counts.
                 self.note_loss(last, epoch);
                 self.drop_shelf(shelf_id);
                 true

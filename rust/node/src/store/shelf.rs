@@ -49,6 +49,7 @@ pub(crate) struct Shelf {
     /// With `own_sum`, the digest of this member's published counts.
     pub(crate) own_rows: u32,
     pub(crate) own_sum: u64,
+    /// For repairs of this member's own counts, which a peer may hold after this member lost them.
     pub(crate) own_backoff: Backoff,
     /// The digests of remote origins, sorted by origin index.
     pub(crate) origins: Vec<OriginSum>,
@@ -59,8 +60,11 @@ pub(crate) struct Shelf {
     pub(super) archive: u64,
     /// Whether this member itself is retired here, because its peers took it for departed.
     pub(super) own_role: Role,
-    /// Counts of a retired origin have arrived since the last compaction.
+    /// Counts of a retired origin have arrived since its counts were merged into the archive. They
+    /// may be in the archive already.
     pub(super) has_late_counts: bool,
+    /// The records that it takes from the store's two pools. A chunk holds two remote origins'
+    /// counts of one cell.
     pub(super) cell_count: u32,
     pub(super) chunk_count: u32,
 }

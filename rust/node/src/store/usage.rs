@@ -27,6 +27,7 @@ const SPARED_DIVISOR: u64 = 8;
 /// The rules of one priority.
 #[derive(Debug, Default)]
 struct Class {
+    /// The records of all these rules together.
     held: u64,
     /// The rules that hold records, by their rounded count.
     ranking: BTreeSet<(u32, RuleIdx)>,
@@ -34,8 +35,10 @@ struct Class {
 
 #[derive(Debug, Default)]
 pub(super) struct Usage {
+    /// The records of each rule, by its index.
     held: Vec<u32>,
     priorities: Vec<Priority>,
+    /// Indexed by priority, lowest first.
     classes: [Class; Priority::ALL.len()],
 }
 
@@ -65,6 +68,7 @@ impl Usage {
 
     pub(super) fn set_priority(&mut self, rule: RuleIdx, priority: Priority) {
         let held = self.of(rule);
+        // Takes the rule's records out of its old class, and then adds them to the new one.
         self.set(rule, 0);
         self.priorities[usize::from(rule)] = priority;
         self.set(rule, held);
@@ -113,6 +117,7 @@ impl Usage {
     /// spec: rep-13, use-4
     pub(super) fn donor_for(&self, rule: RuleIdx) -> RuleIdx {
         let claimant = self.priority(rule);
+        // From the lowest priority up, the first class whose largest rule must donate is chosen.
         for priority in Priority::ALL {
             let Some((size, largest)) = self.largest(priority) else {
                 continue;
@@ -127,6 +132,7 @@ impl Usage {
                     is_larger || !is_spared && !self.is_hoarded_from(claimant)
                 }
                 Ordering::Equal => is_larger,
+                // A higher priority is protected up to the rated load.
                 Ordering::Greater => is_larger && self.is_hoarded_from(priority),
             };
             if donates {
@@ -137,7 +143,7 @@ impl Usage {
     }
 
     /// Whether `rule` can still grow in a full pool, because its donor has a lower priority or is
-    /// over twice its size.
+    /// over twice its size. Only then is it worth fetching counts that the rule has had to drop.
     pub(super) fn is_small(&self, rule: RuleIdx) -> bool {
         let donor = self.donor_for(rule);
         self.priority(donor) < self.priority(rule) || self.of(rule) < self.of(donor) / 2
