@@ -17,6 +17,10 @@
 //!   hits. It counts only if it exceeds the forgiven amount. Otherwise it may predate the reset.
 //!
 //! Slots that ended before the reset are ignored altogether, so they need no tombstone.
+//!
+//! The store has a *cell* with all members' counts for each key and epoch, and a *shelf* for the
+//! cells of one limiter and epoch. A tombstone names its limiter by the *wire name*, an id that all
+//! members share.
 
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::KeyReset;
@@ -57,6 +61,8 @@ impl Counter<'_> {
         if self.tombstones.is_empty() {
             return None;
         }
+        // Only a token bucket has a `series`, which gives the width and rate of its slots. All its
+        // slots have one wire name, so any slot's epoch finds it.
         let series = self.limiters.series(self.limiter)?;
         let name = self.limiters.wire_name(self.limiter, series.epoch())?;
         let latest_plausible_ms = self.now_ns.saturating_add(SECOND) / MS;
@@ -102,6 +108,8 @@ impl Counter<'_> {
         wanted: impl Fn(u64) -> bool,
         current: Option<u64>,
     ) -> Vec<KeyReset> {
+        // The tombstones must outlive every count that they cancel, including those of ended slots,
+        // which have no tombstone of their own.
         let mut until_ms = 0;
         for epoch in self.cells().map(|(epoch, _)| epoch).chain(current) {
             let (_, expires_ns) = self.cells.deadlines_ns(self.limiter, epoch);
@@ -115,6 +123,7 @@ impl Counter<'_> {
             }
         }
         if let Some(epoch) = current {
+            // If the loop has covered this epoch, its higher amount wins when the two are merged.
             resets.extend(self.tombstone(epoch, 0, at_ms, until_ms));
         }
         resets
@@ -137,6 +146,7 @@ impl Counter<'_> {
     /// member clears the key's row in its counter table. A fixed window's period that has ended is
     /// not reset, so usage exports still show its hits.
     pub(crate) fn reset_all(&self) -> Vec<KeyReset> {
+        // Only a fixed window has periods.
         if let Some(periods) = self.cells.periods_of(self.limiter) {
             let current = periods.at(self.now_ns);
             return self.resets(self.now_ns / MS, |epoch| epoch >= current, Some(current));
@@ -152,6 +162,7 @@ impl Counter<'_> {
     }
 
     /// The resets that invalidate the checkpoints computed before the reset at `at_ms` was known.
+    /// Such a checkpoint can include debt that the reset has forgiven.
     pub(crate) fn void_checkpoints(&self, at_ms: u64) -> Vec<KeyReset> {
         self.resets(at_ms, Slot::holds_checkpoints, None)
     }

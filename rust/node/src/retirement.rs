@@ -1,8 +1,9 @@
 //! Encodes and decodes the three meanings of a retirement tombstone. spec: wire-92
 //!
 //! A retirement is a replicated record that originally named one departed origin (one run of a
-//! member), whose counts are then compacted. It can also name a range of incarnations to compact,
-//! or a removed limiter whose counts must be kept.
+//! member), whose counts are then *compacted*: merged with those of other departed origins, to save
+//! memory. It can also name a range of *incarnations* (the numbers of runs) to compact, or a
+//! removed limiter whose counts must be kept.
 //!
 //! The record's wire format is fixed: an origin (node id and incarnation), the time of the
 //! retirement (`at_ms`) and an expiry. The two later meanings are therefore packed into those
@@ -17,6 +18,7 @@ use gabion_wire::{Origin, Retirement};
 
 use crate::incarnation::DATED;
 
+/// The reserved node ids of the two later meanings.
 const RANGE_NODE: u64 = u64::from_le_bytes(*b"\xffretired");
 const LIMITER_NODE: u64 = u64::from_le_bytes(*b"\xfflimiter");
 /// The top bit of `at_ms`, which puts a limiter's tombstone beyond every epoch.
@@ -31,6 +33,8 @@ pub(crate) struct RetainedLimiter {
     pub(crate) name: u64,
     /// 0 for a token bucket, whose slots state their own length.
     pub(crate) epoch_ns: u64,
+    /// How many epochs count at a time. With `epoch_ns`, it tells a member that lacks the limiter
+    /// when its counts expire.
     pub(crate) live_epochs: u32,
     /// The expiry. It is 0 in a state file, where retention starts when a member that lacks the
     /// limiter loads it.
@@ -45,6 +49,7 @@ pub(crate) enum Subject {
     /// All origins with these incarnations, permanently. Only *dated* incarnations, which sort by
     /// the time at which the run began, are retired by range. spec: rep-24
     Range(Range<u64>),
+    /// A removed limiter, whose counts are kept in case it returns.
     Limiter(RetainedLimiter),
 }
 
@@ -66,6 +71,7 @@ impl Subject {
                 live_epochs: u32::try_from((at_ms - NEVER) >> EPOCH_BITS).unwrap_or(1),
                 until_ms,
             }),
+            // This includes a reserved node id with invalid fields, which names no real origin.
             _ => Subject::Origin,
         }
     }

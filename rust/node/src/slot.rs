@@ -31,6 +31,7 @@ const MIDPOINT_SHIFT: u32 = 12;
 const MIDPOINT_MASK: u64 = (1 << (MARK_BIT - MIDPOINT_SHIFT)) - 1;
 /// The time of a slot's first hit is stored in 1024ths of the slot's width.
 const FIRST_BITS: u32 = 10;
+/// The other bits of the two fields, 4 of 22 and 5 of 32, hold the exponent. See `compress`.
 const HITS_MANTISSA_BITS: u32 = 18;
 const DEBT_MANTISSA_BITS: u32 = 27;
 
@@ -41,14 +42,15 @@ pub struct Slot {
     pub start_ns: u64,
     /// 256 ms times a power of two.
     pub width_ns: u64,
-    /// A code for the rate that its writer enforces, at most [`Slot::RATE_MAX`].
+    /// A code for the rate that its writer enforces, at most [`Slot::RATE_MAX`]. A reload can
+    /// change the rate, and a replay must know how fast the bucket refilled at the time.
     pub rate: u16,
 }
 
 /// One origin's entry for one key in one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// The hits that it admitted.
+    /// The hits that the origin admitted.
     Hits {
         /// How many.
         hits: u32,
@@ -61,7 +63,7 @@ pub enum Record {
 }
 
 impl Slot {
-    /// How many slots of one width are kept.
+    /// How many slots of one width are kept. Older hits survive only in a checkpoint.
     pub const LIVE: u32 = 16;
     /// The largest rate code.
     pub const RATE_MAX: u16 = 0x7ff;
@@ -196,6 +198,7 @@ pub(crate) fn combine(epoch: u64, a: u64, b: u64) -> u64 {
             });
             count.into()
         }
+        // Checkpoints are lower bounds on the same debt, so they are not added.
         _ => a.max(b),
     }
 }

@@ -31,7 +31,7 @@ struct Stall {
 #[derive(Debug, Default)]
 pub(crate) struct Stalls {
     kept: VecDeque<Stall>,
-    /// The end of the driver's last rest, in which it had nothing to do.
+    /// The end of the driver's last *rest*: a planned sleep with nothing to do, which is no stall.
     pub(crate) rested_until_ns: u64,
 }
 
@@ -45,7 +45,8 @@ impl Stalls {
     pub(crate) fn observe(&mut self, last_ns: u64, now_ns: u64, t: &Tunables) {
         let gap_ns = self.absence_ns(last_ns, now_ns);
         if gap_ns > REST_TURN_NS {
-            // Discard stalls too old to affect a live peer.
+            // Discard stalls too old to affect a live peer. An update waits for up to a heartbeat
+            // before it is sent, and a peer that stays silent for the timeout counts as down.
             self.forget(now_ns.saturating_sub(4 * t.peer_timeout_ns + t.heartbeat_ns));
             self.push(now_ns, gap_ns - REST_TURN_NS);
         }
@@ -78,6 +79,7 @@ impl Stalls {
 
     /// The length of the longest stall that ended at `since_ns` or later; 0 if there is none.
     fn longest_ns(&self, since_ns: u64) -> u64 {
+        // Lengths decrease, so the oldest is the longest.
         let oldest = self.kept.iter().find(|stall| stall.end_ns >= since_ns);
         oldest.map_or(0, |stall| stall.length_ns)
     }

@@ -9,6 +9,12 @@
 //! and epoch. The *dirty log* lists this member's published rows for sending. A *digest* is a hash
 //! of counts, which members compare to find and *repair* lost rows. With *forwarding*, rows travel
 //! in *packets* through a few random peers, and not directly to every member.
+//!
+//! A *link* is the state for one peer. It begins with *hellos*, the handshake that *verifies* the
+//! peer's session, and is *provisional* until then if the sender is unknown. A *reset generation*
+//! is a number that an operator raises to reset a limiter, a *flag* switches rules on or off, and a
+//! *tombstone* cancels or moves counts. An *effect* is an output of the node, which its caller
+//! polls.
 
 use gabion_wire::WireError;
 
@@ -62,7 +68,7 @@ node_stats! {
     rows_resent,
     /// Rows sent on behalf of another origin over a broken link.
     rows_relayed,
-    /// Rounds of forwarding.
+    /// Rounds of forwarding, in each of which new counts go to a few random peers.
     spread_rounds,
     /// Packets encoded for rounds of forwarding, excluding repair replies.
     packets_built,
@@ -70,13 +76,14 @@ node_stats! {
     packets_given_up,
     /// Rows of other origins put into packets.
     rows_forwarded,
-    /// Updates dropped from a full forwarding queue, and left to anti-entropy.
+    /// Updates dropped from a full forwarding queue, and left to the periodic comparison of
+    /// digests.
     news_overflow,
     /// Rows sent in answer to a digest request, or in a snapshot.
     rows_repaired,
     /// Own rows published, to the dirty log or to forwarding.
     rows_published,
-    /// Send rounds of urgent rows.
+    /// Send rounds of urgent rows, which have too many new hits to wait for the periodic flush.
     rounds,
     /// Frames declared lost, by a gap in acks or by a timeout.
     frames_lost,
@@ -106,7 +113,7 @@ node_stats! {
     /// Digest requests dropped because the link was serving too many, or because they asked for all
     /// origins of an epoch that is not held.
     requests_refused,
-    /// "Not kept" answers received.
+    /// "Not kept" answers received, by which a peer says that it lacks the requested rows.
     not_kept_in,
     /// "Not kept" answers sent.
     not_kept_out,
@@ -136,7 +143,7 @@ node_stats! {
     void_cells,
     /// Counts refused, and cells evicted, because the cell store is full.
     refused_full,
-    /// Counts refused because their origin used its share.
+    /// Counts refused because their origin used its share of a full store.
     refused_origin_share,
     /// Counts refused because too many origins are alive.
     refused_origins,
@@ -157,7 +164,7 @@ node_stats! {
     effects_dropped,
     /// Times the cluster clock was stepped.
     clock_steps,
-    /// Times it was slewed.
+    /// Times the cluster clock was adjusted gradually.
     clock_slews,
     /// Cells held now, own and remote.
     cells,
