@@ -49,14 +49,16 @@ pub use tracked::{Tracked, billed_rules, counts_by, is_billed};
 /// The timer looks at the wall clock this often, in case that has been set.
 const CLOCK_CHECK_MS: u64 = 60_000;
 
-/// Calls [`Sweep::over`] with the active rules and their counters. The adapter supplies it, since
-/// this crate does not hold those.
+/// Calls [`Sweep::over`] with the active rules and their counters. The adapter (the program that
+/// embeds the limiter) supplies it, since this crate does not hold those.
 pub type Sweeper = Box<dyn Fn(Sweep<'_>) + Send>;
 
 /// Entries of one lookup, which are to be named if their counters show usage.
 pub struct Sweep<'a> {
     names: &'a Names,
+    /// The lookup's id.
     lookup: u64,
+    /// The entries, each a key and its value.
     texts: &'a [Text<'a>],
 }
 
@@ -83,12 +85,15 @@ impl Names {
 /// Makes the requests under a policy's billed rules record their customers' names. A thread starts
 /// each new round, until the returned sender is dropped. Returns `None` if no rule is billed.
 pub fn start(rules: &RuleTable, names: &Arc<Names>) -> Option<mpsc::Sender<()>> {
+    // A `Tracked` describes one lookup under which some rule is billed.
     let lookups = Vec::from_iter(Tracked::all(rules).map(Arc::new));
     let sizes = lookups
         .iter()
         .map(|lookup| lookup.entries().map_or(0, |all| all.count()));
     // Marks remember the keys that were named in this round, so the largest list sizes them.
     let marks = Marks::new(sizes.max()?.try_into().unwrap_or(usize::MAX));
+    // A namer writes the name for a key. It is paired with the attribute that has the lookup's keys
+    // (`from`), since one rule can name customers in several lookups.
     let mut namers = BTreeMap::<RuleIdx, Vec<(&str, Namer)>>::new();
     for lookup in &lookups {
         for &rule in &lookup.naming_rules {
@@ -124,6 +129,7 @@ fn follow_rounds(lookups: &[Arc<Tracked>], names: &Names, stopped: &mpsc::Receiv
             .iter()
             .map(|lookup| lookup.round_end_s(soon_ms / 1_000));
         let end_s = ends.min().unwrap_or(u64::MAX);
+        // A round of some lookup has ended, or this is the first pass.
         if known_end_s.replace(end_s) != Some(end_s) {
             billed::forget_marks();
         }

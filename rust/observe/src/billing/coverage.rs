@@ -10,7 +10,7 @@
 //! so a time is inverted (`!`) where the earliest must win.
 //!
 //! - The *start* has the inverted second since which the rule is counted, and 1 if a state file had
-//!   failed to load then.
+//!   failed to load then, or else 0.
 //! - The *interruption* exists once another rule has replaced this rule at some member. It has the
 //!   start of that successor, and the inverted second at which a member with the old rule first saw
 //!   that. The old rule lacks hits between the two.
@@ -18,6 +18,11 @@
 //!   lacks that member's hits until then.
 //!
 //! The results are copied to [`RuleNotes`], where the process that serves an export can read them.
+//!
+//! A *lookup* is a list of customers, and a rule is *billed* if it counts by a lookup's keys. The
+//! node calls all these registers `former_keys`, because the record was first made for keys that
+//! have left a list. Its field `lookup` tells the kinds apart. A rule's id is that of its counters,
+//! so a change that starts new counters makes it another rule.
 
 use std::collections::BTreeSet;
 
@@ -61,17 +66,20 @@ pub(super) struct Registers<'a> {
     /// The lookups (lists of customers), each with the ids of the rules that bill its keys.
     pub(super) lookups: &'a [Tracked],
     pub(super) notes: &'a RuleNotes,
+    /// Reads and merges the node's registers.
     pub(super) pairs: Pairs<'a>,
     /// Whether this member's state file failed to load.
     pub(super) has_lost_state: bool,
 }
 
 impl Registers<'_> {
+    /// Merges what this member knows into the registers, and copies the results to the notes.
     pub(super) fn run(mut self) {
         for tracked in self.lookups {
             let gone = self.gone(tracked);
             for &rule in &tracked.rules {
                 self.exchange_interruption(tracked, rule);
+                // `origin` is why counting began at that time, which an export reports.
                 let (since_s, mut origin) = self.exchange_start(tracked, rule);
                 let mut overlap_s = 0;
                 // A rule that began earlier and has gone is taken to be replaced by this rule.
@@ -79,6 +87,7 @@ impl Registers<'_> {
                     origin = Origin::RuleChanged;
                     let (last_s, _) = self.pairs.get(overlap_id(*id)).unwrap_or_default();
                     overlap_s = overlap_s.max(last_s);
+                    // The 0 is the inverse of "never", so any member's real time wins over it.
                     self.raise(tracked, interruption_id(*id), (since_s, 0));
                 }
                 self.notes.set_overlap(rule, overlap_s);
@@ -88,6 +97,7 @@ impl Registers<'_> {
     }
 
     /// Merges a pair into the register of an interruption or an overlap, and returns the winner.
+    /// The register is kept for as long as an export can need it (`kept_s`).
     fn raise(&mut self, tracked: &Tracked, id: Key, pair: (u64, u64)) -> (u64, u64) {
         self.pairs.raise(tracked.kept_s, INTERRUPTED, id, pair)
     }
@@ -102,6 +112,7 @@ impl Registers<'_> {
             .lookups
             .iter()
             .filter(|other| other.from != tracked.from);
+        // The three constants mark registers that are not starts.
         let unrelated = Vec::from_iter(others.map(name_of).chain([INTERRUPTED, LAPSES, VERSIONS]));
         self.pairs
             .node
@@ -145,6 +156,7 @@ impl Registers<'_> {
             let id = overlap_id(start_id(rule));
             let now_s = self.pairs.now_s;
             let (known_s, _) = self.pairs.get(id).unwrap_or_default();
+            // A step of a few seconds within one period is not worth gossiping.
             if tracked.is_later(now_s, known_s) {
                 self.raise(tracked, id, (now_s, 0));
             }

@@ -32,7 +32,8 @@ const IDENTITY: CounterIdentity = CounterIdentity(*b"left its lookup ");
 /// with the length of its key, and no key in a register is that long.
 const RETURNED: u8 = 253;
 /// The first byte, or *tag*, of each kind of register that release 0.4 writes: none for a departure
-/// that it saw, one for a return, and two for departures that it assumed.
+/// that it saw, one for a return, and two for departures that it assumed. The tag is part of a
+/// register's id.
 const TAGS: [Option<u8>; 4] = [None, Some(RETURNED), Some(254), Some(255)];
 /// What this release writes for a withheld text, where release 0.4 leaves the text empty. Release
 /// 0.4 can decrypt neither. The difference tells this release that the register only repeats a
@@ -57,10 +58,12 @@ impl Names {
         let Departure { entry, left_s, tag } = departure;
         let text = (&*entry.key, &*entry.value);
         if *tag != Some(RETURNED) {
-            // An empty key says that some keys found no room, which is like a withheld text.
+            // With an empty key, release 0.4 says that it had no room to record some departures.
+            // That is stored like a withheld text, so exports report a gap.
             let known_text = (!entry.key.is_empty()).then_some(text);
             self.update(Id::of(lookup.id, text), known_text, |known| {
                 let is_later = known.is_none_or(|known| known.time_s < *left_s);
+                // `true` says that the time is when the entry left, not when it was counted.
                 is_later.then(|| lookup.stamp(*left_s, true))
             });
         }
@@ -101,12 +104,15 @@ fn open(hasher: &KeyHasher, register: &FormerKey) -> Option<Departure> {
 /// entry is unknown here, or 0 if there is none.
 fn read(sealer: &Sealer, lookup: &Tracked, node: &Node) -> u64 {
     let Sealer { names, hasher, .. } = sealer;
+    // A register names its lookup by this hash.
     let name = flag_name(&lookup.name);
     // Registers of the policy's other lookups are skipped. A register under any unknown lookup is
-    // read, since this lookup may have been renamed.
+    // read, since this lookup may have been renamed. `ARRIVALS` marks the registers in which
+    // release 0.4 records new entries.
     let others = sealer.lookups.iter().map(|other| flag_name(&other.name));
     let others = Vec::from_iter(others.filter(|other| *other != name).chain([ARRIVALS]));
     let mut withheld = BTreeSet::new();
+    // Registers with a `left_s` of 0 hold other facts of billing.
     for register in node.former_keys().filter(|register| register.left_s > 0) {
         if register.sealed.is_empty() && register.lookup == name {
             withheld.insert(register.id);
@@ -121,6 +127,7 @@ fn read(sealer: &Sealer, lookup: &Tracked, node: &Node) -> u64 {
     }
     // A withheld departure is recognised by computing the id of each entry that is known here.
     names.each(|name| {
+        // `owns` also accepts names that were stored before the lookup was renamed.
         let Some(text) = name.text.filter(|_| lookup.owns(name.id.lookup)) else {
             return;
         };
@@ -148,8 +155,11 @@ fn write(sealer: &Sealer, lookup: &Tracked, node: &mut Node, since_s: u64) -> Op
         let id = id_of(lookup, hasher, (&entry.key, &entry.value), None);
         let left_s = former.time_s;
         // Unless a member saw the entry leave, it may be a new customer that this list still lacks.
+        // The two times are equal if a member saw that. Otherwise `last_s` is the end of the span
+        // for which the name stands.
         let is_certain = left_s == former.last_s || left_s + LIST_LAG_S < now_s;
         let known_s = node.former_key(id).map_or(0, |known| known.left_s);
+        // `is_later` ignores a few seconds, so that members do not rewrite each other's registers.
         if is_certain && lookup.is_later(left_s, known_s) {
             let is_shown = !sealer.withholds(lookup.id, &entry.key);
             let sealed = is_shown.then(|| seal(hasher, id, entry)).flatten();
@@ -157,6 +167,7 @@ fn write(sealer: &Sealer, lookup: &Tracked, node: &mut Node, since_s: u64) -> Op
                 lookup: flag_name(&lookup.name),
                 id,
                 left_s,
+                // `kept_s` is for how long an export can need the entry.
                 until_s: left_s + lookup.kept_s,
                 sealed: sealed.unwrap_or(WITHHELD.to_vec()),
             });
@@ -166,7 +177,8 @@ fn write(sealer: &Sealer, lookup: &Tracked, node: &mut Node, since_s: u64) -> Op
     Some(former.len())
 }
 
-/// Brings the names of a lookup and the node's departures into line.
+/// Brings the names of a lookup and the node's departures into line. Returns what this member knows
+/// of the keys that have left. `sealer` has the names, the secret and the rules for withholding.
 pub(super) fn exchange(sealer: &Sealer, lookup: &Tracked, node: &mut Node) -> KnownKeys {
     let since_s = sealer.names.now_s().saturating_sub(lookup.kept_s);
     KnownKeys {

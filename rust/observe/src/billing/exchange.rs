@@ -40,21 +40,24 @@ const REVIEW_S: u64 = 60;
 struct Exchange {
     /// The names and the lookups, with the means to encrypt names for peers.
     sealer: Arc<Sealer>,
+    /// Has the notes from which exports read the results, and the member's start time.
     history: Arc<History>,
     /// The misses of every list, since a price can come from a list that is not exported.
     misses: Vec<Misses>,
-    /// The value of [`Word::Changes`] when the node was last given the changed names.
+    /// The value of [`Word::Changes`], which changes with every write of a name, when the node was
+    /// last given the changed names.
     changes: u64,
     /// The digest of each lookup's entries at the last review, if its list was complete.
     digests: Vec<Option<u64>>,
-    /// The node's revision after the last review.
+    /// The node's count of changes to its registers, after the last review. Another count means
+    /// that a register has changed since, as by a peer's update.
     revision: u64,
     /// When the next review is due even if nothing changes.
     due_s: u64,
 }
 
-/// What a driver calls to share the customers of these rules. `hides_values` keeps their keys out
-/// of gossip.
+/// What a driver (the gossip thread's loop) calls to share the customers of these rules.
+/// `hides_values` keeps their keys out of gossip.
 pub(crate) fn exchange(
     rules: &RuleTable,
     hasher: &KeyHasher,
@@ -82,6 +85,7 @@ pub(crate) fn exchange(
 }
 
 impl Billing for Exchange {
+    /// Returns what is known of each lookup's former keys, or `None` if that was not reviewed.
     fn exchange(&mut self, node: &mut Node, now: &Circumstances) -> Option<Vec<KnownKeys>> {
         let sealer = Arc::clone(&self.sealer);
         let received = node.take_names();
@@ -125,10 +129,11 @@ impl Exchange {
             return false;
         };
         let now_s = now.cluster_ns / SECOND_NS;
+        // From now on every hit gets a name, so this sweep leaves nobody out.
         let is_final = earlier_peers == 0;
         // Both numbers in one word: 2 such peers and 3 loaded lookups give `2 << 32 | 3`. A sweep
         // is due if that differs from the last sweep's, or if this member has a version of a list
-        // whose customers nobody has named.
+        // whose customers nobody has named (an *unseen* version).
         let circumstances = (earlier_peers as u64) << 32 | self.loaded().count() as u64;
         let closes_gap = |(lookup, digest)| {
             is_final && Versions::new(Pairs { node, now_s }, lookup, digest).has_unseen()
@@ -139,6 +144,8 @@ impl Exchange {
         names.set(Word::Swept, circumstances);
         for (lookup, digest) in self.loaded() {
             names.sweep_all(lookup);
+            // Marks the last version that release 0.4 had as unseen, unless this member has had it
+            // too.
             Versions::new(Pairs { node, now_s }, lookup, digest).take_over(is_final);
         }
         true
@@ -152,6 +159,7 @@ impl Exchange {
         let lookups = &sealer.lookups[..];
         let history = &*self.history;
         let notes = &history.rules;
+        // This runs on every call, whether or not a review is due.
         exchange_lost_names(&mut Pairs { node, now_s }, lookups, &sealer.names);
         let digests = lookups
             .iter()
@@ -161,6 +169,7 @@ impl Exchange {
         let mut is_due = has_swept || has_new_list || now_s >= self.due_s;
         for misses in &mut self.misses {
             misses.collect(notes, now_s);
+            // A miss is due if its lapse has grown by enough to change an export.
             is_due |= lookups.iter().any(|lookup| misses.is_due(lookup));
         }
         if !is_due && self.revision == node.former_keys_revision() {
@@ -168,12 +177,14 @@ impl Exchange {
         }
         for (lookup, digest) in self.loaded() {
             let mut versions = Versions::new(Pairs { node, now_s }, lookup, digest);
-            // Before the first sweep, the latest version is still needed as release 0.4 left it.
+            // A register has the latest version of each list. Before the first sweep, that is still
+            // needed as release 0.4 left it.
             if (has_swept || has_new_list) && sealer.names.get(Word::Swept) != 0 {
                 versions.announce();
             }
             notes.set_unseen_s(&lookup.name, versions.last_unseen_s());
         }
+        // Release 0.4 records former keys as *departures*, which are translated in both directions.
         let known = lookups
             .iter()
             .map(|lookup| departures::exchange(sealer, lookup, node));
@@ -185,6 +196,7 @@ impl Exchange {
             misses.exchange(&mut pairs, lookups, notes);
         }
         let has_lost_state = now.loss.is_rejected;
+        // Works out since when each rule has been counted.
         coverage::Registers {
             lookups,
             notes,

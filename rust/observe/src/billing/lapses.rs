@@ -10,6 +10,10 @@
 //! of its last and its first second. The greater pair wins a merge, so a lapse that goes on grows.
 //! The gossip thread calls these functions to write the member's own lapses to the registers, and
 //! to copy all lapses to `RuleNotes`, where exports read them.
+//!
+//! The node calls all such registers `former_keys`, and `LAPSES` in their field `lookup` marks this
+//! kind. A `Tracked` is a lookup that has exports. `kept_s` is for how long an export can need a
+//! register.
 
 use std::ops::RangeInclusive;
 
@@ -45,7 +49,8 @@ fn all<'p>(
         .filter(|(_, from_s)| *from_s != VOID)
 }
 
-/// The register of the lapse that this second identifies.
+/// The id of a lapse's register. Its first half (`a`) is the kind of lapse, and the other is the
+/// second that stays fixed: the first for misses, and the last for unsaved hits.
 fn id_of(lapse: Lapse<'_>, at_s: u64) -> Key {
     Key::new(lapse.id(), at_s)
 }
@@ -54,6 +59,7 @@ fn id_of(lapse: Lapse<'_>, at_s: u64) -> Key {
 #[derive(Default)]
 pub(super) struct Misses {
     lookup: String,
+    /// The first and the last second of the current lapse; `None` before any miss.
     first_s: Option<u64>,
     last_s: u64,
     /// The last second of the lapse as it was last given to the node.
@@ -73,8 +79,9 @@ impl Misses {
         let Some(age_s) = notes.take_miss(&self.lookup) else {
             return;
         };
-        // A miss with an age reports a time for which the list was stale. Each such time starts a
-        // new lapse, with a register of its own. Other misses extend the current lapse.
+        // A miss has an age if a new list has keys that requests asked for while the old list was
+        // out of date. The age is for how long it was. Each such time starts a new lapse, with a
+        // register of its own. Other misses extend the current lapse.
         if age_s > 0 || self.first_s.is_none() {
             self.first_s = Some(now_s.saturating_sub(age_s + NOTICE_S));
             self.shared_s = 0;
@@ -83,11 +90,13 @@ impl Misses {
     }
 
     /// Whether the lapse has grown enough since it was last shared to change a lookup's exports.
+    /// That is by more than a few seconds, or into another period.
     pub(super) fn is_due(&self, tracked: &Tracked) -> bool {
         tracked.is_later(self.last_s, self.shared_s)
     }
 
     /// Gives the node the current lapse if that is due, and publishes all lapses of the lookup.
+    /// `all` has every exported lookup, since any of their rules may take a price from this list.
     pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, all: &[Tracked], notes: &RuleNotes) {
         let lapse = Lapse::WithoutList(&self.lookup);
         let is_due = all.iter().any(|tracked| self.is_due(tracked));
@@ -135,6 +144,7 @@ pub(super) fn exchange_lost_names(pairs: &mut Pairs<'_>, lookups: &[Tracked], na
     {
         pairs.raise(longest_kept_s(lookups), LAPSES, id, (lost_s, lost_s));
     } else if known_s > lost_s {
+        // A peer has lost a name more recently, and this member's exports must say so too.
         names.set(Word::LostS, known_s);
     }
 }

@@ -13,6 +13,10 @@
 //!
 //! A peer can *withhold* the text of a name, as for a credential, and send only its hashes. Such a
 //! name is explained by any known entry with the same hashes. Otherwise the export reports a gap.
+//!
+//! A `Tracked` describes one lookup. A `Snapshot` is one version of its list, and is *partial* if
+//! it has only the good rows of a faulty list. `Names::update` calls its closure with the entry's
+//! present stamp, and keeps the later of that and the result.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +27,8 @@ use super::tracked::Tracked;
 
 /// A request this close to the end of a round may be charged in the next one.
 pub(super) const EARLY_S: u64 = 1;
-/// A name is kept this much longer than exports need its periods. That is the shortest round.
+/// A name is kept this much longer than exports need its periods, because it stands for usage until
+/// the end of its round. An hour is the shortest round.
 const SLACK_S: u64 = 3_600;
 /// Members load a new list within this time of each other. Within it, a member that sees an entry
 /// leave later than its peers did moves the time of leaving forward.
@@ -104,6 +109,7 @@ impl Names {
             return;
         };
         let now_s = self.now_s();
+        // At the very end of a round, the name is dated in the next one, where the hit may count.
         let is_early = now_s + EARLY_S >= lookup.round_end_s(now_s);
         let time_s = if is_early { now_s + EARLY_S } else { now_s };
         let text = (key, value);
@@ -123,6 +129,7 @@ impl Names {
     /// Call it before the list changes. Otherwise an export could find a key neither in the list
     /// nor among the former entries.
     pub fn note_change(&self, lookup: &Tracked, old: &Snapshot, new: &Snapshot) -> bool {
+        // A partial list proves nothing about the entries that it lacks.
         if old.digest() == new.digest() || new.is_partial() {
             return false;
         }
@@ -141,6 +148,7 @@ impl Names {
             until_s: now_s + UNCOUNTED_KEPT_S,
             ..Stamp::default()
         };
+        // `Swept` is 0 until the first sweep.
         let uncounted_max = match self.get(Word::Swept) {
             0 => UNCOUNTED_MAX_AT_START,
             _ => UNCOUNTED_MAX,
@@ -152,6 +160,7 @@ impl Names {
                 Some(present) => self.carry_over(lookup, text, present),
                 None => {}
             }
+            // A key with a new value has left only if some rule counts by the value.
             if !lookup.lacks(new, key, value) {
                 continue;
             }
@@ -175,6 +184,7 @@ impl Names {
         let named = self.stamp_of(Id::of(lookup.id, old));
         if let Some(named) = named.filter(|named| named.time_s > 0) {
             let text = (old.0, value);
+            // The new name must be later than the old one, even within one second.
             let stamp = lookup.stamp(self.now_s().max(named.time_s + 1), false);
             self.update(Id::of(lookup.id, text), Some(text), |_| Some(stamp));
         }
@@ -187,6 +197,7 @@ impl Names {
         let mut withheld = BTreeMap::<_, Former>::new();
         let mut former = FormerEntries::default();
         self.each(|name| match name.text {
+            // It was never counted, or it belongs to another lookup.
             _ if name.stamp.time_s == 0 || !lookup.owns(name.id.lookup) => {}
             None => {
                 let known = withheld.entry(identity(name.id)).or_default();

@@ -13,8 +13,9 @@ use gabion_node::Node;
 use gabion_rule::Key;
 use gabion_wire::internal::FormerKey;
 
-/// In place of a lookup's name, these constants say what kind of register it is. This kind records
-/// that one rule has replaced another.
+/// A *lookup* is a list of customers, and a former key's register has the hash of its name. In
+/// place of that hash, these constants say what kind of register it is. This kind records that one
+/// rule has replaced another.
 pub(super) const INTERRUPTED: u64 = u64::from_be_bytes(*b"replaced");
 /// The versions of a lookup's list.
 pub(super) const VERSIONS: u64 = u64::from_be_bytes(*b"versions");

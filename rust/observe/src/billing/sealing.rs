@@ -22,8 +22,9 @@ use super::tracked::Tracked;
 use crate::credential::may_be_credential;
 use crate::seal::{decrypt, encrypt};
 
+/// Separates the hashes that make nonces from those that make counter keys.
 const NONCE_IDENTITY: CounterIdentity = CounterIdentity(*b"names: the nonce");
-/// The nonce and the tag.
+/// What encryption adds to a batch: the nonce and the authentication tag.
 const SEAL_BYTES: usize = 12 + 16;
 /// The fixed part of an encoded name: its lookup's id, its times, and the lengths of its key and
 /// its value.
@@ -32,9 +33,11 @@ const HEAD_BYTES: usize = 8 + 8 + 2 + 2;
 /// A member's names, with the rules for what its peers may learn.
 pub(super) struct Sealer {
     pub(super) names: Arc<Names>,
+    /// Has the secret.
     pub(super) hasher: KeyHasher,
+    /// The policy's lookups that are billed. `NameSource` requires unwind safety.
     pub(super) lookups: AssertUnwindSafe<Vec<Tracked>>,
-    /// Set under `observe.values: hashed`.
+    /// Set under `observe.values: hashed`, which withholds every key.
     pub(super) hides_values: bool,
 }
 
@@ -65,6 +68,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     bytes.split_off(..N)?.try_into().ok()
 }
 
+/// Takes one name off the front of `bytes`; `None` at their end, or if they are cut short.
 fn decode<'b>(bytes: &mut &'b [u8]) -> Option<Name<'b>> {
     let lookup = u64::from_le_bytes(take(bytes)?);
     let stamp = Stamp::from_word(u64::from_le_bytes(take(bytes)?));
@@ -85,9 +89,12 @@ fn decode<'b>(bytes: &mut &'b [u8]) -> Option<Name<'b>> {
 impl Sealer {
     /// Whether peers must not learn this key of a lookup. spec: ban-11
     pub(super) fn withholds(&self, lookup: u64, key: &[u8]) -> bool {
+        // Under a configured secret, only members can decrypt a key, so it need not be judged.
         if self.hides_values || !secret::is_public(&self.hasher) {
             return self.hides_values;
         }
+        // The judgement needs the name of the attribute that has the keys (`from`), such as
+        // `api_key`. Any lookup with the same attribute gives that.
         let Some(tracked) = self.lookups.iter().find(|known| known.has_keys_of(lookup)) else {
             // Without the attribute's name, there is no telling what its values are.
             return true;
@@ -96,7 +103,8 @@ impl Sealer {
         may_be_credential(&format!("{}={key}", tracked.from))
     }
 
-    /// Encrypts a batch, and puts the nonce before it. The nonce is a keyed hash of the batch.
+    /// Encrypts a batch, and puts the nonce before it. The nonce is a keyed hash of the batch, so
+    /// different batches get different nonces without any state that members share.
     fn seal(&self, plain: &[u8]) -> Vec<u8> {
         if plain.is_empty() {
             return Vec::new();
@@ -113,6 +121,7 @@ impl Sealer {
         let plain = decrypt(&self.hasher, Key::from_bytes(*nonce), sealed)?;
         let mut rest = &plain[..];
         while let Some(name) = decode(&mut rest) {
+            // `update` keeps the later of the known times and the received ones.
             self.names.update(name.id, name.text, |_| Some(name.stamp));
         }
         Some(())
@@ -128,6 +137,7 @@ impl NameSource for Sealer {
         let mut buffer = Vec::new();
         let mut used = 0;
         for place in places {
+            // A name that has expired since it changed is skipped, and its place counts as used.
             if let Some(mut name) = self.names.at(place, &mut buffer) {
                 // A text that could never fit is withheld too, so that the name is still sent.
                 name.text = name.text.filter(|(key, value)| {

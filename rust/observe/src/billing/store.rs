@@ -35,7 +35,7 @@ const _: () = assert!(NAMES_BYTES < HUGE_FROM_BYTES);
 const WAYS: usize = 8;
 const BUCKETS: usize = 3 << 16;
 /// The first word of the index. Each slot there has 32 bits of an id's hash, above the place of its
-/// record.
+/// record. The words before it are the header. An unused slot is 0.
 const INDEX: usize = 8;
 /// The first word of the records.
 const ARENA: usize = INDEX + BUCKETS * WAYS;
@@ -45,9 +45,10 @@ const ARENA: usize = INDEX + BUCKETS * WAYS;
 pub(super) enum Word {
     /// How many words of the arena are taken.
     Used,
-    /// Takes a new value after a record has changed.
+    /// Takes a new value after a record has changed, so that the gossip thread scans only then.
     Changes,
-    /// Cluster time, in which periods end, minus the host's.
+    /// Cluster time (the clock on which members agree, and by which periods end) minus the host's
+    /// time. A negative offset wraps.
     ClockOffsetMs,
     /// When a name last found no room, at this member or at a peer.
     LostS,
@@ -60,10 +61,12 @@ pub(super) enum Word {
 // The words of a record. The first has the record's own place, by which a scan tells it from the
 // words of a record that is still being written, and then the number of words for the text.
 const LOOKUP: usize = 1;
+/// The hash of the key. The word before it has the lookup's id.
 const KEY: usize = 2;
 /// The hash of the value, and then 16 bits each for the lengths of the key and the value.
 const VALUE: usize = 3;
 const STAMP: usize = 4;
+/// The bytes of the key and then of the value start here.
 const TEXT: usize = 5;
 
 /// The stamp of a record that is being overwritten.
@@ -71,7 +74,8 @@ const BUSY: u64 = u64::MAX;
 /// The bit of a stamp that says that the gossip thread has yet to see it.
 const CHANGED: u64 = 1;
 
-/// What identifies a name, also to a member that must not learn its text.
+/// What identifies a name, also to a member that must not learn its text. It has the lookup's id,
+/// and hashes of the key and the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Id {
     pub(super) lookup: u64,
@@ -92,7 +96,8 @@ fn halves(word: u64) -> (u32, u32) {
 }
 
 impl Id {
-    /// The hashes need no secret, because only operators choose entries, and ids are sent sealed.
+    /// The hashes need no secret, because only operators choose entries, and ids are sent
+    /// encrypted.
     pub(super) fn of(lookup: u64, (key, value): Text<'_>) -> Id {
         let (value, _) = halves(SipHasher13::new().hash(value));
         let key = SipHasher13::new().hash(key);
@@ -153,7 +158,8 @@ impl Stamp {
 pub(super) struct Name<'t> {
     pub(super) id: Id,
     pub(super) stamp: Stamp,
-    /// `None` if the member that counted the entry has withheld it.
+    /// `None` if the member that counted the entry has *withheld* the text and sent only its
+    /// hashes, as it does for a possible credential.
     pub(super) text: Option<Text<'t>>,
 }
 
@@ -256,6 +262,7 @@ impl Record<'_> {
 #[derive(Default)]
 pub struct Names {
     memory: OnceLock<RawMem>,
+    /// Runs a sweep over this process's counters, which this crate does not hold.
     pub(super) sweeper: Mutex<Option<Sweeper>>,
 }
 
@@ -343,10 +350,12 @@ impl Names {
             };
             // A record without a text has no space for one, so the text needs a new record.
             match found.filter(|(record, _)| text.is_none() || record.lengths().0 > 0) {
+                // Nothing is new.
                 Some((_, word)) if word & !CHANGED == stamp.to_word() => return,
                 Some((record, word)) if record.replace_stamp(word, stamp.to_word() | CHANGED) => {}
                 // Another writer has changed the stamp.
                 Some(_) => continue,
+                // The name has expired already.
                 None if stamp.until_s <= now_s => return,
                 None if insert(memory, Name { id, stamp, text }, now_s) => {}
                 // The store is full, so exports must report a gap.
@@ -402,6 +411,7 @@ impl Names {
         let is_due = |record: &Record<'_>| {
             while let Some(word) = record.live_stamp(now_s) {
                 let has_changed = word & CHANGED != 0;
+                // If a writer gets in between, the flag is cleared on the next pass.
                 if !has_changed || record.replace_stamp(word, word & !CHANGED) {
                     return (all || has_changed) && Stamp::from_word(word).time_s > 0;
                 }
@@ -416,6 +426,9 @@ impl Names {
 }
 
 /// The slots of the index that can have the id with this hash.
+///
+/// The id has a bucket in each of several stages of the index, and `buckets_of` goes on to the next
+/// only while they are full. A few names therefore touch only a few pages.
 fn slots_of(memory: &RawMem, hash: u64) -> impl Iterator<Item = usize> + '_ {
     let slots = |bucket| INDEX + bucket * WAYS..INDEX + (bucket + 1) * WAYS;
     let is_full = move |bucket| slots(bucket).all(|slot| memory.load(slot) != 0);
@@ -466,7 +479,8 @@ fn insert(memory: &RawMem, name: Name<'_>, now_s: u64) -> bool {
             is_free(halves(entry).1) && memory.cas(slot, entry, entry_of(record)).is_ok()
         })
     };
-    // If others have just taken the last slots, a scan still finds the record.
+    // If others have just taken the last slots, a scan still finds the record. An unused slot is
+    // preferred to that of an expired record.
     let _ = take_slot(&|place| place == 0)
         || take_slot(&|place| Record { memory, place }.live_stamp(now_s).is_none());
     true

@@ -10,6 +10,9 @@
 //! before the list had it. It sweeps all entries when it first has its counts, and again when the
 //! number of its peers of earlier releases changes. That includes the entries that have left in the
 //! last ten minutes, such as those in its old copy of the list.
+//!
+//! A `Tracked` describes one lookup. Its `from` is the attribute that has the keys, such as
+//! `api_key`, and its `naming_rules` are the rules whose requests record names in it.
 // defines: use-11
 
 use std::collections::BTreeSet;
@@ -31,6 +34,7 @@ impl Names {
         let Some(entries) = lookup.entries() else {
             return;
         };
+        // An entry that leaves without a name is stored for ten minutes with a time of 0.
         let mut uncounted = Vec::new();
         self.each(|name| {
             if let Some((key, value)) = name.text
@@ -45,7 +49,7 @@ impl Names {
     }
 
     /// Sweeps the lookups whose `values` are written in the policy, for a process that has not seen
-    /// them change.
+    /// them change. In nginx the master sees the change, but reads no counters.
     pub fn sweep_values(&self, rules: &gabion_rule::RuleTable) {
         let written = Tracked::all(rules).filter(Tracked::is_written);
         written.for_each(|lookup| self.sweep_all(&lookup));
@@ -56,15 +60,18 @@ impl Names {
 fn counter_of(rules: &impl Rules, index: RuleIdx, lookup: &Tracked, text: Text<'_>) -> Option<Key> {
     let table = rules.table();
     let hasher = rules.hasher();
+    // An operator's reset raises this number, which is hashed into the rule's keys.
     let generation = rules.generation(index);
     let given = [
         (lookup.from.as_bytes(), text.0),
         (lookup.name.as_bytes(), text.1),
     ];
     match table.rule(index)?.matching {
+        // The rule picks its key from attributes, which are derived from the key and the value.
         Matching::Request => with_given(table, &given, |values| {
             table.key(hasher, index, &table.counted_by(index, values)?, generation)
         }),
+        // The rule matches a descriptor, which then consists of the lookup's key alone.
         _ => table.key(hasher, index, &given[..1], generation),
     }
 }
@@ -88,6 +95,7 @@ impl Sweep<'_> {
         lookup: &Tracked,
     ) -> Option<()> {
         let rule = member.table().rule(index)?;
+        // A zone is one counter table, of which nginx can have several.
         let (zone, index_in_zone) = member.locate(index);
         let table = member.counters(zone)?;
         // A counter can have several rows in the table, which share the first half of its key
@@ -97,6 +105,7 @@ impl Sweep<'_> {
         // Returns early if the rule has no counters.
         counted.first()?;
         let now_ns = self.names.now_ms() * 1_000_000;
+        // Only a fixed window has periods.
         let period = periods_of(rule).map(|periods| periods.span_ns(periods.at(now_ns)));
         // Before the list had a key, its requests had no value for the lookup. A rule with a
         // `fallback` counted them anyway, under another counter, so the empty value is tried too.
@@ -118,6 +127,7 @@ impl Sweep<'_> {
                 };
                 self.names
                     .update(Id::of(lookup.id, text), Some(text), |known| {
+                        // A name stands for usage from its time until `last_s`.
                         let is_named =
                             known.is_some_and(|known| lookup.former(known).last_s >= time_s);
                         (!is_named).then(|| lookup.stamp(time_s, false))

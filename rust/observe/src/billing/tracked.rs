@@ -11,6 +11,9 @@
 //!
 //! [`Tracked`] is computed from the policy, and has what the rest of billing needs to know about
 //! one such lookup.
+//!
+//! A `Snapshot` is one version of a lookup's entries. Its entries are either written in the policy,
+//! or loaded from a source such as a file or a URL (`list_of`).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -36,7 +39,7 @@ pub struct Tracked {
     pub(crate) from: String,
     /// See [`lookup_id`].
     pub(super) id: u64,
-    /// The ids of the policy's other lookups.
+    /// The ids that the policy's other derived attributes have as lookups. See `owns`.
     others: Vec<u64>,
     attribute: Attribute,
     /// The entries that are written in the policy, which take time to index.
@@ -65,7 +68,8 @@ fn lookup_id(attribute: &Attribute) -> u64 {
 }
 
 /// The *rounds* in each of which a customer is named again. They are the rule's periods, but no
-/// shorter than an hour, since names would otherwise take more gossip than counts.
+/// shorter than an hour, since names would otherwise take more gossip than counts. A rule without
+/// such periods gets rounds of an eighth of its length, or an hour if that is longer.
 fn round_of(rule: &Rule) -> Option<Periods> {
     let length_ns = rule.algorithm.period_ns();
     let periods = periods_of(rule).filter(|_| length_ns >= HOUR_NS);
@@ -82,6 +86,7 @@ fn next_start_s(all: &[Periods], time_s: u64) -> u64 {
     ends.min().unwrap_or(u64::MAX)
 }
 
+/// The periods of a fixed window; `None` for any other kind of rule.
 pub(super) fn periods_of(rule: &Rule) -> Option<Periods> {
     Periods::of(&SubSpec::of(rule).plan)
 }
@@ -99,6 +104,8 @@ pub fn counts_by(rules: &RuleTable, rule: &Rule, name: &str) -> bool {
 /// Whether a rule is billed by the values of the attribute `from`.
 fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
     let mut keys = rule.descriptors.iter().map(|descriptor| &descriptor.key);
+    // `descriptors` are the parts of the rule's key, and `tiers` are its limits by key. A rule
+    // without parts has one counter for all, and a concurrency limit has no usage to invoice.
     !rule.descriptors.is_empty()
         && !rule.is_concurrency()
         && (has_periods(rule) || rule.tiers.is_some() || rule.algorithm.period_ns() >= HOUR_NS)
@@ -133,6 +140,7 @@ impl Tracked {
         let mut naming = Vec::new();
         let mut counts_by_value = false;
         for (rule, index) in rules.rules().iter().zip(0..=RuleIdx::MAX) {
+            // Whether the rule's key depends on this lookup's value, such as the plan.
             let has_value = counts_by(rules, rule, &attribute.name);
             if is_billed_by(rules, rule, from) {
                 billed.push(rule_id(rules, index));
@@ -195,7 +203,8 @@ impl Tracked {
         self.entries().filter(|entries| !entries.is_partial())
     }
 
-    /// Whether this member has replaced entries with this digest by later ones.
+    /// Whether this member has had the version of the list with this digest (hash of its entries),
+    /// and has since replaced it. Only recent versions are remembered.
     pub(super) fn has_replaced(&self, digest: u64) -> bool {
         list_of(&self.attribute).is_some_and(|list| list.status().earlier.contains(&digest))
     }
@@ -217,10 +226,12 @@ impl Tracked {
         present.is_none_or(|present| self.counts_by_value && present != value)
     }
 
+    /// When the next period of any rule starts; `u64::MAX` if no rule has periods.
     pub(super) fn next_period_s(&self, time_s: u64) -> u64 {
         next_start_s(&self.periods, time_s)
     }
 
+    /// When a customer who is named at `time_s` must be named again. See `round_of`.
     pub(super) fn round_end_s(&self, time_s: u64) -> u64 {
         next_start_s(&self.rounds, time_s)
     }

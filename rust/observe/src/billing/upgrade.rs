@@ -43,6 +43,8 @@ impl<'a> Versions<'a> {
         }
     }
 
+    /// The register that can mark a version as unseen. All those of one lookup share the first half
+    /// of their id (`a`), which is the hash of the lookup's name.
     fn id_of(&self, version: u64) -> Key {
         Key::new(flag_name(&self.lookup.name), version)
     }
@@ -59,10 +61,12 @@ impl<'a> Versions<'a> {
         [self.digest, !self.digest].map(|version| self.id_of(version))
     }
 
+    /// Merges a pair into a register, which is kept for as long as an export can need it.
     fn raise(&mut self, id: Key, pair: (u64, u64)) {
         self.pairs.raise(self.lookup.kept_s, VERSIONS, id, pair);
     }
 
+    /// When the version of this register was last in use, if it is marked as unseen.
     fn unseen_s(&self, id: Key) -> Option<u64> {
         let (used_s, state) = self.pairs.get(id)?;
         (state == UNSEEN).then_some(used_s)
@@ -89,6 +93,8 @@ impl<'a> Versions<'a> {
     /// clears that mark from this member's version.
     pub(super) fn take_over(&mut self, is_final: bool) {
         let [latest, copy] = self.latest_ids().map(|id| self.pairs.get(id));
+        // A version that this member has had and replaced is not unseen, since the member saw its
+        // entries leave.
         if let Some((_, version)) = latest
             && latest != copy
             && version != self.digest
@@ -110,6 +116,7 @@ impl<'a> Versions<'a> {
         // wins. A member that has yet to hear its peers thus overwrites nothing.
         let first = (!unix_ms() << CHANGE_BITS, self.digest);
         let (number, version) = self.pairs.get(ids[0]).unwrap_or(first);
+        // Another version needs a higher number to win the merge.
         let number = number.saturating_add((version != self.digest).into());
         for id in ids {
             self.raise(id, (number, self.digest));
