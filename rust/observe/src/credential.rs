@@ -17,7 +17,7 @@
 //! - It is a path or a URL with a login, or with a query parameter named `key` or like such an
 //!   attribute.
 //!
-//! An IP address or network never counts.
+//! An IP address or network never counts, and neither does a value that is hashed already.
 // defines: ban-11
 
 use std::net::IpAddr;
@@ -57,12 +57,14 @@ const MIXED_CHARS_MAX: usize = 5;
 /// allocate.
 pub fn may_be_credential(text: &str) -> bool {
     text.split(',').any(|entry| {
+        // A part without `=` is judged as a value without a name.
         let (name, value) = entry.split_once('=').unwrap_or(("", entry));
         credential_start(name.as_bytes(), value.as_bytes()).is_some()
     })
 }
 
-/// Where the credential in a value starts, if it has one. That is 0 unless the value is a path.
+/// Where the credential in a value starts, if it has one. That is 0 unless the value is a path,
+/// whose harmless beginning can still be shown.
 pub fn credential_start(name: &[u8], value: &[u8]) -> Option<usize> {
     if is_hashed(value) || is_address(value) {
         return None;
@@ -99,6 +101,7 @@ fn is_address(value: &[u8]) -> bool {
 /// Whether it is a URL with `USER:PASSWORD@`.
 fn has_login(value: &[u8]) -> bool {
     let mut parts = value.split(|byte| *byte == b'/');
+    // The parts of `https://host/` are `https:`, an empty one, and the host.
     let (Some([.., b':']), Some([]), Some(authority)) = (parts.next(), parts.next(), parts.next())
     else {
         return false;
@@ -168,6 +171,7 @@ pub(crate) fn is_in_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_-+".contains(c)
 }
 
+/// The start of the first word that looks random.
 fn random_start(value: &[u8]) -> Option<usize> {
     let mut start = 0;
     for word in value.split(|byte| !is_in_word(char::from(*byte))) {
@@ -184,6 +188,7 @@ fn random_start(value: &[u8]) -> Option<usize> {
 fn cut_start(value: &[u8]) -> Option<usize> {
     let kept = value.strip_suffix(b"...")?;
     let word = kept.rsplit(|byte| !is_in_word(char::from(*byte))).next()?;
+    // It has a letter, and something other than lower-case letters.
     let is_mixed =
         word.iter().any(u8::is_ascii_alphabetic) && !word.iter().all(u8::is_ascii_lowercase);
     let is_suspect = is_mixed && word.len() > MIXED_CHARS_MAX && !is_readable(word);
@@ -195,7 +200,8 @@ fn contains(text: &[u8], part: &str) -> bool {
     windows.any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
 }
 
-/// Whether it has a word that nobody can guess.
+/// Whether it has a word that nobody can guess. A hash of such a value can be shown, to tell
+/// credentials apart.
 pub(crate) fn has_random_word(value: &[u8]) -> bool {
     random_start(value).is_some() || is_base64(value)
 }
@@ -222,6 +228,7 @@ fn is_readable(name: &[u8]) -> bool {
         if part.len() > longest {
             return false;
         }
+        // Short groups alone could be a random code, so one real word is required.
         has_word |= is_word && part.len() > 2;
     }
     has_word

@@ -7,6 +7,9 @@
 //!
 //! Counters have only a hash of their key, so the table of denied keys also stores the key's text.
 //! It stores that encrypted, in the form that peers receive.
+//!
+//! A *dry run* is a rule that only reports what it would deny. In a `Finding`, `check` names the
+//! rule and the key, and `charge` has the counter's answer.
 
 use gabion_pipeline::bans::BanState;
 use gabion_pipeline::clients::Client;
@@ -26,7 +29,7 @@ use crate::seal::seal;
 const TARGET: &str = "gabion::denied";
 
 /// The most bytes that denied keys and bans take: first in their table, and second to replicate or
-/// save them.
+/// save them. Rules with `ban` need room for the bans as well.
 pub fn memory_bound(rules: &RuleTable) -> (u64, u64) {
     const MIB: u64 = 1 << 20;
     if rules.any_bans() {
@@ -43,7 +46,7 @@ pub struct Denial<'a> {
     /// The id of its counters, if the limit came with the request (a *limit override*) instead of
     /// from a rule.
     pub override_name: Option<u64>,
-    /// Whether peers learn of it.
+    /// Whether peers learn of it, which they do not for a rule that is local to this member.
     pub is_shared: bool,
     /// Cluster time.
     pub now_ns: u64,
@@ -51,7 +54,7 @@ pub struct Denial<'a> {
 
 impl Denial<'_> {
     /// Adds it to `keys`, and logs a ban that it starts. `text` gives the key's text if that may be
-    /// kept, and is called only for a new key or ban. Allocates only to log.
+    /// kept, and is called only while the table lacks it, or for a new ban. Allocates only to log.
     pub fn record(&self, keys: &DeniedKeys, rules: &impl Rules, text: &dyn Fn() -> Option<Text>) {
         self.record_with(keys, rules, None, None, &|| {
             Some(Name {
@@ -62,7 +65,9 @@ impl Denial<'_> {
         });
     }
 
-    /// As [`Denial::record`]. A ban is one of the `events`, and `key_name` says how to mask it.
+    /// As [`Denial::record`]. With `events`, the denial also enters the history, and a ban goes to
+    /// the webhook as well as the log. `key_name` gives the key's text and how to mask it.
+    /// `banned_client` is the client, if an operator's ban of its network caused the denial.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -77,11 +82,13 @@ impl Denial<'_> {
     ) {
         let check = self.finding.check;
         let table = rules.table();
+        // The id by which all members know the rule's counters.
         let Some(name) = table.counter_name(check.rule).or(self.override_name) else {
             return;
         };
-        // The scope includes the rule's reset generation, so entries from before a reset stay
-        // apart.
+        // The table files a key under a *scope*. That includes the rule's reset generation, a
+        // number that each reset raises, so entries from before a reset stay apart. Dry runs and
+        // local rules have scopes of their own.
         let scope = Scope::new(name, rules.generation(check.rule));
         let seconds = table.extensions(check.rule).ban_seconds.unwrap_or(0);
         keys.record(
@@ -103,6 +110,7 @@ impl Denial<'_> {
                 .history()
                 .note_denial(occasion, self.finding, network);
         }
+        // This request has started a ban, or would have if the table had had space (`Dropped`).
         if matches!(check.ban, BanState::Began | BanState::Dropped)
             && let Some(rule) = table.rule(check.rule)
         {

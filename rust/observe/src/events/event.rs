@@ -21,7 +21,7 @@ use crate::history::wall_ns;
 use crate::masking::masked_message;
 use crate::sampling::text::name;
 
-/// The `tracing` target of events. Adapters do not throttle it.
+/// The `tracing` target of events. Programs that embed the limiter do not throttle it.
 pub const TARGET: &str = "gabion::events";
 /// A posted message is cut after this many bytes.
 const MESSAGE_BYTES_MAX: usize = 2048;
@@ -48,13 +48,13 @@ pub enum Kind {
     KeyReset,
     /// An operator has reset all counters of a limiter.
     LimiterReset,
-    /// An operator has changed a flag.
+    /// An operator has changed a flag, which switches rules on or off.
     FlagSet,
     /// A new configuration is active.
     Reloaded,
     /// A new configuration was refused.
     ReloadRefused,
-    /// A lookup's list could not be loaded.
+    /// The list of a lookup, which maps keys to values such as plans, could not be loaded.
     LookupFailed,
     /// A lookup's list has loaded after a failure.
     LookupRecovered,
@@ -118,7 +118,7 @@ pub struct Event {
     pub limiter: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rule: Option<String>,
-    /// Masked already.
+    /// The key's text, with any credential masked already.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key: Option<String>,
     /// The address or network of a command.
@@ -127,6 +127,8 @@ pub struct Event {
     /// The reason that an operator gave.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The percentage that was reached. The next four fields have the key's usage and its limit,
+    /// and the bounds of the period in which it was reached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) threshold: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -137,11 +139,14 @@ pub struct Event {
     pub(crate) period_start: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) period_end: Option<String>,
+    /// The length of a ban or an exemption.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) seconds: Option<u32>,
+    /// Whether the rule only reports what it would do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dry_run: Option<bool>,
-    /// The new reset generation.
+    /// The new reset generation: a number that each reset of a limiter raises, which gives the
+    /// limiter fresh counters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub era: Option<u32>,
     /// The flag that was set.
@@ -150,7 +155,7 @@ pub struct Event {
     /// The share of keys for which the flag is on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<String>,
-    /// How far the command has spread.
+    /// Whether the command applies to the `cluster`, or is `local` to this member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reach: Option<&'static str>,
     /// The name of the lookup.

@@ -21,6 +21,7 @@ use super::outbox::Outbox;
 /// A parcel is one datagram, with an event on each line.
 const PARCEL_EVENTS: usize = 16;
 const PARCEL_BYTES_MAX: usize = 64 << 10;
+/// The time between two attempts of `wait_until`.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// A channel of which all processes of a member have both ends.
@@ -48,7 +49,8 @@ impl Handover {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// Takes what others have handed over. Returns whether there was anything.
+    /// Takes what others have handed over, unless this process is ending or has no webhook
+    /// (*receiver*) to post it to. Returns whether there was anything.
     pub(super) fn accept(&self, outbox: &Outbox, memory: &Memory) -> bool {
         !self.is_leaving.load(Ordering::Relaxed)
             && outbox.has_receiver()
@@ -76,6 +78,7 @@ impl Handover {
         for parcel in events.chunks(PARCEL_EVENTS) {
             let text = parcel.join("\n");
             let fits = text.len() <= PARCEL_BYTES_MAX;
+            // A send fails while the socket's buffer is full. The rest stays with this worker.
             if !fits || !wait_until(|| self.sender.send(text.as_bytes()).is_ok()) {
                 break;
             }

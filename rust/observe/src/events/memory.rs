@@ -16,6 +16,11 @@
 //!
 //! Each cache is set-associative: a key hashes to a bucket of eight entries (ways), and a full
 //! bucket evicts its oldest entry.
+//!
+//! A *tag* is a part of a key's hash, which stands for the key in an entry. The caches of marks and
+//! names give a key several buckets, and `buckets_of` goes on to the next only while they are full,
+//! so that a few keys touch only a few pages. The *receiver* is the webhook to which events are
+//! posted.
 
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -73,7 +78,8 @@ pub enum Count {
     BacklogFull,
     /// Events that were dropped, because their process stopped or their receiver was removed.
     Abandoned,
-    /// Parcels that a process has handed over, and none has taken yet. Wraps to count down.
+    /// Batches of undelivered events that a stopping process has handed over, and none has taken
+    /// yet. Wraps to count down.
     HandedOver,
 }
 
@@ -88,7 +94,9 @@ pub enum Failure {
 
 /// The two blocks of memory, whose sizes are [`MEMORY_BYTES`].
 pub(super) struct Memory {
+    /// The first block.
     always: RawMem,
+    /// The second block. A single process allocates it only once a policy has `notify`.
     of_notify: OnceLock<RawMem>,
 }
 
@@ -158,7 +166,8 @@ impl Memory {
         Some(self.always.swap(WORKERS + number, configuration))
     }
 
-    /// The configuration under which worker 0 has most recently started.
+    /// The configuration under which worker 0 has most recently started. A stopping worker with
+    /// another configuration knows from it that a reload has started a successor.
     pub(super) fn latest_configuration(&self) -> u64 {
         self.always.load(WORKERS)
     }
@@ -191,6 +200,7 @@ pub(super) struct ResetCache<'m>(&'m RawMem);
 impl ResetCache<'_> {
     /// The words that can hold a key's reset, and the tag that stands for the key there.
     fn bucket(key: Key) -> (Range<usize>, u64) {
+        // `slot_id` folds the key's hash into 64 bits.
         let hash = key.slot_id();
         let first = RESETS + bucket_of(hash, RESET_BUCKETS) * WAYS;
         (first..first + WAYS, hash >> RESET_MS_BITS)
@@ -310,6 +320,7 @@ impl MarkCache<'_> {
         });
         // All periods that are over rank alike, so the first of them is chosen.
         let past = MarkWord::coarse_time(now_ns).saturating_sub(1);
+        // The key's own mark, which has a threshold, sorts before all others.
         marks.min_by_key(|mark| (mark.reported() == 0, mark.found.period_end().max(past)))
     }
 
@@ -319,8 +330,9 @@ impl MarkCache<'_> {
         self.memory.cas(mark.index, mark.found.0, raised.0).is_ok()
     }
 
-    /// Undoes [`MarkCache::raise`]. It stores at least 1, because a search ends at a bucket with an
-    /// unused word, and would miss the marks that have overflowed from that bucket.
+    /// Undoes [`MarkCache::raise`] when the event could not be queued, so that a later request
+    /// reports it. It stores at least 1, because a search ends at a bucket with an unused word, and
+    /// would miss the marks that have overflowed from that bucket.
     pub(super) fn restore(&self, mark: Mark) {
         self.memory.swap(mark.index, mark.found.0.max(1));
     }
@@ -416,7 +428,8 @@ impl NameEntry<'_> {
         self.first + 2 * WAYS + self.way * (1 + TEXT_WORDS)
     }
 
-    /// The checksum, with the lowest bit for `is_secret`, and the next for whether it is masked.
+    /// The checksum, above two flags. The lowest says that the value is a credential although its
+    /// name does not show that (`is_secret`), and the next whether credentials are to be masked.
     fn header(&self, words: &[u64], flags: u64) -> u64 {
         let [checksum, _] = halves(digest(&self.key.to_bytes(), words));
         checksum << 2 | flags
@@ -447,7 +460,7 @@ impl NameEntry<'_> {
         let text = str::from_utf8(bytes.as_flattened()).ok()?;
         Some(Name {
             text: Text::from(text.trim_end_matches('\0')).ok()?,
-            // `Hashed` is read as `Shown`, since neither changes a stored text.
+            // `Hashed` is read as `Shown`, since such a text was hashed before it was stored.
             disclosure: if header & 0b10 == 0 {
                 Disclosure::Shown
             } else {
