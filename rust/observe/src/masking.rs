@@ -10,6 +10,11 @@
 //! their way out, so it does not matter which member or release has recorded them. A path keeps
 //! what precedes its credential. A masked key ends in `#` and its id, so that an operator can still
 //! name it in a command.
+//!
+//! The operator's setting is a `Disclosure`: `Masked` does the above, `Shown` masks nothing, and
+//! `Hashed` replaces every value by a hash before it is stored, which leaves nothing to mask. A
+//! key's *id* is its hash in hexadecimal. A *random word* is a run of characters that looks
+//! generated, so that nobody could guess it.
 
 mod rules;
 
@@ -53,6 +58,7 @@ pub fn masked_value(formatter: &Formatter, entry: Entry<'_>) -> Option<Text> {
     if formatter.disclosure == Disclosure::Shown {
         return None;
     }
+    // `start` is empty unless the value is a path.
     let (start, secret) = value.split_at(credential_start(key, value)?);
     let start = Formatter::new(true).value(start);
     let mut text = Text::new();
@@ -65,6 +71,8 @@ pub fn masked_value(formatter: &Formatter, entry: Entry<'_>) -> Option<Text> {
 
 /// As [`Formatter::entries`], with [`masked_value`] for credentials. `None` if there are none, or
 /// all values are hashed.
+///
+/// The hash covers the masked entries, including those that do not fit the text.
 fn masked_entries<'e>(
     formatter: &Formatter,
     entries: impl Iterator<Item = Entry<'e>>,
@@ -82,6 +90,7 @@ fn masked_entries<'e>(
         let shown = masked.as_ref().map_or(value, |text| text.as_bytes());
         let (text, entry_hash) = formatter.entries(std::iter::once((key, shown)));
         hash = fnv1a(hash, &entry_hash.to_le_bytes());
+        // Once the text is too long, further entries only go into the hash.
         if all.len() <= TEXT_BYTES {
             let comma = if all.is_empty() { "" } else { "," };
             all.push_str(comma);
@@ -125,6 +134,7 @@ pub fn masked_text(text: &str, is_name: impl Fn(&str) -> bool) -> Option<String>
     let mut is_in_credential = false;
     for part in text.split(',') {
         let (name, value) = part.split_once('=').unwrap_or(("", part));
+        // Whether this part starts a new entry, rather than continuing a value that has a comma.
         let is_entry = parts.is_empty() || is_name(name);
         // This part follows a comma inside a credential, and is masked with it.
         if is_in_credential && !is_entry {
@@ -148,6 +158,7 @@ pub fn masked_text(text: &str, is_name: impl Fn(&str) -> bool) -> Option<String>
 
 /// Whether a key or a value that an operator has typed has a credential that is not masked.
 pub fn has_unmasked_credential(text: &str) -> bool {
+    // An id looks random, but is no credential, so it is removed first.
     let without_id = id_in(text.as_bytes());
     let text = without_id.as_ref().map_or(text, |(rest, _)| rest);
     // The padding of Base64 would make the value pass for a name.
@@ -158,10 +169,12 @@ pub fn has_unmasked_credential(text: &str) -> bool {
 /// Masks a key's stored text, and appends its id. Returns `None` if the text has no credential.
 /// With `is_secret`, the key's only entry is judged as if it were named like a credential.
 pub fn masked_key(text: &str, key: Key, rule: Option<&Rule>, is_secret: bool) -> Option<String> {
+    // The text may already end in the key's id, which would otherwise pass for a credential.
     let without_id = id_in(text.as_bytes()).filter(|(_, id)| *id == key);
     let text = without_id.as_ref().map_or(text, |(rest, _)| rest);
     let masked = if is_secret {
         let (name, value) = text.split_once('=')?;
+        // Even under such a name, an address or a hashed value is no credential.
         credential_start(b"secret", value.as_bytes())?;
         format!("{name}={MASK}")
     } else {
@@ -217,7 +230,7 @@ pub fn masked_message(message: &str) -> String {
 /// A key's text, and how to mask it.
 #[derive(Clone, Copy, Debug)]
 pub struct Name {
-    /// Hashed already if the setting says so.
+    /// The text, not masked yet. Its values are already hashed under `Disclosure::Hashed`.
     pub text: Text,
     /// The setting.
     pub disclosure: Disclosure,
@@ -227,7 +240,7 @@ pub struct Name {
 }
 
 impl Name {
-    /// The text that an event shows.
+    /// The text that an event shows. It ends in the key's id if it is masked or cut short.
     pub(crate) fn shown(&self, key: Key, rule: &Rule) -> String {
         let masked = match self.disclosure {
             Disclosure::Masked => masked_key(&self.text, key, Some(rule), self.is_secret),

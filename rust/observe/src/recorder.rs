@@ -16,8 +16,12 @@ use crate::sampling::Samples;
 
 /// Rules that have a place for their denied keys, such as `gabion::runtime::Ruleset`.
 pub trait DenialRecorder {
-    /// Records a denial if `samples` tracks keys, or if its rule bans them. `denial` has the name
-    /// of the counters if they belong to a limit override.
+    /// Records a denial if `samples` tracks keys, or if its rule bans them.
+    ///
+    /// `denial` is the rule's verdict. If the request brought its own limit (a *limit override*),
+    /// there is no rule to name the counters, so their id comes with it. `banned_client` is set if
+    /// a ban of the client's network has caused the denial. `entries` are the names and values that
+    /// make up the key.
     fn record_denial(
         &self,
         samples: &Samples,

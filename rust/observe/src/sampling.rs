@@ -38,7 +38,9 @@ pub struct Samples {
 }
 
 impl Samples {
-    /// Samples in the memory of this process. They include the busiest keys if `keys` is set.
+    /// Samples in the memory of this process. They include the busiest keys if `keys` is set and
+    /// their memory can be allocated. Without `values_shown`, the texts of keys have hashes for
+    /// values.
     pub fn private(every: u32, values_shown: bool, keys: bool) -> Self {
         let memory = keys.then(|| RawMem::private(KeySketches::BYTES));
         Self {
@@ -49,7 +51,8 @@ impl Samples {
         }
     }
 
-    /// Whether the networks of clients are sampled too.
+    /// Whether the busiest networks of clients are sampled too. A network shows an address, so it
+    /// is not sampled if values are hashed.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -70,6 +73,7 @@ impl Samples {
             generation: rules.generation(found.check.rule),
             hits: found.check.hits,
             limit: found.charge.verdict.reading.limit,
+            // This includes the requests that a dry run would have denied.
             over: found.said() != Said::Allowed,
             weight: self.every,
         };

@@ -6,9 +6,9 @@
 //! *counter secret*, which all members already have in order to hash keys.
 //!
 //! The cipher is AES-128-GCM-SIV, with a key derived from the secret, and the counter key as the
-//! nonce. A sealed text is the ciphertext followed by the tag. If no secret is configured, it
-//! follows from the cluster id, and anyone could decrypt the text. A text that may be a credential
-//! then gets the prefix [`UNSENT`], which tells gossip to keep it on this member.
+//! nonce. A sealed text is the ciphertext followed by the tag. If no secret is configured, the
+//! secret follows from the cluster id, and anyone could decrypt the text. A text that may be a
+//! credential then gets the prefix [`UNSENT`], which tells gossip to keep it on this member.
 
 use aes_gcm_siv::aead::AeadInPlace as _;
 use aes_gcm_siv::{Aes128GcmSiv, KeyInit as _};
@@ -23,6 +23,7 @@ use super::credential::may_be_credential;
 use crate::sampling::text::{is_unprintable, name};
 
 const TAG_BYTES: usize = 16;
+/// What the fixed room for a sealed text leaves after the tag and the prefix.
 const TEXT_BYTES_MAX: usize = SEALED_BYTES_MAX - TAG_BYTES - UNSENT.len();
 
 type Sealed = ArrayVec<u8, SEALED_BYTES_MAX>;
@@ -53,6 +54,9 @@ pub fn seal(hasher: &KeyHasher, key: Key, text: &str) -> Option<Sealed> {
 }
 
 /// The inverse of [`seal`], also for what release 0.2 seals; `None` for anything else.
+///
+/// A text with an unprintable character is refused too. Members escape those before they seal, and
+/// such a text could forge a line in the log or on a terminal.
 pub fn unseal(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<String> {
     let encrypted = sealed.strip_prefix(UNSENT).unwrap_or(sealed);
     let text = decrypt(hasher, key, encrypted).or_else(|| open_of_0_2(hasher, key, sealed))?;
@@ -61,7 +65,8 @@ pub fn unseal(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<String> {
         .filter(|text| !text.contains(is_unprintable))
 }
 
-/// Encrypts any bytes, whole.
+/// Encrypts other data that members exchange, such as the reason for a ban. Unlike `seal`, it never
+/// shortens the bytes or adds a prefix. `key` is the nonce.
 pub fn encrypt(hasher: &KeyHasher, key: Key, bytes: &[u8]) -> Option<Vec<u8>> {
     let mut sealed = bytes.to_vec();
     let nonce = key.to_bytes().into();
@@ -88,6 +93,7 @@ fn open_of_0_2(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
     let key = key.to_bytes();
     let mut text = text.to_vec();
     let entries = [(&b"check"[..], &check[..]), (b"key", &key)];
+    // `hasher.key` serves as a keyed hash of 12 bytes. The block number goes in its last argument.
     for (chunk, block) in text.chunks_mut(12).zip(0..) {
         let pad = hasher.key(&CounterIdentity(*b"key text: stream"), &entries, block);
         for (byte, pad) in chunk.iter_mut().zip(pad.to_bytes()) {

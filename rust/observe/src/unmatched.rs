@@ -4,9 +4,12 @@
 //! If a program sends `usr` for `user`, every request is allowed. The limiter therefore calls
 //! `Seen::report` for each request that matched no rule.
 //!
-//! The report names the nearest rule, and the keys that it needs. A request that only has other
-//! values than a rule selects is normal, and is not reported. Clients can choose names, so the log
-//! is bounded: each set of names is examined once in ten minutes, and at most 32 sets in that time.
+//! The report names the nearest rule, and the keys that it needs. Most rules must match the whole
+//! list of names that was sent (a *descriptor*), whereas a rule with `match: request` picks
+//! *attributes* from the list and ignores the rest. Rules are grouped in named *domains*. A request
+//! that only has other values than a rule selects is normal, and is not reported. Clients can
+//! choose names, so the log is bounded: each set of names is examined once in ten minutes, and at
+//! most 32 sets in that time.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -51,6 +54,7 @@ pub struct Unmatched<'r> {
 /// The sets of names that have been examined in the current period.
 #[derive(Debug, Default)]
 pub struct Seen {
+    /// Monotonic time, in units of `REPEAT_NS`. The hashes are cleared when it changes.
     period: AtomicU64,
     /// Their hashes, or 0. The length caps the lines that a client can cause.
     hashes: [AtomicU64; 32],
@@ -111,13 +115,16 @@ impl Unmatched<'_> {
         self.entries.iter().map(|(name, _)| *name)
     }
 
-    /// The names that a rule with `match: request` sees.
+    /// The names that a rule with `match: request` sees. It takes an empty value as absent.
     fn attributes(&self) -> impl Iterator<Item = &[u8]> {
         let filled = self.entries.iter().filter(|(_, value)| !value.is_empty());
         filled.map(|(name, _)| *name)
     }
 
-    /// The names of the request, as this rule sees them.
+    /// The names to compare with what this rule needs.
+    ///
+    /// A name without a value counts as missing only if a program has sent it. From a proxy, it can
+    /// just mean that the client lacks a header.
     fn names_for(&self, rule: &Rule) -> Vec<&[u8]> {
         if rule.matching == Matching::Request && self.sender == Sender::Program {
             self.attributes().collect()
@@ -132,6 +139,7 @@ impl Unmatched<'_> {
         let text = String::from_utf8_lossy(self.domain);
         let domains = BTreeSet::from_iter(table.rules().iter().map(|rule| &*rule.domain));
         let is_known = domains.contains(&*text);
+        // An unknown domain may be misspelt. If no domain is close to it, all rules are candidates.
         let meant = if is_known {
             Some(&*text)
         } else {
@@ -146,7 +154,9 @@ impl Unmatched<'_> {
             return;
         };
         let has_matched = stats.last_match_s().is_some();
-        // A proxy's request can lack a header, which is no fault once the rule has matched others.
+        // A request with all the names differs only in its values, and a disabled rule is not meant
+        // to match. A proxy's request can lack a header, which is no fault once the rule has
+        // matched others.
         let is_normal = self.mismatches(table, rule) == 0
             || rule.mode == Mode::Disabled
             || has_matched && self.sender != Sender::Program;
@@ -170,11 +180,13 @@ impl Unmatched<'_> {
 
     /// The names that a request must have for the rule.
     fn needs<'t>(&self, table: &'t RuleTable, rule: &'t Rule) -> BTreeSet<&'t [u8]> {
+        // A key with a fallback value may be absent.
         let keys = rule.descriptors.iter().filter(|key| key.fallback.is_none());
         let keys = keys.map(|part| &*part.key);
         if rule.matching != Matching::Request {
             return keys.collect();
         }
+        // One alternative of `only_if` must hold, so a name is needed only if all of them test it.
         let clauses = rule
             .only_if
             .iter()
@@ -187,13 +199,15 @@ impl Unmatched<'_> {
         if self.sender == Sender::Program {
             names.extend(keys);
         }
+        // Attributes that the policy derives from others are not the sender's to supply.
         let raw = dependencies::raw(rule, table.attributes().attributes());
         names.retain(|name| raw.contains(name));
         names
     }
 
     /// How far the request is from matching the rule: the number of names that it lacks. Extra
-    /// names count too if the rule must match the whole list that was sent.
+    /// names count too if the rule must match the whole list that was sent. A proxy that gives all
+    /// attributes always sends more names than a rule needs.
     fn mismatches(&self, table: &RuleTable, rule: &Rule) -> usize {
         let needs = self.needs(table, rule);
         let names = BTreeSet::from_iter(self.names_for(rule));

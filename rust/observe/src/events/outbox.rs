@@ -13,6 +13,10 @@
 //! oldest events. A process that stops logs what is in its queues, and waits at most 2 s for the
 //! receiver. Every dropped event is counted. After a loss, the member forgets which thresholds it
 //! has reported, so that keys report them again.
+//!
+//! A *threshold* event says that a key has used, say, 80% of its limit, and is normally sent only
+//! once in a period. `Memory` is what the processes of this member share about events: the totals,
+//! the present failure, and the record of those reported thresholds.
 // defines: evt-8
 #![cfg_attr(not(feature = "client"), allow(dead_code))]
 
@@ -31,6 +35,7 @@ const BACKLOG_BYTES_MAX: usize = 64 << 20;
 pub(super) const BYTES_MAX: usize = BACKLOG_BYTES_MAX + BACKLOG_BYTES_MAX / 8;
 /// Below the 100 kB that common web frameworks accept by default.
 const BODY_BYTES_MAX: usize = 96_000;
+/// The pause after a first failure. It doubles with each further failure, up to `RETRY_MAX`.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// How often a lasting failure is logged.
@@ -40,6 +45,7 @@ const TOO_LARGE: Failure = Failure::Status(413);
 #[derive(Default)]
 pub(super) struct Outbox {
     state: Mutex<State>,
+    /// Wakes `wait` and `flush` when the state changes.
     changed: Condvar,
 }
 
@@ -58,18 +64,22 @@ struct State {
     halvings: u32,
     /// Set while posts fail.
     retry: Option<Retry>,
-    /// Whether any were dropped since the backlog was last empty.
+    /// Whether any events were dropped since the backlog was last empty.
     has_dropped: bool,
     /// Set while the process is stopping, when retries do not back off.
     is_flushing: bool,
+    /// Set by `close`. No more events are accepted, and the thread that posts ends.
     is_closed: bool,
 }
 
 /// The backoff after a failed post.
 #[derive(Clone, Copy)]
 struct Retry {
+    /// When the last post failed.
     failed: Instant,
+    /// How long after that the next post is due.
     pause: Duration,
+    /// When the failure was last logged.
     logged: Instant,
 }
 
@@ -88,8 +98,11 @@ impl Batch {
 
 /// A post that has failed.
 pub(super) struct Refusal {
+    /// The status, or the lack of an answer.
     pub(super) failure: Failure,
+    /// The reason, for the log.
     pub(super) why: String,
+    /// The receiver's `Retry-After`. It can lengthen the pause, but not beyond `RETRY_MAX`.
     pub(super) retry_after: Option<Duration>,
 }
 
@@ -190,6 +203,8 @@ impl State {
         if self.receiver.as_ref() != Some(&batch.receiver) {
             return;
         }
+        // The receiver takes only smaller bodies, so half the size is tried without a further
+        // backoff. A single event cannot be split, and is retried like any other failure.
         if refusal.failure == TOO_LARGE && can_be_split {
             self.halvings += 1;
             return;
@@ -218,7 +233,8 @@ impl State {
 }
 
 impl Outbox {
-    /// What waits goes to the new receiver. Returns whether a thread must be started to post.
+    /// Sets the receiver, at the start or after a reload. The waiting events go to the new
+    /// receiver, or are dropped if there is none. Returns whether a thread must be started to post.
     pub(super) fn set_receiver(&self, receiver: Option<&Receiver>, memory: &Memory) -> bool {
         let mut state = lock(&self.state);
         if state.receiver.as_ref() == receiver {
@@ -262,7 +278,7 @@ impl Outbox {
         }
     }
 
-    /// Waits until a post is due. Returns false once it is closed.
+    /// Waits until a post is due. Returns false once the outbox is closed.
     pub(super) fn wait(&self) -> bool {
         let mut state = lock(&self.state);
         while !state.is_closed {
@@ -307,7 +323,8 @@ impl Outbox {
         state.undelivered()
     }
 
-    /// Removes all that are not delivered, from the oldest.
+    /// Removes all events that are not delivered, from the oldest, to hand them to another process.
+    /// That includes a batch which is being posted, so the receiver may get those events twice.
     pub(super) fn take_all(&self) -> Vec<Box<str>> {
         let mut state = lock(&self.state);
         let mut all = std::mem::take(&mut state.in_flight);

@@ -33,6 +33,7 @@ const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 /// session reads `ca_file` again.
 struct Session {
     receiver: Receiver,
+    /// The URL to post to.
     target: Target,
     client: Https<Full<Bytes>>,
     runtime: Runtime,
@@ -75,6 +76,8 @@ fn no_answer(why: String) -> Refusal {
     }
 }
 
+/// Posts one batch. It starts a session if there is none, or if a reload has changed the receiver.
+/// A fault in that setup, such as an unreadable `ca_file`, is retried like a missing answer.
 fn post(session: &mut Option<Session>, batch: &Batch) -> Result<(), Refusal> {
     end(session.take_if(|session| session.receiver != batch.receiver));
     let session = match session {
@@ -98,6 +101,7 @@ impl Session {
         })
     }
 
+    /// Builds a post. The token's file is read each time, so a new token needs no reload.
     fn request(&self, body: String) -> Result<Request<Full<Bytes>>, String> {
         let mut request = Request::post(&self.target.uri)
             .header(header::USER_AGENT, AGENT)

@@ -11,8 +11,10 @@
 //! recheck if a later request has queued another.
 //!
 //! Rechecks run early when the member stops, or when 131,072 of them wait. A recheck does nothing
-//! if the period or the rule has changed. Nor does it if the rule has limits by key and a lookup's
-//! list has changed, since the limit that the recheck has recorded may then be wrong.
+//! if the period or the rule has changed. The *period* is the fixed window in which each threshold
+//! is reported once. A recheck also does nothing if the rule has tiers and any *lookup list* (such
+//! as customers and their plans) has changed, since the limit that the recheck has recorded may
+//! then be wrong.
 // defines: evt-10
 
 use std::collections::VecDeque;
@@ -33,9 +35,11 @@ use crate::masking::Name;
 
 /// When this many rechecks wait, the oldest run early.
 const WAITING_MAX: usize = 1 << 17;
+/// The most rechecks that one call of `run_rechecks` runs.
 const RECHECKS_PER_STEP: usize = 256;
-/// The resolution of [`LastSeen`]. One recheck stands for all of a key's requests in this time, so
-/// it must also wait for the last of them.
+/// The resolution of [`LastSeen`], which is the time and the limit of a key's latest request. One
+/// recheck stands for all of a key's requests in this time, so it must also wait for the last of
+/// them.
 const LAST_SEEN_UNIT: Duration = Duration::from_nanos(1 << 30);
 
 /// Calls [`Look::at`] with the active rules, their counters and the cluster's time. The adapter
@@ -45,11 +49,15 @@ pub type Reader = Box<dyn Fn(Look<'_>) + Send>;
 /// A key whose level is to be read again, with what its request knew.
 struct Recheck {
     rules: Arc<RuleTable>,
+    /// The rule and the key, as the request was charged.
     check: Check,
+    /// The key's text, for the event.
     name: Name,
+    /// The key's limit at the request.
     limit: u64,
     /// The revision of the lookups' lists, from which the limit may have come.
     revision: u64,
+    /// The cluster time of the request.
     now_ns: u64,
 }
 
@@ -64,7 +72,9 @@ pub(super) struct Rechecks {
 
 #[derive(Default)]
 struct State {
+    /// `None` in a member without gossip, which needs no rechecks.
     reader: Option<Reader>,
+    /// How long each recheck waits.
     delay: Duration,
     /// Each with the time at which it is due.
     waiting: VecDeque<(Instant, Recheck)>,
@@ -84,6 +94,7 @@ impl Look<'_> {
         let Some(rule) = recheck.rules.rule(check.rule) else {
             return;
         };
+        // A reload replaces the table of rules, but may have left this rule as it was.
         let is_same_rule =
             Arc::ptr_eq(rules, &recheck.rules) || rules.rule(check.rule) == Some(rule);
         let has_same_limit =
@@ -174,6 +185,8 @@ impl Shared {
         let count = first.filter(|(due, _)| is_early || *due <= now).count();
         for (_, recheck) in state.waiting.drain(..count) {
             let names = self.memory.names();
+            // The cache of keys' texts also has each key's latest request. If it has lost the key,
+            // the recheck runs.
             let latest = names.and_then(|names| names.last_seen(recheck.check.key));
             if latest.is_some_and(|seen| seen != LastSeen::new(recheck.now_ns, recheck.limit)) {
                 // A later request has queued a recheck of its own.

@@ -4,12 +4,13 @@
 //! event for the log and the policy's webhook, for example to warn a customer.
 //!
 //! A key's *level* is its charged hits, less refunds, as a share of its own limit, rounded down.
-//! The level is read after each decision and each late charge of a rule that is enforced or a dry
-//! run. It excludes reservations, and the hits of a request that another rule denies. If the limit
-//! denies the request, or would, the level is 100%. That does not hold if only the member's share
-//! or reservations deny the request, or if its cost is above the whole limit, since the key may
-//! then have quota left. A refund, a request that fails open, and a key that is unlimited, closed,
-//! exempt or banned have no level. [`Level`] does this arithmetic.
+//! The level is read after each decision and each late charge (one made after the response) of a
+//! rule that is enforced or a dry run. It excludes reservations (the estimated costs of requests in
+//! flight), and the hits of a request that another rule denies. If the limit denies the request, or
+//! would, the level is 100%. That does not hold if only reservations or the member's share of a
+//! paced limit deny the request, or if its cost is above the whole limit, since the key may then
+//! have quota left. A refund, a request that fails open, and a key that is unlimited, closed (by a
+//! limit of 0), exempt or banned have no level. [`Level`] does this arithmetic.
 //!
 //! Each threshold is reported once in each *period*, which is the fixed window of the rule's length
 //! that holds the decision. For that, the member keeps a *mark* with the highest threshold that a
@@ -20,8 +21,8 @@
 //!
 //! Marks are a cache, which first evicts the marks whose period ends first. The texts of keys are
 //! cached too: a charge that ends a request takes the text that its admission has stored. If the
-//! text is not there, as for a lease that another member has handed over, the key's next request
-//! reports the threshold.
+//! text is not there, as for a request in flight that another member has handed over, the key's
+//! next request reports the threshold.
 // defines: evt-2, evt-4
 
 use std::sync::Arc;
@@ -35,7 +36,8 @@ use super::Shared;
 use super::event::{Event, Kind, digest, time_text};
 use crate::masking::Name;
 
-/// How often a request tries again if others change its mark.
+/// The most attempts of a request whose mark others change meanwhile. After that, it reports
+/// nothing.
 const ATTEMPTS_MAX: usize = 8;
 
 /// One request that has taken a key over one or more thresholds.
@@ -43,11 +45,13 @@ pub(super) struct Crossing {
     rules: Arc<RuleTable>,
     rule: RuleIdx,
     key: Key,
+    /// The key's text.
     name: Name,
     /// A hash of the key, its period and everything else that makes its thresholds new.
     hash: [u8; 16],
     /// The highest threshold that was reported before.
     reported: u8,
+    /// The level that the counter has confirmed.
     level: Level,
     period: Period,
     is_dry_run: bool,
@@ -85,6 +89,7 @@ impl Crossing {
 #[derive(Clone, Copy)]
 pub(super) struct Candidate<'a> {
     pub(super) rules: &'a Arc<RuleTable>,
+    /// Its rule and key, as the request was charged.
     pub(super) check: &'a Check,
     /// An upper bound of its level, which is known without reading the counter again.
     pub(super) at_most: Level,
@@ -114,6 +119,7 @@ impl Shared {
         let reachable = thresholds.up_to(at_most.percent());
         reachable.highest()?;
         let period = Period::of(rules.rule(check.rule)?, now_ns)?;
+        // When an operator last reset the key's counter; 0 for never.
         let last_reset_ms = memory.resets().last_ms(check.key);
         // Only a reset in this period counts. Members forget the resets of earlier periods at
         // different times, and would then compute different hashes.
@@ -132,6 +138,8 @@ impl Shared {
         // Only a threshold that may be new is worth a second reading of the counter.
         let level = at_most.confirmed(check, store, was_reset, now_ns)?;
         let highest = reachable.up_to(level.percent()).highest()?;
+        // The text and the queue come before the mark is raised. If either is missing, the mark
+        // stays as it is, and a later request can still report the threshold.
         let name = (candidate.name)()?;
         let queue = self.crossings.get()?;
         if !marks.raise(mark, highest) {

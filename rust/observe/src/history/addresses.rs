@@ -8,9 +8,10 @@
 //! [`History::caveat`] and its siblings to turn them into warnings.
 //!
 //! A fact is one atomic word of the history's header block, and the constants below are the indexes
-//! of those words. A fact has the second at which it expires, above a prefix length of 8 bits. So
-//! `700 << 8 | 24` means "until second 700, a /24". Since the time is in the upper bits, raising
-//! the word renews the fact. Some facts are followed by an address in two words.
+//! of those words. A fact has the second of monotonic time at which it expires, above a prefix
+//! length of 8 bits. So `700 << 8 | 24` means "until second 700, a /24". To *raise* a word is to
+//! store the greater of its old and a new value. Since the time is in the upper bits, that renews
+//! the fact. Some facts are followed by an address in two words.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Range;
@@ -36,7 +37,7 @@ const PRIVATE_ADDRESS: usize = 5;
 const PUBLIC_ADDRESS: usize = 6;
 /// A request named a list of addresses.
 const SEVERAL_ADDRESSES: usize = 7;
-// Pairs of words with the address that last raised one of those. They only serve messages.
+// Pairs of words with the address that last raised `PROXY_ADDRESS` or `PRIVATE_ADDRESS`.
 const LATEST_PROXY: usize = 8;
 const LATEST_PRIVATE: usize = 10;
 /// Set from a reload until the next sample.
@@ -53,15 +54,19 @@ const PROXIES: usize = IGNORED + SLOTS * SLOT_WORDS;
 const HOPS: usize = PROXIES + SLOTS * SLOT_WORDS;
 pub(super) const HEADER_WORDS: usize = HOPS + SLOTS * SLOT_WORDS;
 
+/// The slots of each hash table.
 const SLOTS: usize = 1_024;
+/// A slot has a fact, and then its address in two words.
 const SLOT_WORDS: usize = 3;
 
+/// How long a fact holds.
 const RECENT_S: u64 = 600;
 
 const TRUST_PROXIES: &str = "if that is your proxy, put it in the trusted_proxies of a \
                              client_address, or in nginx check set_real_ip_from, real_ip_header \
                              and real_ip_recursive";
 
+/// The word of the fact about masked clients in this network's address family.
 fn masked_at(network: Network) -> usize {
     if network.first().is_ipv4() {
         MASKED_IPV4
@@ -82,6 +87,7 @@ impl History {
     /// facts, except for proxies and hops, which a reload does not change.
     fn begin_sample(&self, mono_ns: u64) -> u64 {
         if self.is_outdated() {
+            // This range includes `IS_OUTDATED` itself.
             for at in (NO_ADDRESS..PROXIES).filter(|at| self.header.load(*at) != 0) {
                 self.header.swap(at, 0);
             }
@@ -136,7 +142,8 @@ impl History {
         self.note_latest(at, at + 1, address, until);
     }
 
-    /// Raises the word `at`, and keeps the first address of each second from `address_at` on.
+    /// Renews the fact in the word `at`, and stores its address in the two words from `address_at`.
+    /// Only the first sample of each second writes, since later samples have the same `until`.
     fn note_latest(&self, at: usize, address_at: usize, address: Network, until: u64) {
         if self.header.load(at) >= until {
             return;
@@ -177,6 +184,8 @@ impl History {
     /// is so.
     pub fn why_all_are_missed(&self) -> Option<String> {
         let client = self.recent(PRIVATE_ADDRESS).or(self.recent(PUBLIC_ADDRESS));
+        // One client that is no proxy shows that bans can work. Facts from before a reload prove
+        // nothing about the new configuration.
         if client.is_some() || self.is_outdated() {
             return None;
         }
@@ -192,6 +201,9 @@ impl History {
     }
 
     /// Says that a network covers a proxy, as a phrase that follows the name of the network.
+    ///
+    /// The admin API asks the operator to confirm a command that has such a *doubt*, whereas a
+    /// *caveat* is only a warning.
     pub fn doubt(&self, kind: Kind, network: Network) -> Option<String> {
         // A ban of a hop denies all clients behind it, but its exemption frees none of them. So
         // only a ban searches the hops.
@@ -226,6 +238,7 @@ impl History {
 
     /// The first warning that applies.
     fn sampled_caveat(&self, kind: Kind, network: Network) -> Option<String> {
+        // Clients that are known only as a /24 cannot be told apart by a command about a /32.
         let masked_length = self.recent(masked_at(network));
         if let Some(length) = masked_length.filter(|length| *length < network.length()) {
             return Some(format!(
@@ -235,6 +248,7 @@ impl History {
         if let Some(doubt) = self.doubt(kind, network).or_else(|| self.futility()) {
             return Some(format!("it {doubt}"));
         }
+        // A ban denies only through an enforced rule, so it misses requests that meet none.
         if kind == Kind::Ban
             && let Some(client) = self.find_in(UNENFORCED..IGNORED, network)
         {
@@ -267,6 +281,8 @@ impl History {
         // If every client is private, they may all be a proxy that forwards no address.
         let private = self.latest(PRIVATE_ADDRESS, LATEST_PRIVATE)?;
         let is_covered = network.overlaps(private);
+        // A public client speaks against that. A command about some other private network does not
+        // concern the suspected proxy.
         if self.recent(PUBLIC_ADDRESS).is_some() || (network.is_private() && !is_covered) {
             return None;
         }

@@ -23,8 +23,11 @@ use crate::words::{load_text, raise, store_bytes};
 /// Ring 0 has the commands, and ring 1 the member's own events. Rules take the others as they
 /// come, and share the last.
 const RINGS: usize = 12;
+/// The events in one ring.
 const SLOTS: usize = 256;
+/// The room for one event's JSON: 752 bytes.
 const JSON_WORDS: usize = 94;
+/// An event's `message` is cut to this length.
 const MESSAGE_BYTES: usize = 160;
 
 // The words of a ring's head. The heads come first.
@@ -36,19 +39,21 @@ const WRITTEN: usize = 1;
 const LOST_S: usize = 2;
 const HEAD_WORDS: usize = 4;
 
-// The words of a slot. Its number is 0 while it is unused or being written.
+// The words of a slot. Its number is the event's position in the ring's sequence, counted from 1.
+// It is 0 while the slot is unused or being written.
 const NUMBER: usize = 0;
 /// The time of the event, or the end of the ban or exemption that it gives.
 const END_S: usize = 1;
 const JSON: usize = 2;
 const SLOT_WORDS: usize = JSON + JSON_WORDS;
 
-/// An event's fields as a receiver gets them, and `unix_s`.
+/// An event's fields as a webhook gets them, and its time in `unix_s`.
 pub(crate) type Fields = Map<String, Value>;
 
 /// The rings, in memory that processes can share.
 pub struct Journal(pub(super) RawMem);
 
+/// The first word of a slot.
 fn slot(ring: usize, index: usize) -> usize {
     RINGS * HEAD_WORDS + (ring * SLOTS + index) * SLOT_WORDS
 }
@@ -72,7 +77,8 @@ fn fitted(mut event: Fields) -> Option<String> {
 impl Journal {
     pub(super) const BYTES: usize = 8 * RINGS * (HEAD_WORDS + SLOTS * SLOT_WORDS);
 
-    /// The ring for an event. A rule's first event claims a ring for the rule.
+    /// The ring for an event. A rule's first event claims a ring, which the rule keeps for good.
+    /// Any type that is not listed here is an operator's command.
     fn ring_of(&self, event: &Fields) -> usize {
         let rule = event.get("rule").and_then(Value::as_str);
         let rule = match event.get("type").and_then(Value::as_str) {
@@ -83,6 +89,7 @@ impl Journal {
         let rule = id_of_name(rule);
         for ring in 2..RINGS - 1 {
             let owner = self.0.cas(ring * HEAD_WORDS + OWNER, 0, rule);
+            // The ring was free and is now claimed, or it already belongs to this rule.
             if owner.err().is_none_or(|owner| owner == rule) {
                 return ring;
             }
@@ -95,7 +102,9 @@ impl Journal {
         event.insert("unix_s".to_owned(), now_s.into());
         let ring = self.ring_of(&event);
         let head = ring * HEAD_WORDS;
+        // Only a ban or an exemption has a duration.
         let lasts_s = event.get("seconds").and_then(Value::as_u64).unwrap_or(0);
+        // An event that does not fit a slot counts as lost.
         let Some(text) = fitted(event) else {
             return raise(&self.0, head + LOST_S, now_s);
         };

@@ -3,7 +3,8 @@
 //!
 //! Requests write to the ledger as they are decided. It is an array of atomic words, which nginx's
 //! workers share, and the constants below are offsets into it. A row's *tag* is the word that
-//! identifies its key, rule and result.
+//! identifies its key, rule and result. Callers describe a request by an `Occasion`, which has its
+//! rule, key and time, and a way to get the key's text.
 //!
 //! The ledger has a row for each *spell*: a run of requests of one key under one rule, with one
 //! result ([`Kind`]) and at most one banned network, and without a pause of more than an hour. A
@@ -39,9 +40,10 @@ use crate::words::{load_text, store_bytes};
 /// After a longer pause, a key begins another spell.
 pub const PAUSE_S: u64 = 3_600;
 const SETS: usize = 1_024;
+/// The rows of one set.
 const WAYS: usize = 16;
 const ROWS: usize = SETS * WAYS;
-/// How often a request tries again if others take its row.
+/// The most attempts of a request whose row others take. After that, its spell counts as lost.
 const ATTEMPTS_MAX: usize = 8;
 const NAME_BYTES: usize = 64;
 const DOMAIN_BYTES: usize = 32;
@@ -129,7 +131,7 @@ pub struct Row {
     pub domain: String,
     /// The rule's name.
     pub rule: String,
-    /// The key's id.
+    /// The key's id: its hash in hexadecimal.
     pub id: String,
     /// What the rule has done.
     pub kind: Kind,
@@ -139,13 +141,14 @@ pub struct Row {
     pub last_s: u64,
     /// The number of its requests.
     pub count: u64,
-    /// The limit at its latest denial.
+    /// The limit at its latest denial. It is updated at most once a second.
     pub limit: u64,
     /// The sum of its delays or waits.
     pub total_ms: u64,
     /// The key's text; empty if it is not known.
     pub text: String,
-    /// See [`crate::masking::Name::is_secret`].
+    /// Whether the text must be masked as a credential, whatever it looks like. See
+    /// [`crate::masking::Name::is_secret`].
     pub is_secret: bool,
     /// The network whose ban has denied it; empty for none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -172,7 +175,8 @@ pub(super) struct Loss {
 impl Ledger {
     pub(super) const BYTES: usize = 8 * (BODIES + ROWS * BODY_WORDS);
 
-    /// Counts a request in its spell. Returns any spell that was lost.
+    /// Counts a request in its spell, with the `limit` that applied and the `ms` that it was
+    /// delayed or has waited. Returns any spell that was lost.
     #[inline]
     pub(super) fn add(
         &self,
@@ -222,6 +226,8 @@ impl Ledger {
 
     /// Finds or starts the row of a key's current spell, in the set that starts at row `first`.
     /// Requests that race may each start a row, and readers join those.
+    ///
+    /// Returns the row, and any spell that was evicted for it. `None` if races have left it no row.
     #[inline(never)]
     fn claim(
         &self,
@@ -237,6 +243,7 @@ impl Ledger {
         }
         for _ in 0..ATTEMPTS_MAX {
             if let Some(row) = self.find(first, tag) {
+                // The difference is absolute, since the row's time can be ahead of this request's.
                 if self.0.load(LASTS + row).abs_diff(now_s) <= PAUSE_S {
                     self.0.swap(LASTS + row, now_s);
                     return Some((row, None));
@@ -270,6 +277,7 @@ impl Ledger {
         let rules: [u64; WAYS] = std::array::from_fn(|way| self.0.load(RULES + first + way));
         let mut best = None;
         // In a flood, neighbouring rows mostly have the same rule, so its count is reused.
+        // `held` is the number of rows that `counted_rule` has in the set.
         let mut counted_rule = 0;
         let mut held = 0;
         for (row, row_rule) in (first..).zip(rules) {
@@ -285,6 +293,7 @@ impl Ledger {
                 counted_rule = row_rule;
                 held = rules.iter().filter(|other| **other == row_rule).count();
             }
+            // The highest rank is evicted. The new spell counts towards its own rule's rows.
             let rank = (
                 row_rule & NOT_OF_NETWORK == 0,
                 held + usize::from(row_rule == rule),
@@ -310,6 +319,8 @@ impl Ledger {
         ] {
             self.0.swap(at + word, value);
         }
+        // An index without a rule is a *limit override*: a limit that the request has brought
+        // along.
         let rule = occasion.rules.rule(occasion.rule);
         let domain = name::<DOMAIN_BYTES>(rule.map_or(OVERRIDE_DOMAIN, |rule| &rule.domain));
         let rule = name::<NAME_BYTES>(rule.map_or("override", |rule| &rule.name));
@@ -329,6 +340,8 @@ impl Ledger {
         (0..ROWS).filter_map(move |row| self.read(row, now_s))
     }
 
+    /// The spell in a row. `None` if the row is unused, has expired, is being written, or has not
+    /// counted its first request yet.
     fn read(&self, row: usize, now_s: u64) -> Option<Row> {
         let tag = self.0.load(row);
         if tag <= WRITING {

@@ -28,6 +28,7 @@ use crate::sampling::{KEYS_PER_RULE, KeySample, KeySketches};
 
 /// The sketches are kept by rule, so the networks pose as one rule with this identity.
 const IDENTITY: CounterIdentity = CounterIdentity(*b"client networks ");
+/// The prefix lengths by which clients are grouped.
 const GROUPS: Prefixes = Prefixes { ipv4: 24, ipv6: 48 };
 
 /// The sketch of one member.
@@ -36,7 +37,7 @@ pub struct Networks(KeySketches);
 /// The recent requests of one member, estimated from samples.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Ranking {
-    /// Those of all clients that have an address.
+    /// The requests of all clients that have an address.
     pub total: u64,
     /// Each network with its requests, and with the most of those requests that may belong to other
     /// networks. The busiest comes first.
@@ -63,6 +64,7 @@ impl Networks {
         let sample = KeySample {
             identity: &IDENTITY,
             key: Key::new(hash >> 1, hash >> 32),
+            // Networks have no resets and no limit, so only the hits and the weight matter.
             generation: 0,
             hits: 1,
             limit: 0,

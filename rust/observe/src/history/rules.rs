@@ -19,27 +19,34 @@ use crate::words::raise;
 pub use lapses::Lapse;
 pub use presence::left_out;
 
-/// One in this many requests without a key is noted.
+/// One in this many requests without a key is noted, so that most of them write nothing here.
 pub const ABSENT_STEP: u64 = 32;
 const SLOTS: usize = 8_192;
 const PROBES: usize = 32;
 
 // The words of a slot.
+/// The id of the slot's owner; 0 if the slot is unused.
 const OWNER: usize = 0;
+/// The end of the rule's latest record that the *ledger*, the history of denied keys, lost early.
 const LOST_S: usize = 1;
+/// The requests that the rule has delayed. The next word has the sum of their delays.
 const DELAYS: usize = 2;
 const DELAYED_MS: usize = 3;
 /// The rule's last match, as of the last note of an absent key.
 const LAST_MATCH_S: usize = 4;
 /// The requests that have lacked the rule's key since that match.
 const ABSENT_SINCE: usize = 5;
-/// Inverted, so that the earliest time is the greatest.
+/// When counting began. Its bits are inverted, so that `raise`, which keeps the greater value,
+/// keeps the earliest time.
 const COUNTED_SINCE_S: usize = 6;
+/// This word, the next two and `OVERLAP_S` hold the other fields of `Coverage`.
 const ORIGIN: usize = 7;
 const REPLACED_S: usize = 8;
 const RESUMED_S: usize = 9;
+/// This word and the next are used in a queue's slot; see `add_waiter`.
 const HAS_HAD_TENANT: usize = 10;
 const WITHOUT_TENANT: usize = 11;
+/// Used in a lookup's slot; see `unseen_s`.
 const UNSEEN_S: usize = 12;
 const OVERLAP_S: usize = 13;
 const SLOT_WORDS: usize = 16;
@@ -54,7 +61,8 @@ pub struct Coverage {
     pub since_s: u64,
     /// Why it began then; `None` until the gossip thread has found out.
     pub origin: Option<Origin>,
-    /// When another rule last replaced this rule at some member; 0 for never.
+    /// When a reload last replaced this rule at some member by another, which counts the same
+    /// requests under other counters; 0 for never.
     pub replaced_s: u64,
     /// When a member that has this rule learnt of that. Hits between the two times are missing.
     pub resumed_s: u64,
@@ -67,7 +75,7 @@ pub struct Coverage {
 pub enum Origin {
     /// No earlier counts are known.
     FirstStart = 1,
-    /// A rule that has gone counted before.
+    /// The earlier requests were counted by another rule, which has since been replaced.
     RuleChanged,
     /// A state file could not be loaded.
     StateLost,
@@ -145,9 +153,11 @@ impl RuleNotes {
         self.set(rule, OVERLAP_S, overlap_s);
     }
 
-    /// `None` unless the rule counts what may be billed.
+    /// How far back the rule's counts reach. The gossip thread notes that only for rules whose
+    /// usage may be billed, so it is `None` for the others.
     pub fn coverage(&self, rule: u64) -> Option<Coverage> {
-        // Read first, since it is written last.
+        // Read first, since it is written last. A reader that sees the origin therefore also sees
+        // the time that it explains.
         let origin = self.get(rule, ORIGIN);
         let origins = [Origin::FirstStart, Origin::RuleChanged, Origin::StateLost];
         match self.get(rule, COUNTED_SINCE_S) {
@@ -162,6 +172,7 @@ impl RuleNotes {
         }
     }
 
+    /// Stores what `unseen_s` returns. `flag_name` serves here only to hash a name to an id.
     pub(crate) fn set_unseen_s(&self, lookup: &str, unseen_s: u64) {
         self.set(flag_name(lookup), UNSEEN_S, unseen_s);
     }
@@ -184,8 +195,10 @@ impl RuleNotes {
         (self.get(rule, DELAYS), self.get(rule, DELAYED_MS))
     }
 
-    /// Counts a request that has waited in a fair queue. It has a *tenant* if it has a value for
-    /// the queue's `fair_by`. Returns the new [`RuleNotes::without_tenant`].
+    /// Counts a request that has waited in a fair queue, which serves its tenants in turn. A
+    /// request has a *tenant* if it has a value for the queue's `fair_by`. Many waiters without a
+    /// tenant suggest that `fair_by` names an attribute which requests lack. Returns the new
+    /// [`RuleNotes::without_tenant`].
     pub(super) fn add_waiter(&self, queue: u64, has_tenant: bool) -> u64 {
         let Some(at) = self.claim(queue) else {
             return 0;
@@ -220,7 +233,8 @@ impl RuleNotes {
         }
     }
 
-    /// About how many requests have lacked its key since its last match.
+    /// About how many requests have lacked the rule's key since its last match, at `last_match_s`.
+    /// A stored count that belongs to an earlier match is out of date, and reads as 0.
     pub fn absent_since(&self, rule: u64, last_match_s: u64) -> u64 {
         if self.get(rule, LAST_MATCH_S) == last_match_s {
             self.get(rule, ABSENT_SINCE)

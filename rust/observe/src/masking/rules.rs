@@ -26,7 +26,8 @@ struct Fragment {
     masked: String,
 }
 
-/// A value of the attribute `name`, as a rule writes it. A wildcard hides nothing.
+/// Masks any credential in a value of the attribute `name`, as a rule writes it. An empty value and
+/// the wildcards `*` and `?*` hold no secret, so they stay even under a name such as `token`.
 fn masked_literal(name: &[u8], value: &[u8]) -> String {
     match credential_start(name, value) {
         Some(start) if !matches!(value, b"" | b"*" | b"?*") => {
@@ -37,6 +38,7 @@ fn masked_literal(name: &[u8], value: &[u8]) -> String {
 }
 
 impl Fragment {
+    /// A value of the attribute `name`, with the text that surrounds it in the description.
     fn of_value(before: &str, name: &[u8], value: &[u8], after: &str) -> Self {
         Self {
             whole: format!("{before}{}{after}", String::from_utf8_lossy(value)),
@@ -44,6 +46,7 @@ impl Fragment {
         }
     }
 
+    /// One test of `only_if` or `except_if`, such as `client=ann|bob`.
     fn of_clause(clause: &Clause) -> Self {
         let whole = clause.to_string();
         let values = match &clause.test {
@@ -51,6 +54,7 @@ impl Fragment {
                 .iter()
                 .map(|pattern| masked_literal(&clause.key, &pattern.text()))
                 .collect(),
+            // This tests for networks, which are no credentials.
             Test::Within(_) => Vec::new(),
         };
         let masked = if values.iter().any(|value| value.ends_with(MASK)) {
@@ -73,6 +77,7 @@ fn clauses(rule: &Rule) -> impl Iterator<Item = Fragment> + '_ {
 /// The pieces of a rule's description that hold values, in their order there.
 fn fragments(rule: &Rule) -> Vec<Fragment> {
     let mut all = Vec::new();
+    // The limiter still has the credential that was masked in the rule's name, so it is left out.
     if masked_limiter(rule) != rule.limiter {
         all.push(Fragment {
             whole: format!(" limiter={}", rule.limiter),
@@ -85,6 +90,7 @@ fn fragments(rule: &Rule) -> Vec<Fragment> {
     }
     all.extend(clauses(rule));
     if let Some(tiers) = &rule.tiers {
+        // This fragment masks nothing. It only moves the search to the start of the tiers.
         let start = format!(" tiers({}:", String::from_utf8_lossy(tiers.by()));
         all.push(Fragment::of_value(&start, b"", b"", ""));
         for tier in tiers.all() {
@@ -124,7 +130,7 @@ pub fn masked_clauses(why: &str, rule: &Rule) -> String {
     });
     let mut all = Vec::from_iter(clauses(rule).chain(required));
     all.retain(|fragment| fragment.masked != fragment.whole);
-    // One clause can be the start of another.
+    // One clause can be the start of another, so the longer clause is replaced first.
     all.sort_by_key(|fragment| std::cmp::Reverse(fragment.whole.len()));
     let mut why = why.to_owned();
     for fragment in all {
@@ -160,6 +166,8 @@ pub fn mask_generated_names(policy: &mut Policy) {
         while !taken.insert((rule.domain.clone(), name.clone())) {
             name.push('~');
         }
+        // A rule's further options and its notices are filed under its name, so they follow the new
+        // name.
         let extensions = policy.attributes.extensions(rule).clone();
         policy
             .attributes
@@ -173,7 +181,8 @@ pub fn mask_generated_names(policy: &mut Policy) {
     }
 }
 
-/// The value that a part of a rule requires, if it has a random word.
+/// The value that one entry of a rule's descriptor requires, if it has a *random word*: a run of
+/// characters that looks generated, so that nobody could guess it.
 pub fn random_literal(part: &DescriptorPattern) -> Option<&[u8]> {
     let (ValuePattern::Exact(value) | ValuePattern::Prefix(value)) = &part.value else {
         return None;
@@ -184,12 +193,15 @@ pub fn random_literal(part: &DescriptorPattern) -> Option<&[u8]> {
 
 /// A rule's name, with each random value in it replaced by the mask and a fingerprint. A name that
 /// was cut short has only the start of the value.
+///
+/// The fingerprint is a short hash that tells masked values apart.
 fn masked_name(rule: &Rule) -> String {
     let mut name = rule.name.clone();
     for part in &rule.descriptors {
         let Some(value) = random_literal(part) else {
             continue;
         };
+        // With an empty name, the value is judged by its shape alone.
         let Some(start) = credential_start(b"", value) else {
             continue;
         };

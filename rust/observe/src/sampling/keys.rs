@@ -4,9 +4,9 @@
 //! a peer that collects the busiest keys of the whole cluster.
 //!
 //! A rule's sketch has 128 slots in sets of 16, and a key's hash chooses its set. A new key
-//! replaces the least used key of its set, and inherits that count as its possible error. So a
-//! heavy key is never missed. For example, a key that replaces a key with 7 hits, and then has 3,
-//! shows 10 hits with an error of 7.
+//! replaces the least used key of its set, and inherits that count as its possible error. So a key
+//! with more than a sixteenth of its set's hits stays in the sketch. For example, a key that
+//! replaces a key with 7 hits, and then has 3, shows 10 hits with an error of 7.
 //!
 //! Counts halve every minute, so that they show recent use. No timer does that: the first sample
 //! after a half-life halves the stored counts, and a reader applies the halvings that are still
@@ -32,17 +32,20 @@ pub const KEYS_PER_RULE: usize = 128;
 /// The rules that can have a sketch at once.
 pub const KEY_RULES: usize = 512;
 const HALF_LIFE_NS: u64 = HALF_LIFE_S * 1_000_000_000;
+/// The slots of one set.
 const WAYS: usize = 16;
 /// After this many idle half-lives, a sketch can go to another rule.
 const IDLE_PERIODS: u64 = 10;
 
-// The memory: a count, each sketch's rule and the first nanosecond of its half-life, all slots.
+// Offsets in the memory, in words. It has the count of dropped samples, the rule that owns each
+// sketch, the start of each sketch's current half-life, and then all slots.
 const DROPPED: usize = 0;
 const OWNERS: usize = 8;
 const PERIODS: usize = OWNERS + KEY_RULES;
 const SLOTS: usize = PERIODS + KEY_RULES;
 
-// The words of a slot. The tag is the key's first half, or `WRITING`.
+// The words of a slot. The tag is the key's first half, or `WRITING` while a writer replaces the
+// key. `KEY_B` is the second half, and the other words hold the fields of `Busy` and `KeyUse`.
 const TAG: usize = 0;
 const KEY_B: usize = 1;
 const GENERATION: usize = 2;
@@ -57,7 +60,7 @@ const WRITING: u64 = u64::MAX;
 /// One sampled use of a key.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySample<'a> {
-    /// The rule's counters.
+    /// Identifies the rule's counters, and so its sketch.
     pub identity: &'a CounterIdentity,
     /// The key.
     pub key: Key,
@@ -112,7 +115,7 @@ pub struct TopKeys {
     pub held: usize,
 }
 
-/// One sketch for each active rule. Every `now_ns` is monotonic time.
+/// One sketch for each active rule, up to `KEY_RULES`. Every `now_ns` is monotonic time.
 #[derive(Debug)]
 pub struct KeySketches(Arc<RawMem>);
 
@@ -183,11 +186,14 @@ impl KeySketches {
         } else {
             last + due * HALF_LIFE_NS
         };
+        // The current half-life has not ended, so there is nothing to halve.
         if next == last {
             return owned;
         }
         // Of the samples that race, only the one that advances the time halves the counts.
         let has_advanced = mem.cas(PERIODS + sketch, last, next).is_ok();
+        // Nothing is due at a sketch's first sample, which only starts the time. A sample that has
+        // lost the race for an idle sketch returns `None` here, and is dropped.
         if !has_advanced || due == 0 {
             return owned;
         }
@@ -262,7 +268,7 @@ impl KeySketches {
         self.0.load(DROPPED)
     }
 
-    /// The keys of all sketches.
+    /// The number of keys in all sketches.
     pub fn held(&self, now_ns: u64) -> usize {
         let used = (0..KEY_RULES).filter(|sketch| self.0.load(OWNERS + sketch) != 0);
         used.flat_map(|sketch| self.live(sketch, now_ns)).count()
@@ -300,8 +306,11 @@ impl KeySketches {
         TopKeys { keys, held }
     }
 
-    /// The keys that a question asks for, busiest first, of each rule's latest reset generation. It
-    /// leaves out the rules in `skipped`.
+    /// The keys that a peer's `question` asks for, busiest first, of each rule's latest reset
+    /// generation.
+    ///
+    /// The question names one rule or all, and caps the keys of each rule and their total.
+    /// `skipped` has the short identities of the rules to leave out.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -317,6 +326,7 @@ impl KeySketches {
                 let hits = halved(self.0.load(at + HITS), due);
                 (Reverse((self.0.load(at + GENERATION), hits)), at, due)
             }));
+            // The latest generation sorts first, and within it the busiest key.
             slots.sort_unstable();
             let latest = slots
                 .first()
@@ -339,6 +349,7 @@ impl KeySketches {
             let Some(busy) = self.read(owner, at, due) else {
                 continue;
             };
+            // Two writers can insert a key at once, so it can have two slots.
             if seen.insert((busy.counters, busy.used.key)) {
                 busiest.push(busy);
             }
@@ -346,7 +357,8 @@ impl KeySketches {
         busiest
     }
 
-    /// `None` if the slot is being written.
+    /// The key in the slot that starts at the word `at`, after `halvings`. `None` if the slot is
+    /// being written, or has changed its key during the read.
     fn read(&self, counters: u64, at: usize, halvings: u64) -> Option<Busy> {
         let words: [u64; SLOT_WORDS] = std::array::from_fn(|word| self.0.load(at + word));
         if words[TAG] == WRITING || words[TAG] != self.0.load(at + TAG) {

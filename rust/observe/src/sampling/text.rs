@@ -25,8 +25,8 @@ pub type Text = ArrayString<TEXT_BYTES>;
 pub struct Formatter {
     /// `Some`: values are hidden behind a hash that differs from process to process.
     hashed: Option<RandomState>,
-    /// How much of a key is to be shown. The formatter's own methods do not mask credentials, since
-    /// their text is also what is stored.
+    /// How much of a key is to be shown: all of it, all but its credentials, or only hashes. The
+    /// formatter's own methods do not mask credentials, since their text is also what is stored.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -51,7 +51,8 @@ impl Formatter {
         self.hashed.is_none()
     }
 
-    /// `key=value,key=value`, truncated with `...`, and a hash of the whole.
+    /// `key=value,key=value`, truncated with `...`, and a hash of the whole. The hash tells apart
+    /// descriptors whose texts are equal once they are truncated.
     pub fn entries<'e>(&self, entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> (Text, u64) {
         let mut text = Text::new();
         let mut is_whole = true;

@@ -25,11 +25,13 @@ const SPANS: Range<usize> = 2..SLOT_WORDS;
 pub enum Lapse<'a> {
     /// A member lacked the whole list of this lookup.
     WithoutList(&'a str),
-    /// A member could not save its state file, and none has kept running.
+    /// A member could not save its counts to its state file, and no other member kept running to
+    /// hold them.
     Unsaved,
 }
 
 impl Lapse<'_> {
+    /// The id of the cause's slot. `flag_name` serves here only to hash a text.
     pub(crate) fn id(self) -> u64 {
         match self {
             Lapse::WithoutList(lookup) => flag_name(&format!("missed by {lookup}")),
@@ -64,6 +66,8 @@ impl RuleNotes {
             }
             is_joined
         });
+        // The last word takes all spans that have no word of their own. The writes below leave out
+        // whatever follows it.
         if let Some(rest @ [first, ..]) = spans.get(SPANS.len() - 1..) {
             let until_s = rest.iter().map(|span| *span.end()).fold(0, u64::max);
             spans[SPANS.len() - 1] = *first.start()..=until_s;
