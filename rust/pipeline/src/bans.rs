@@ -2,6 +2,9 @@
 //!
 //! A decision works on a `Batch`, which has one `Check` for each rule that applies to a request.
 //! Bans are kept apart from the counters, in the member's `DeniedKeys`, and gossip replicates them.
+//! A check's `standing` says whether something overrides its counter, and is `Closed` under a limit
+//! of 0. A *passive* check (a refund, or a charge after the response) cannot deny, so bans ignore
+//! it.
 //!
 //! A rule with `ban` shuts a key out for a while once its limit has denied it often enough:
 //!
@@ -44,14 +47,15 @@ pub enum BanState {
     Began,
     /// An earlier request or an operator has banned the key.
     Banned,
-    /// There was no memory for a ban.
+    /// There was no memory for a strike or a ban. The limit still denies the request.
     Dropped,
 }
 
 /// The ban options of a check's rule.
 #[derive(Clone, Copy, Debug)]
 pub struct Ban {
-    /// Names the rule's counters and their reset generation. A ban is for one key within a scope.
+    /// Names the rule's counters and their reset generation. A ban is for one key within a scope,
+    /// so a reset of the whole rule, which raises the generation, leaves its bans behind.
     pub scope: Scope,
     /// The length of a ban.
     pub seconds: u32,
@@ -60,7 +64,7 @@ pub struct Ban {
 }
 
 impl Ban {
-    /// The result for [`Store::ban`].
+    /// The result for [`Store::ban`]; `None` if the rule has no `ban`.
     pub fn of(rules: &impl Rules, check: &Check) -> Option<Ban> {
         let table = rules.table();
         let rule = check.rule;
@@ -82,7 +86,8 @@ impl Check {
         matches!(self.standing, Standing::Banned { .. })
     }
 
-    /// Whether its denials are only reported.
+    /// Whether its denials are only reported: by its rule's mode, or by the adapter's own dry run
+    /// (`is_trial`).
     #[doc(hidden)]
     #[inline]
     pub fn is_dry_run(&self) -> bool {
@@ -96,7 +101,8 @@ impl Check {
     }
 
     /// The end of the manual ban of its key or of its client, whichever is later. `None` under a
-    /// limit of 0, which has no end.
+    /// limit of 0, which has no end. It is `now_ms` if the ban has ended since the check was
+    /// marked.
     fn banned_until_ms(&self, store: &impl Store, now_ms: u64) -> Option<u64> {
         let keys = store.counters(self.zone)?.denied_keys()?;
         if self.standing == Standing::Closed {
@@ -110,7 +116,8 @@ impl Check {
     }
 
     /// Where its bans are kept, and its rule's options. `None` if it cannot be banned. Dry runs and
-    /// local rules have scopes of their own, so their bans block nothing elsewhere.
+    /// rules that are not replicated have scopes of their own, so their bans block nothing
+    /// elsewhere.
     fn ban_in<'s>(&self, store: &'s impl Store) -> Option<(&'s DeniedKeys, Ban)> {
         let can_overflow = matches!(self.mode, Mode::Enforce | Mode::DryRun) && !self.is_passive();
         if self.ban == BanState::Off || !can_overflow {
@@ -134,12 +141,14 @@ struct BannedCheck {
 }
 
 impl Batch {
-    /// Finds the banned keys, and whether any of them denies the request.
+    /// Finds the banned keys, and whether any of them denies the request. A ban under a dry run is
+    /// listed, but denies nothing.
     pub(super) fn find_bans(&mut self, store: &impl Store, now_ns: u64) -> (Banned, bool) {
         let now_ms = now_ns / MS_NS;
         let mut banned = Banned::default();
         let mut denies = false;
         for (position, check) in self.checks.iter_mut().enumerate() {
+            // A manual ban or a limit of 0 applies even under a rule without `ban`.
             if check.is_refused() && !check.is_passive() {
                 let until_ms = check.banned_until_ms(store, now_ms);
                 check.ban = match until_ms {
@@ -184,6 +193,7 @@ impl Batch {
             // Quota that is only granted or reserved may come back unused, so only charged hits put
             // a key over a rate. `HELD_WAIT_NS` marks a denial that reservations alone have caused.
             let is_over = match check.meter.holds {
+                // A concurrency limit has no charged hits, so every denial of a slot counts.
                 Holds::Slot => is_denied || is_denied_by_owner(rulings, position),
                 Holds::Reservation => is_denied && verdict.retry_after_ns != HELD_WAIT_NS,
                 Holds::Nothing => is_denied && !verdict.reading.is_share_used_up(),
@@ -232,6 +242,7 @@ impl Banned {
     pub(super) fn apply(&self, charges: &mut [Charge], now_ns: u64) {
         for &BannedCheck { position, until_ms } in &self.0 {
             let found = charges[position].verdict;
+            // These two values stay under a limit of 0, whose client is told to wait a minute.
             let mut limit = 0;
             let mut reset_ns = CLOSED_WAIT_NS;
             if let Some(until_ms) = until_ms {
@@ -248,6 +259,7 @@ impl Banned {
                 reset_ns,
             };
             charges[position].verdict = Verdict::denied(reading, reset_ns);
+            // The key is denied even if its counter could not be read.
             charges[position].fail_open = None;
         }
     }

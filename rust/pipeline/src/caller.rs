@@ -47,12 +47,14 @@ impl Hops {
 /// their last bits.
 #[derive(Debug, Default)]
 pub struct Caller {
+    /// This field and the next two are described at the methods of the same names.
     client: Option<Network>,
     hops: Hops,
     ignored: Hops,
-    /// Whether a header has the client's address.
+    /// Whether a forwarded header has the client's address.
     is_named: bool,
-    /// Whether the headers have someone else before it.
+    /// Whether the headers show another caller behind the client: earlier in a list, or in a header
+    /// that a CDN has set.
     is_preceded: bool,
 }
 
@@ -92,7 +94,8 @@ impl Caller {
         }
     }
 
-    /// Follows each address of a forwarded list. One that starts with `unknown` has only proxies.
+    /// Follows each address of a forwarded list. A list that starts with `unknown` names only
+    /// proxies, so none of its addresses becomes the client.
     pub fn follow_list(&mut self, list: &[u8]) {
         let has_client = starts_with_address(list);
         for hop in hops_in(list) {
@@ -104,7 +107,9 @@ impl Caller {
         }
     }
 
-    /// Follows the forwarded addresses in a rule's key, unless some address is followed already.
+    /// Follows the forwarded addresses in a rule's key, unless some address is followed already. If
+    /// a rule counts by a header such as `X-Forwarded-For`, and the policy derives no client
+    /// address, bans are looked up under those addresses.
     pub fn follow_key(&mut self, descriptor: Descriptor<'_>, table: &RuleTable, rule: RuleIdx) {
         if !self.is_unknown() || !counts_by_forwarded(table, rule) {
             return;
@@ -179,7 +184,9 @@ impl Caller {
     }
 }
 
-/// The network that `client` stands for, if it is `hop` with zeros at its end.
+/// The network that `client` stands for, if it is `hop` with zeros at its end. For example, the
+/// client 192.0.2.0 and the hop 192.0.2.77 give 192.0.2.0/24. `None` if the client is already a
+/// network rather than one address.
 fn as_mask_of(client: Network, hop: Network) -> Option<Network> {
     if hop == client || client != client.first().into() {
         return None;

@@ -13,6 +13,10 @@
 //! *ruling* from the member that owns an exact key, or are *metered*: they involve concurrency
 //! slots, reserved estimates, refunds or very large limits. The modules `scaled` and `metered` turn
 //! them into plain charges, and then call back into `peek` and `in_two_passes` here.
+//!
+//! A check is *passive* if it cannot deny: it is a refund, or is charged after the response. To
+//! *peek* is to get a verdict without recording hits. A check that *fails open* is admitted without
+//! being counted.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +35,8 @@ use super::{Batch, Check, Finding, Store, Summary, scaled, waits};
 
 impl Check {
     /// Whether it is denied because its hits exceed the 32 bits of a counter. Its charge saturates
-    /// at `u32::MAX`, so the table alone might admit it.
+    /// at `u32::MAX`, so the table alone might admit it. A rule that counts in larger units, or
+    /// whose limit is beyond 32 bits too, can take such hits.
     #[inline]
     fn is_impossible(&self) -> bool {
         let most = u64::from(u32::MAX);
@@ -55,9 +60,14 @@ impl Check {
             Mode::Enforce | Mode::DenyAll if self.is_passive() => Mode::DryRun,
             mode => mode,
         };
+        // A `paced` rule normally keeps each member to a share of the limit. That is not needed
+        // when the key's owner grants the quota (`is_exact`). The last argument of `new` is an
+        // unused tag.
         let mut charge =
             Charge::new(self.index, self.key, hits, mode, 0).ignoring_shares(self.is_exact);
         charge.limit = self.limit;
+        // A slot is counted in another table, and a `Read` check after the response. A dry run that
+        // its queue would have turned away must add no debt.
         if self.meter.holds == Holds::Slot || self.counted == Counted::Read || self.is_turned_away {
             charge.peeking()
         } else if let Some(overdraft) = self.overdraft {
@@ -72,7 +82,7 @@ impl Check {
 struct Route {
     /// One table call can decide them all.
     one_call: bool,
-    /// Some token bucket is shared with release 0.1.
+    /// Some token bucket is shared with release 0.1, so its hits are also exported; see `prepare`.
     upgrading: bool,
 }
 
@@ -86,6 +96,7 @@ pub struct Charged {
 }
 
 impl Charged {
+    /// The outcome of the fast path, `Batch::run`, which never takes a bucket of release 0.1.
     #[inline(always)]
     pub(crate) fn in_one_call(denied: bool, now_ns: u64) -> Charged {
         Charged {
@@ -117,7 +128,7 @@ impl Batch {
         self.report(store, charged, record)
     }
 
-    /// The first half of [`Batch::decide`].
+    /// The first half of [`Batch::decide`]: charges the counters, and sets each verdict.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -135,6 +146,8 @@ impl Batch {
             Some(_) => self.decide_slowly(store, now_ns),
         };
         if denied {
+            // A denial that no wait can end, as of a cost above the limit, gets a long
+            // `Retry-After`.
             waits::extend_hopeless(&self.checks, &mut self.charges);
         }
         Charged {
@@ -144,7 +157,7 @@ impl Batch {
         }
     }
 
-    /// The second half of [`Batch::decide`].
+    /// The second half of [`Batch::decide`]: passes each finding to `record`, and summarises them.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -189,8 +202,8 @@ impl Batch {
             let action = Action::Decide { refused, slots };
             scaled::run(store, checks, charges, action, now_ns)
         });
-        // Strikes go by the local verdicts, so they come before the owners' verdicts replace those.
-        // Bans are applied last, since they override both.
+        // Strikes (denials that count towards a ban) go by the local verdicts, so they come before
+        // the owners' verdicts replace those. Bans are applied last, since they override both.
         self.strike(store, &rulings, &mut banned, now_ns);
         overrule(&rulings, &self.checks, &mut self.charges, denied);
         banned.apply(&mut self.charges, now_ns);
@@ -203,6 +216,7 @@ impl Batch {
         self.preview_with(store, Sight::All, now_ns)
     }
 
+    /// As `preview`, where `sight` says whose slots count: none, this member's, or those of all.
     pub(super) fn preview_with(
         &mut self,
         store: &impl Store,
@@ -247,6 +261,8 @@ impl Batch {
                 table.prefetch_key(check.index, check.key); // so that their cache misses overlap
             }
             if let (Some(table), Some(keys)) = (table, table.and_then(Table::denied_keys)) {
+                // Two cheap tests rule out most checks: whether any network is banned or exempt,
+                // and whether this key may be.
                 if keys.has_clients() || keys.may_be_manual(check.key) {
                     check.follow_manual(store, table, &mut client, now_ns);
                 }
@@ -311,7 +327,8 @@ fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -
 /// Decides or previews checks of distinct counters, and returns whether they are denied.
 type Pass<'p> = dyn FnMut(&[Check], &mut [Charge]) -> bool + 'p;
 
-/// Equal for the checks whose hits are summed.
+/// Equal for the checks whose hits are summed: those of one rule and key, with the same limit, that
+/// are charged in the same way.
 pub(super) fn counter_of(check: &Check) -> impl Ord + use<> {
     let counted = check.counted as u8;
     (
@@ -367,6 +384,7 @@ pub(super) fn peek(
         in_zone(store, check.zone, &mut probe, now_ns);
         charge.verdict = probe[0].verdict;
         charge.fail_open = probe[0].fail_open;
+        // The table has seen only the saturated hits, which may have fitted.
         if check.is_impossible() {
             charge.verdict = Verdict::denied(charge.verdict.reading, charge.verdict.retry_after_ns);
         }

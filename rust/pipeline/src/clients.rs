@@ -1,9 +1,10 @@
 //! Finds a request's client address among its entries, and whether an operator has banned or
 //! exempted its network.
 //!
-//! A request's *entries* are the names and values of its descriptors. While any network has a
-//! manual ban or exemption, an adapter calls `Client::among` to look the request up in
-//! `DeniedKeys`, where those are stored. The decision then denies or spares the request's checks.
+//! A request's *entries* are the names and values of its descriptors, which are the lists that
+//! rules match. While any network has a manual ban or exemption, an adapter calls `Client::among`
+//! to look the request up in `DeniedKeys`, where those are stored. The decision then denies or
+//! spares the request's checks.
 //!
 //! The client comes from the first of these sources that gives an address:
 //!
@@ -36,7 +37,8 @@ pub struct Client {
     pub address: IpAddr,
     /// The ban or exemption, with its end and the prefix length of its network.
     pub hold: Hold,
-    /// Whether the address is from an entry that the client itself may have chosen.
+    /// Whether the address is from an entry that the client itself may have chosen. Its exemption
+    /// then lifts only the rules that count by an address.
     pub is_presumed: bool,
 }
 
@@ -96,6 +98,7 @@ impl Client {
             Some(hold) => exempt = Some((network.first(), hold)),
             None => is_any_ordinary = true,
         });
+        // An *ordinary* address is neither banned nor exempt, and cancels any exemption.
         let (address, hold) = if is_any_ordinary {
             banned?
         } else {
@@ -126,6 +129,7 @@ pub(super) fn each_address<'e>(
         }
     }
     for wanted in ADDRESS_NAMES.map(str::as_bytes) {
+        // Once a source has given an address, the later sources are not visited.
         has_found = has_found || each_named(descriptors.clone(), |name| name == wanted, visit);
     }
     !has_found && each_named(descriptors, may_name_client, visit)
@@ -155,7 +159,7 @@ fn each_named<'e>(
     has_found
 }
 
-/// An address in `host` is the server's.
+/// Whether an address in an entry of this name may be the client's. One in `host` is the server's.
 fn may_name_client(name: &[u8]) -> bool {
     name != b"host"
 }
@@ -208,7 +212,7 @@ fn ends_in(name: &[u8], ends: &[&[u8]]) -> bool {
     })
 }
 
-/// Whether a rule counts by a forwarded address that the policy does not derive.
+/// Whether a rule's key has a forwarded header, in a policy without a `client_address` attribute.
 pub fn counts_by_forwarded(table: &RuleTable, rule: RuleIdx) -> bool {
     let mut parts = table
         .rule(rule)

@@ -31,7 +31,8 @@ pub struct Descriptor<'e>(pub &'e [Entry<'e>]);
 pub struct Lookup<'e> {
     table: &'e RuleTable,
     descriptor: Descriptor<'e>,
-    /// See [`Descriptor::with_attributes_of`].
+    /// Whether this is a real request rather than an explanation. See
+    /// [`Descriptor::with_attributes_of`].
     is_counted: bool,
 }
 
@@ -64,6 +65,7 @@ impl<'e> Descriptor<'e> {
     pub fn entries(self) -> Entries<'e> {
         Entries {
             entries: self.0,
+            // `path` may still have its query, which conditions must ignore.
             has_query: true,
         }
     }
@@ -79,8 +81,9 @@ impl<'e> Descriptor<'e> {
     }
 
     /// The same, where `is_counted` says that the values decide what a real request is charged,
-    /// rather than an explanation. A lookup list that is missing or stale then records that a
-    /// request has depended on it. spec: use-14
+    /// rather than an explanation. A lookup list (such as customers and their plans) that is
+    /// missing or stale then records that a request has depended on it, so that a usage export can
+    /// say that it may lack hits. spec: use-14
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -99,7 +102,8 @@ impl<'e> Descriptor<'e> {
         Resolver::with(table.attributes(), &lookup, f)
     }
 
-    /// Calls `f` with the entries that make up the key of `rule`.
+    /// Calls `f` with the entries that make up the key of `rule`. That is the whole descriptor,
+    /// except that a `match: request` rule picks the attributes which it counts by.
     pub fn with_key<T>(
         self,
         table: &RuleTable,

@@ -15,6 +15,17 @@
 //!
 //! [`crate::lifecycle`] takes these steps in order. A check that is *seated* has already got its
 //! slot through a queue, and a check that is *queued* waits for quota instead of being denied.
+//!
+//! A claim's `Hold` says how long its grant keeps the hits from other requests:
+//!
+//! - `Decision`: until the request is decided, or `Slot`: until it has taken its slot.
+//! - `Response`: until this member sees the response, or `Report`: until a caller reports the
+//!   response to any member.
+//! - `Confirm` asks no owner. This member judges the claim, once its peers have confirmed which
+//!   slots they hold.
+//!
+//! A *preview* finds the verdicts without charging. A `Sight` says whose slots it counts: none,
+//! this member's own, or those of all members.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +51,8 @@ impl Check {
         self.mode == Mode::Enforce && !self.is_passive()
     }
 
-    /// Whether its key's owner is asked.
+    /// Whether its key's owner is asked. A check without hits only reads, and needs no grant,
+    /// unless it is a reservation.
     pub(super) fn asks(&self) -> bool {
         let reserves = self.meter.holds == Holds::Reservation;
         self.is_exact && !self.is_seated && self.is_enforced() && (self.hits > 0 || reserves)
@@ -55,8 +67,8 @@ impl Check {
         let Some(slots) = store.slots() else {
             return false;
         };
-        // A token bucket with tiers has one row for each rate, and holds slots under that row's
-        // key.
+        // A token bucket with tiers has one row for each rate (`Plans` finds it), and holds slots
+        // under that row's key.
         let key = Plans::of(store, self, now_ns).map_or(self.key, |plans| plans.row());
         let in_use = slots.read(Check { key, ..*self }.slot_id(store));
         let unsure = match sure {
@@ -71,7 +83,8 @@ impl Check {
             || in_use.own + in_use.remote + hits_with(checks, self) > self.full_limit
     }
 
-    /// The counter, if a claim can be made on it.
+    /// The counter, if a claim can be made on it: that of an exact rule, or of any rule with slots
+    /// or reservations, whose peers may have to confirm them.
     pub(super) fn counter(&self, names: Names<'_>) -> Option<Counter> {
         match names(self) {
             Some(name) => Some((name, self.key)),
@@ -89,6 +102,7 @@ impl Check {
 
 /// What a check asks of the owner of one row, in that row's units.
 pub(super) struct Ask {
+    /// The key of the row in the counter table.
     pub(super) row: Key,
     pub(super) hits: u32,
     pub(super) limit: u32,
@@ -112,10 +126,13 @@ impl Finding<'_> {
         if let Some(plans) = Plans::of(store, check, now_ns) {
             ask.row = plans.row();
         } else if let Some(table) = store.counters(check.zone) {
+            // A key that has outgrown its ordinary row is charged in a coarse row, but its slots
+            // stay under the ordinary row's key.
             let tally = match check.tally(table, now_ns) {
                 Tally::Coarse if is_for_slots => Tally::Ordinary,
                 tally => tally,
             };
+            // The hits in the key's other rows. Without any, only a coarse row changes the claim.
             let beside = check.hits_beside(tally, table, now_ns);
             if beside > 0 || tally == Tally::Coarse {
                 let unit = u64::from(tally.unit(check.meter.unit));
@@ -128,7 +145,7 @@ impl Finding<'_> {
         ask
     }
 
-    /// The limit in its claim.
+    /// The limit in its claim, in the counter's units.
     pub(super) fn claimed_limit(self) -> u32 {
         match (self.check.full_limit(), self.check.limit) {
             (Some(_), _) => self.check.limit_in_units(),
@@ -159,6 +176,10 @@ impl Batch {
     /// unconfirmed slots would deny. There are none if the request is denied regardless at
     /// `now_ns`; it is then decided at once, at that time. Checks that are charged after the
     /// response are held as `until` says.
+    ///
+    /// All members sort claims alike, so that no requests wait for each other in a cycle. A check
+    /// that has failed open has no counter to claim. A claim is for at least one hit, even if its
+    /// reservation's estimate is 0.
     pub fn claims(
         &mut self,
         names: Names<'_>,
@@ -254,6 +275,10 @@ impl Batch {
 }
 
 /// Writes the owners' verdicts and readings over the local ones. `denied` is the request's outcome.
+///
+/// The local verdict stays in the cases that are not listed, as when the owner has not answered, or
+/// when a check without a queue is denied locally too. A seated check takes its queue's whole
+/// denial, since its local verdict always allows.
 pub(super) fn overrule(
     rulings: &[(usize, Ruling)],
     checks: &[Check],
@@ -335,7 +360,8 @@ pub fn ending(counter: Counter, names: Names<'_>, summary: &Summary<'_>, now_ns:
 }
 
 /// What the decision of a request at `now_ns` does with each claim, by index. Claims that are held
-/// until the response are left out; [`ending`] gives theirs after the late charge.
+/// until the response are left out; [`ending`] gives theirs after the late charge. A claim that
+/// waits for a caller's report ends as `Running`. A denied request ends all its claims now.
 pub fn endings<'e>(
     rulings: &'e [(Claim, Ruling)],
     names: Names<'e>,
@@ -357,7 +383,7 @@ pub enum Waited {
     Granted,
     /// One was denied.
     Denied,
-    /// One was decided locally, and none denied.
+    /// One was decided from local counts, for this reason, and none was denied.
     Local(Lapse),
 }
 

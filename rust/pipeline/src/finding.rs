@@ -7,6 +7,9 @@
 //!
 //! Adapters get both types from a decision or a preview. A check that *fails open* was admitted
 //! without being counted, for example because the table was full.
+//!
+//! A check's `standing` says whether something overrides its counter: a limit of 0 (`Closed`), or
+//! an operator's ban or exemption. A *dry run* is counted, but only reports its denials.
 
 use std::cmp::Reverse;
 
@@ -75,6 +78,7 @@ impl<'b> Finding<'b> {
         let saturated = self.charge.verdict.reading.limit.into();
         match self.check.standing {
             Standing::Closed | Standing::Banned { has_limit: false } => 0,
+            // An exempt key's reading has `u32::MAX` for its limit, in place of the rule's.
             Standing::Exempt => saturated,
             _ => self.check.full_limit().unwrap_or(saturated),
         }
@@ -83,12 +87,14 @@ impl<'b> Finding<'b> {
     /// How much this finding gives the gossip thread to replicate, which decides whether to wake
     /// it.
     ///
-    /// That is [`Finding::recorded_hits`], or the weight of the slot or reservation that the check
-    /// holds. A new ban weighs one hit, so that peers learn of it soon.
+    /// That is [`Finding::recorded_hits`], or the weight of what the check holds while its request
+    /// runs: a concurrency slot, or the reservation of an estimated cost. A new ban weighs one hit,
+    /// so that peers learn of it soon.
     #[doc(hidden)]
     #[inline]
     pub fn weight(self, denied: bool) -> u32 {
         if !denied && self.check.holds() {
+            // A token bucket with tiers weighs `scale` for each hit, so this converts back to hits.
             self.check.weight() / self.check.scale.max(1)
         } else if denied && self.check.ban == BanState::Began {
             1
@@ -97,7 +103,8 @@ impl<'b> Finding<'b> {
         }
     }
 
-    /// Whether it is a refund of more than could be given back.
+    /// Whether it is a refund of more than could be given back. A refund never denies, so its
+    /// verdict's `Denied` is used to say this.
     #[doc(hidden)]
     #[inline]
     pub fn is_short_refund(self) -> bool {
@@ -111,6 +118,7 @@ impl<'b> Finding<'b> {
         let (Some(bucket), Said::Allowed) = (plan.as_bucket(), self.said()) else {
             return 0;
         };
+        // The request waits until the bucket's debt has drained to `undelayed` hits, plus its own.
         // The reading includes this request, unless it is charged after the response.
         let own = u32::from(self.check.counted == Counted::Now);
         bucket.drain_ns(&self.charge.verdict.reading, undelayed.saturating_add(own))
@@ -126,6 +134,7 @@ impl<'b> Finding<'b> {
         // `is_near` takes a limit of 32 bits, so both figures are divided alike. A limit of 2^33
         // has a divisor of 5, which brings it below 2^31.
         let divisor = (self.check.full_limit >> 31) + 1;
+        // An exempt key has no limit to be near.
         let is_limited = self.check.standing != Standing::Exempt;
         is_limited
             && is_near(
@@ -222,8 +231,9 @@ pub struct Summary<'b> {
     pub enforced: Option<Finding<'b>>,
     /// The first dry run that would have denied the request.
     pub would_deny: Option<Finding<'b>>,
-    /// Whether it is denied because all its quotas (see [`crate::ReferenceMode`]) are used up.
-    /// Unlike other denials, this one does not keep the hits from being charged.
+    /// Whether it is denied because all its *quotas* are used up. Those are envoyproxy/ratelimit's
+    /// rules in `quota_mode`, which deny only together; see [`crate::ReferenceMode`]. Unlike other
+    /// denials, this one does not keep the hits from being charged.
     pub denied_by_quotas: bool,
     /// The tightest dry run that has allowed the request.
     dry_run: Option<Finding<'b>>,
@@ -261,11 +271,13 @@ impl<'b> Summary<'b> {
             Mode::Enforce | Mode::DenyAll => {
                 self.enforced = Some(finding.or_tighter(self.enforced))
             }
+            // An exempt key is charged as a dry run only so that it goes on being counted.
             Mode::DryRun if finding.check.standing == Standing::Exempt => {}
             Mode::DryRun if finding.said() == Said::Allowed => {
                 self.dry_run = Some(finding.or_tighter(self.dry_run));
             }
             Mode::DryRun => self.would_deny = self.would_deny.or(Some(finding)),
+            // These count nothing, so they have no reading to report.
             Mode::Unlimited | Mode::Disabled => {}
         }
     }

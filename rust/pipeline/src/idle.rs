@@ -11,6 +11,9 @@
 //! resting driver still polls 250 ms after the last request and then every second, or every 50 ms
 //! with exact rules or concurrency slots. It also polls when a datagram arrives or a timer is due.
 //!
+//! A `Sleep` is the driver's ordinary schedule: the time of its next poll, the time until which it
+//! sleeps, and whether a request can wake it.
+//!
 //! A member reports a bound on over-admission, which grows when its driver stalls. A rest does not
 //! count as a stall, since no hits wait during it. Any time from the request that ends it to the
 //! driver's next poll does.
@@ -42,7 +45,8 @@ const QUIET: u64 = 1;
 const RESTING: u64 = 2;
 
 impl Allowance {
-    /// Whether an adapter in this process reports all its requests.
+    /// Whether an adapter in this process reports all its requests to this `Allowance`, which
+    /// counts the hits that may wait for the next poll.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -76,6 +80,8 @@ impl Idle {
     #[cold]
     #[inline(never)]
     fn activate(&self, now_ns: impl FnOnce() -> u64) -> bool {
+        // The time is stored before the state changes, so `Rest::end` finds it once it sees
+        // `ACTIVE`.
         if self.state.load(SeqCst) == RESTING {
             self.woken_ns.store(now_ns(), SeqCst);
         }
@@ -88,7 +94,8 @@ impl Idle {
 pub struct Rest {
     /// The last poll that followed a request.
     request_ns: u64,
-    /// When the wake-ups so far are paid for, at one per [`WAKE_EVERY_NS`].
+    /// A token bucket of wake-ups, kept as the time at which it is full again. Each wake-up moves
+    /// that time [`WAKE_EVERY_NS`] further.
     paid_ns: u64,
     /// The planned end of the current rest.
     until_ns: Option<u64>,
@@ -106,7 +113,7 @@ pub struct Plan {
 }
 
 impl Rest {
-    /// Call it before the table is read.
+    /// Notes that a poll begins. Call it before the table is read.
     pub fn start_poll(&mut self, idle: &Idle, now_ns: u64) {
         if idle.state.swap(QUIET, SeqCst) == ACTIVE {
             self.request_ns = now_ns;
@@ -129,13 +136,15 @@ impl Rest {
         }
         // `paid_ns` is a token bucket of wake-ups, and this says that it is empty.
         let is_busy = self.paid_ns > now_ns + WAKE_CREDIT_NS;
+        // A rest that ends no later than the ordinary sleep would save nothing.
         if is_busy || poll_ns <= sleep.poll_ns {
             return sleep;
         }
-        // A request has come since the poll began, and the poll may have missed its hits.
+        // If a request has come since the poll began, the poll may have missed its hits.
         if idle.state.compare_exchange(QUIET, RESTING, SeqCst, SeqCst) == Err(ACTIVE) {
             return sleep;
         }
+        // A timer ends the rest early, but even an overdue timer leaves the shortest sleep.
         let timer_ns = plan.deadline_ns.unwrap_or(u64::MAX);
         let until_ns = poll_ns.min(timer_ns.max(now_ns + POLL_MIN_NS));
         self.until_ns = Some(until_ns);

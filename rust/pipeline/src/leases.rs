@@ -17,9 +17,12 @@
 //! A member has at most 1,048,576 leases, and further requests hold nothing. Beyond 131,072 records
 //! it drops the oldest. [`LeaseBook`] is the bounded collection.
 //!
-//! The other items serve a lease that moves to a peer because its member stops. It travels as a
-//! `Transfer`, which has one `Part` (a rule's counter, a key and hits) for each slot or
+//! The other items serve a lease that moves to a peer because its member stops. The lease travels
+//! as a `Transfer`, which has one `Part` (a rule's counter, a key and hits) for each slot or
 //! reservation.
+//!
+//! A `Lifecycle` is the state of one request: what it holds, and what it has yet to be charged. A
+//! `Host` gives it the member's present rules and counters.
 // defines: slt-9
 
 use std::cell::RefCell;
@@ -80,14 +83,19 @@ pub fn charge_unmoved(
         moved.swap_remove(position);
         Some(0)
     };
+    // `false` says that an upstream has served the request, so a part without a cost pays its
+    // estimate.
     request.finish(host, cost_if_moved, false, charging);
 }
 
 impl Lease<Lifecycle> {
-    /// Whether none of a lease's rules counts here, so that its costs would vanish.
+    /// Whether none of a lease's rules counts here, so that its costs would vanish. The member then
+    /// refuses to take the lease over.
     pub fn is_foreign(transfer: &Transfer, host: &impl Host) -> bool {
         let counts = |part: &Part| {
             let check = host.catalog().check_of(part, 0);
+            // A rule that only spares this key, as by an unlimited tier, is still a rule that
+            // counts.
             check.is_some_and(|check| check.mode.counts() || standing_of(&check).is_some())
         };
         !transfer.parts.is_empty() && !transfer.parts.iter().any(counts)
@@ -124,7 +132,9 @@ pub struct LeaseBook<T> {
     records: BTreeSet<(u64, u64)>,
     /// The open leases under [`Custody::Adopted`].
     adopted: BTreeSet<u64>,
+    /// The most leases that have not expired. `has_room` refuses further ones.
     open_max: usize,
+    /// The most records that `expire` keeps.
     records_max: usize,
 }
 
@@ -183,6 +193,9 @@ impl<T> LeaseBook<T> {
 
     /// Makes the adopted leases [unreachable](Custody::Unreachable), and returns their number.
     /// `free` frees the slots of each.
+    ///
+    /// Call it while a peer of release 0.2 is up. A release through that peer would never arrive
+    /// here, and the slots would stay taken until the lease expires.
     pub fn free_adopted(&mut self, mut free: impl FnMut(u64, T) -> T) -> usize {
         let adopted = std::mem::take(&mut self.adopted);
         for &lease in &adopted {

@@ -109,7 +109,9 @@ pub trait Rules {
     fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
         (0, rule)
     }
-    /// Reports that a request's `limit_from` is no limit, so that the rule's own applies.
+    /// Reports that the attribute which a rule's `limit_from` names holds no valid limit, so that
+    /// the tier's or the rule's limit applies. It also reports a limit that the rule can only
+    /// approximate.
     #[doc(hidden)]
     fn report_invalid_limit(&self, _rule: RuleIdx, _error: &RuleError) {}
     /// Reports that a request has no number for an attribute of a rule's price.
@@ -117,7 +119,8 @@ pub trait Rules {
     /// Unstable.
     #[doc(hidden)]
     fn report_invalid_price(&self, _rule: RuleIdx, _attribute: &str) {}
-    /// The text from which nginx makes a rule's descriptor.
+    /// The text, such as `$remote_addr`, from which nginx makes one entry of a rule's descriptor.
+    /// It helps to order a request's queues.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -135,12 +138,13 @@ pub trait Store {
     /// The check's [`RuleTable::legacy_key`], under which members of release 0.1 count a token
     /// bucket. Called only during an upgrade from that release.
     fn legacy_key(&self, check: &Check) -> Option<Key>;
-    /// The slots in use. Checks that need them fail open if there are none.
+    /// The slots in use. Checks that need them fail open (are admitted uncounted) if there is no
+    /// such table.
     #[doc(hidden)]
     fn slots(&self) -> Option<&dyn Slots> {
         None
     }
-    /// Whether peers learn of a check's slots.
+    /// Whether a check's rule is replicated, so that peers learn of its slots and its bans.
     #[doc(hidden)]
     fn is_shared(&self, _check: &Check) -> bool {
         true
@@ -164,8 +168,9 @@ pub trait Store {
     fn client_in_key(&self, _check: &Check, _keys: &DeniedKeys, _now_ms: u64) -> Option<Client> {
         None
     }
-    /// Whether a check's key has an address. If the request's client is only presumed, and may thus
-    /// be forged, its exemption lifts only such checks.
+    /// Whether a check's key has an address. If the request's client is only *presumed*, from some
+    /// entry that looks like an address and may thus be forged, its exemption lifts only such
+    /// checks.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -203,10 +208,11 @@ pub struct Check {
     /// Not [`BanState::Off`] if its rule has `ban`. A decision sets the result.
     #[doc(hidden)]
     pub ban: BanState,
-    /// Set if it is charged as an enforced check, but the adapter only reports its denial.
+    /// Set if it is charged as an enforced check, but the adapter only reports its denial, as in
+    /// the dry run of an nginx directive. Unlike `Mode::DryRun`, it does not count past the limit.
     #[doc(hidden)]
     pub is_trial: bool,
-    /// Set if its rule has `notify`.
+    /// Set if its rule has `notify`, which raises an event when a key reaches a share of its limit.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -221,16 +227,20 @@ pub struct Check {
     is_queued: bool,
     /// Set if it is a dry run that its queue would have turned away, so that it adds no debt.
     is_turned_away: bool,
-    /// See [`Check::metered`].
+    /// How its rule measures requests: the hits in one unit of its counter, and what a request
+    /// holds. A *plain* meter counts single hits and holds nothing. See [`Check::metered`].
     meter: Meter,
-    /// The limit in hits if the rule has a meter that is not plain or a scale, and otherwise 0.
+    /// The limit in hits, which can exceed 32 bits. It is 0 for a plain check, whose limit the
+    /// table applies itself. It is set if the check has a scale, a meter that is not plain, or a
+    /// limit beyond 32 bits.
     full_limit: u64,
     /// A token bucket with tiers counts *parts* of its burst instead of hits. This is the parts
     /// that one hit takes at the request's rate; 0 in any other rule.
     scale: u32,
     /// Whether something overrides its counter, such as a limit of 0 or a manual ban.
     standing: Standing,
-    /// Whether its hits come from the adapter or from its rule's price.
+    /// Whether its hits come from the adapter, or from its rule's *price*, which computes them from
+    /// the request's attributes.
     priced: PricedBy,
 }
 
@@ -288,7 +298,7 @@ impl Check {
         &self.meter
     }
 
-    /// Its limit in hits, unless the meter is plain.
+    /// Its limit in hits; `None` for a plain check, whose limit the table applies itself.
     #[doc(hidden)]
     #[inline]
     pub fn full_limit(&self) -> Option<u64> {
@@ -347,7 +357,8 @@ pub struct Batch {
     /// This field and the next two are working memory of a selection, kept here so that a reused
     /// batch need not set it up again. This one has the flags that have been read.
     flags: KnownFlags,
-    /// The rules that the selected ones override, by `replaces` or `last`.
+    /// The rules that the selected ones override: by naming them in `replaces`, or by `last`, which
+    /// skips all later rules.
     aside: Aside,
     /// The cached first part of each rule's key hash.
     key_states: KeyStates,
@@ -372,7 +383,8 @@ impl Batch {
         self.key_states = KeyStates::with_room();
     }
 
-    /// Forgets what the life cycle of an earlier request has left.
+    /// Forgets what the life cycle of an earlier request has left, before the batch is reused. It
+    /// does not release any slots.
     ///
     /// Unstable.
     #[doc(hidden)]

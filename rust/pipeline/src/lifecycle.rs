@@ -24,6 +24,10 @@
 //! After every step the adapter passes [`Lifecycle::endings`] to its driver, which returns the
 //! grants to their owners. A request that leaves at any other point is
 //! [abandoned](Lifecycle::abandon). spec: exa-7, slt-8, pol-16
+//!
+//! Each step gets a `Host`, which has the adapter's present rules and counters. A *batch* has one
+//! *check* for each rule that applies to the request. A *late charge* is made after the response,
+//! and never denies. A claim's *ending* tells its owner whether the granted hits were charged.
 
 mod claims;
 mod delay;
@@ -79,7 +83,8 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// How long the checks that are charged after the response are held.
+    /// How long an owner's grant is held for a check that is charged after the response: until the
+    /// request's end becomes known.
     fn hold(self) -> Hold {
         match self.end {
             End::Seen => Hold::Response,
@@ -113,12 +118,14 @@ fn is_charged(batch: &Batch, claim: &Claim) -> bool {
 /// What the reservations of a request hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Estimate {
-    /// The request's hits. With 0 hits it only reads.
+    /// The request's own hits, because the adapter has given no estimate. With 0 hits it only
+    /// reads.
     #[default]
     Hits,
     /// This many hits.
     All(u64),
-    /// The hits that the adapter has given each check.
+    /// The hits that the adapter has given each check as its estimate. Unlike with `Hits`, a check
+    /// with 0 hits keeps its claim.
     Each,
 }
 
@@ -138,6 +145,7 @@ impl Estimate {
 #[derive(Clone, Copy, Debug)]
 pub struct Decided {
     is_denied: bool,
+    /// Whether envoyproxy/ratelimit's quota mode has denied it, which leaves its hits charged.
     is_denied_by_quotas: bool,
     now_ns: u64,
 }
@@ -169,8 +177,8 @@ struct Pending {
     rule: RuleIdx,
     /// [`Holds::Nothing`] for a rule that counts the status.
     holds: Holds,
-    /// Its key under release 0.1, during an upgrade. It must be computed while the request's values
-    /// are at hand.
+    /// The key under which members of release 0.1 count it, during an upgrade. It must be computed
+    /// while the request's values are at hand.
     legacy_key: Option<Key>,
     /// Whether the status is one that the rule does not charge.
     is_waived: bool,
@@ -179,10 +187,15 @@ struct Pending {
 /// What one request waits for, holds and still owes. It holds nothing by default.
 #[derive(Debug, Default)]
 pub struct Lifecycle {
+    /// How its end becomes known.
     end: End,
+    /// What it has asked of owners, and their rulings.
     claims: Claims,
+    /// What it holds in the slot table, for concurrency limits and for reservations.
     slots: SmallVec<[Slot; 1]>,
+    /// The checks that its end completes.
     pending: SmallVec<[Pending; 1]>,
+    /// Whether `respond` has had the status.
     has_responded: bool,
     /// Set once it has been sent to a queue.
     wait: Option<Box<Wait>>,
@@ -214,7 +227,8 @@ impl Lifecycle {
         self.ask(batch, host, terms, now_ns)
     }
 
-    /// Makes the claims of a batch without a queue.
+    /// Makes the claims of a batch without a queue. `None` if it needs none, and can be decided
+    /// now.
     fn ask(
         &mut self,
         batch: &mut Batch,
@@ -238,14 +252,15 @@ impl Lifecycle {
         self.claims.rule(rulings);
     }
 
-    /// Whether the request has had to wait, so that a selection is its second.
+    /// Whether the request has made claims and so has had to wait. Its rules are then being
+    /// selected for at least the second time.
     #[inline]
     pub fn is_resumed(&self) -> bool {
         !self.claims.is_empty()
     }
 
-    /// Whether its claims have been ruled on. If that stops being true, it has started over, and
-    /// the adapter must return the earlier grants.
+    /// Whether its claims have been ruled on. If that stops being true, the request has entered its
+    /// queues again with new claims, and the adapter must return the earlier grants.
     #[inline]
     pub fn is_ruled(&self) -> bool {
         self.claims.is_ruled()
@@ -255,6 +270,8 @@ impl Lifecycle {
     pub fn conclude(&mut self, batch: &mut Batch, host: &impl Host, decided: Decided) {
         self.slots.extend(batch.slots.drain(..));
         let summary = decided.summary(batch);
+        // After a wait in a queue, a check can have a claim although its rule is not exact, if a
+        // reload of nginx has replaced its counters.
         let has_waited = self.wait.is_some();
         let names = &|check: &Check| waiting::name_of(check, host, has_waited);
         self.claims.end(host.slots(), |claim| match claim.hold {
@@ -267,6 +284,8 @@ impl Lifecycle {
         if summary.denied {
             return self.abandon(host.slots());
         }
+        // Only an adapter that sees the response keeps the checks that go by its status. A caller's
+        // report is decided as a call of its own.
         let sees_status = self.end == End::Seen;
         for check in &batch.checks {
             // Two kinds of check need the request's end: one with a slot or a reservation, and one
@@ -298,7 +317,7 @@ impl Lifecycle {
         }
     }
 
-    /// Takes over claims that are held already.
+    /// Takes over claims that were granted elsewhere, so that the request's end returns them.
     pub fn hold(&mut self, claims: &[Claim]) {
         self.claims = Claims::new(claims);
     }
@@ -361,13 +380,15 @@ impl Lifecycle {
 }
 
 impl Check {
-    /// Whether an admitted request has a slot for it, or a cost to settle.
+    /// Whether an admitted request has a slot for it, or a cost to settle. A check without hits
+    /// takes no slot, but a reservation with an estimate of 0 still owes its cost.
     fn is_held(&self) -> bool {
         self.holds() && self.hits > 0 || self.reserves()
     }
 }
 
 impl Pending {
+    /// `name` identifies the rule's counters, on every member and across reloads.
     fn of(check: &Check, name: u64) -> Self {
         Pending {
             part: Part {
@@ -384,8 +405,10 @@ impl Pending {
         }
     }
 
-    /// As [`Pending::of`], with all that a late charge needs. `None` if the rule has no counters.
+    /// As [`Pending::of`], with all that a late charge needs: the legacy key, and the *plan*, which
+    /// is the request's tier or rate under a token bucket. `None` if the rule has no counters.
     fn under(check: &Check, host: &impl Host) -> Option<Self> {
+        // Only the meter of a rule with slots, reservations or large units carries the name.
         let name = if check.meter.is_plain() {
             host.catalog().counter_name(check.rule)?
         } else {

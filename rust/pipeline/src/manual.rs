@@ -7,7 +7,8 @@
 //!
 //! This module only changes a [`Check`] before its decision. A banned check gets
 //! [`Standing::Banned`], and [`crate::bans`] denies it. An exempt check is never denied: a window
-//! still counts its hits, and any other rule is skipped. spec: ban-12, ban-17
+//! still counts its hits, and a token bucket or a concurrency limit is skipped. spec: ban-12,
+//! ban-17
 
 use gabion_rule::manual::Kind;
 use gabion_rule::{Holds, Mode};
@@ -70,7 +71,8 @@ impl Check {
         }
     }
 
-    /// The request's client, if a ban of its network has denied this check.
+    /// The request's client, if a ban of its network has denied this check. `None` if only its key
+    /// is banned.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -115,6 +117,9 @@ impl Check {
 
     /// Changes the check according to any manual ban or exemption. A refund, or the cost of a
     /// request that was admitted before, is counted as usual.
+    ///
+    /// It can run twice on one check, before a queue and at the decision, so the check may already
+    /// be marked as banned or exempt.
     #[cold]
     pub(super) fn follow_manual(
         &mut self,
@@ -132,6 +137,7 @@ impl Check {
         if self.refund || self.mode == Mode::Disabled {
             return;
         }
+        // A window's count stays of use, as for billing. A token bucket would only pile up debt.
         let is_window = table
             .plan(self.index)
             .is_some_and(|plan| plan.as_window().is_some());
@@ -151,13 +157,15 @@ impl Check {
                     (standing, mode) => (mode, standing != Standing::Closed),
                 };
                 self.mode = mode;
+                // An overdraft would record the hits of the denied request.
                 self.overdraft = None;
                 self.standing = Standing::Banned { has_limit };
             }
         }
     }
 
-    /// Charges it as a dry run, which counts past the limit. [`Check::lift_limit`] then admits it.
+    /// Exempts a window's check but keeps it counting. It is charged as a dry run, which counts
+    /// past the limit, and [`Check::lift_limit`] then admits it.
     fn exempt(&mut self) {
         self.mode = Mode::DryRun;
         self.overdraft = None;

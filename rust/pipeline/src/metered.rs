@@ -15,6 +15,11 @@
 //! the table's verdict the right one. The reading is converted back afterwards. For example, under
 //! a limit of 100 with 30 hits held and 10 refunded, the table is asked to charge under a limit of
 //! 100 - 30 + 10 = 80.
+//!
+//! A check's `full_limit` is its limit in hits, and is 0 unless its rule or its limit needs this
+//! module. A check is *seated* if a queue has already given it its slot, and *passive* if it cannot
+//! deny, like a refund or a charge after the response. An *overdraft* records its hits even if the
+//! request is denied. To *fail open* is to admit a request without counting it.
 
 mod tallies;
 
@@ -49,8 +54,9 @@ pub(super) enum Sight {
 }
 
 impl Sight {
-    /// The slots that can deny without a wait. With [`Hold::Report`] even this member's slots are
-    /// in doubt, because the caller releases them only some time after the response.
+    /// The slots that can deny without a wait. `until` says how the adapter learns of a request's
+    /// end. With [`Hold::Report`] a remote caller reports it, some time after the response, so even
+    /// this member's slots are in doubt.
     pub(super) fn sure_of(until: Hold) -> Sight {
         match until {
             Hold::Report => Sight::None,
@@ -61,9 +67,11 @@ impl Sight {
 
 /// Whether [`run`] only reads, or charges.
 pub(super) enum Action<'a> {
+    /// Finds the verdicts, and changes nothing.
     Preview(Sight),
+    /// Charges the request, unless it is denied.
     Decide {
-        /// Whether a ban or an owner has denied the request.
+        /// Whether a ban, or the member that owns an exact key, has already denied the request.
         refused: bool,
         /// Receives the slots of an admitted request; `None` to take none.
         slots: Option<&'a mut SmallVec<[Slot; 8]>>,
@@ -76,7 +84,8 @@ pub(super) fn narrow(value: impl TryInto<u32>) -> u32 {
 }
 
 impl Check {
-    /// Whether the check needs this module, because the table cannot decide it alone.
+    /// Whether the check needs this module, because the table cannot decide it alone. Once a rule
+    /// has had a refund, all its checks do, since any of its keys may have refunds to subtract.
     #[inline(always)]
     pub(super) fn is_metered(&self, store: &impl Store) -> bool {
         self.full_limit > 0
@@ -155,9 +164,10 @@ impl Check {
 }
 
 impl Batch {
-    /// A short path for checks of concurrency rules that are not exact. If every key has room,
-    /// counting the slots of peers, it takes all slots and calls `add` with each check's
-    /// statistics. Otherwise it takes none.
+    /// A short path for checks of concurrency rules that need not ask a key's owner. If every key
+    /// has room, counting the slots of peers, it takes all slots and calls `add` with each check's
+    /// statistics. Otherwise it takes none and returns false, and the caller makes a full decision.
+    /// It does the same if a key may have a manual ban or exemption.
     #[doc(hidden)]
     #[inline]
     pub fn take_if_free(&mut self, store: &impl Store, add: impl Fn(&Check, Counter, u64)) -> bool {
@@ -177,6 +187,8 @@ impl Batch {
                 is_free = false;
                 break;
             };
+            // The slot table has tested only this member's slots, so those of peers are tested
+            // below.
             let others = in_use.own + in_use.remote;
             self.slots.push(slot);
             near.push(is_near(others + 1, narrow(check.full_limit)));
@@ -208,21 +220,24 @@ struct Offsets<'s, M: Mem> {
     table: &'s Table<M>,
     /// The check's limit, in hits.
     limit: u64,
-    /// The row that is charged, and the hits in one of its units.
+    /// Which of the key's rows is charged: the ordinary one, or a finer or coarser one.
     tally: Tally,
+    /// The hits in one unit of that row.
     unit: u64,
     /// The refunds of the row, in units.
     refunded: u64,
-    /// The hits that the row's count leaves out: remainders, and the key's other rows. Refunded
-    /// remainders can make it negative.
+    /// The hits that the row's count leaves out: *remainders* (hits that made no whole unit), and
+    /// the key's other rows. Refunded remainders can make it negative.
     rest: i128,
     /// Whether those include hits in the key's other rows.
     has_other_rows: bool,
     /// The weight that other requests hold.
     in_use: InUse,
+    /// Whether this request has its own slot or reservation.
     has_slot: bool,
     /// Whether it is a refund of more than could be given back.
     is_short: bool,
+    /// Why its slot or its remainder could not be recorded.
     fail_open: Option<FailOpen>,
 }
 
@@ -239,6 +254,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
             return None;
         }
         let plan = table.plan(check.index)?;
+        // A *large* key can outgrow its row even under a plain rule, as when it is exempt.
         if !check.is_metered(store) && !check.is_large() {
             return None;
         }
@@ -289,7 +305,8 @@ impl<'s, M: Mem> Offsets<'s, M> {
         u64::try_from(whole + self.rest).unwrap_or(0)
     }
 
-    /// Gives back the check's hits, as far as they were charged. spec: bud-5
+    /// Gives back the check's hits, as far as they were charged. Unless `is_real`, it only finds
+    /// out whether the refund would fall short. spec: bud-5
     fn refund(&mut self, is_real: bool, now_ns: u64) {
         let table = self.table;
         self.read(now_ns);
@@ -302,8 +319,9 @@ impl<'s, M: Mem> Offsets<'s, M> {
         }
     }
 
-    /// The hits that must fit. A reservation or an overdraft needs at least one, so that it is
-    /// denied once nothing remains.
+    /// The hits that must fit. A reservation, or an overdraft with `AtLimit`, needs at least one,
+    /// so that it is denied once nothing remains. With `PastLimit`, a check of no hits is denied
+    /// only once the usage exceeds the limit.
     fn needed(&self) -> u64 {
         let check = self.check;
         if check.refund {
@@ -320,6 +338,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         if self.check.is_passive() {
             return 0;
         }
+        // A dry run never waits for peers to confirm their slots, so it takes them as reported.
         let units = match (sight, self.check.mode) {
             (Sight::All, _) | (_, Mode::DryRun) => self.in_use.own + self.in_use.remote,
             (Sight::Own, _) => self.in_use.own,
@@ -343,7 +362,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         check.key = self.row();
         check.hits /= self.unit;
         check.limit = Some(narrow(limit.max(0)));
-        // `needed` already has the one hit that an overdraft must fit.
+        // `needed` already has the one hit that `AtLimit` requires, so the table must not add one.
         check.overdraft = check.overdraft.map(|_| Overdraft::PastLimit);
         let mut charge = check.charge();
         // `peek` is the units that must fit, even if the charge records fewer or none.
@@ -355,7 +374,10 @@ impl<'s, M: Mem> Offsets<'s, M> {
         charge
     }
 
-    /// Takes the check's slot. `reading` is the counter's.
+    /// Takes the check's slot or reservation, within the room that the counter's `reading` leaves.
+    ///
+    /// It also updates `in_use`. If the key has no room, the charge that is rebuilt from that
+    /// denies the request. If the slot table is out of memory, the check fails open.
     fn take(&mut self, store: &impl Store, reading: Reading) -> Option<Slot> {
         let check = self.check;
         let slots = store.slots()?;
@@ -431,18 +453,22 @@ impl<'s, M: Mem> Offsets<'s, M> {
             reading.reset_ns = HELD_WAIT_NS;
             Verdict::denied(reading, HELD_WAIT_NS)
         } else {
+            // An overdraft's cost is already recorded, so its client only waits until one hit fits.
             let hits = if check.overdraft.is_some() { 1 } else { needed };
             let wait_ns = self.wait_ns(hits, now_ns);
             Verdict::denied(reading, wait_ns.unwrap_or(found.retry_after_ns))
         };
         let fail_open = charge.fail_open.or(self.fail_open);
+        // The charge gets the check's own key and hits back, in place of the converted ones.
         *charge = check.charge();
         charge.verdict = verdict;
         charge.fail_open = fail_open;
+        // An exempt or unlimited key is admitted whatever its usage.
         check.lift_limit(charge);
     }
 
-    /// The time until `hits` fit, unless the row alone tells it.
+    /// The time until `hits` fit, allowing for the key's other rows or its refunds. `None` if it
+    /// has neither, so that the table's own wait is right.
     fn wait_ns(&self, hits: u64, now_ns: u64) -> Option<u64> {
         let table = self.table;
         let Check { index, key, .. } = *self.check;
@@ -471,7 +497,12 @@ impl<'s, M: Mem> Offsets<'s, M> {
 /// Previews or decides checks of distinct counters, and returns whether they are denied.
 ///
 /// It gives back the refunds, converts the other checks to plain charges, takes their slots,
-/// charges the table, and converts the results back. A denied request returns its slots.
+/// charges the table, and converts the results back. A denied request returns its slots, but its
+/// refunds stand.
+///
+/// A real decision counts only this member's slots against an enforced check. Those of peers deny
+/// through `refused`, once they are confirmed. The counters are peeked at before any slot is taken,
+/// so that a request which they deny takes none.
 ///
 /// Slots come before the charge, which reads the counters again. A reservation that is settled in
 /// between is then seen in one or the other. spec: slt-8

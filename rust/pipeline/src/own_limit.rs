@@ -15,6 +15,9 @@
 //! check's `scale`. [`crate::scaled`] converts between the two.
 //!
 //! spec: pol-14, pol-24
+//!
+//! A window with a very large limit counts in *units* of many hits. A check's `limit` is in those
+//! units, and saturates at `OPEN_LIMIT` (`u32::MAX`). Its `full_limit` is in hits.
 
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::own_limits::OwnLimit;
@@ -37,7 +40,8 @@ pub(super) enum Standing {
     /// An operator has banned its key or its client. `has_limit` is false if the key has no limit
     /// to show, because that is 0 or `unlimited`.
     Banned { has_limit: bool },
-    /// An operator has exempted its key or its client.
+    /// An operator has exempted its key or its client. A waiting request also gets this standing if
+    /// a reload has stopped enforcing its rule.
     Exempt,
 }
 
@@ -48,8 +52,8 @@ impl Check {
             OwnLimit::Window { units, hits } => {
                 self.limit = Some(units);
                 // A `full_limit` of 0 lets the table decide the check alone, which is faster. So it
-                // is set only if the rule is metered anyway, or the limit does not fit a 32-bit
-                // count.
+                // is set only if the rule needs the slow path anyway, as for slots, or the limit
+                // does not fit a 32-bit count.
                 if self.full_limit > 0 || units == OPEN_LIMIT {
                     self.full_limit = hits;
                 }
@@ -68,6 +72,8 @@ impl Check {
     /// numbers remain if `own` has none.
     pub(super) fn limited(self, own: OwnLimit, default: OwnLimit) -> Check {
         let mut check = self.with_limit(default).with_limit(own);
+        // Under a rule that counts nothing, such as a disabled one, the request's limit changes no
+        // verdict.
         if !check.mode.counts() {
             return check;
         }
@@ -95,11 +101,14 @@ impl Check {
 
     /// Admits a check that is counted without a limit, whatever its counter has said.
     pub(super) fn lift_limit(&self, charge: &mut Charge) {
+        // An exempt key always shows the largest limit. An unlimited key already has that limit,
+        // and needs correcting only if it has gone beyond even that.
         let is_lifted = match self.standing {
             Standing::Exempt => true,
             Standing::Unlimited(_) => charge.verdict.outcome == Outcome::Denied,
             _ => false,
         };
+        // A refund's verdict says whether it fell short, so it is kept.
         if is_lifted && !self.refund {
             charge.verdict = Verdict::allowed(Reading {
                 limit: u32::MAX,

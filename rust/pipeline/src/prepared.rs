@@ -25,13 +25,15 @@ use crate::stats::{Counter, is_near};
 pub struct Prepared {
     zone: u16,
     batch: Box<Batch>,
-    /// `None` for a rule with several values.
+    /// For each check, what hashes a value into its key; `None` for a rule whose key is not simply
+    /// one value.
     hashers: Vec<Option<ValueHasher>>,
 }
 
 impl Prepared {
-    /// Adds a rule with its [`super::Rules::locate`] and [`Check::limit`]. Returns `None` if the
-    /// rule needs selection, or cannot be decided in one table call with the others.
+    /// Adds a rule. `location` is its zone and its index there, from [`super::Rules::locate`], and
+    /// `limit` replaces its own, as [`Check::limit`] does. Returns `None` if the rule needs
+    /// selection, or cannot be decided in one table call with the others.
     pub fn with(
         self,
         table: &RuleTable,
@@ -57,9 +59,11 @@ impl Prepared {
         let fits = self.hashers.is_empty() || self.zone == zone;
         let enforced = table.rule(rule)?.mode == Mode::Enforce;
         let overdraws = table.extensions(rule).overdraft != Overdraft::Off;
+        // The rule asks no other member for quota, and has no slots, reservations or large units.
         let is_local = table.exact_name(rule).is_none() && table.meter(rule).is_none();
         let is_plain = enforced && !overdraws && table.extensions(rule).ban_seconds.is_none();
         let extensions = table.extensions(rule);
+        // The rule raises events at thresholds, or computes each request's cost.
         let has_extras = notify::is_set(extensions) || price::is_set(extensions);
         if !fits || !is_plain || !is_local || has_extras || self.hashers.len() == CHARGES_MAX {
             return None;
@@ -86,7 +90,8 @@ impl Prepared {
     /// As [`super::Batch::decide`], where `key` gives each check its key. Charges nothing and
     /// returns `None` if `key` returns `None`, a rule has refunds, a key has a manual ban or
     /// exemption, or a token bucket is shared with release 0.1. The caller then uses a
-    /// [`super::Batch`]. With `ONE` it also returns `None` unless there is one rule.
+    /// [`super::Batch`]. With `ONE` it also returns `None` unless there is one rule, which lets the
+    /// compiler assume a single check.
     pub fn decide<const ONE: bool>(
         &mut self,
         table: &Table<impl Mem>,
@@ -131,7 +136,8 @@ impl Prepared {
         }
     }
 
-    /// As [`Finding::count`], for a hit that [`Table::admit_hit`] has admitted.
+    /// As [`Finding::count`], for a hit that [`Table::admit_hit`] has admitted. A caller can pass
+    /// the check from `only` straight to that method, and then has no finding.
     #[doc(hidden)]
     pub fn count_hit(reading: &Reading, add: impl Fn(Counter, u64)) {
         count_outcome(Counter::Allowed, is_near(reading.used, reading.limit), &add);

@@ -45,7 +45,9 @@ use crate::{Check, Rules};
 /// Where a check has its hits from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PricedBy {
+    /// The adapter has set them.
     Adapter,
+    /// The rule's price has set them.
     Rule,
     /// The rule's price lacked an attribute, so the higher of the two holds.
     Both,
@@ -63,7 +65,9 @@ fn amount(
     })
 }
 
-/// The cost of a request that has ended; `None` if the check keeps its estimate.
+/// The cost of a request that has ended; `None` if the check keeps its estimate. That is so if the
+/// rule has no `cost`, or if the sum lacks a value and is only a lower bound that does not exceed
+/// the estimate.
 pub fn late_cost(
     rules: &impl Rules,
     check: &Check,
@@ -126,8 +130,9 @@ pub struct Settlements {
     pub by_estimate: u64,
 }
 
-/// The two counts are among the named totals of [`DeniedKeys`]. Their names are the rule's counter
-/// name XOR these arbitrary words.
+/// The two counts are kept in [`DeniedKeys`], because that memory is shared by all workers, and has
+/// room for totals under arbitrary 64-bit names. Their names are the rule's counter name XOR these
+/// arbitrary words.
 const BY_COST: u64 = u64::from_be_bytes(*b"by cost ");
 const BY_ESTIMATE: u64 = u64::from_be_bytes(*b"estimate");
 

@@ -20,7 +20,9 @@ use crate::stats::Said;
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct ReferenceRule {
-    /// Its settings.
+    /// Its settings. `zero` is a limit of 0, `no_limit` a descriptor without `rate_limit`, and
+    /// `shadow` and `quota` are its `shadow_mode` and `quota_mode`. The `global_` fields are the
+    /// service-wide settings.
     pub entry: Entry,
     /// False if the descriptor is unlimited or has no limit.
     pub is_limited: bool,
@@ -32,7 +34,8 @@ impl ReferenceRule {
         self.entry.quota || self.entry.global_quota
     }
 
-    /// Whether a descriptor is over this limit, outside `shadow_mode`.
+    /// Whether a descriptor is over this limit, outside `shadow_mode`. Anything but a refund
+    /// exceeds a limit of 0.
     pub fn is_exceeded(&self, found: InOrder) -> bool {
         (found.over || self.entry.zero && !found.is_refund) && !self.entry.shadow
     }
@@ -68,6 +71,8 @@ impl InOrder {
             }
         }
         // The reading includes all of the request's hits if they were charged, and otherwise none.
+        // A denied request is still charged if only quotas deny it, or if the rule has an
+        // overdraft.
         let was_charged = !summary.denied || summary.denied_by_quotas || own.overdraft.is_some();
         let used = if own.refund {
             reading.used
@@ -92,7 +97,8 @@ impl InOrder {
 pub struct ReferenceMode {
     /// By rule, followed by the units of limit overrides; `None` for a native rule.
     rules: Vec<Option<ReferenceRule>>,
-    /// By rule: whether its mode is `quota`.
+    /// By configured rule: whether it has `mode: quota`. Unlike `rules`, it has no entries for
+    /// overrides.
     quotas: Vec<bool>,
     /// Holds `SHADOW_MODE` and `QUOTA_MODE`.
     global: Entry,
@@ -100,7 +106,8 @@ pub struct ReferenceMode {
 }
 
 impl ReferenceMode {
-    /// `None` if there are no reference rules, unless the mode is `forced`.
+    /// `None` if there are no reference rules, unless the mode is `forced`. gabiond forces it when
+    /// it is configured by the reference's environment variables.
     pub fn new(table: &RuleTable, forced: bool) -> Option<Self> {
         let rules = table.rules().iter().zip(0..=RuleIdx::MAX);
         let mut rules = Vec::from_iter(rules.map(|(rule, index)| {
@@ -147,7 +154,8 @@ impl ReferenceMode {
         if !self.any_quota {
             return false;
         }
-        // With QUOTA_MODE, a descriptor that matches nothing is a quota that is not used up.
+        // With QUOTA_MODE, a descriptor that matches nothing is a quota that is not used up. It has
+        // no finding, so the count starts from all descriptors.
         let all_are_quotas = self.global.global_quota;
         let mut quotas = if all_are_quotas { descriptors } else { 0 };
         let mut exceeded = 0;
@@ -215,6 +223,7 @@ impl Batch {
         if let Some(mode) = mode {
             mode.relax_overrides(&mut self.checks);
         }
+        // The findings are recorded further down, once the quotas have been judged.
         let mut summary = self.decide(store, now_ns, |_, _| {});
         let withheld = summary.denied;
         if let Some(mode) = mode {

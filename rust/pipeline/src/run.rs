@@ -11,6 +11,9 @@
 //!
 //! Only the rules that apply to a request can make it leave. For example, a queue on `/export`
 //! costs the requests for other paths nothing.
+//!
+//! A *zone* is one counter table; only nginx has several. A check's *charge* is what it asks of the
+//! table, and a *finding* is the check with the table's verdict.
 
 use std::cmp::Reverse;
 use std::hint::cold_path;
@@ -34,7 +37,9 @@ pub enum Progress<T> {
     Admitted(T),
     /// The table has denied the request, or could not count it. [`Batch::report`] is next.
     Charged(Charged),
-    /// Nothing is charged yet, because the request needs its [life cycle](super::lifecycle).
+    /// The rules are selected, but nothing is charged yet. The request needs a full decision, and
+    /// perhaps its [life cycle](super::lifecycle), which handles waits and charges after the
+    /// response.
     Selected,
 }
 
@@ -46,6 +51,7 @@ pub struct Sole {
     pub rule: RuleIdx,
     /// See [`Rules::locate`].
     pub location: (u16, RuleIdx),
+    /// Replaces the rule's own limit.
     limit: Option<u32>,
 }
 
@@ -57,6 +63,7 @@ impl Sole {
         location: (u16, RuleIdx),
         limit: Option<u32>,
     ) -> Option<Sole> {
+        // Under a rule that may be billed, selection also records the key's customer.
         let is_sole = table.value_hasher(rule).is_some()
             && !table.is_rare(rule)
             && !may_be_billed(table, rule);
@@ -71,8 +78,8 @@ impl Sole {
 impl Batch {
     /// Selects a request's rules as [`Batch::select`] does, and decides them if they only count.
     ///
-    /// `now_ns` gives the time in a zone, which is one counter table. If the request is admitted,
-    /// `count` gets each finding and that time.
+    /// `now_ns` gives the time in a zone, which is one counter table. It is called only if the
+    /// counters are read. If the request is admitted, `count` gets each finding and that time.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -105,6 +112,7 @@ impl Batch {
             cold_path();
             return Progress::Admitted(Summary::default());
         };
+        // One call needs a table, and takes at most `CHARGES_MAX` charges.
         let (Some(table), ..=CHARGES_MAX) = (store.counters(zone), checks.len()) else {
             cold_path();
             return Progress::Selected;
@@ -130,7 +138,8 @@ impl Batch {
         admit(table, checks, &mut self.charges, now_ns, count)
     }
 
-    /// The check of a sole rule for a value.
+    /// The check of a sole rule for a value. `generation` is the rule's reset generation, which is
+    /// hashed into the key.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -154,8 +163,10 @@ impl Batch {
         Some(Check::new(applies, sole.location, Mode::Enforce, Cost::ONE))
     }
 
-    /// [`Batch::run`], compiled for the check of a sole rule in `table`. The batch gets the check
-    /// only if the request is not admitted here. `is_rare` is as [`Selector::mark_rare`].
+    /// [`Batch::run`], compiled for the check of a sole rule in `table`. The batch is sure to have
+    /// the check only if the request is not admitted here. With `is_rare`, nothing is charged,
+    /// because the adapter has more to do first, as with [`Selector::mark_rare`]. An admitted
+    /// request gets only the figures for its headers.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -253,7 +264,8 @@ fn plain_charge(check: &Check, zone: u16, table: &Table<impl Mem>) -> Option<Cha
     Some(charge)
 }
 
-/// Whether any request may need [`is_exception`]. In most tables none ever does.
+/// Whether any request may need [`is_exception`]. This test is cheap, and in most tables it is
+/// never true.
 #[inline(always)]
 fn has_exceptions(table: &Table<impl Mem>) -> bool {
     table.has_exceptions()
@@ -263,7 +275,8 @@ fn has_exceptions(table: &Table<impl Mem>) -> bool {
 }
 
 /// Whether a rule has refunds or legacy keys, or an operator has banned or exempted a key or the
-/// client.
+/// client. The rules do not show these, since they arise at run time, so selection cannot mark such
+/// a request as rare.
 #[cold]
 #[inline(never)]
 fn is_exception<S: Store>(
@@ -284,6 +297,7 @@ fn is_exception<S: Store>(
         return true;
     }
     let now_ms = now_ns / MS_NS;
+    // A forwarded address in a check's key can be banned or exempt too.
     let is_held = |check| store.client_in_key(check, keys, now_ms).is_some();
     keys.has_clients() && (store.client(keys, now_ms).is_some() || checks.iter().any(is_held))
 }

@@ -33,7 +33,8 @@ struct Beside {
 }
 
 impl Check {
-    /// The same check counted in parts, under the limit that `beside` leaves.
+    /// The same check counted in parts, under the limit that `beside` leaves. `full_limit` is the
+    /// key's burst, in hits before this conversion and in parts after it.
     fn in_parts(&self, beside: Beside) -> Check {
         let scale = u64::from(self.scale);
         let limit = (self.full_limit * scale).saturating_sub(beside.owed + beside.reserved);
@@ -47,6 +48,7 @@ impl Check {
     }
 
     /// Converts the result of [`Check::in_parts`] back to hits, and adds what is `beside` the row.
+    /// `plan` is the arithmetic of the table's bucket here, and not a key's rate.
     fn in_hits(&self, plan: &GcraPlan, beside: Beside, charge: &mut Charge) {
         let mut verdict = charge.verdict;
         let burst = self.full_limit;
@@ -54,9 +56,12 @@ impl Check {
         let scale = u64::from(self.scale);
         parts.used += beside.owed;
         if verdict.outcome == Outcome::Denied && beside.owed + beside.reserved > 0 {
+            // The wait is for at least one hit, and for at most a full bucket.
             let wanted = self.hits.clamp(1, burst) * scale;
             // The table's wait is for the lowered limit. The real one is the time in which the
-            // excess refills. Without an excess, only reservations are in the way.
+            // excess refills. Without an excess, only reservations are in the way. Nothing tells
+            // when those end, so the wait is the fixed `HELD_WAIT_NS`. The shift converts parts to
+            // the bucket's unit of time, ticks.
             verdict.retry_after_ns = match (parts.used + wanted).saturating_sub(burst * scale) {
                 0 => HELD_WAIT_NS,
                 excess => plan.ticks_to_ns(excess << plan.tick_shift()),
@@ -78,6 +83,7 @@ impl Check {
             used,
         };
         let fail_open = charge.fail_open;
+        // The charge gets the check's own key and hits back, in place of the converted ones.
         *charge = self.charge();
         charge.verdict = verdict;
         charge.fail_open = fail_open;
@@ -102,6 +108,8 @@ pub(super) fn run<S: Store>(
         let Some(mut plans) = Plans::of(store, check, now_ns) else {
             continue;
         };
+        // A new plan's row is given the key's debt first. A preview writes nothing, so it gets that
+        // debt through `owed` instead.
         if is_real {
             plans.begin(check);
         }
@@ -117,6 +125,8 @@ pub(super) fn run<S: Store>(
     for (position, plans, beside) in &scaled {
         let check = &checks[*position];
         let charge = &mut charges[*position];
+        // The hits also count in the rows of the key's other plans. An overdraft is charged even if
+        // the request is denied.
         if is_real && charge.fail_open.is_none() {
             let is_charged = charge.hits > 0 && (!denied || check.overdraft.is_some());
             let hits = if is_charged { check.hits } else { 0 };

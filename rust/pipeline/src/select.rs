@@ -14,6 +14,10 @@
 //! Selection charges and counts nothing. It has one side effect: for a rule whose usage is exported
 //! for billing, it records which customer a key belongs to, since only selection has the request's
 //! attributes.
+//!
+//! A rule can override others: `replaces` names them, and `last` skips all later rules of its
+//! domain. Those are dropped at the end of the selection, since the overriding rule may be found
+//! after them. A *flag* is a switch that an operator sets at run time.
 
 use std::cell::RefCell;
 use std::hint::cold_path;
@@ -64,7 +68,8 @@ pub struct Matched {
     pub any: bool,
     /// Whether it matched nothing because it has too many entries.
     pub too_many_entries: bool,
-    /// A private peer whose forwarded header was ignored.
+    /// The address of a private peer that is no trusted proxy, so that its forwarded header was
+    /// ignored. It often means that a proxy is missing from `trusted_proxies`.
     pub untrusted_peer: Option<IpAddr>,
 }
 
@@ -73,7 +78,8 @@ pub struct Matched {
 pub struct Selector<'s, R, F> {
     /// The cost of the checks that are added next.
     pub cost: Cost,
-    /// Whether to also evaluate the rules that the attribute index excludes, for explanations.
+    /// Whether to evaluate every rule, for explanations. In a domain with many rules, a decision
+    /// uses an index to skip those that require another value of some attribute.
     pub scan: Scan,
     scene: Scene<'s, R>,
     /// The rules that the selected ones override, by `replaces` or `last`.
@@ -86,7 +92,9 @@ pub struct Selector<'s, R, F> {
 /// The configuration, as one request sees it.
 struct Scene<'s, R> {
     rules: &'s R,
+    /// The flags that this request has read so far.
     flags: &'s mut KnownFlags,
+    /// Caches the first part of each rule's key hash.
     key_states: &'s mut KeyStates,
 }
 
@@ -179,6 +187,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         attributes: Descriptor<'_>,
     ) -> Matched {
         let table = self.scene.rules.table();
+        // If all rules have `match: request`, no rule can match the descriptor. An oversized
+        // descriptor is still passed on, so that it is reported as such.
         let matched = match descriptor {
             Some(own) if !table.has_only_requests() || own.0.len() > MAX_DESCRIPTOR_ENTRIES => {
                 self.whole(domain, own)
@@ -204,7 +214,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     /// Selects the rules of `domain` that match a whole descriptor.
     #[inline(always)]
     pub fn whole(&mut self, domain: &[u8], descriptor: Descriptor<'_>) -> Matched {
-        // Only descriptors of one entry are compiled.
+        // A program lists the rules only for descriptors of one entry. Others go through the index.
         let program = match descriptor.0 {
             [_] => self.scene.rules.table().program(domain),
             _ => None,
@@ -244,7 +254,9 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     fn whole_by_index(&mut self, domain: &[u8], descriptor: Descriptor<'_>) -> Matched {
         let table = self.scene.rules.table();
         let entries = descriptor.entries();
-        // Both closures need the selector. The index calls one at a time, so no borrow can fail.
+        // The first closure tells whether an unlimited rule's flag lets it exempt the descriptor,
+        // and the second gets each match. Both need the selector. The index calls one at a time, so
+        // no borrow can fail.
         let selector = RefCell::new(self);
         let report = table.for_each_match_if(
             domain,
@@ -284,6 +296,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         except: &[RuleIdx],
     ) -> bool {
         let rules = self.scene.rules;
+        // A program is *flat* if it needs no index, and no rule has `replaces` or `last`.
         if !except.is_empty() || !rules.table().is_flat(program, self.scan) {
             cold_path();
             return self.candidates(program, values, except);
@@ -341,6 +354,9 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         let rules = self.scene.rules;
         let table = rules.table();
         match table.evaluate(rule, values, &mut self.scene) {
+            // The rule applies but overrides nothing, so it is not noted in `aside`. A rule
+            // overrides only if its `only_if` holds for the values as given, and not just for their
+            // normal form.
             Ok(applies) if !table.any_aside() || !displaces(table, rule, values) => {
                 self.selected.push(rules, applies, self.cost, values);
             }
@@ -367,9 +383,9 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
                 self.selected.push(rules, applies, self.cost, values);
             }
             Err(why) => {
-                // The rule cannot be evaluated until a lookup list has loaded. The rules that it
-                // would replace are skipped too, so that they do not limit in its place.
-                // spec: lkp-6
+                // The rule cannot be evaluated until a lookup list, such as one of customers, has
+                // loaded. The rules that it would replace are skipped too, so that they do not
+                // limit in its place. spec: lkp-6
                 if why == Dropped::Unreadable && is_awaited_by(table, rule) {
                     self.aside.note_awaited(table, rule);
                 }
@@ -456,6 +472,7 @@ impl Selected<'_> {
         cost: Cost,
         values: &(impl Values + ?Sized),
     ) {
+        // Does nothing unless the rule's usage is exported for billing.
         name_customer(rules.table(), applies.rule, applies.key, values);
         if rules.table().is_rare(applies.rule) {
             cold_path();
@@ -492,14 +509,16 @@ fn push_with_options(
             rules.report_invalid_limit(index, error);
         });
         let default = own_limits::default_of(rule);
+        // There is no limit if its attribute could not be read, and the request then fails open.
         check = check.limited(limit.unwrap_or(OwnLimit::Unlimited), default);
     }
     checks.push(check);
 }
 
 impl Check {
-    /// As [`Check::under`], when the request's attributes are no longer at hand. The limit is the
-    /// one that [`Check::kept_limit`] gave.
+    /// As [`Check::under`], when the request's attributes are no longer at hand. `applies.limit` is
+    /// the one number that [`Check::kept_limit`] gave, from which the request's own limit is
+    /// rebuilt.
     pub(super) fn recalled(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
         let table = rules.table();
         let check = Check::under(rules, applies, cost);
@@ -521,13 +540,17 @@ impl Check {
         let mode = table.rule(rule).map_or(Mode::Enforce, |rule| rule.mode);
         let mut check = Check::new(applies, rules.locate(rule), mode, cost);
         let extensions = table.extensions(rule);
+        // An *overdraft* records a cost even if it does not fit. With `AtLimit`, a later check of
+        // no hits is denied once nothing remains.
         if extensions.overdraft == gabion_rule::Overdraft::On && !cost.refund {
             check.overdraft = Some(Overdraft::AtLimit);
         }
         if extensions.ban_seconds.is_some() {
+            // This only marks the rule as one that bans. The decision looks the key up.
             check.ban = BanState::Clear;
         }
         check.notifies = notify::is_set(extensions);
+        // A rule has a *meter* if it holds slots or reservations, or counts in units of many hits.
         if let Some(meter) = table.meter(rule) {
             check = metered(check, table, *meter);
         }

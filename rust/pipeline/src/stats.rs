@@ -19,9 +19,10 @@ use crate::activity::LAST_MATCH;
 /// Why a request failed open or was answered without a decision. The manual lists these by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The rule's sub-table had no free row.
+    /// The rule's part of the counter table (its *sub-table*) had no free row for the key.
     TableFull,
-    /// The first request for a key in a full sub-table; the next one is counted.
+    /// The first request for a key in a full sub-table; the next one is counted. So keys that are
+    /// seen only once evict no others.
     Doorkeeper,
     /// The table has no such rule.
     UnknownRule,
@@ -37,7 +38,8 @@ pub enum Cause {
     TooManyRules,
     /// A refund of more than could be given back.
     NegativeHits,
-    /// A limit override that was ignored; the configured rules are used instead.
+    /// A limit override (a limit that the request itself supplies) that was ignored; the configured
+    /// rules are used instead.
     OverrideIgnored,
     /// A rule was skipped because an attribute that it needs could not be read.
     PredicateFailed,
@@ -149,7 +151,7 @@ pub enum Counter {
     KeyTooLong,
     /// Admitted uncounted.
     FailOpen,
-    /// Skipped by its flag.
+    /// Skipped by its flag, a switch that an operator sets at run time.
     Flag,
     /// Skipped because an attribute could not be read.
     Unreadable,
@@ -157,7 +159,8 @@ pub enum Counter {
     Replaced,
     /// Skipped because an earlier rule is `last`.
     AfterLast,
-    /// Charged after the response. The word before it holds [`LAST_MATCH`].
+    /// Charged after the response. Word 11, [`LAST_MATCH`], is no counter: it holds the time of the
+    /// rule's last match.
     ChargedLate = 12,
     /// Skipped by `only_if`.
     OnlyIf,
@@ -171,7 +174,8 @@ impl Counter {
     /// The words that hold all counters of a rule.
     pub const WORDS: usize = 16;
 
-    /// The counter for a skipped rule; `None` if the rule is not about such requests.
+    /// The counter for a skipped rule; `None` if the rule is not about such requests, as when it
+    /// wants another value or another status.
     pub fn of_skipped(why: Dropped) -> Option<Self> {
         Some(match why {
             Dropped::Flag => Self::Flag,
@@ -218,7 +222,8 @@ impl RuleStats {
         self.0[counter as usize].fetch_add(n, Ordering::Relaxed);
     }
 
-    /// As [`RuleStats::add`], but faster, for counters that no other thread adds to meanwhile.
+    /// As [`RuleStats::add`], but faster, for counters that no other thread adds to meanwhile. It
+    /// needs no atomic read-modify-write, and other threads can still read the counter.
     #[inline]
     pub fn add_unshared(&self, counter: Counter, n: u64) {
         let word = &self.0[counter as usize];

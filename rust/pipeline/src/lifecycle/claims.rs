@@ -11,6 +11,10 @@
 //! while its requests (*attempts*) run. The owner limits them by its grants. Without the owner, the
 //! counter alone would admit any number of attempts at once. So each member also counts its own
 //! attempts, as *slots* in the table that otherwise serves concurrency limits. spec: exa-16
+//!
+//! A claim's `Hold` says how long its grant lasts: until the decision, or while the request runs. A
+//! `Batch` has one *check* for each rule that applies to the request, and a *preview* finds their
+//! verdicts without charging.
 
 use std::collections::BTreeSet;
 
@@ -42,6 +46,7 @@ pub struct Ended {
 /// How far a claim has come.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
+    /// It waits for its ruling, or its grant has not been returned.
     Open,
     /// It has an ending, which the adapter has yet to take.
     Ended(Ending),
@@ -60,6 +65,7 @@ struct Asked {
     /// Counts the request among this member's attempts in flight. spec: exa-16
     attempt: Option<Slot>,
     state: State,
+    /// Whether the wait has ended, with or without an answer.
     is_ruled: bool,
 }
 
@@ -85,6 +91,7 @@ impl Claims {
         Claims(asked.collect())
     }
 
+    /// The queue of each claim, if it has one.
     pub(super) fn places(&self) -> Vec<Option<Place>> {
         self.0.iter().map(|asked| asked.place).collect()
     }
@@ -113,6 +120,7 @@ impl Claims {
             .any(|ruling| matches!(ruling, Ruling::Denied(_)))
     }
 
+    /// Whether the wait has ended. `rule` marks all claims together, so the first speaks for all.
     pub(super) fn is_ruled(&self) -> bool {
         self.0.first().is_some_and(|asked| asked.is_ruled)
     }
@@ -140,7 +148,7 @@ impl Claims {
         self.apply_by(&|check: &Check| host.exact_name(check), batch, host, now_ns);
     }
 
-    /// As [`Claims::apply`], for claims on the counters that `names` has.
+    /// As [`Claims::apply`], where `names` gives the counter's name for each check that has claims.
     pub(super) fn apply_by(
         &mut self,
         names: Names<'_>,
@@ -153,6 +161,7 @@ impl Claims {
         if self.is_empty() {
             return;
         }
+        // A denied request never runs, so it is no attempt.
         if !self.is_denied() {
             for asked in &mut self.0 {
                 asked.count_attempt(batch, host, now_ns);
@@ -162,7 +171,7 @@ impl Claims {
         batch.apply(names, &Vec::from_iter(rulings));
     }
 
-    /// The endings that `how` has for the open claims.
+    /// The endings that `how` has for the open claims. Unlike `end`, it changes nothing.
     pub(super) fn endings_by(
         &self,
         how: impl Fn(&Claim) -> Option<Ending>,
@@ -192,6 +201,7 @@ impl Claims {
         }
     }
 
+    /// Gives each ending to the adapter once.
     pub(super) fn take_endings(&mut self) -> impl Iterator<Item = Ended> + '_ {
         self.0.iter_mut().enumerate().filter_map(|(index, asked)| {
             let State::Ended(how) = asked.state else {
@@ -210,7 +220,8 @@ impl Claims {
 
 impl Asked {
     /// The claim with its check's key. A rule that is not replicated queues under the complement of
-    /// the key, to stay apart from the slots of peers. That is undone here.
+    /// the key, to stay apart from the slots of peers. Only such a claim has both a queue and
+    /// `Hold::Confirm`. A second complement restores the key.
     fn of_check(&self) -> Claim {
         let mut claim = self.claim;
         if self.place.is_some() && claim.hold == Hold::Confirm {
@@ -250,7 +261,8 @@ impl Asked {
             return;
         };
         self.attempt = Some(attempt);
-        // Granted and lapsed attempts are counted apart. `alike` has those of this one's kind.
+        // Granted and lapsed attempts are counted apart. `alike` has the other attempts of this
+        // one's kind.
         let unlike = slots.read(attempt_id(key, !is_lapsed)).own;
         if !is_lapsed && unlike == 0 {
             // The owner knows of every attempt here.
@@ -266,6 +278,8 @@ impl Asked {
         let found = found.charge;
         let is_crowded =
             others + u64::from(hits) > u64::from(found.verdict.reading.remaining) * scale;
+        // Without other attempts, the decision itself judges whether the hits fit. Nothing tells
+        // when an attempt will end, so a denied client gets the fixed wait `HELD_WAIT_NS`.
         if is_crowded && others > 0 && found.fail_open.is_none() {
             let reading = Reading {
                 remaining: 0,

@@ -40,7 +40,9 @@ pub fn delay_first(
     // that the preview does not count their lack of room as a refusal.
     queue::follow_present(batch, host);
     let has_queue = queue::select(batch, host);
+    // Only this member's own slots count, since those of peers may have been freed.
     let is_refused = batch.is_refused(host, Sight::Own, now_ns);
+    // A request is also refused if its quota could not accrue within its queue's timeout.
     let is_refused = is_refused || quota::too_late(batch, host, 0).is_some();
     // The marks were only for the preview. `Lifecycle::begin` sets them again.
     for check in &mut batch.checks {
@@ -67,6 +69,7 @@ pub fn delay_first(
 /// that owns its key knows the bucket's true debt.
 fn is_delayed(found: Finding<'_>, host: &impl Host) -> bool {
     let check = found.check;
+    // The excess requests that the rule serves at once, before it delays any.
     let undelayed = host.catalog().undelayed(check.rule).unwrap_or(0);
     let mut excess = found.charge.verdict.reading.used;
     // A preview leaves out the request's own hits, so they are added. The bucket's first hit is no
@@ -78,8 +81,10 @@ fn is_delayed(found: Finding<'_>, host: &impl Host) -> bool {
 }
 
 impl Check {
-    /// Whether it has `delay`, and holds nothing while its request runs.
+    /// Whether it has `delay`, and holds nothing while its request runs. Only such a check can be
+    /// decided first, since any other would hold its slot or its grant during the delay.
     fn may_delay(&self, host: &impl Host) -> bool {
+        // An exact check that is charged after the response keeps its owner's grant until then.
         let holds_grant = self.counted == Counted::Read && host.exact_name(self).is_some();
         let holds = self.meter.holds != Holds::Nothing || holds_grant;
         self.is_enforced() && !holds && host.catalog().undelayed(self.rule).is_some()
@@ -87,7 +92,8 @@ impl Check {
 }
 
 impl Batch {
-    /// Whether the request has both a rule with `delay`, and a slot or a queue.
+    /// Whether the request has both a rule with `delay`, and a slot or a queue. Otherwise the order
+    /// does not matter, and the adapter can skip `delay_first`.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -6,6 +6,9 @@
 //! present ones. A reload can also renumber the rules, so the host's [`Catalog`] finds a rule again
 //! from a [`Part`]: the counter name, key, hits and limit that the request has kept.
 //!
+//! A *check* is one rule as it applies to a request. Under an *exact* rule, one member (the key's
+//! *owner*) grants the quota to all others.
+//!
 //! Several methods serve nginx alone. A worker that a reload has replaced goes on serving its
 //! requests, but cannot load the new rules, and may have lost its counters to a new zone.
 
@@ -18,7 +21,8 @@ use crate::{Check, Cost, Rules, Store};
 
 /// The active rules, as far as a request needs them after selection.
 pub trait Catalog {
-    /// The name of a rule's counters on the wire.
+    /// The name of a rule's counters on the wire. Unlike an index, it is the same on every member
+    /// and across reloads.
     fn counter_name(&self, rule: RuleIdx) -> Option<u64>;
     /// As [`Catalog::counter_name`], if the rule is exact, so that the owners of its keys are
     /// asked.
@@ -30,23 +34,27 @@ pub trait Catalog {
     fn plan_of(&self, _check: &Check) -> Option<Plan> {
         None
     }
-    /// As [`Catalog::check_of`], at the rate that the part's plan has now.
+    /// As [`Catalog::check_of`], at the rate that the part's plan has now. It is for a charge after
+    /// the response, when a reload may have changed the rates.
     fn late_check(&self, part: &Part, likely: RuleIdx) -> Option<Check> {
         self.check_of(part, likely)
     }
-    /// Whether a rule charges a response with this status.
+    /// Whether a rule charges a response with this status. A rule without a `charge` option charges
+    /// all.
     fn charges(&self, rule: RuleIdx, status: &[u8]) -> bool;
     /// A rule's queue.
     fn queue(&self, rule: RuleIdx) -> Option<Queue>;
     /// Whether any rule has a queue.
     fn any_queues(&self) -> bool;
-    /// The rule's place in the order in which a request passes several queues. See [`queue::rank`].
+    /// The rule's place in the order in which a request passes several queues. One order for all
+    /// keeps two requests from waiting for each other. See [`queue::rank`].
     fn queue_rank(&self, rule: RuleIdx) -> u64;
     /// Whether a rule is a token bucket.
     fn is_bucket(&self, _rule: RuleIdx) -> bool {
         false
     }
-    /// The excess requests that a rule with `delay` serves at once.
+    /// The excess requests that a rule with `delay` serves at once; `None` for a rule without
+    /// `delay`.
     fn undelayed(&self, _rule: RuleIdx) -> Option<u32> {
         None
     }
@@ -84,12 +92,14 @@ impl<R: Rules> Catalog for R {
     fn late_check(&self, part: &Part, likely: RuleIdx) -> Option<Check> {
         let check = self.check_of(part, likely)?;
         // The limit is rebuilt only if the plan has changed. A plan stores its rate to just 7
-        // digits, and a limit that was rebuilt from it could be slightly off, and so select another
-        // row.
+        // digits, and a limit that was rebuilt from it could be slightly off. Each rate is counted
+        // in a row of its own, so the hits would then go to another row.
         if self.plan_of(&check) == part.plan {
             return Some(check);
         }
         let rule = self.table().rule(check.rule);
+        // `kept_under` gives the part's limit under the present rule. If the plan's tier has gone,
+        // the part keeps the limit that it had.
         match part.plan.and_then(|plan| plan.kept_under(rule?)) {
             None => Some(check),
             limit => self.check_of(&Part { limit, ..*part }, check.rule),
@@ -160,7 +170,8 @@ pub trait Host: Store {
         self.catalog().queue(check.rule)
     }
 
-    /// Learns that a request has waited in a check's queue.
+    /// Learns that a request has waited in a check's queue, so that the adapter can record the
+    /// wait.
     fn note_wait(&self, _check: &Check, _tenant: Tenant, _waited_ns: u64) {}
 
     /// The request's *tenant* in a check's queue: a hash of its value of the rule's `fair_by`. A
@@ -181,7 +192,8 @@ pub trait Host: Store {
         false
     }
 
-    /// Whether a condition on the status takes the request out of the check's rule.
+    /// Whether the check's rule no longer applies now that the status is known, because its
+    /// conditions test the status. The check is then not charged.
     fn is_exempt(&self, _check: &Check) -> bool {
         false
     }

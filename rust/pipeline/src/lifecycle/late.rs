@@ -1,9 +1,10 @@
 //! The steps after a request was admitted: its status, its cost, and its move to another member.
 //!
-//! An admitted request keeps a [`Pending`] for each check that its end completes.
-//! [`Lifecycle::respond`] charges the rules that count responses by their status, and
-//! [`Lifecycle::finish`] settles the reservations. Both are *late charges*: they count even past
-//! the limit, and never deny.
+//! An admitted request keeps a [`Pending`] for each check (rule that applies to it) that its end
+//! completes. Its `Part` has the counter's name, the key, the hits and the limit, from which the
+//! check is rebuilt under the present rules. [`Lifecycle::respond`] charges the rules that count
+//! responses by their status, and [`Lifecycle::finish`] settles the reservations. Both are *late
+//! charges*: they count even past the limit, and never deny.
 //!
 //! Under an exact rule, the request also has a *claim*: quota that the member which owns the key
 //! has granted. A late charge ends the claim, so that the owner learns what was really used. When a
@@ -53,19 +54,24 @@ pub struct Charging<'c> {
 }
 
 /// A counter on which one call has several reservations, as when two descriptors have the same key.
-/// If the report gives their total cost, the first pays for all.
+/// If the report gives their total cost, the first pays for all. `is_kin` tells whether two keys
+/// belong to one counter.
 struct SharedKey {
     key: Key,
     /// The number of reservations.
     items: usize,
     /// The sum of their estimates.
     estimate: u64,
+    /// Whether one of them has been charged the total.
     is_paid: Cell<bool>,
 }
 
 impl Lifecycle {
     /// Charges the rules that count this status, each its `cost` or else its hits, and ends their
     /// claims. Only the first call counts.
+    ///
+    /// A reservation is not charged yet. It is only marked as *waived* if its rule does not charge
+    /// this status, and `finish` then skips it.
     pub fn respond(
         &mut self,
         host: &impl Host,
@@ -101,6 +107,8 @@ impl Lifecycle {
             if is_unserved {
                 return cost.unwrap_or(0);
             }
+            // A statistic of how many reservations were charged a real cost, and how many their
+            // estimate.
             if let Some(keys) = host.counters(check.zone).and_then(Table::denied_keys) {
                 Settlements::count(keys, check.meter.name, cost.is_some());
             }
@@ -116,6 +124,7 @@ impl Lifecycle {
         if let Some(status) = report.status {
             self.respond_with(host, status, |_| None, charging);
         }
+        // A total can only be among the costs that the report gives for single rules or keys.
         let shared = if report.costs.is_empty() {
             Vec::new()
         } else {
@@ -194,6 +203,7 @@ impl Lifecycle {
             if pending.holds != holds || pending.is_waived {
                 continue;
             }
+            // The charge is dropped if a reload has removed its rule.
             if let Some(check) = host.catalog().late_check(&pending.part, pending.rule) {
                 batch.checks.push(Check {
                     // This lets the steps below find the check's `Pending` again.
@@ -203,6 +213,8 @@ impl Lifecycle {
             }
         }
         let now_ns = charging.now_ns;
+        // The endings are worked out now, so that they include the charges that are diverted below.
+        // They take effect only after the charge, so an owner always sees the grant or its hits.
         let endings = self
             .claims
             .endings_by(|claim| self.ending_of(claim, holds, &batch, now_ns));
@@ -224,8 +236,9 @@ impl Lifecycle {
         self.pending.retain(|pending| pending.holds != holds);
     }
 
-    /// How a claim ends when `batch` charges the pending checks of one kind. `None` if it is for
-    /// none of them.
+    /// How a claim ends when `batch` charges the pending checks of one kind. A reservation's ending
+    /// tells the owner the real cost, which can differ from the estimate that was granted. `None`
+    /// if it is for none of them.
     fn ending_of(&self, claim: &Claim, holds: Holds, batch: &Batch, now_ns: u64) -> Option<Ending> {
         let (_, key) = claim.counter;
         let mut due = self.pending.iter().filter(|pending| pending.holds == holds);
@@ -248,8 +261,9 @@ impl Lifecycle {
             .count()
     }
 
-    /// What another member needs to take the request over. Slots come first, since a reservation
-    /// that finds no room can be charged its estimate instead.
+    /// What another member needs to take the request over. A transfer has room for only `PARTS_MAX`
+    /// parts. Slots come first, since a reservation that is left out can be charged its estimate
+    /// instead.
     pub fn parts(&self) -> Vec<Part> {
         [Holds::Slot, Holds::Reservation]
             .into_iter()
@@ -300,6 +314,8 @@ impl Lifecycle {
             {
                 life.slots.push(slot);
             }
+            // Only an enforced reservation keeps a grant while its request runs, and only under an
+            // exact rule.
             let is_granted = check.reserves() && check.hits > 0 && check.mode == Mode::Enforce;
             if !is_granted {
                 continue;
@@ -320,6 +336,8 @@ impl Lifecycle {
 
 impl Pending {
     /// Whether its rule charges a response with this status. True if a reload has removed the rule.
+    ///
+    /// A check that holds nothing is also spared if its rule's conditions exclude this status.
     fn charges_status(&self, status: &[u8], host: &impl Host) -> bool {
         let catalog = host.catalog();
         let Some(check) = catalog.check_of(&self.part, self.rule) else {
@@ -340,6 +358,9 @@ pub fn divert(check: &Check, host: &impl Host) {
 }
 
 /// The host of a late charge, whose checks have the position of a [`Pending`] as their descriptor.
+///
+/// It exists to supply the *legacy key*, under which members of release 0.1 count a token bucket.
+/// The request's values are gone, so that key must come from the `Pending`.
 struct Late<'l, H> {
     host: &'l H,
     pending: &'l [Pending],

@@ -8,7 +8,9 @@
 //! A decision that found a key's slots full would have to deny. So the slots of rules with a queue
 //! are taken before the decision, and their checks are marked as *seated*, which makes the decision
 //! leave them alone. A request that cannot be seated makes a *claim*, and waits until the member
-//! that owns the key gives it its turn.
+//! that owns the key gives it its *turn*, in a `Ruling`. Under an *exact* rule every request asks
+//! that owner; under other rules a request asks only if it finds no free slot, or finds that others
+//! wait.
 
 use gabion_admit::exact::{Claim, Hold, Ruling};
 use gabion_admit::queue::{Exit, Place, complement, mark_id};
@@ -62,8 +64,8 @@ pub struct Queued {
     pub waited_ns: u64,
 }
 
-/// The running totals of one rule's queue at this member. They are kept among the named totals of
-/// [`DeniedKeys`], which all workers share.
+/// The running totals of one rule's queue at this member. They are kept in [`DeniedKeys`], because
+/// that memory is shared by all workers, and has room for totals under arbitrary 64-bit names.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QueueTotals {
     /// In the order of [`Outcome::ALL`].
@@ -102,6 +104,7 @@ impl Queued {
             keys.add_to_total(total_name(name, outcome as usize), 1);
             keys.add_to_total(total_name(name, Outcome::ALL.len()), waited_ns / 1_000);
         }
+        // Only these two outcomes are the end of a real wait.
         if matches!(outcome, Outcome::Served | Outcome::TimedOut) {
             host.note_wait(check, host.tenant(check), waited_ns);
         }
@@ -113,8 +116,9 @@ impl Queued {
     }
 }
 
-/// The queue of a check; `None` if it has none, or takes nothing and so never waits. In an nginx
-/// worker that a reload has replaced, the new configuration's queue applies.
+/// The queue of a check; `None` if it has none, or takes nothing and so never waits, like a refund,
+/// a charge after the response, or a check that only reads. In an nginx worker that a reload has
+/// replaced, the new configuration's queue applies.
 pub(super) fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
     if check.is_passive() || (check.hits == 0 && !check.reserves()) {
         return None;
@@ -127,7 +131,8 @@ pub(super) fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
     }
 }
 
-/// Whether a check's denial would be acted on. Only then does its request really wait.
+/// Whether a check's denial would be acted on. Only then does its request really wait. `is_trial`
+/// marks an enforced check whose denial the adapter only reports.
 pub(super) fn is_enforced(check: &Check) -> bool {
     check.mode == Mode::Enforce && !check.is_trial
 }
@@ -147,6 +152,8 @@ pub(super) fn follow_present(batch: &mut Batch, host: &impl Host) {
             continue;
         }
         match host.present(check) {
+            // The new configuration does not enforce the rule, so the check admits and counts
+            // nothing.
             Some(Present::Gone) => check.waive(Standing::Exempt),
             Some(Present::Enforced {
                 limit: Some(limit), ..
@@ -170,7 +177,8 @@ pub(super) fn select(batch: &mut Batch, host: &impl Host) -> bool {
     has_any
 }
 
-/// Where a check waits.
+/// Where a check waits: its queue, its *tenant* (the queue serves tenants in turn), and the queue's
+/// rank in the order in which a request passes several queues.
 pub(super) fn place_of(check: &Check, host: &impl Host) -> Option<Place> {
     Some(Place {
         queue: queue_of(check, host)?,
@@ -181,7 +189,8 @@ pub(super) fn place_of(check: &Check, host: &impl Host) -> Option<Place> {
 }
 
 /// The claim for a check's slot. A rule that is not replicated has no owner, so its own member
-/// judges the claim, under the complement of the key to keep it apart from the slots of peers.
+/// judges the claim (`Hold::Confirm`), under the complement of the key to keep it apart from the
+/// slots of peers.
 pub(super) fn claim_of(check: &Check, host: &impl Host) -> Claim {
     let (key, hold) = if host.is_shared(check) {
         (check.key, Hold::Slot)
@@ -229,6 +238,7 @@ pub(super) enum Rivals {
 /// Takes the slots of all seated checks, or of none. Returns whether the request can go on to its
 /// decision.
 pub(super) fn seat(batch: &mut Batch, host: &impl Host, rivals: Rivals) -> bool {
+    // Without a slot table, the decision fails open: it admits the request uncounted.
     let Some(table) = host.slots() else {
         return true;
     };
@@ -270,8 +280,8 @@ fn room_for(check: &Check, table: &dyn Slots, host: &impl Host, rivals: Rivals) 
         return None;
     }
     let (_, key) = claim_of(check, host).counter;
-    // A member with waiters for the key publishes a mark, so that new requests do not overtake
-    // them. spec: que-3
+    // A member with waiters for the key publishes a *mark*, a pseudo-slot under an id of its own,
+    // so that new requests do not overtake them. spec: que-3
     let has_waiters = table.read(mark_id(key)).remote > 0;
     if has_waiters {
         return None;
@@ -281,6 +291,8 @@ fn room_for(check: &Check, table: &dyn Slots, host: &impl Host, rivals: Rivals) 
 }
 
 /// Counts how each claim left its queue, and returns the exit that explains the request's verdict.
+///
+/// A claim is not counted if it never had to wait, or if its owner gave no ruling.
 pub(super) fn count_exits(
     rulings: impl Iterator<Item = (Claim, Ruling)>,
     batch: &Batch,
@@ -302,6 +314,7 @@ pub(super) fn count_exits(
             Holds::Slot => check.holds() && is_for(&claim, check, host),
             _ => quota::is_for(&claim, check, host),
         });
+        // The rules were selected again after the wait, and may no longer include the claim's.
         let Some(check) = waiter else {
             continue;
         };

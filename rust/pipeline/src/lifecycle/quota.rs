@@ -23,7 +23,8 @@ use crate::metered::{HELD_WAIT_NS, Sight};
 use crate::stats::Said;
 use crate::{Batch, Check, Finding};
 
-/// Whether a claim is that of a check which waits for quota.
+/// Whether a claim is that of a check which waits for quota. A key can be counted in several rows,
+/// and `is_kin` matches a claim on any of them.
 pub(super) fn is_for(claim: &Claim, check: &Check, host: &impl Host) -> bool {
     let (name, key) = claim.counter;
     check.is_queued && is_kin(check.key, key) && host.exact_name(check) == Some(name)
@@ -38,8 +39,9 @@ pub(super) fn place(claim: &Claim, batch: &Batch, host: &impl Host) -> Option<Pl
     place_of(check, host)
 }
 
-/// The least time until a denied check fits. It is 0 if only reservations fill the limit, since
-/// their requests may end at any moment.
+/// The least time until a denied check fits. It is 0 if only reservations (the estimated costs of
+/// requests in flight) fill the limit, since their requests may end at any moment. Such a denial
+/// has the fixed wait `HELD_WAIT_NS`.
 pub(super) fn least_wait_ns(found: Finding<'_>) -> u64 {
     match found.charge.verdict.retry_after_ns {
         HELD_WAIT_NS if found.check.reserves() => 0,
@@ -47,7 +49,8 @@ pub(super) fn least_wait_ns(found: Finding<'_>) -> u64 {
     }
 }
 
-/// The checks of a previewed batch that lack quota by this member's counts.
+/// The checks of a previewed batch that lack quota by this member's counts, and can wait for it.
+/// That leaves out a banned key, and a cost above the whole limit.
 fn lacking(batch: &Batch) -> impl Iterator<Item = Finding<'_>> {
     let denials = batch
         .findings()
@@ -63,6 +66,7 @@ pub(super) fn is_lacking(batch: &mut Batch, host: &impl Host, now_ns: u64) -> bo
     }
     // Without the rulings, the preview shows the local counts alone.
     batch.apply(&|check: &Check| host.exact_name(check), &[]);
+    // `Sight::Own` also leaves out what peers have reserved, which the owner has allowed for.
     batch.preview_with(host, Sight::Own, now_ns);
     lacking(batch).next().is_some()
 }

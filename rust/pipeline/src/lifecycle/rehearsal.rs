@@ -67,6 +67,7 @@ fn take_slot(batch: &mut Batch, position: usize, queue: Queue, host: &impl Host)
     if !(1..=queue.size.into()).contains(&ahead) {
         return false;
     }
+    // The slot table must not refuse this slot for being beyond the limit.
     let want = Want {
         is_enforced: false,
         ..check.want(host, check.full_limit)
@@ -88,6 +89,7 @@ fn take_quota(
     host: &impl Host,
     now_ns: u64,
 ) -> bool {
+    // `awaits_quota` requires this mark. It is corrected below.
     batch.checks[position].is_queued = true;
     batch.preview(host, now_ns);
     let Some(found) = batch.findings().nth(position) else {
@@ -100,6 +102,7 @@ fn take_quota(
         .saturating_add(hits)
         .saturating_sub(found.limit());
     // The queue's size is in requests, so the excess hits are divided by this request's cost.
+    // `awaits_quota` rules out what no wait can help: a banned key, or a cost above the limit.
     let would_wait = found.said() == Said::WouldDeny
         && batch.awaits_quota(found)
         && quota::least_wait_ns(found) <= queue.timeout_ns

@@ -49,6 +49,7 @@ impl Single {
         let (&[slot], &[only]) = (&slots[..], &pending[..]) else {
             return None;
         };
+        // A key for release 0.1, or a status that has waived the cost, has no place in this form.
         let Pending {
             part,
             rule,
@@ -59,6 +60,7 @@ impl Single {
         else {
             return None;
         };
+        // A claim, which is quota that another member has granted, has no place in this form.
         claims.is_empty().then_some(Single {
             name: part.name,
             key: part.key.to_bytes(),

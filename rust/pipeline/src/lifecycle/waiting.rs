@@ -14,7 +14,14 @@
 //!    enters again, and keeps its first arrival time. So does a request that a reload or an
 //!    operator's command has *recalled*.
 //!
-//! A claim *lapses* if its owner does not answer, and local counts then decide. spec: que-1
+//! Waiters are recalled when their rules or limits may have changed, so that the adapter selects
+//! their rules again. A claim *lapses* if its owner does not answer, and local counts then decide.
+//! spec: que-1
+//!
+//! A `Batch` has one *check* for each rule that applies to the request. A claim's `Place` is the
+//! queue in which it waits. A claim with `Hold::Confirm` goes to no owner: the driver judges it,
+//! once the peers have confirmed which slots they hold. A *reservation* is a slot that weighs a
+//! request's estimated cost.
 
 use gabion_admit::Outcome;
 use gabion_admit::exact::{Claim, Hold, Ruling};
@@ -36,13 +43,16 @@ const LAPSE_MIN_NS: u64 = 10_000_000;
 /// A request that has been sent to a queue. Times are cluster time.
 #[derive(Debug)]
 pub(super) struct Wait {
+    /// When it first joined a queue.
     arrived_ns: u64,
     /// When its current claims were made.
     asked_ns: u64,
     /// Its arrival in monotonic time, once that is known. Queues are ordered by this time, so a
     /// request that enters again keeps its place.
     place_ns: Option<u64>,
-    /// See [`Queueing::has_lacked_quota`].
+    /// Whether this member's own counter had no room at its last turn. The driver then pauses
+    /// before it asks again, since the owner would grant at once. See
+    /// [`Queueing::has_lacked_quota`].
     has_lacked_quota: bool,
 }
 
@@ -56,8 +66,10 @@ impl Lifecycle {
         terms: Terms,
         now_ns: u64,
     ) -> Option<Vec<Claim>> {
-        // An exempt key takes no slot.
+        // Manual bans and exemptions are applied before the queues, since an exempt key takes no
+        // slot.
         batch.follow_manual(host, now_ns);
+        // In an nginx worker that a reload has replaced, the new configuration's limits apply.
         queue::follow_present(batch, host);
         // A request that has waited enters again only if its turns were of no use. A new one enters
         // unless there is no driver, or it has waited for an owner outside any queue.
@@ -93,6 +105,7 @@ impl Lifecycle {
     ) -> Option<Vec<Claim>> {
         let has_queue = queue::select(batch, host);
         let is_returning = self.wait.is_some();
+        // Only checks that never wait, such as dry runs, have queues here.
         if !has_queue && !is_returning {
             return self.ask(batch, host, terms, now_ns);
         }
@@ -122,7 +135,8 @@ impl Lifecycle {
         Some(claims.into_iter().map(|(claim, _)| claim).collect())
     }
 
-    /// Whether the request is denied without a wait. Its decision then denies it.
+    /// Whether the request is denied without a wait: by something that no wait can help, or because
+    /// its quota could not accrue before the queue's timeout. Its decision then denies it.
     fn is_refused(
         &mut self,
         batch: &mut Batch,
@@ -130,6 +144,7 @@ impl Lifecycle {
         terms: Terms,
         now_ns: u64,
     ) -> bool {
+        // This previews the batch, counting only the slots that are sure to be in use.
         if !batch.is_refused(host, Sight::sure_of(terms.hold()), now_ns) {
             let waited_ns = self.waited_ns(now_ns);
             let Some(check) = quota::too_late(batch, host, waited_ns) else {
@@ -138,7 +153,8 @@ impl Lifecycle {
             self.queued = Some(quota::refuse(check, waited_ns, host));
         }
         // Quota or a slot may come free before the decision, which must not then admit the request
-        // ahead of the waiters. So each denial is fixed as a ruling, unless it can never end.
+        // ahead of the waiters. So each denial is fixed as a ruling. A cost above the whole limit
+        // needs none, since the decision denies it anyway.
         for (position, (check, charge)) in batch.checks.iter().zip(&batch.charges).enumerate() {
             let never_fits = hits_with(&batch.checks, check)
                 > check
@@ -155,6 +171,10 @@ impl Lifecycle {
 
     /// Follows the rulings. Returns false if the request must enter its queues again: it has been
     /// recalled, or another request has taken its slot or its quota.
+    ///
+    /// `is_granted` covers only the claims with a queue, whereas `is_denied` covers all. Both can
+    /// be false, after a lapse. The request then goes on if it finds room here. Otherwise it waits
+    /// again only if it has time left, and the lapse took at least `LAPSE_MIN_NS`.
     fn take_turns(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
         let Some(wait) = self.wait.as_deref() else {
             return true;
@@ -166,7 +186,7 @@ impl Lifecycle {
         let has_lapsed = now_ns.saturating_sub(wait.asked_ns) >= LAPSE_MIN_NS;
         let is_unasked = |ruling| ruling == Ruling::Unasked;
         if self.claims.rulings().all(is_unasked) {
-            // The request has been recalled.
+            // The driver recalls a request by leaving all its claims unasked.
             return false;
         }
         queue::select(batch, host);
@@ -182,6 +202,7 @@ impl Lifecycle {
             if has_time && !self.covers(batch, host) {
                 return false;
             }
+            // Counters that a reload of nginx has replaced must not overrule the grants.
             quota::trust_grants(batch, host);
         }
         let lacks_quota = !is_denied && quota::is_lacking(batch, host, now_ns);
@@ -218,7 +239,9 @@ impl Lifecycle {
         self.wait.is_some() && self.claims.places().iter().any(Option::is_some)
     }
 
-    /// How the claims of [`Lifecycle::begin`] wait, if any has a queue.
+    /// How the claims of [`Lifecycle::begin`] wait, if any has a queue. The adapter passes this to
+    /// the driver with the claims. The first call fixes the request's place in its queues at
+    /// `mono_ns`.
     pub fn queueing(&mut self, mono_ns: u64) -> Option<Queueing> {
         let wait = self.wait.as_deref_mut()?;
         let places = self.claims.places();
@@ -233,7 +256,7 @@ impl Lifecycle {
         })
     }
 
-    /// The request's time in a queue, if it met a full key.
+    /// The request's time in a queue, if it found no free slot or quota.
     #[inline]
     pub fn queued(&self) -> Option<Queued> {
         self.queued
@@ -241,7 +264,8 @@ impl Lifecycle {
 }
 
 /// All claims of a previewed batch that must wait, sorted, each with its place if it has a queue.
-/// `exact` has the claims of its exact checks.
+/// `exact` has the claims that are not for queued slots: those of its exact checks, which include
+/// any wait for quota, and those that confirm slots which are in doubt.
 fn placed_claims(
     batch: &Batch,
     exact: Vec<Claim>,

@@ -15,6 +15,10 @@
 //! For example, take a rule whose unit is 10,000 hits. A key with a limit of 500 would not fill one
 //! unit, so it counts in its fine row. A key with a limit beyond 2^32 units would overflow its
 //! ordinary row, so it continues in its coarse row.
+//!
+//! A *remainder* is the part of a charge that makes no whole unit, and is kept beside the row. A
+//! check's `limit` is in units, and saturates at `OPEN_LIMIT` (`u32::MAX`). Its `full_limit` is in
+//! hits.
 
 use gabion_rule::own_limits::rows::{self, Rows as _, Tally, WHOLE_MAX};
 use gabion_table::limits::OPEN_LIMIT;
@@ -41,6 +45,7 @@ impl Check {
         // A fine row counts single hits, so the limit in hits must also fit a count (`WHOLE_MAX`).
         let units = self.limit.unwrap_or(OPEN_LIMIT);
         let is_small = units < UNITS_MIN && u64::from(units) * unit <= WHOLE_MAX;
+        // An exempt key counts past its limit, so it could overflow a fine row.
         is_small && self.standing != Standing::Exempt
     }
 
@@ -56,13 +61,16 @@ impl Check {
         if self.is_fine() {
             Tally::Fine
         } else if self.is_large() {
+            // The ordinary row until that is nearly full, and then the coarse row.
             table.tally_for(self.index, self.key, self.hits, now_ns)
         } else {
             Tally::Ordinary
         }
     }
 
-    /// The hits of its key that are not in the count of `tally`, apart from an ordinary remainder.
+    /// The hits of its key that are not in the count of `tally`, which are mainly those of its
+    /// other rows. The remainder of the charged row is left out, since the caller reads that
+    /// itself.
     pub(crate) fn hits_beside(&self, tally: Tally, table: &Table<impl Mem>, now_ns: u64) -> u64 {
         let is_window = table
             .plan(self.index)
@@ -118,12 +126,15 @@ impl Check {
             false => narrow(limit.div_ceil(unit.into())),
         };
         let refunded = self.refund_units(table, Tally::Ordinary, units, limit, now_ns);
+        // Less than a unit is refunded as a remainder, under the key that counts this key's
+        // refunds.
         let rest = narrow(hits % u64::from(unit));
         let lost = table.add_remainder(index, key.refunds(), rest, now_ns);
         refunded >= narrow(units) && lost.is_none()
     }
 
-    /// Refunds units from one row, and returns how many were accepted.
+    /// Refunds units from one row, and returns how many were accepted. `limit` is the room that the
+    /// row's count must keep for further charges.
     fn refund_units(
         &self,
         table: &Table<impl Mem>,

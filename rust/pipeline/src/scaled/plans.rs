@@ -1,8 +1,9 @@
 //! Keeps the hits that a key owes when its plan changes.
 //!
 //! Under a token bucket with tiers, a key's *plan* is its rate, which changes when a customer
-//! upgrades, for example. The bucket counts *parts* of its burst, and the plan's *scale* is the
-//! parts that one hit takes, so a larger plan has a smaller scale. A debt in parts thus means
+//! upgrades, for example. A *row* is one bucket in the counter table, and its *debt* is what has
+//! been spent and not refilled. The bucket counts *parts* of its burst, and the plan's *scale* is
+//! the parts that one hit takes, so a larger plan has a smaller scale. A debt in parts thus means
 //! nothing under another plan. The parent module calls `Plans::of` and `begin` before it charges a
 //! request, and `conclude` afterwards.
 //!
@@ -39,7 +40,7 @@ use crate::{Check, Store};
 
 /// The most plans that a key begins at once. A further one shares the row of the nearest.
 const PLANS_MAX: usize = 8;
-/// Markers are compared in steps of this part of the burst.
+/// Markers are compared in steps, and a burst has this many.
 const STEPS: u64 = 128;
 /// The lead that a marker is given over those of smaller plans. A marker that is ahead by more than
 /// half of this counts as leading.
@@ -56,7 +57,7 @@ pub struct Plans<'t, M: Mem> {
     now_ns: u64,
     /// The request's plan.
     own: KeyPlan,
-    /// See [`Plans::row`].
+    /// The key of the row that decides: the own plan's, or the row that it shares as a guest.
     row: Key,
     /// The parts that the own plan's marker owes; 0 without one.
     marked: u64,
@@ -71,7 +72,8 @@ pub struct Plans<'t, M: Mem> {
 }
 
 impl<'t, M: Mem> Plans<'t, M> {
-    /// For the plan under which a hit takes `scale` parts. It only reads.
+    /// Reads a key's markers, for a request under whose plan a hit takes `scale` parts. It writes
+    /// nothing.
     pub fn find(table: &'t Table<M>, rule: RuleIdx, key: Key, scale: u32, now_ns: u64) -> Self {
         let mut found = None;
         let mut first: Option<(KeyPlan, u64)> = None;
@@ -96,6 +98,8 @@ impl<'t, M: Mem> Plans<'t, M> {
                 others.push(plan);
             }
         });
+        // The first plan is the request's own if it has the same scale, unless a later plan has
+        // that scale too.
         match first {
             Some((plan, _)) if plan.scale == scale && found.is_none() => found = first,
             Some((plan, _)) => others.push(plan),
@@ -114,6 +118,7 @@ impl<'t, M: Mem> Plans<'t, M> {
             // debt. A debt can outlast its marker, as when the marker is evicted.
             own.is_first = table.read(rule, own.row(key), now_ns).used == 0;
         } else if others.len() >= PLANS_MAX {
+            // The key has too many plans, so this one shares the row of the nearest scale.
             let all = others.iter().copied();
             guest_of = all.min_by_key(|other| (other.scale.abs_diff(scale), other.scale));
         }
@@ -170,6 +175,7 @@ impl<'t, M: Mem> Plans<'t, M> {
                 *most = marked.max(*most);
             }
         });
+        // A plan is kept unless the marker of a larger plan leads its own.
         let lead = LEAD_STEPS / 2 * self.step();
         let kept = markers.iter().filter(|(plan, marked)| {
             let mut larger = markers.iter().filter(|(other, _)| other.scale < plan.scale);
@@ -185,7 +191,8 @@ impl<'t, M: Mem> Plans<'t, M> {
         u64::from(burst) / STEPS
     }
 
-    /// The hits that the key owes, with what `held` gives for each of its rows, in parts.
+    /// The key's usage in hits: what it owes, and what requests in flight have reserved. `held`
+    /// gives the reserved parts of each of its rows.
     pub fn used(&self, held: impl Fn(Key) -> u64) -> u64 {
         let parts = self.owed(self.source()) + held(self.row) + self.held_by_others(held);
         parts.div_ceil(self.own.scale.into())
@@ -212,6 +219,7 @@ impl<'t, M: Mem> Plans<'t, M> {
         parts.saturating_mul(self.own.scale.into()) / u64::from(from.scale)
     }
 
+    /// What `held` gives for the rows of the other plans, converted to the own plan's parts.
     fn held_by_others(&self, held: impl Fn(Key) -> u64) -> u64 {
         let others = self.others.iter();
         others
@@ -219,7 +227,8 @@ impl<'t, M: Mem> Plans<'t, M> {
             .sum()
     }
 
-    /// The parts that requests in flight have reserved under other plans.
+    /// The parts that requests in flight have reserved under other plans. They count only against a
+    /// new reservation, and not against a refund or a charge after the response.
     pub(super) fn reserved(&self, store: &impl Store, check: &Check) -> u64 {
         let Some(slots) = store.slots() else { return 0 };
         if check.meter.holds != Holds::Reservation || check.is_passive() {
@@ -258,6 +267,7 @@ impl<'t, M: Mem> Plans<'t, M> {
         if self.is_new() {
             self.table.seed_plan(self.rule, self.row, seed, self.now_ns);
             self.keep(seed);
+            // Reads the new marker, so that the plan no longer counts as new.
             *self = Plans::find(self.table, self.rule, self.key, self.own.scale, self.now_ns);
         }
     }
@@ -278,6 +288,8 @@ impl<'t, M: Mem> Plans<'t, M> {
                 owed = owed.max(self.table.mirror(self.rule, row, parts, self.now_ns));
             }
         }
+        // A guest has no marker, and a request that is banned or has a limit of 0 keeps no plan
+        // alive.
         if owed > 0 && !self.is_guest && !check.is_refused() {
             self.keep(owed);
         }
@@ -289,6 +301,7 @@ impl<'t, M: Mem> Plans<'t, M> {
         let marker = self.own.marker(self.key);
         let table = self.table;
         let marked = table.keep_marker(self.rule, marker, self.marked, owed, self.now_ns);
+        // The order of markers matters only among several plans.
         if self.others.is_empty() {
             return;
         }
