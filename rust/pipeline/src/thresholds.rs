@@ -35,6 +35,8 @@ impl Period {
     /// The period around `now_ns`; `None` if the rule has no window.
     pub fn of(rule: &Rule, now_ns: u64) -> Option<Period> {
         let window_ns = rule.algorithm.window_ns()?;
+        // Only the plan's calendar is used, so its limit is arbitrary. `epoch_rest_ns` is the time
+        // until the current fixed window ends.
         let plan = Plan::fixed_window(1, window_ns);
         let end_ns = now_ns.saturating_add(plan.epoch_rest_ns(now_ns));
         let start_ns = if window_ns == CALENDAR_MONTH_NS {
@@ -62,6 +64,11 @@ pub struct Level {
 impl Level {
     /// The most that a finding's key can have reached; `None` if its counter has not decided it.
     /// [`Level::confirmed`] has the exact figure.
+    ///
+    /// The *check* is the rule as it applies to this request. Its counter has not decided if its
+    /// `standing` says that something overrides the counter (a limit of 0 or `unlimited`, or an
+    /// operator's ban or exemption), if the rule failed open or the key is banned, or if the check
+    /// is a refund, which only gives hits back.
     pub fn at_most(finding: Finding<'_>) -> Option<Level> {
         let check = finding.check;
         let is_counted = check.standing == Standing::Counted
@@ -72,8 +79,9 @@ impl Level {
             return None;
         }
         let reading = finding.charge.verdict.reading;
-        // A paced member can deny on its own share of the limit, which does not exhaust the key. A
-        // queue's denial has the same kind of reading, but does mean that the quota is used up.
+        // Under `pace: paced` or `strict`, a member may spend only its share of the limit. It can
+        // deny on that share, which does not exhaust the key. A queue's denial has the same kind of
+        // reading, but does mean that the quota is used up.
         let is_on_share = reading.is_share_used_up() && !check.is_queued;
         // A cost above the whole limit is denied whatever the key has used.
         let could_fit = check.hits <= limit;
@@ -85,8 +93,8 @@ impl Level {
     }
 
     /// Reads the counter again, without the estimates of requests in flight or the hits of a
-    /// request that another rule has denied. `None` if the key is exempt or banned by hand.
-    /// `was_reset` if a reset may have come between the finding and now.
+    /// request that another rule has denied. `None` if an operator has exempted or banned the key.
+    /// `was_reset` says that an operator may have reset the key between the finding and now.
     pub fn confirmed(
         self,
         check: &Check,
@@ -94,7 +102,9 @@ impl Level {
         was_reset: bool,
         now_ns: u64,
     ) -> Option<Level> {
-        // Preview a copy of the check that has no hits and ignores what requests in flight hold.
+        // Preview a copy of the check that has no hits and ignores what requests in flight hold. A
+        // preview charges nothing. The copy is a plain read: it records no hits on a denial
+        // (`overdraft`), cannot ban, and has not taken a slot in a queue (`is_seated`).
         let mut meter = check.meter;
         meter.holds = Holds::Nothing;
         let mut batch = Batch::default();
@@ -112,6 +122,7 @@ impl Level {
         if found.check.standing != Standing::Counted {
             return None;
         }
+        // The first reading is an upper bound for this request, so the result never exceeds it.
         let used = self.used.min(found.charge.verdict.reading.used);
         let would_fit = used.saturating_add(check.hits.max(1)) <= self.limit;
         // If the request would fit now, its denial came from reservations or preceded a reset, and

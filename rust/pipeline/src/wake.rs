@@ -23,7 +23,8 @@ pub const POLL_MIN_NS: u64 = 1_000_000;
 /// The poll interval of an idle driver.
 pub const POLL_MAX_NS: u64 = 10_000_000;
 
-/// The weight of hits that use up all that a key had left. Weights are fixed-point fractions of it.
+/// The weight of hits that use up all that a key had left. A *weight* is the fraction of a key's
+/// remaining quota that some hits took, in fixed point: a tenth is `WHOLE / 10`.
 const WHOLE: i64 = 1 << 30;
 /// The allowance of a member without peers.
 const UNLIMITED: i64 = i64::MAX;
@@ -65,8 +66,8 @@ impl Allowance {
         self.attached.store(true, Ordering::Relaxed);
     }
 
-    /// Whether this request spent the rest, so that the caller must wake the driver. True at most
-    /// once per poll.
+    /// Takes a request's weight from the allowance. Returns whether that spent the rest of it, so
+    /// that the caller must wake the driver. True at most once per poll.
     #[inline]
     pub fn spend(&self, HitWeight(weight): HitWeight) -> bool {
         if weight <= 0 || !(1..UNLIMITED).contains(&self.left.load(Ordering::Relaxed)) {
@@ -86,6 +87,7 @@ impl Allowance {
     /// Grants an allowance with which all members together take at most half of what a key has
     /// left. Returns whether the previous one was spent.
     fn renew(&self, peers: usize) -> bool {
+        // Each of the `peers + 1` members gets an equal part of that half.
         let allowance = match i64::try_from(peers) {
             Ok(peers @ 1..) => WHOLE / 2 / (peers + 1),
             _ => UNLIMITED,
@@ -106,7 +108,8 @@ pub struct PollSchedule {
     /// The last poll that had a reason to hurry. The interval is the time since then, so it
     /// doubles.
     urgent_ns: u64,
-    /// The node's total of urgent send rounds, as last seen.
+    /// The node's total of urgent send rounds, as last seen. In such a round the node sends counts
+    /// that peers need at once, so a rise shows that some key is busy.
     rounds: u64,
     /// Whether the last poll found the allowance spent.
     woken: bool,
@@ -135,7 +138,9 @@ impl PollSchedule {
         self.due_ns = 0;
     }
 
-    /// Call before the table is read.
+    /// Begins a poll and renews the allowance. Call it before the table is read, so that hits which
+    /// the poll misses are taken from the new allowance. Without an adapter that reports hits,
+    /// nothing would wake the driver, so every poll then counts as urgent.
     pub fn start_poll(&mut self, allowance: &Allowance, peers: usize, now_ns: u64) {
         self.polled_ns = now_ns;
         self.woken = allowance.renew(peers);
@@ -162,6 +167,8 @@ impl PollSchedule {
             0 => self.due_ns, // the first pass over the table runs at full speed
             _ => self.next_poll_ns(rounds),
         };
+        // `due_ns` is only lowered. A driver that wakes early for another reason thus still polls
+        // once the pump's own pause has passed.
         self.due_ns = self.due_ns.min(poll_ns);
         let soonest_ns = now_ns.saturating_add(POLL_MIN_NS);
         Sleep {
@@ -173,6 +180,8 @@ impl PollSchedule {
         }
     }
 
+    /// When to poll next. After a spent allowance that is within the shortest interval. Otherwise
+    /// it is after the pump's pause or the doubled interval, whichever is longer.
     fn next_poll_ns(&mut self, rounds: u64) -> u64 {
         if self.rounds != rounds {
             self.rounds = rounds;
