@@ -33,6 +33,7 @@ const KEY_MAX: Key = Key {
 #[derive(Debug)]
 pub(crate) struct Bases {
     map: BTreeMap<(RuleIdx, u64, Key), u32>,
+    /// The most entries.
     max: usize,
 }
 
@@ -89,7 +90,8 @@ impl Bases {
         }
     }
 
-    /// [`Bases::expire`] for each rule that has a base.
+    /// Calls [`Bases::expire`] for each rule that has a base. `oldest` gives the first epoch that a
+    /// rule keeps, and `budget` applies to each rule.
     pub(crate) fn expire_all(&mut self, oldest: impl Fn(RuleIdx) -> u64, budget: usize) {
         let mut from = Some(0);
         while let Some(rule) = from.and_then(|from| self.next_rule(from)) {
@@ -133,7 +135,8 @@ impl FutureTotals {
         }
     }
 
-    /// Follows a reload to this many `rules`.
+    /// Follows a reload, which can give each rule a new index. An index from `rules` on is that of
+    /// a removed rule, whose entries are dropped.
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering, rules: usize, max: usize) {
         renumbering.set(&mut self.set, |(rule, ..)| rule);
         self.set.retain(|(rule, ..)| usize::from(*rule) < rules);
@@ -171,7 +174,8 @@ impl FutureTotals {
 pub(crate) enum RowChange {
     /// The same (generation, key).
     Same,
-    /// This pump never saw the row in use.
+    /// This pump never saw the row in use. The row can be new, or can be left from an earlier pump,
+    /// so the caller decides whether it has started from zero.
     First,
     /// It held another key or generation.
     Changed,
@@ -210,7 +214,8 @@ fn tag_of(generation: u16, key: Key) -> u32 {
 }
 
 impl RowHistory {
-    /// Adds the next rule.
+    /// Adds the next rule. `pool` is the first rule that shares its rows, which may be the rule
+    /// itself.
     pub(crate) fn push_rule(&mut self, pool: RuleIdx) {
         let pages = Vec::new();
         self.rules.push(RuleRows { pool, pages });
@@ -221,7 +226,8 @@ impl RowHistory {
         !self.rules.is_empty()
     }
 
-    /// Whether the row had the same generation and key at the last visit.
+    /// Whether the row had the same generation and key at the last visit. Unlike `visit`, it
+    /// records nothing.
     pub(crate) fn has_visited(&self, row: &DirtyRow) -> bool {
         let rule = self.rules.get(usize::from(row.rule));
         let pool = rule.and_then(|rule| self.rules.get(usize::from(rule.pool)));

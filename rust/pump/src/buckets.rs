@@ -21,6 +21,10 @@
 //!
 //! When a reload changes a rate, a *marker* in the history records the time (see `rates`). Whenever
 //! rows may disagree with the history, as after a late marker, a *rescan* replays all of them.
+//!
+//! Several functions treat *refunds*, which are hits that are given back. Replicated counts only
+//! grow, so refunds are counted under a second key that is derived from the first, and a replay
+//! subtracts them. A *reset* is an operator's command that forgives a key's hits.
 
 mod carried;
 mod history;
@@ -53,6 +57,7 @@ pub(crate) struct Member<'m, T: ?Sized> {
 /// The settings of one token bucket rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Bucket {
+    /// The bucket's rate and burst, and the conversion between time and ticks.
     plan: GcraPlan,
     /// The width and rate of the slots that this member writes.
     series: Slot,
@@ -62,11 +67,16 @@ struct Bucket {
 
 impl Bucket {
     /// `None` unless the rule is a replayed token bucket that members share.
+    ///
+    /// A bucket is replayed if it has a *lineage*: an id for its counters that stays the same when
+    /// its rate or burst changes. Any other bucket is replicated as plain totals, like a window.
+    /// The identity `LOCAL` marks a rule that is not replicated at all.
     fn of(spec: &SubSpec) -> Option<Bucket> {
         let plan = *spec.plan.as_bucket()?;
         if plan.lineage().is_none() || spec.identity == LOCAL {
             return None;
         }
+        // `series` is only a pattern. `series.at(time)` gives the actual slot around a time.
         let series = Slot {
             start_ns: 0,
             width_ns: plan.in_slots().epoch_ns(),
@@ -89,7 +99,8 @@ impl Bucket {
     /// does not apply. spec: bkt-6, bkt-9
     fn tolerance_ticks(&self, has_legacy_peer: bool) -> u64 {
         let plan = &self.plan;
-        // Where charges can lower the burst, the epoch is the refill time of the smallest burst.
+        // The *depth* is the burst in ticks. A request can bring a lower burst than the rule's, and
+        // the plan's `epoch_ns` is then the refill time of the smallest such burst.
         let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
         let share = if has_legacy_peer {
             0
@@ -99,6 +110,7 @@ impl Bucket {
         share.max((1 << plan.tick_shift()) / 8)
     }
 
+    /// Prepares a replay at `now_ns`. `refill` says which rate applied at each earlier time.
     fn replay<'p>(&'p self, refill: &'p Refill, now_ns: u64) -> Replay<'p> {
         Replay {
             plan: &self.plan,
@@ -132,6 +144,8 @@ impl Bucket {
 // defines: bkt-13
 #[derive(Debug, Default)]
 struct CatchUp {
+    /// How far the member has come: `Meeting` while it waits for its peers' first answers,
+    /// `Transferring` while counts arrive, and then `Warm`.
     phase: Phase,
     /// The table has rows from an earlier pump, which can be newer than the saved state.
     has_inherited: bool,
@@ -144,11 +158,12 @@ impl CatchUp {
         CatchUp {
             phase: Phase::default(),
             has_inherited: table.has_rows(),
+            // The table records the number of its last rebuild of reset keys, and 0 before any.
             had_resets: table.rebuilds() > 0,
         }
     }
 
-    /// Whether saved state is awaited.
+    /// Whether the member still waits for the counts in its state file.
     fn is_loading(&self, node: &Node) -> bool {
         self.phase < Phase::Warm && node.is_restoring()
     }
@@ -160,7 +175,8 @@ impl CatchUp {
         self.is_loading(node) || self.has_inherited && self.phase == Phase::Meeting
     }
 
-    /// Whether keys without a row should wait.
+    /// Whether keys without a row should wait. They wait only if more of their history can come,
+    /// from the state file or from a peer, or if the state file may lack a reset.
     fn holds_keys(&self, node: &Node) -> bool {
         let may_lack_some = node.is_restoring() || self.had_resets || node.stats().peers_up > 0;
         self.phase < Phase::Warm && may_lack_some
@@ -177,15 +193,18 @@ pub(crate) struct Buckets {
     /// Keys to replay again at a cluster time. Keys that do not fit are left to the *scrub*, the
     /// pump's periodic scan of all rows.
     timers: BTreeSet<(u64, RuleIdx, Key)>,
+    /// The most entries in `timers`, and also in `waiting`.
     timers_max: usize,
     /// Keys without a row that wait for their whole history; at most `timers_max`.
     waiting: BTreeSet<(RuleIdx, Key)>,
     catch_up: CatchUp,
+    /// When each rule's rate changed, according to the markers.
     rates: Rates,
     /// The records of the key being replayed. The buffer is reused between keys.
     history: Vec<Entry>,
     /// That key's refunds, which have already been subtracted from `history`.
     refunds: Vec<Entry>,
+    /// The debts that would expire too early after a change to a lower rate.
     carried: Carried,
     /// The keys whose rows a replay has raised lately, so that their next local hit needs a replay.
     raised: Raised,
@@ -224,11 +243,13 @@ impl Buckets {
         }
     }
 
+    /// Notes what the table already holds, and the time, at the pump's first turn.
     pub(crate) fn start<T: Counters + ?Sized>(&mut self, table: &T, now: Now) {
         self.catch_up = CatchUp::new(table);
         self.rates.start(now);
     }
 
+    /// The cluster time of the pump's first turn.
     pub(crate) fn start_ns(&self, now: Now) -> u64 {
         self.rates.start_ns(now)
     }
@@ -248,14 +269,16 @@ impl Buckets {
         self.catch_up.phase = phase;
     }
 
-    /// The arguments of [`Node::name_bucket`] for each rule.
+    /// The arguments of [`Node::name_bucket`] for each rule: its index, its lineage, which names
+    /// its history on the wire, and the width and rate of its slots.
     pub(crate) fn names(&self) -> impl Iterator<Item = (RuleIdx, u64, Slot)> + '_ {
         let all = self.rules.iter();
         all.map(|(rule, bucket)| (*rule, bucket.plan.lineage().unwrap_or(0), bucket.series))
     }
 
     /// Takes the rules and capacities of `new`. A carried debt is in its bucket's ticks, so it
-    /// stays only if the bucket is unchanged. A base stays if the bucket's slots are.
+    /// stays only if the bucket is unchanged. A base belongs to a slot, so it stays if the width
+    /// and rate of the slots are unchanged.
     pub(crate) fn reload(&mut self, new: Buckets, renumbering: &Renumbering, now: Now) {
         let mut old = std::mem::replace(&mut self.rules, new.rules);
         renumbering.map(&mut old, |rule| rule);
@@ -292,7 +315,8 @@ impl Buckets {
         self.refunded.iter().copied()
     }
 
-    /// Notes that a rule has refunds. Some may have arrived before this was known. spec: bud-6
+    /// Notes that a rule has refunds. Some may have arrived before this was known, and replays will
+    /// have ignored those, so a bucket's first refund causes a rescan. spec: bud-6
     pub(crate) fn expect_refunds(&mut self, rule: RuleIdx) {
         let is_new = self.refunded.insert(rule);
         self.needs_rescan |= is_new && self.rules.contains_key(&rule);
@@ -304,6 +328,16 @@ impl Buckets {
 
     /// Announces a row's local hits, and returns whether any were new to the node. `claimed` means
     /// that the row started from zero since the last visit. spec: pmp-2, pmp-12
+    ///
+    /// For each slot of the row, `known` is the count that the node already has from this member.
+    /// The new count is the base plus the row's hits, and `raised` records whether any count rose.
+    /// A slot that is older than the `Slot::LIVE` slots of a history is skipped. New refunds are
+    /// sent urgently (`hurry_refund`), since a late refund denies a client that is within its
+    /// limit.
+    ///
+    /// If the key has refunds, its debt is also computed before the new hits are recorded, so that
+    /// `add_to_refunded_debt` can check that they have added to it. A *seed* is a temporary row
+    /// that a request writes when its key moves to another of the rule's limits (*tiers*).
     pub(crate) fn absorb<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -375,8 +409,9 @@ impl Buckets {
         raised
     }
 
-    /// The current slot's epoch and base for a reset key. If its `rows` have no local hits in that
-    /// slot, all announced hits become the base.
+    /// Returns the current slot and its base for a key that was reset, so that the caller can save
+    /// them. The slot is given as its *epoch*, the number under which the node files it. If its
+    /// `rows` have no local hits in that slot, all announced hits become the base.
     pub(crate) fn rebase<T: ?Sized>(
         &mut self,
         m: &Member<'_, T>,
@@ -456,8 +491,9 @@ impl Buckets {
         Some(debt.ticks.div_ceil(1 << bucket.plan.tick_shift()))
     }
 
-    /// Lowers or raises a row to the debt that its history gives. A concurrent hit that this undoes
-    /// stays in the row's local count, and is charged again when that is announced.
+    /// Lowers or raises a row to the debt that its history gives. This can undo the debt of a hit
+    /// that a request charges at the same moment. That hit stays in the row's local count, and is
+    /// charged again when the count is announced.
     pub(crate) fn set_level<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -507,8 +543,9 @@ impl Buckets {
         known.saturating_sub(self.bases.get(rule, slot.start_ns, key))
     }
 
-    /// Replays a key whose history a peer has changed. One without a row waits until this member
-    /// has caught up.
+    /// Replays a key whose history a peer has changed. A key without a row waits until this member
+    /// has caught up, unless too many keys wait already. A marker never waits, since it has no
+    /// debt, and other keys' replays depend on it.
     pub(crate) fn receive<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -534,6 +571,9 @@ impl Buckets {
     /// Returns whether a key's replay must wait for its whole history. Saved counts can bring hits
     /// before the refunds that cancel them, so a rule with refunds also waits for those. A key with
     /// a row is left to the next rescan, and any other joins `waiting`. spec: bud-7
+    ///
+    /// A key without a row waits here only while the state file is loading, and only if `waiting`
+    /// has room. Otherwise it is replayed at once, and the rescan replays it again.
     fn postpone<T: Counters + ?Sized>(
         &mut self,
         m: &Member<'_, T>,
@@ -554,13 +594,16 @@ impl Buckets {
         }
     }
 
+    /// A rescan waits for the state file, and for as long as rows must be left alone.
     fn is_rescan_due(&self, node: &Node) -> bool {
         self.needs_rescan && !node.is_restoring() && !self.catch_up.holds_rows(node)
     }
 
-    /// Returns whether a pass over all rows must start now. `is_running`: one is under way.
+    /// Returns whether a pass over all rows must start now. `is_running` says that a pass is under
+    /// way.
     pub(crate) fn take_rescan(&mut self, node: &Node, is_running: bool) -> bool {
-        // The last pass has ended, so every row follows its history.
+        // The last pass has ended, so every row follows its history. The rates by which rows were
+        // replayed before a late marker are no longer needed.
         if !self.needs_rescan && !is_running {
             self.owes_checkpoints = false;
             self.rates.forget_outdated();
@@ -594,7 +637,8 @@ impl Buckets {
         }
     }
 
-    /// The cluster time at which a key is next replayed.
+    /// The cluster time at which a key is next replayed. It is 0 while keys wait for the member to
+    /// catch up, since any turn may release those.
     pub(crate) fn next_timer_ns(&self) -> u64 {
         if self.has_waiting_keys() {
             return 0;
@@ -624,7 +668,8 @@ impl Buckets {
             self.timers.pop_first();
             self.replay(m, rule, key, false);
         }
-        // A row holds the hits of two slots, so older bases are never read.
+        // A row holds the hits of two slots, so bases of slots that began more than three slot
+        // widths ago are dropped.
         let oldest = |rule| now_ns.saturating_sub(3 * self.rules[&rule].series.width_ns);
         self.bases.expire_all(oldest, budget);
     }

@@ -12,6 +12,10 @@
 //! a position in the table that can hold a row. A *dirty* row has changed since the pump last read
 //! it, and the *scrub* is a periodic scan of all rows. The *level* of a token bucket is its debt,
 //! in ticks of the bucket's clock.
+//!
+//! A key *claims* a row when it takes a slot, which can evict another key. A *replay* computes a
+//! token bucket's debt from all members' hits. *Refunds* are hits that are given back. A *reset* is
+//! an operator's command to forgive a key's hits, after which the pump *rebuilds* the key's row.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,8 +30,8 @@ use gabion_table::{Announced, DirtyRow, Forget, Level, Mem, Publish, Renewal, Ta
 /// The identity that marks a rule given to [`crate::Pump::new`] as local.
 ///
 /// The rows of a local rule are scrubbed, but their counts are never announced, and no remote total
-/// raises them. Peers do not know its limiter. The node thus has no counts from which to rebuild
-/// such a row, so a reset that is older than the node is not applied again.
+/// raises them. Peers do not know the rule. The node thus has no counts from which to rebuild such
+/// a row, so a reset that is older than the node is not applied again.
 // defines: pmp-15
 pub const LOCAL: CounterIdentity = CounterIdentity(*b"not replicated  ");
 
@@ -60,7 +64,8 @@ pub trait Counters {
         now_ns: u64,
     ) -> Publish;
 
-    /// As `publish_remote`, but claims a row for a key that has none.
+    /// As `publish_remote`, but claims a row for a key that has none, even if that evicts another
+    /// key.
     fn publish_remote_or_claim(
         &self,
         rule: RuleIdx,
@@ -70,7 +75,7 @@ pub trait Counters {
         now_ns: u64,
     ) -> Publish;
 
-    /// As `publish_remote`, but claims a row if there is spare capacity.
+    /// As `publish_remote`, but claims a row if there is spare capacity, so that no key is evicted.
     fn publish_remote_if_room(
         &self,
         rule: RuleIdx,
@@ -112,7 +117,8 @@ pub trait Counters {
         true
     }
 
-    /// Exports one key's row, and returns what it has used; `None` when it has none.
+    /// Calls `f` with one key's local counts, and returns the hits that the key has used; `None`
+    /// when it has no row.
     fn export_key(
         &self,
         _rule: RuleIdx,
@@ -123,7 +129,8 @@ pub trait Counters {
         None
     }
 
-    /// The verdict on (hits, limit) without charging them, and without the shares of `paced`.
+    /// The verdict on (hits, limit) without charging them, and by the whole limit, even where
+    /// `pace: paced` gives each member only a share of it.
     #[doc(hidden)]
     fn peek(&self, _rule: RuleIdx, _key: Key, _ask: (u32, u32), _now_ns: u64) -> Option<Verdict> {
         None
@@ -143,7 +150,9 @@ pub trait Counters {
         false
     }
 
-    /// A rule's priority. The pump's own plan does not show whether keys have limits of their own.
+    /// A rule's priority, which decides whose counts are kept when memory is full. The priority
+    /// depends on whether keys have limits of their own, which the pump's copy of the rule does not
+    /// show.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -151,11 +160,13 @@ pub trait Counters {
         None
     }
 
-    /// Lowers the debt of a token bucket: [`Table::lower_level`].
+    /// Lowers the debt of a token bucket: [`Table::lower_level`]. `Announced` says how many of a
+    /// row's local hits the node has. `ticks` does not include the others, so the table adds them.
     #[doc(hidden)]
     fn lower_level(&self, _: RuleIdx, _: Key, _ticks: u64, _: Announced<'_>, _now_ns: u64) {}
 
-    /// Raises the debt of a token bucket: [`Table::merge_net_level`].
+    /// As `merge_level`, but less the local refunds that the node does not have yet, which raising
+    /// the debt would otherwise undo: [`Table::merge_net_level`].
     #[doc(hidden)]
     fn merge_net_level(
         &self,
@@ -168,7 +179,8 @@ pub trait Counters {
         self.merge_level(rule, key, ticks, now_ns)
     }
 
-    /// Records that a rule lacks counts: [`Table::note_loss`].
+    /// Records that a rule lacks counts of an epoch, so that a usage export can say that it is
+    /// incomplete: [`Table::note_loss`].
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -186,7 +198,8 @@ pub trait Counters {
         None
     }
 
-    /// Whether another pump has taken over some of the rows. spec: pmp-17
+    /// Whether another pump has taken over some of the rows, as after an nginx reload. This pump
+    /// must then not announce them, or their hits could count twice. spec: pmp-17
     #[doc(hidden)]
     fn is_superseded(&self) -> bool {
         false
@@ -207,7 +220,8 @@ pub trait Counters {
     /// the next pump tells by this number which resets have been applied.
     fn set_rebuilds(&self, _rebuilds: u64) {}
 
-    /// Adjusts the given slots of each table after a backward clock step: [`Table::rewind`].
+    /// Adjusts the given slots of each table after a backward clock step: [`Table::rewind`]. Calls
+    /// `f` with each key that the caller must then replay or rebuild from the node's counts.
     fn rewind(
         &self,
         _slots: Range<usize>,
@@ -217,7 +231,8 @@ pub trait Counters {
     ) {
     }
 
-    /// Records whether members of release 0.1 are in the cluster.
+    /// Records whether members of release 0.1 are in the cluster. Token buckets then also count
+    /// their hits in that release's form.
     fn set_legacy_peers(&self, _present: bool) {}
 
     /// The latest change of *incarnation*, the identity under which peers know this run of the
@@ -232,14 +247,18 @@ pub trait Counters {
     /// Records that this member has been running since `now_ns` at the latest.
     fn mark_started(&self, _now_ns: u64) {}
 
-    /// Records the cluster membership, for paced rules.
+    /// Records the number of members, this member's rank among them and the replication lag. Under
+    /// `pace: paced`, those decide this member's share of a limit.
     fn set_crowd(&self, crowd: Crowd);
 
-    /// Marks the hits before `now_ns` as unknown, for example after a clock step.
+    /// Marks the hits before `now_ns` as unknown, for example after a clock step. A rule with
+    /// `pace: strict` then waits for a new window.
     fn forget_before(&self, now_ns: u64);
 }
 
-/// Implements the methods that concern one rule. `$route` gives its table and its index there.
+/// Implements the methods that concern one rule. `$route` gives its table and its index there. For
+/// an unknown rule it gives `None`, and the methods then change nothing. The second arm writes the
+/// `publish_` methods, which share one signature.
 macro_rules! delegate_by_rule {
     ($route:expr) => {
         delegate_by_rule!($route => publish_remote publish_remote_or_claim publish_remote_if_room);

@@ -33,7 +33,7 @@ use releases::Releases;
 const ENTRIES_MAX: usize = 1 << 16;
 /// How long a member that went silent is expected back.
 const EXPECTED_NS: u64 = 10_000 * MS;
-/// How often the peers are listed while no parcel needs them.
+/// How often the peers that are up are noted in `Courier::seen`.
 const ROLL_CALL_NS: u64 = 100 * MS;
 /// How long a member stays after it has accepted a lease, so that it can repeat its answer.
 const LINGER_NS: u64 = 500 * MS;
@@ -42,11 +42,12 @@ const LINGER_NS: u64 = 500 * MS;
 pub trait Lessor {
     /// Ends a lease, and returns whether this member had it.
     fn release(&mut self, lease: u64, report: &Report) -> bool;
-    /// Notes a release for which no member had a lease.
+    /// Notes a release for which no member had a lease. The `report` says how the request ended.
     fn miss(&mut self, report: &Report);
     /// Takes over a lease, and returns whether there was room for it.
     fn adopt(&mut self, transfer: &Transfer) -> bool;
-    /// Frees the slots of the leases that it has taken over, since their releases may never come.
+    /// Frees the slots of the leases that it has taken over. It is called while a peer of version
+    /// 0.2 is up, since the releases that this peer receives would never come here.
     fn free_adopted(&mut self);
     /// Whether every lease has ended or expired.
     fn is_idle(&self) -> bool;
@@ -110,11 +111,13 @@ impl Round<'_> {
 /// Sends and answers parcels. Times are monotonic.
 #[derive(Debug, Default)]
 pub(crate) struct Courier {
+    /// The releases that this member has yet to deliver.
     pub(crate) releases: Releases,
     /// Set once this member has begun to stop.
     handover: Option<Handover>,
-    /// The token of the release that ended each lease here. A repetition of that release has the
-    /// same token, and gets the same answer.
+    /// The token of the release that ended each lease here. A *token* is a number that tells a
+    /// repeated parcel from a second release of the same lease. A repetition has the same token,
+    /// and gets the same answer.
     ended: Memory<u64>,
     /// The answer to each offer.
     offered: Memory<Answer>,
@@ -130,7 +133,8 @@ pub(crate) struct Courier {
 }
 
 impl Courier {
-    /// Notes who has left, for a member without leases.
+    /// Takes the place of `turn` in a member without leases. It tells peers that the member has
+    /// none, ignores their parcels, and only notes who has left.
     pub(crate) fn listen(&mut self, node: &mut Node) {
         node.open_for_parcels(LeaseRole::Without);
         while let Some(arrival) = node.next_arrival() {
@@ -176,9 +180,12 @@ impl Courier {
                 }
             }
         }
+        // No caller waits for a release that an earlier process has saved, so it has no ticket.
         for release in round.lessor.take_saved_releases() {
             self.releases.add(release, None);
         }
+        // Each attempt tries this member's own leases first, since it may have taken the lease
+        // over.
         while let Some(release) = self.releases.next_due(round) {
             match self.end_here(&release, round) {
                 Answer::Ended => self.releases.close(release.lease, true),
@@ -203,12 +210,14 @@ impl Courier {
     }
 
     fn receive(&mut self, from: u64, parcel: Parcel, round: &mut Round<'_>) {
+        // Any answer shows that its sender is alive, and so may be offered leases as an *heir*.
         if let Parcel::Answer(..) = parcel
             && let Some(handover) = &mut self.handover
         {
             handover.heirs.on_answer(from, round.now_ns);
         }
         let (lease, answer) = match parcel {
+            // These parcels serve other protocols, and are not about leases.
             Parcel::Survey(..) | Parcel::Envelope(_) => return,
             Parcel::Release(release) => (release.lease, self.end_here(&release, round)),
             // A peer that stops asks this member to deliver a release for it.
@@ -240,6 +249,7 @@ impl Courier {
         if self.ended.get(release.lease) == Some(release.token) {
             return Answer::Ended;
         }
+        // The leases are set aside and may be moving, so the sender must repeat the release.
         if self.handover.as_ref().is_some_and(Handover::is_packed) {
             return Answer::Leaving;
         }
@@ -275,7 +285,8 @@ impl Courier {
         self.releases.hurry(until_ns);
     }
 
-    /// Whether the member can stop without losing a lease or a release.
+    /// Whether the member can stop without losing a lease or a release. If it has just accepted a
+    /// lease, it first stays for a while, in case its answer was lost and the offer is repeated.
     pub(crate) fn is_done(&self, now_ns: u64) -> bool {
         let Some(handover) = &self.handover else {
             return false;
@@ -284,6 +295,7 @@ impl Courier {
         handover.is_done() && self.releases.is_idle() && has_lingered
     }
 
+    /// When a turn is next due even if no parcel arrives.
     pub(crate) fn deadline_ns(&self) -> Option<u64> {
         let handover_ns = self.handover.as_ref().and_then(Handover::deadline_ns);
         self.releases

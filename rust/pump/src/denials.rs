@@ -16,6 +16,10 @@
 //!
 //! A *subject* is a key within a *scope*, which names the counters of one rule. A `Dated` is a time
 //! and a number in one word: the start and length of a ban, or the start and count of strikes.
+//!
+//! A scope is *shared* if its rule is replicated. A *manual* entry is a ban or an exemption that an
+//! operator has made, of a key or of a network of clients. A *tombstone* in the node's log records
+//! a reset, which forgives a key's hits. `orders_head` is the position of the end of that log.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +51,9 @@ struct Report {
     last_ms: u64,
     /// When the report is dropped.
     until_ms: u64,
+    /// How many denials the peer has counted.
     count: u64,
+    /// How many of them count towards a ban, with the time of the first.
     strikes: Dated,
 }
 
@@ -62,14 +68,17 @@ pub(crate) struct Exchange {
     /// Where the scans of the table for urgent and for changed keys continue.
     urgent_cursor: usize,
     changed_cursor: usize,
+    /// When the next round is due.
     round_ns: u64,
+    /// When ended reports and bans are next dropped.
     expire_ns: u64,
-    /// By subject and peer.
+    /// Each peer's latest report, by subject and by the peer's member id.
     reports: BTreeMap<(Subject, u64), Report>,
     /// The position in the node's register log up to which the counters have had their resets.
     applied_cursor: u64,
     /// The bans that this member has begun; at most [`REPORTS_MAX`].
     begun: BTreeMap<(Key, Scope), Dated>,
+    /// The time of the first turn. A ban from before it is not noted in `begun`.
     started_ms: u64,
 }
 
@@ -92,6 +101,8 @@ impl Exchange {
             keys.mark_all(now_ms);
             self.started_ms = now_ms;
         }
+        // Releases up to 0.2 count a client with an overridden limit under another key. Requests
+        // must use that key while such a peer is present, and learn of the peer from this table.
         keys.set_earlier_peer(node.has_earlier_peer());
         for entry in keys.take_urgent(&mut self.urgent_cursor, URGENT_PER_TURN) {
             if let Some(mut manual) = manual_of(&entry) {
@@ -117,7 +128,9 @@ impl Exchange {
             }
         }
         let has_changed = self.merge_bans(keys, node, await_resets, now_ms);
+        // Lets requests see any change to the banned and exempted networks.
         keys.refresh_clients(now_ms);
+        // As in `merge_bans`, no ban is lifted until the counters have had their resets.
         if !await_resets {
             self.lift_mistaken(keys, node, now_ms);
         }
@@ -136,6 +149,7 @@ impl Exchange {
 
     /// Remembers a ban that this member has begun, for [`Exchange::lift_mistaken`].
     fn note_ban(&mut self, Entry { own, ban, .. }: &Entry) {
+        // A length of 0 is a lifting.
         let is_new = ban.value() > 0 && ban.at_ms() >= self.started_ms;
         if is_new && self.begun.len() < REPORTS_MAX {
             self.begun.insert((own.key, own.scope), *ban);
@@ -153,6 +167,7 @@ impl Exchange {
             let Tombstone::Reset(KeyReset { key, .. }) = tombstone else {
                 continue;
             };
+            // The time of the key's latest reset, among all that have arrived.
             let reset_ms = node.reset_ms_at(key, u64::MAX);
             // The counters had already had a reset as late as this one, so it forgives nothing new.
             if reset_ms <= node.reset_ms_at(key, applied) {
@@ -160,6 +175,9 @@ impl Exchange {
             }
             let all = (key, Scope(0))..=(key, Scope(u64::MAX));
             for ((_, scope), ban) in self.begun.extract_if(all, |_, _| true) {
+                // The ban began after the reset, and nothing has replaced it since. `true` makes
+                // the table record the lifting even if it has no row for the key, so that peers get
+                // it.
                 if reset_ms <= Some(ban.at_ms()) && keys.ban((scope, key), now_ms) == ban {
                     keys.lift((scope, key), true, now_ms);
                 }
@@ -177,8 +195,9 @@ impl Exchange {
                 keys.merge_manual(&entry.manual, now_ms);
                 has_changed = true;
             }
-            // A manual exemption is kept under a local scope, so an unsigned frame could forge one
-            // if a peer's ban under such a scope were accepted. spec: ban-14
+            // Bans under a scope that is not shared are ignored. Exemptions are stored under such a
+            // scope, and need signed gossip, so an unsigned ban could otherwise forge one.
+            // spec: ban-14
             let bans = node.bans_since(self.register_cursor);
             for (subject, ban) in bans.filter(|((scope, _), _)| scope.is_shared()) {
                 // Only a lifting has a reset time.
@@ -200,7 +219,7 @@ impl Exchange {
         has_changed
     }
 
-    /// Drops the reports that a reset has made void.
+    /// Zeroes the count of each peer's report on a key whose latest denial preceded the reset.
     fn forget_before(&mut self, subject: Subject, reset_ms: u64) {
         let all = self.reports.range_mut((subject, 0)..=(subject, u64::MAX));
         for (_, report) in all.filter(|(_, report)| report.last_ms < reset_ms) {
@@ -217,6 +236,7 @@ impl Exchange {
         }
         let new = Report {
             last_ms: denials.last_ms,
+            // Denials are listed for `RECENT_MS`, and strikes can count for the length of the ban.
             until_ms: now_ms + RECENT_MS.max(u64::from(seconds) * 1_000),
             count: denials.count,
             strikes: denials.strikes,
@@ -249,6 +269,7 @@ impl Exchange {
 /// recent. Keys of rules that are not replicated stay here.
 fn publish(Entry { mut own, ban, .. }: Entry, node: &mut Node, now_ms: u64) {
     if own.scope.is_shared() {
+        // A word of 0 means that the key has had neither a ban nor a lifting.
         if ban.until_ms().max(ban.reset_ms() + RECENT_MS) > now_ms && ban.0 != 0 {
             node.publish_ban((own.scope, own.key), ban);
         }

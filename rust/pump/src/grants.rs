@@ -18,6 +18,10 @@
 //! When a key moves to another owner, that owner must know all earlier hits before it grants any.
 //! Some messages are therefore deferred until the peer has acknowledged this member's counts.
 //! spec: exa-6
+//!
+//! The node calls a rule a *limiter*. A *grant* is an owner's permission to charge a claim's hits,
+//! and stays open until the adapter reports its `Ending`. A *parcel* is a single datagram outside
+//! the channels, and a *lessor* is a member's store of leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,8 +46,8 @@ use crate::slots::InFlight;
 /// How often peers are prompted to acknowledge the counts that a message waits for.
 const PROMPT_NS: u64 = 2_000_000;
 
-/// How often the member with the next id is pinged, so that a dead owner is noticed even without
-/// traffic. spec: exa-12
+/// How often the member with the next id (the *successor*) is pinged, so that a dead owner is
+/// noticed even without traffic. spec: exa-12
 const PING_NS: u64 = 200_000_000;
 
 /// After a pause this long, peers may have given up on this member.
@@ -58,18 +62,20 @@ const REST_MAX_NS: u64 = 50_000_000;
 pub enum Command {
     /// Sets the exact limiters, by their names on the wire, and how long requests wait.
     Configure(BTreeSet<u64>, Timeout),
-    /// Parks a request under a new ticket. Its claims are sorted.
+    /// Suspends (*parks*) a request under a new ticket, until its claims have rulings. The claims
+    /// are sorted.
     Ask(u64, Vec<Claim>),
     /// Takes over the grants of a request that an earlier driver admitted, under a new ticket.
     Hold(u64, Vec<Claim>),
     /// Ends the claim with this ticket and index. Needed for each claim, whatever its ruling.
     End(u64, usize, Ending),
-    /// Reports the response to a request that any member admitted under `Hold::Report`.
+    /// Reports the response to a request that any member admitted under `Hold::Report`, which keeps
+    /// the grant open until the response is known.
     Report(Counter, Ending),
     /// Sets the slots that are shared with peers.
     Share(Option<InFlight>),
-    /// Under a new ticket, has a member end a lease at this cost. The ruling is
-    /// [`Ruling::Unasked`] if the lease was open.
+    /// Under a new ticket, has a member end a lease at this cost. The pair is the member's id and
+    /// the lease. The ruling is [`Ruling::Unasked`] if the lease was open.
     Settle(u64, (u64, u64), Option<u64>),
 }
 
@@ -83,7 +89,8 @@ pub enum Instruction {
     AskWithin(u64, Vec<Claim>, u64),
     /// The same, for a request that may wait in a queue.
     Enqueue(Box<Waiter>),
-    /// Returns all waiters to be selected again, since their rules or limits may have changed.
+    /// Returns every request that waits in a queue to its adapter, which selects the request's
+    /// rules again, since the rules or their limits may have changed.
     Recall,
     /// Ends every wait in a queue within this many nanoseconds.
     CloseQueues(u64),
@@ -98,12 +105,17 @@ pub enum Instruction {
 /// A member's parked requests and grants. It outlives nodes and pumps.
 #[derive(Debug, Default)]
 pub struct Grants {
+    /// The state of the protocol, both as an owner and as a member that asks owners.
     ownership: Ownership,
+    /// The hits that members have reported on returning a grant, until gossip brings them too.
     recent: Recent,
     /// The exact limiters, by their names on the wire.
     rules: BTreeSet<u64>,
+    /// The concurrency slots that are shared with peers, if any are.
     slots: Option<InFlight>,
+    /// How long a request waits for an owner's answer.
     timeout: Timeout,
+    /// The instructions that wait for the next turn.
     commands: Vec<Instruction>,
     courier: Courier,
     /// The slot that counts each *attempt*, by ticket and index. An attempt is an admitted request
@@ -115,9 +127,11 @@ pub struct Grants {
     is_started: bool,
     /// Whether the member has its peers' counts, and so may own keys.
     is_ready: bool,
+    /// Whether the member is stopping, and so must own no keys.
     is_leaving: bool,
     /// When to prompt peers next; `None` unless a message waits for counts.
     prompt_ns: Option<u64>,
+    /// When the successor is next pinged.
     ping_ns: u64,
     /// The monotonic time of the last turn.
     turned_ns: u64,
@@ -135,6 +149,7 @@ impl Grants {
     #[doc(hidden)]
     pub fn instruct(&mut self, instruction: Instruction) {
         match instruction {
+            // The courier runs in `deliver`, and needs no turn of the protocol.
             Instruction::Release(ticket, release) => {
                 self.courier.releases.add(release, Some(ticket));
             }
@@ -168,11 +183,14 @@ impl Grants {
             None if self.is_enabled() => self.courier.listen(node),
             None => {}
         }
+        // A member without exact rules or slots has no channels to send these over.
         if !self.is_enabled() {
             self.courier.releases.for_channels.clear();
         }
         let releases = &mut self.courier.releases;
-        // Members of version 0.2 take a lease's release only over their channel.
+        // Members of version 0.2 take a lease's release only over their channel. The lease doubles
+        // as the message's id, by which `on_event` matches the answer. A request that no upstream
+        // has received (`is_unserved`) costs 0 unless its report has a cost.
         for release in releases.for_channels.drain(..) {
             let message = Message::Settle {
                 id: release.lease,
@@ -204,7 +222,9 @@ impl Grants {
         self.courier.is_done(mono_ns)
     }
 
-    /// The weight of the slots that peers held when they fell silent, since the last call.
+    /// The weight of the slots that peers held when they fell silent, since the last call. A slot's
+    /// *weight* is how much of its limit it takes. Those slots no longer count here, although their
+    /// requests may still run.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -233,6 +253,7 @@ impl Grants {
         self.is_ready = false;
     }
 
+    /// Follows a reload, which can give each rule a new index, and has `changed` some rules.
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering, changed: &[RuleIdx]) {
         self.recent.renumber(renumbering, changed);
     }
@@ -245,6 +266,13 @@ impl Grants {
 
     /// Call it after each of the pump's turns and before frames are sent. `has_peer_set` is whether
     /// the node knows its peers. Returns the requests that no longer wait, by ticket.
+    ///
+    /// A member may own keys only once it knows its peers and has their counts, which is the pump's
+    /// phase `Warm`. Events and commands go to the protocol first, and `advance` then returns the
+    /// messages to send. If one of them must follow this member's counts (`after_counts`), the
+    /// debts of recently granted token buckets are written to the node (*checkpointed*), and the
+    /// node sends its pending counts at once. `recent` is moved out of `self` meanwhile, so that
+    /// `books` can borrow it.
     pub fn turn<T: Counters + ?Sized>(
         &mut self,
         (table, pump, node): (&T, &mut Pump, &mut Node),
@@ -320,6 +348,7 @@ impl Grants {
     fn detect_stall(&mut self, node: &mut Node, now: Now) {
         let paused_ns = now.mono_ns.saturating_sub(self.turned_ns);
         self.turned_ns = now.mono_ns;
+        // A stall does not matter to a member without live peers.
         self.is_started &= !node.was_given_up() && (paused_ns < STALL_NS || node.peers_up() == 0);
     }
 
@@ -344,9 +373,12 @@ impl Grants {
     /// Handles the messages about leases. Returns the ruling on a [`Command::Settle`].
     fn on_event(&mut self, event: Event, now: Now) -> Option<(u64, Vec<Ruling>)> {
         match event {
+            // A *gauge* is the weight of a peer's slots for a key. More changes are likely to
+            // follow.
             Event::Message(_, Message::Gauge { .. }) => {
                 self.slots.as_mut()?.note_activity(now.mono_ns);
             }
+            // A peer asks this member to end one of its leases.
             Event::Message(from, Message::Settle { id, lease, cost }) => {
                 let leases = self.slots.as_ref().and_then(|slots| slots.leases.as_ref());
                 let was_known = match leases {
@@ -356,6 +388,7 @@ impl Grants {
                 self.ownership
                     .send(from, Message::Settled { id, was_known });
             }
+            // The answer is for a release that the courier has sent, or else `id` is a ticket.
             Event::Message(_, Message::Settled { id, was_known }) => {
                 let is_taken = self.courier.releases.on_settled(id, was_known);
                 if !is_taken {
@@ -433,8 +466,8 @@ impl Grants {
             }
         }
         if has_other_rules || had_slots != self.slots.is_some() {
-            // Peers of version 0.2 learn of new rules only when a channel opens, so with such a
-            // peer all channels restart. Otherwise they stay open. spec: exa-18
+            // Peers of version 0.2 (`Earlier`) learn of new rules only when a channel opens, so
+            // with such a peer all channels restart. Otherwise they stay open. spec: exa-18
             let mut roles = node.parcel_peers().into_iter().map(|peer| peer.role);
             let has_earlier = roles.any(|role| role == Some(LeaseRole::Earlier));
             self.is_started &= was_enabled && self.is_enabled() && !has_earlier;
@@ -456,6 +489,7 @@ impl Grants {
         if !self.is_enabled() {
             return courier_ns;
         }
+        // A deadline of 0 is due at once.
         let now = node.has_channel_events().then_some(0);
         let poll_ns = self
             .slots
@@ -504,7 +538,8 @@ impl Grants {
 }
 
 /// The answer to a release of a lease, in the form of a ruling, which is all that a ticket can
-/// return.
+/// return. The two rulings are only codes here: `Unasked` for a known lease, and `NoOwner` for an
+/// unknown one.
 fn settled(ticket: u64, was_known: bool) -> (u64, Vec<Ruling>) {
     let ruling = if was_known {
         Ruling::Unasked

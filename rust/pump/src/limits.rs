@@ -34,19 +34,23 @@ pub(crate) const CALM_FROM_CELLS: u64 = 65_536;
 pub const PAUSE_BURST_NS: u64 = 200_000;
 /// The longest pause when idle.
 pub const PAUSE_IDLE_MAX_NS: u64 = 10_000_000;
-/// Bases kept at once (about 64 B each). Replayed token buckets may keep as many again.
+/// Bases kept at once (about 64 B each). Token buckets whose debt is recomputed (*replayed*) from
+/// all members' hits keep their bases apart, and may keep as many again.
 pub const BASES_MAX: usize = 65_536;
 /// Remote totals that may wait for an epoch too far ahead for the table (about 40 B each). Also
 /// bounds the timers of replayed token buckets, and their keys that wait for saved counts.
 pub const EARLY_MAX: usize = 65_536;
-/// The most effects queued for the driver. Further ones stay in the node.
+/// The most effects that the pump does not handle itself, and queues for the gossip thread's loop
+/// (the *driver*). Further ones stay in the node.
 pub const HANDED_ON_MAX: usize = 256;
 
-/// How often the membership is written to the table.
+/// How often the membership is written to the table, where `pace: paced` reads it to find this
+/// member's share of a limit.
 pub const CROWD_EVERY_NS: u64 = 50_000_000;
 
 /// If cluster time moves against monotonic time by more than this between two turns, it was
-/// stepped, and `strict` rules wait for a new window.
+/// stepped, and rules with `pace: strict` wait for a new window, since they cannot tell what they
+/// have admitted in this one. Cluster time is the wall clock that the members agree on.
 pub const CLOCK_JUMP_NS: u64 = 200_000_000;
 
 /// The tunables of a [`crate::Pump`]; `Default` is what production uses.

@@ -13,17 +13,18 @@ use gabion_node::{Node, Progress};
 
 use crate::limits::MS;
 
-/// How long a first peer is awaited. In nginx, the worker that ran gossip before a reload still has
-/// the port meanwhile.
+/// How long a first peer is awaited. In nginx, the worker that ran gossip before a reload can still
+/// hold the gossip port for part of that time, so that no peer can answer yet.
 const FIRST_PEER_NS: u64 = 2_000 * MS;
-/// How long the other peers are awaited after that.
+/// How long the other peers are awaited once the first is up, within [`FIRST_PEER_NS`].
 const OTHER_PEERS_NS: u64 = 250 * MS;
 /// How long readiness waits for discovery and for peers that do not answer.
 pub const READY_WITHOUT_PEERS_NS: u64 = 5_000 * MS;
 /// How long readiness waits in all.
 pub const READY_AT_LAST_NS: u64 = 60_000 * MS;
 
-/// How far a member has come since its start. It never returns from the last two.
+/// How far a member has come since its start. The phases compare in this order. A member that is
+/// `Warm` or `Ready` never goes back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     /// It waits for peers to answer. Token buckets' rows from an earlier pump are left alone.
@@ -31,7 +32,8 @@ pub enum Phase {
     Meeting,
     /// Counts are arriving. Token buckets without a row wait for their whole history.
     Transferring,
-    /// It has the counts, or has waited long enough. It applies resets and may own exact keys.
+    /// It has the counts, or has waited long enough. It applies operators' resets of keys, and may
+    /// grant the quota of keys under `pace: exact`.
     Warm,
     /// It may take traffic.
     Ready(Readiness),
@@ -76,6 +78,7 @@ pub(crate) struct Startup {
     pub(crate) has_written: bool,
     /// `None` if the driver does not say. The connection is then open once there are peers.
     pub(crate) connection: Option<Connection>,
+    /// When the deadlines began to run. It moves along while the connection is `Held`.
     started_ns: Option<u64>,
     /// How long after the start the first peer was up.
     first_peer_ns: Option<u64>,
@@ -111,6 +114,7 @@ impl Startup {
             Phase::Warm => next.max(Phase::Warm),
             _ => next,
         };
+        // A ready member counts as having written even with a backlog, since it waits no longer.
         self.has_written |=
             self.phase > Phase::Warm || self.phase == Phase::Warm && !backlog.is_writing;
     }
@@ -133,9 +137,11 @@ fn phase(
             Phase::Ready(Readiness::WithoutPeers)
         }
         _ if waited_ns >= READY_AT_LAST_NS => Phase::Ready(Readiness::TimedOut),
+        // The node has all counts, but the table does not yet.
         Progress::CaughtUp => Phase::Warm,
         _ if waited_ns < FIRST_PEER_NS.min(others_ns) => Phase::Meeting,
         Progress::Transferring if waited_ns < WARM_CATCH_UP_NS => Phase::Transferring,
+        // A peer has not answered in time, or the transfer has taken too long.
         _ => Phase::Warm,
     }
 }

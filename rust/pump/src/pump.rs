@@ -18,6 +18,10 @@
 //! The [`Tunables`] bound the work of each step, so that a turn never keeps the driver from its
 //! socket for long. If work remains, the next turn starts at once. Otherwise [`Pump::choose_pause`]
 //! decides how long the driver sleeps.
+//!
+//! The node's *effects* are its outputs, which are mostly new totals of peers. A *dirty* row is
+//! marked as changed. A key *claims* a row when it gets one, and the new row starts from zero. A
+//! *checkpoint* is a record in a token bucket's history that gives a lower bound on its debt.
 
 pub(crate) mod books;
 mod inward;
@@ -113,12 +117,15 @@ impl PumpStats {
 /// What the pump needs to know about one rule.
 #[derive(Clone, Copy, Debug)]
 struct RulePlan {
+    /// The rule's algorithm with its parameters, which also divide time into epochs.
     plan: Plan,
     limit: u64,
     /// How many epochs count towards the limit at one time.
     live_epochs: u64,
     /// Whether it is a fixed window that keeps its previous period, for usage exports.
     has_periods: bool,
+    /// Decides whose counts are kept when memory is full. Rules above the lowest priority are
+    /// *quotas*: long limits, and windows whose keys have limits of their own.
     priority: Priority,
     /// The first epoch that is replicated. It is `u64::MAX` for a local rule. It is the next epoch
     /// for a `strict` rule whose member has just taken a new identity (*incarnation*), since peers
@@ -142,6 +149,7 @@ impl RulePlan {
         }
     }
 
+    /// Whether the rule is never replicated.
     fn is_local(&self) -> bool {
         self.shared_from == u64::MAX
     }
@@ -150,6 +158,7 @@ impl RulePlan {
     /// whose clock is ahead.
     fn live(&self, now_ns: u64) -> std::ops::RangeInclusive<u64> {
         let now = self.plan.epoch_of(now_ns);
+        // The ended epochs that still count. A previous period is kept, but does not count.
         let closed = if self.has_periods {
             0
         } else {
@@ -194,6 +203,7 @@ fn scrub_period_ns(rules: &[SubSpec], tunables: &Tunables) -> u64 {
 /// Moves counts between one table and one node. Call [`Pump::turn`] in a loop.
 #[derive(Debug)]
 pub struct Pump {
+    /// By the rule's index in the table.
     rules: Vec<RulePlan>,
     /// The least number of members to assume, for the time before peers are known.
     members_hint: u32,
@@ -211,28 +221,37 @@ pub struct Pump {
     repeated_resets: BTreeSet<(RuleIdx, Key)>,
     /// The (rule, epoch) pairs whose lost hits have been reported to the peers.
     marked_losses: BTreeSet<(RuleIdx, u64)>,
+    /// How far the member has caught up since its start. It is `Warm` once it has its peers'
+    /// counts, or has waited long enough, and `Ready` once it may take traffic.
     startup: Startup,
     /// Whether the scrub has ever passed over a whole table.
     has_read: bool,
+    /// Whether the last turn used up its budget of effects.
     has_totals_waiting: bool,
-    /// Whether rows are being copied into the table. The scrub waits for that.
+    /// Whether a reload is still copying rows from the old table into this one. The scrub waits for
+    /// that.
     is_copying: bool,
-    /// [`Counters::rebuilds`] at the first turn.
+    /// [`Counters::rebuilds`] at the first turn. The table can outlive a pump, and this number
+    /// tells which resets an earlier pump has applied to it.
     inherited_rebuilds: u64,
     /// The key that each row held at its last visit. It is empty before the first turn.
     seen: RowHistory,
+    /// The keys with a total for an epoch that has yet to begin here, as from a peer whose clock is
+    /// ahead.
     future_totals: FutureTotals,
     /// The node's effects that are for the driver, until [`Pump::poll_effect`].
     forwarded: VecDeque<Effect>,
     /// The buffer for drained and scrubbed rows, reused between turns.
     rows: Vec<DirtyRow>,
+    /// The sleep that [`Pump::choose_pause`] chose last.
     pause_ns: u64,
     /// Whether the last turn has left nothing for the next.
     has_finished: bool,
     /// The size of the cluster, cached for one turn.
     members: Option<u64>,
     scrub: Scrub,
-    /// Writes the membership into the table, for paced rules.
+    /// Writes the membership into the table, for the rules under which each member spends only its
+    /// share of the limit (`pace: paced`).
     shares: Shares,
     stats: PumpStats,
 }
@@ -270,7 +289,8 @@ impl Pump {
         }
     }
 
-    /// Makes a new node accept the history of replayed token buckets. The first turn does it too.
+    /// Makes a new node accept the history of replayed token buckets, by giving it the name under
+    /// which each travels, and sets the rules' priorities. The first turn does it too.
     pub fn prepare(&self, node: &mut Node) {
         for (rule, name, series) in self.buckets.names() {
             node.name_bucket(rule, name, series);
@@ -281,6 +301,12 @@ impl Pump {
     /// One turn. The tunables bound its work, except that pending key resets are all handled at
     /// once, and a change of incarnation scans the whole table. The caller sleeps `next_turn_ns` or
     /// until its socket is readable, whichever comes first, and then turns again.
+    ///
+    /// Besides the four main steps, a turn restores the bases that an earlier pump has saved, and
+    /// starts a *rescan* if token buckets' rows may disagree with their history. A rescan replays
+    /// every row, and shares its pass over the table with the one that follows a backward clock
+    /// step. A table `is_superseded` once another pump has taken it over, and this pump then no
+    /// longer renews. During a burst, `hurries_ns` is the time until the node can send again.
     pub fn turn<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) -> Turn {
         let m = &mut Member { table, node, now };
         if !self.seen.ready() {
@@ -354,6 +380,7 @@ impl Pump {
         self.buckets.start(m.table, m.now);
         self.prepare(m.node);
         m.table.mark_started(m.now.cluster_ns);
+        // If an earlier pump took a new identity, the table's counts belong to that identity.
         self.resume_renewal(m);
         self.inherited_rebuilds = m.table.rebuilds();
     }
@@ -401,6 +428,7 @@ impl Pump {
             pause_idle_max_ns,
             ..
         } = self.tunables;
+        // Until the first pass over the table has ended, the sleep does not grow.
         self.pause_ns = if !self.scrub.first_pass_done {
             pause_busy_ns
         } else if idle || is_calm {
@@ -419,7 +447,8 @@ impl Pump {
         self.forwarded.pop_front()
     }
 
-    /// After a turn, whether the first pass over the table is complete. spec: pmp-7
+    /// After a turn, whether the first pass over the table is complete, so that the node has all
+    /// local counts. spec: pmp-7
     #[doc(hidden)]
     pub fn has_read_table(&self) -> bool {
         self.has_read
@@ -513,8 +542,9 @@ impl Pump {
         }
     }
 
-    /// Visits the rows whose announced count a peer or a state file has raised. An earlier pump
-    /// announced those hits, but they were counted in a table that a reload has replaced, so they
+    /// Visits the rows of the keys for which a peer or a state file has *returned* a higher count
+    /// of this member than the node had. An earlier pump announced those hits. The row may lack
+    /// them, for example if they were counted in a table that a reload has replaced, and they then
     /// become a base. spec: pmp-12
     fn revisit_returned<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
         for (rule, key) in m.node.take_returned_keys() {
@@ -538,10 +568,13 @@ impl Pump {
             let plan = self.rules.get(usize::from(rule)).map(|rule| rule.plan);
             // A token bucket is replayed from its history.
             let Some(plan) = plan.filter(|plan| plan.as_bucket().is_none()) else {
+                // A debt that was carried over a change of rate is dated by the old clock.
                 if by_ns > 0 {
                     self.buckets.forget_carried(rule, key);
                 }
                 self.buckets.replay(m, rule, key, false);
+                // Checkpoints were held back while the member started. Announcing the row writes
+                // them.
                 if self.buckets.owes_checkpoints {
                     let (_, rows) = resets::export(m, rule, key);
                     self.absorb_all(m, &rows);
@@ -561,6 +594,7 @@ impl Pump {
                     self.future_totals.keep(rule, epoch, key);
                 }
             }
+            // Gives the key a row again, filled from the node's counts.
             self.claim(m, rule, key);
         });
     }
@@ -623,11 +657,14 @@ impl Pump {
             let Some(plan) = self.rules.get(usize::from(rule)) else {
                 return;
             };
+            // Only such a rule's losses go to the peers. `Loss::Everywhere` means that a member has
+            // dropped its own hits, so that no peer has them either.
             let is_billed = plan.priority.is_quota() && plan.has_periods && !plan.is_local();
             let kept = plan.kept(now.cluster_ns);
             if loss != Loss::Everywhere || !is_billed || !kept.contains(&epoch) {
                 return;
             }
+            // Each epoch is marked once. The rule's expired epochs are forgotten at the same time.
             if self.marked_losses.insert((rule, epoch)) {
                 self.marked_losses
                     .retain(|(other, epoch)| *other != rule || kept.contains(epoch));

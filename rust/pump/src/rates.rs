@@ -20,6 +20,10 @@
 //! Rates are compared by their [codes](crate::replay::rate_code); a higher code is a faster rate.
 //!
 //! spec: bkt-10, bkt-12
+//!
+//! A slot's `width_ns` is its length, and `Slot::LIVE` slots of each width are kept. A parameter
+//! named `own` is a slot with this member's rate, in the widest width that it writes. An *origin*
+//! is one run of a member.
 
 use std::collections::BTreeMap;
 
@@ -37,6 +41,7 @@ use crate::timeline::{Marker, Timeline};
 const FIRST_KEY: u64 = 0x0062_6567_616e;
 const KEYS: u64 = 16;
 
+/// The reserved key with this index, which is below `KEYS`.
 fn reserved(index: u64) -> Key {
     Key {
         a: 0,
@@ -52,7 +57,8 @@ pub(crate) fn is_marker(key: Key) -> bool {
 /// A rule's timeline as it was last read from the node.
 #[derive(Debug)]
 struct Cached {
-    /// Monotonic time. Replays of one turn share a timeline, unless it lacks a marker.
+    /// The monotonic time of the turn in which it was read. The replays of one turn of the gossip
+    /// thread share a timeline, unless it lacks a marker that a key's history calls for.
     read_ns: u64,
     timeline: Timeline,
 }
@@ -89,6 +95,7 @@ impl Rates {
         renumbering.map(&mut self.outdated, |rule| rule);
         for rule in changed {
             self.changed_ns.insert(*rule, now.mono_ns);
+            // The timelines were made for the old rate, so the next replay reads them anew.
             self.timelines.remove(rule);
             self.outdated.remove(rule);
         }
@@ -99,7 +106,8 @@ impl Rates {
         cluster_ns(*self.changed_ns.get(&rule).unwrap_or(&self.started_ns), now)
     }
 
-    /// Reads a rule's markers again, if any replay has used them.
+    /// Reads a rule's markers again after one has changed, if any replay has used them. Otherwise
+    /// no row can depend on the old ones.
     pub(crate) fn refresh<T: ?Sized>(&mut self, m: &mut Member<'_, T>, rule: RuleIdx, own: Slot) {
         if self.timelines.contains_key(&rule) {
             self.read(m, rule, own, false);
@@ -164,6 +172,8 @@ impl Rates {
         let start_ns = self.since_ns(rule, m.now);
         let mut markers = stored(m, rule);
         match markers.last().copied() {
+            // This member's rate began after the last marker, and nobody has marked it. A later
+            // marker would instead be from a member that has already had the next reload.
             Some(last) if last.slot.rate != own.rate && last.at_ns < start_ns => {
                 let width_ns = own.width_ns.max(last.slot.width_ns);
                 let slot = Slot { width_ns, ..own }.at(start_ns);
@@ -189,6 +199,7 @@ impl Rates {
             return;
         };
         if changes_past(&self.timelines[&rule].timeline, &old.timeline) {
+            // If several markers arrive late, the first outdated timeline is kept until the rescan.
             self.outdated.entry(rule).or_insert(old.timeline);
             self.has_changed = true;
         }
@@ -222,6 +233,7 @@ fn stored<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx) -> Vec<Marker> {
     for key in (0..KEYS).map(reserved) {
         let known = markers.len();
         m.node.each_record(rule, key, &mut |slot, record| {
+            // The change lies within the slot, so the value is cut to the slot's width.
             if let Record::Checkpoint(left_ms @ 1..) = record {
                 let at_ns = slot.after_ns(1) - left_ms.min(slot.width_ns / MS) * MS;
                 markers.push(Marker { at_ns, slot });
@@ -236,8 +248,9 @@ fn stored<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx) -> Vec<Marker> {
     markers
 }
 
-/// Records that the rate of `slot` began at `at_ns`, unless the slot has expired or the saved
-/// markers are still to come.
+/// Records that the rate of `slot` began at `at_ns`, unless the slot has expired, the markers in
+/// the state file are still to come, or all reserved keys are taken in that slot. Returns the
+/// marker in any case, so that this member's own replays use it.
 fn mark<T: ?Sized>(m: &mut Member<'_, T>, rule: RuleIdx, slot: Slot, at_ns: u64) -> Marker {
     if slot.after_ns(Slot::LIVE) > m.now.cluster_ns && !m.node.is_restoring() {
         let mut keys = (0..KEYS).map(reserved);

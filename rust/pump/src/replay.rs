@@ -35,7 +35,7 @@ use gabion_node::{Record, Slot};
 
 /// Rate code 0 stands for `2^-RATE_BIAS` hits per nanosecond; each doubling has 32 codes.
 const RATE_BIAS: u32 = 58;
-/// Times are clamped to this many ticks from now.
+/// Times are clamped to this many ticks from now, which leaves room for sums in an `i64`.
 const TICKS_MAX: i64 = 1 << 60;
 
 /// One record of a history, with the slot of time that it is for.
@@ -80,13 +80,16 @@ pub(crate) fn sum_hits<'e>(entries: impl Iterator<Item = &'e Entry>) -> i64 {
         .sum()
 }
 
-/// Subtracts refunds from a history: each cancels the latest hits up to its own slot, and lowers
-/// the checkpoints that include those. Both are sorted by [`order`]. spec: bud-7
+/// Subtracts *refunds*, which are hits that were given back, from a history. Each cancels the
+/// latest hits up to its own slot, and lowers the checkpoints that include those. Both are sorted
+/// by [`order`]. spec: bud-7
 pub(crate) fn cancel(history: &mut [Entry], refunds: &[Entry]) {
     for (refunded_in, refund) in refunds {
         let Record::Hits { hits: mut left, .. } = *refund else {
             continue;
         };
+        // From newest to oldest. `left` is the part of the refund that has not cancelled a hit yet,
+        // and so belongs to hits which an older checkpoint includes.
         for (slot, record) in history.iter_mut().rev() {
             if slot.start_ns >= refunded_in.after_ns(1) {
                 continue;
@@ -131,12 +134,14 @@ pub(crate) struct Refill {
     /// What the markers alone show. Checkpoints are written and read by these periods, since every
     /// member has the same markers, but not always the same history.
     pub(crate) marked: Vec<Period>,
-    /// When this member's burst began to apply to hits that were admitted under another.
+    /// When this member's burst began to apply to hits that were admitted under another burst. At
+    /// that time, their debt is cut to this member's burst.
     pub(crate) capped_ns: u64,
 }
 
 /// A bucket at one moment. Times are in its ticks, counted from that moment.
 pub(crate) struct Replay<'p> {
+    /// This member's rate and burst for the bucket.
     pub(crate) plan: &'p GcraPlan,
     /// The width and rate of the slots that this member writes.
     pub(crate) series: Slot,
@@ -149,7 +154,8 @@ pub(crate) struct Replay<'p> {
 pub(crate) struct Replayed {
     /// GCRA's theoretical arrival time: when the bucket is full again, in ticks from now.
     pub(crate) tat: i64,
-    /// The oldest slot that `tat` depends on.
+    /// The oldest slot that `tat` depends on. The caller writes a checkpoint before that slot
+    /// expires, if the debt would last longer.
     pub(crate) anchor: Option<Slot>,
 }
 
@@ -160,7 +166,8 @@ impl Replayed {
 }
 
 impl Replay<'_> {
-    /// The ticks that refill between two times at the rate with this code.
+    /// The ticks that refill between two times at the rate with this code. This member's own code
+    /// stands for its exact rate, and any other for a rounded one.
     fn refilled(&self, rate: u16, from_ns: u64, until_ns: u64) -> i128 {
         if rate == self.series.rate {
             return self.ticks_at_own_rate(until_ns) - self.ticks_at_own_rate(from_ns);
@@ -181,7 +188,8 @@ impl Replay<'_> {
         scaled << self.plan.tick_shift() >> (RATE_BIAS + 5 - u32::from(rate >> 5))
     }
 
-    /// As [`Replay::refilled`], but at the rates of `periods` within those.
+    /// As [`Replay::refilled`], except that any time within one of `periods` refills at the rate of
+    /// that period.
     fn refilled_with<'a>(
         &self,
         rate: u16,
@@ -216,6 +224,7 @@ impl Replay<'_> {
     /// writer has included what refilled within the slot at the slot's own rate, or at a faster
     /// rate that was marked, so the same amount is taken off here. spec: bkt-12
     fn origin(&self, slot: Slot) -> i64 {
+        // The end of the slot, or now if the slot has not ended.
         let end_ns = self.now_ns.clamp(slot.start_ns, slot.after_ns(1));
         let faster = self.refill.marked.iter().filter(|p| p.rate > slot.rate);
         self.ticks(end_ns) - self.refilled_with(slot.rate, faster, slot.start_ns, end_ns)
@@ -225,12 +234,14 @@ impl Replay<'_> {
     /// burst leave no more debt than this member's burst.
     pub(crate) fn run<'e>(&self, entries: impl Iterator<Item = &'e Entry>) -> Replayed {
         let shift = self.plan.tick_shift();
+        // The bucket starts out as full since long ago.
         let mut tat = -TICKS_MAX;
         let mut anchor = None;
         // The most that entries under other settings may leave owing: this member's burst, plus the
         // hits so far under its own settings.
         let mut allowed = i64::from(self.plan.burst()) << shift;
         for entry @ &(slot, record) in entries {
+            // `floor` is the least TAT that the entry implies, before its own hits are added.
             let (floor, rounding, hits) = match record {
                 // The sender's clock may be ahead, but the hits have happened.
                 Record::Hits { hits, first_ns } => (self.ticks(first_ns.min(self.now_ns)), 0, hits),
@@ -252,6 +263,9 @@ impl Replay<'_> {
                 tat = next;
                 allowed = allowed.saturating_add(charged);
             } else {
+                // The entry may raise the debt only to what was `allowed` when this member's burst
+                // began to apply, or at the entry's own time if that is later. It never lowers the
+                // debt.
                 let capped_ns = self.refill.capped_ns.max(order(entry)).min(self.now_ns);
                 tat = next
                     .min(self.ticks(capped_ns).saturating_add(allowed))

@@ -24,6 +24,7 @@ pub(crate) struct Rewind {
     last: Option<Now>,
     /// The size of the step, or the sum of several; 0 between passes.
     by_ns: u64,
+    /// The positions of the rows that the pass has yet to hand out.
     unvisited: Range<usize>,
 }
 
@@ -31,6 +32,7 @@ impl Rewind {
     /// Starts a pass over all `rows` if the clock stepped back since the last call.
     pub(crate) fn observe(&mut self, now: Now, rows: u64) {
         let last = self.last.replace(now).unwrap_or(now);
+        // Without a step, cluster time would have advanced by as much as monotonic time.
         let expected_ns = last
             .cluster_ns
             .saturating_add(now.mono_ns.saturating_sub(last.mono_ns));
@@ -63,7 +65,8 @@ impl Rewind {
         !self.unvisited.is_empty()
     }
 
-    /// The positions of the rows to visit next, and the size of the step. `None` ends the pass.
+    /// The positions of the rows to visit next, and the size of the step. `None` ends the pass. The
+    /// last range can reach beyond the table, which ignores those positions.
     pub(crate) fn take(&mut self, budget: usize) -> Option<(Range<usize>, u64)> {
         if self.unvisited.is_empty() {
             self.by_ns = 0;

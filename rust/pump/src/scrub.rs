@@ -15,15 +15,18 @@
 //! rows due.
 // defines: pmp-7
 
-/// A short scan is mostly cache misses. So due rows wait until they fill half a turn's budget, or a
-/// 512th of the table.
+/// A short scan is mostly cache misses. So due rows wait until they fill half a turn's budget or a
+/// 512th of the table, whichever is less.
 const SLICES_MAX: u64 = 512;
 
 /// The scrub's position and backlog.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
+    /// The position in the table at which the next scan starts. The table advances it.
     pub(crate) cursor: u64,
+    /// The number of positions in the table, whether or not they hold a row.
     pub(crate) rows_total: u64,
+    /// The time over which one pass is spread.
     period_ns: u64,
     /// Time for which rows are due but not yet visited.
     owed_ns: u64,
@@ -55,6 +58,7 @@ impl Scrub {
             return 0;
         }
         let last = self.last_ns.replace(now_ns).unwrap_or(now_ns);
+        // The first pass uses every turn's whole budget.
         if !self.first_pass_done {
             return most;
         }

@@ -18,8 +18,9 @@ const POLL_NS: u64 = 1_000_000;
 /// The *leases* of a member: requests in flight that have an id, and that any member may be asked
 /// to end. spec: slt-9
 pub trait Leases: Send + Sync {
-    /// Ends a lease of this member, and charges its reservations `cost` or else their estimates.
-    /// Returns whether it was open.
+    /// Ends a lease of this member, and charges `cost` in place of the estimated costs that the
+    /// request had reserved. Without a `cost`, the estimates are charged. Returns whether it was
+    /// open.
     fn settle(&self, lease: u64, cost: Option<u64>) -> bool;
     /// Ends the leases that have expired.
     fn expire(&self, mono_ns: u64);
@@ -31,6 +32,7 @@ pub trait Leases: Send + Sync {
 #[derive(Clone)]
 pub struct InFlight {
     pub(crate) table: Arc<SlotTable>,
+    /// `None` if the adapter gives out no leases.
     pub(crate) leases: Option<Arc<dyn Leases>>,
     /// When the next round is due, in monotonic time.
     round_ns: u64,
@@ -68,6 +70,7 @@ impl InFlight {
             if let Some(leases) = &self.leases {
                 leases.expire(mono_ns);
             }
+            // The keys whose changes were not urgent.
             ids.extend(self.table.round());
         }
         ids

@@ -23,6 +23,7 @@ use crate::replay::{Entry, Period, Refill, date_ns, is_of};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Marker {
     pub(crate) at_ns: u64,
+    /// The slot in which the marker is stored, whose `rate` is the rate that began.
     pub(crate) slot: Slot,
 }
 
@@ -45,6 +46,7 @@ impl Timeline {
         }
         let own_rate = series.rate;
         let first_marked_ns = self.markers.first().map_or(now_ns, |first| first.at_ns);
+        // `periods` is what this key's replay refills by. It allows for the key's own hits.
         let mut periods = Vec::new();
         if let Some((oldest, _)) = history.first() {
             periods.extend(unmarked(history, oldest.rate, first_marked_ns.min(now_ns)));
@@ -62,8 +64,10 @@ impl Timeline {
             if next.is_some() || period.rate == own_rate {
                 marked.push(period);
             }
-            // A slower rate may have been another member's alone. It applies only if it came before
-            // this member's rate, has ended, and the key has an entry at most that fast.
+            // A rate below this member's may have been another member's alone, and never applied to
+            // this key. It counts (`was_met`) only if it came before this member's rate, has ended,
+            // and the key has an entry at most that fast. Otherwise the faster of the two rates is
+            // assumed.
             let was_met = next.is_some()
                 && period.from_ns < self.start_ns
                 && history.iter().any(|(slot, _)| slot.rate <= period.rate);
@@ -103,7 +107,8 @@ fn faster_hits(history: &[Entry], period: Period) -> impl Iterator<Item = (u64, 
     })
 }
 
-/// Divides a marked period at the last hit of a faster rate, which held until then.
+/// Divides a marked period at the last hit of a faster rate. The first part gets the fastest rate
+/// among such hits, and is empty if there are none.
 fn after_faster_hits(history: &[Entry], period: Period) -> [Period; 2] {
     let mut at_ns = period.from_ns;
     let mut rate = period.rate;
@@ -124,8 +129,8 @@ fn after_faster_hits(history: &[Entry], period: Period) -> [Period; 2] {
     ]
 }
 
-/// The time before the first marker. It has the rate of the oldest entry, up to the first hit of a
-/// faster one.
+/// The time before the first marker. It has the rate of the oldest entry, up to the first hit under
+/// a faster rate. The rest gets the fastest rate among such hits, and is empty if there are none.
 fn unmarked(history: &[Entry], oldest_rate: u16, until_ns: u64) -> [Period; 2] {
     let period = Period {
         from_ns: 0,

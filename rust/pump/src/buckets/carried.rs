@@ -17,6 +17,10 @@
 //!
 //! Debts are in *ticks* of the bucket's clock, and a `tat` is the number of ticks from now until
 //! the bucket is full again.
+//!
+//! A `counter` is a rule and a key. A `Replay` has the bucket's settings and the present time, and
+//! its `series` has the width and rate of the slots that this member writes. A slot is *narrow* if
+//! it is narrower than those.
 // defines: bkt-14
 
 use std::collections::BTreeMap;
@@ -27,7 +31,7 @@ use gabion_rule::{Key, RuleIdx};
 
 use crate::replay::{Entry, Replay, is_of, sum_hits};
 
-/// How often debts that were never settled are dropped.
+/// How often the carries are dropped that no replay has turned into a checkpoint.
 const EXPIRE_EVERY_NS: u64 = 10_000_000_000;
 
 /// One key's debt from narrow slots.
@@ -56,10 +60,11 @@ pub(super) struct Missing {
 pub(super) struct Carried {
     all: BTreeMap<(RuleIdx, Key), Carry>,
     max: usize,
+    /// When `expire` last scanned `all`.
     expired_ns: u64,
 }
 
-/// When the hits of a slot have reached every member.
+/// When the hits of a slot are assumed to have reached every member: a second after its end.
 fn settled_ns(slot: Slot) -> u64 {
     slot.after_ns(1) + 1_000_000_000
 }
@@ -87,7 +92,8 @@ impl Carried {
         }
     }
 
-    /// The ticks that a key owes by its carried debt; 0 if it has none.
+    /// The ticks that a key owes by its carried debt. It is 0 if the key has no carry, or while the
+    /// history still has all the narrow slots.
     pub(super) fn debt_ticks(
         &self,
         counter: (RuleIdx, Key),
@@ -136,6 +142,7 @@ impl Carried {
         let narrow = history.iter().filter(|(slot, _)| {
             slot.width_ns < replay.series.width_ns && slot.after_ns(1) > since_ns
         });
+        // The time at which the first of those slots expires. Without any, nothing can be lost.
         let Some(expiry_ns) = narrow.map(|(slot, _)| slot.after_ns(Slot::LIVE)).min() else {
             return missing;
         };
@@ -143,6 +150,7 @@ impl Carried {
             // The debt is paid before the slots expire.
             return missing;
         }
+        // A carry is recomputed at each replay, but stays with the wide slot in which it began.
         let slot = known.map_or(replay.series.at(replay.now_ns), |carry| carry.slot);
         let now = replay.plan.ticks(replay.now_ns).cast_signed();
         // The wide slot's hits are taken out here, because `Carry::tat` adds their latest sum.

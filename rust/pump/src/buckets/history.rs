@@ -19,6 +19,11 @@
 //!
 //! Debts are in *ticks* of the bucket's clock, and a `tat` is the number of ticks from now until
 //! the bucket is full again.
+//!
+//! *Refunds* are hits that are given back. They are recorded under a second key, `key.refunds()`,
+//! and `gather` subtracts them. Every replay subtracts them from checkpoints too, so a debt that
+//! already allows for refunds is written as a `gross_checkpoint`, which adds them back. A bucket's
+//! `series` has the width and rate of the slots that this member writes.
 
 use gabion_node::{Node, Record, Slot};
 use gabion_rule::own_limits::buckets::{SEED_HITS, seeded_by};
@@ -41,10 +46,12 @@ const OUTLIVE_SLOTS: u32 = Slot::LIVE - 2;
 pub(super) struct Debt {
     /// The greater of `replayed` and what is carried over a change of rate.
     pub(super) ticks: u64,
+    /// The `tat` by the history alone, and the oldest slot that it depends on (its *anchor*).
     replayed: Replayed,
     /// The rates at which `replayed` has refilled.
     refill: Refill,
-    /// What `replayed` was before a change of rate became known late, if one did.
+    /// If a change of rate became known late, the debt that a replay gives without that change. The
+    /// row may have been raised to it.
     outdated_ticks: Option<u64>,
 }
 
@@ -63,7 +70,15 @@ impl Buckets {
     /// peer's refund. A *marker* key has no debt, and only records when the rule's rate changed.
     ///
     /// A debt that outlasts 11 slots also gets a coarse checkpoint in the bucket's long slots, if
-    /// it has any, so that it survives a partition or a full restart (spec: bkt-11).
+    /// it has any, so that it survives a partition or a full restart (spec: bkt-11). Long slots are
+    /// wider, and so expire later.
+    ///
+    /// `postpone` defers the replay while a starting member has only part of the history. The
+    /// table's *level* is the row's debt, and merging a level of 0 only reads it. `announced` lets
+    /// the table keep the local hits and refunds that the history does not have yet. A key that
+    /// owes anything is put in `raised`, so that its next local hit is not spared a replay. Finally
+    /// the debt in hits tells the node whether the key's unsent hits are urgent (`reconsider`), and
+    /// tells the pump to keep its pauses short once half of the burst is used.
     // defines: bkt-6
     pub(super) fn replay_key<T: Counters + ?Sized>(
         &mut self,
@@ -147,6 +162,8 @@ impl Buckets {
         let now_ns = m.now.cluster_ns;
         self.gather(m.node, rule, key, bucket.series.at(now_ns), now_ns);
         let history = &self.history;
+        // A *timeline* has the rule's changes of rate. It gives the `refill`, which is the rate
+        // that applied to this key at each time.
         let (timeline, outdated) = self.rates.timelines(m, rule, bucket.widest(), history);
         let outdated_ticks = outdated.map(|timeline| {
             let refill = timeline.refill(history, bucket.series, now_ns);
@@ -157,6 +174,7 @@ impl Buckets {
         let replay = bucket.replay(&refill, now_ns);
         let replayed = replay.run(history.iter());
         let carried = self.carried.debt_ticks((rule, key), &replay, history);
+        // Reading the timeline can reveal a late change of rate. All rows are then replayed again.
         self.needs_rescan |= self.rates.take_change();
         Debt {
             ticks: replayed.debt_ticks().max(carried),
@@ -208,7 +226,8 @@ impl Buckets {
         debt: u64,
         anchor: Option<Slot>,
     ) {
-        // The history may be incomplete, so a key with narrow slots is replayed again later.
+        // While a starting member catches up (`holds_keys`), the history may be incomplete. So a
+        // key with narrow slots is set aside, and replayed again later.
         if self.catch_up.holds_keys(m.node) {
             let mut widths = self.history.iter().map(|(slot, _)| slot.width_ns);
             if widths.any(|width_ns| width_ns < replay.series.width_ns) {
@@ -269,7 +288,8 @@ impl Buckets {
         }
     }
 
-    /// The ticks that a key owes by its history, if that is complete and has refunds.
+    /// The ticks that a key owes by its history. `None` if the key has no refunds, or if a starting
+    /// member may still lack part of the history.
     pub(super) fn refunded_debt<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -311,9 +331,11 @@ impl Buckets {
         let charged = before.saturating_add(hits << bucket.plan.tick_shift());
         let owed = charged.min(level.debt_ticks);
         let shown = self.debt(m, &bucket, rule, key);
-        // Whatever this leaves out is lost, since the next hit starts from the history again.
+        // A difference of up to an eighth of a hit gets no checkpoint. The margin is that small
+        // because the difference is lost: the next hit starts from the history again.
         let least_ticks = (1 << bucket.plan.tick_shift()) / 8;
         if owed > shown.ticks + least_ticks {
+            // `through_ns` is in the latest slot whose hits the row's debt can include.
             let slot = bucket.series.at(level.through_ns);
             let replay = bucket.replay(&shown.refill, now_ns);
             let checkpoint = replay.gross_checkpoint(slot, owed.cast_signed(), &self.refunds);
@@ -337,6 +359,7 @@ impl Buckets {
             return false;
         };
         let rule = seed.rule;
+        // A finished seed has the reserved count `SEED_HITS`, dated at the change of plan.
         let seeded = seed.slots().filter(|(_, hits)| *hits == SEED_HITS).max();
         let (Some((seeded_ns, _)), Some(&bucket)) = (seeded, self.rules.get(&rule)) else {
             return false;

@@ -57,8 +57,11 @@ impl Buckets {
         self.raised = Raised::NONE;
     }
 
-    /// The hits that a row owes, if a replay could neither raise it nor call for a checkpoint. The
-    /// row must have been replayed before.
+    /// The hits that a row owes, if a replay could neither raise it nor call for a checkpoint.
+    /// `None` means that the row needs a replay, as all rows do while the table lacks some of the
+    /// node's history (`is_behind`). The row must have been replayed before.
+    ///
+    /// Debts are computed in *ticks* of the bucket's clock, and one hit is `1 << tick_shift` ticks.
     pub(crate) fn lone_debt<T: Counters + ?Sized>(
         &self,
         m: &Member<'_, T>,
@@ -71,12 +74,15 @@ impl Buckets {
         let bucket = self.rules.get(&rule)?;
         let plan = &bucket.plan;
         let now_ns = m.now.cluster_ns;
+        // The row's latest slot: the time of its first local hit, and the number of hits.
         let (first_ns, hits) = row.slots().max()?;
         let refilled = plan.ticks(now_ns.checked_sub(first_ns)?);
         // What the hits of the latest slot would owe on their own.
         let own = (u64::from(hits) << plan.tick_shift()).saturating_sub(refilled);
+        // Merging a debt of 0 changes nothing, and returns the row's debt.
         let debt = m.table.merge_level(rule, key, 0, now_ns)?.debt_ticks;
         let used = debt.div_ceil(1 << plan.tick_shift());
+        // The tolerance is tighter while a peer runs release 0.1 (a *legacy* peer).
         let is_explained = debt.abs_diff(own) <= bucket.tolerance_ticks(m.node.has_legacy_peer());
         // So small a debt is paid long before its slot expires, and needs no checkpoint to last.
         let is_small =
@@ -92,6 +98,7 @@ impl Buckets {
         row: &DirtyRow,
         used: u64,
     ) {
+        // The row was visited before under this key, so it has not started from zero again.
         self.absorb(m, row, false);
         if used > 0 {
             let slot = self.rules[&row.rule].series.at(m.now.cluster_ns);

@@ -31,7 +31,9 @@ struct Part<M: Mem> {
     position: usize,
     /// The joint number of its first rule.
     first: RuleIdx,
+    /// How many rules it has.
     rules: RuleIdx,
+    /// How many slots it has, whether or not they hold a row.
     rows: u64,
 }
 
@@ -39,6 +41,7 @@ struct Part<M: Mem> {
 /// the second, and so on.
 pub struct Joined<M: Mem> {
     parts: Vec<Part<M>>,
+    /// `None` if no other pump can take a table over.
     fence: Option<AssertUnwindSafe<Box<Fence>>>,
 }
 
@@ -70,7 +73,8 @@ impl<M: Mem> Joined<M> {
         Joined { parts, fence: None }
     }
 
-    /// Stops draining and scrubbing a table once `is_fenced` holds for its position.
+    /// Stops draining a table, and discards what the scrub finds in it, once `is_fenced` holds for
+    /// its position.
     ///
     /// Two pumps must not read one table. If only the other pump had sent a row's hits, this pump
     /// would take them for the hits of an evicted row, add the row's count on top, and so count
@@ -121,8 +125,10 @@ impl<M: Mem> Joined<M> {
 }
 
 impl<M: Mem> Counters for Joined<M> {
+    // The methods that concern one rule forward to that rule's table.
     delegate_by_rule!(Self::part_of);
 
+    /// All rules of one table share its slots, so the *pool* is named by the table's first rule.
     fn pool(&self, rule: RuleIdx) -> (RuleIdx, u64) {
         self.part_of(rule)
             .map_or((rule, 0), |(table, r)| (rule - r, table.slots()))
@@ -171,6 +177,8 @@ impl<M: Mem> Counters for Joined<M> {
         }
     }
 
+    /// Adjusts rows after a backward clock step. Unlike the scrub's cursor, `slots` is not in the
+    /// joint sequence: the same range is visited in every table.
     fn rewind(
         &self,
         slots: Range<usize>,
@@ -211,6 +219,8 @@ impl<M: Mem> Counters for Joined<M> {
         self.parts.iter().any(|part| part.table.has_rows())
     }
 
+    /// Each table records the number of the last *rebuild*, in which the pump corrects the rows of
+    /// keys that an operator has reset. The lowest number is the one that all tables have had.
     fn rebuilds(&self) -> u64 {
         self.parts
             .iter()

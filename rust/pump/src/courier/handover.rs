@@ -14,6 +14,9 @@
 //! crashed stays up for seconds. So a peer must first answer a *probe*, which commits it to
 //! nothing. Among the peers that answer, [`Heirs`] prefers those that have the leases' rules.
 //! spec: slt-12
+//!
+//! A lease has one *part* for each rule that it holds something of. A part names its rule by an id
+//! that is the same on every member, and the node calls a rule a *limiter*.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -27,13 +30,16 @@ use super::{Fate, MS, Round};
 const WINDOW: usize = 512;
 /// How often offers and probes are repeated.
 const RETRY_NS: u64 = 20 * MS;
-/// The time that is kept for the offers, when a member first waits for its leases to end.
+/// The time before the deadline that is kept for the offers, if a member first waits for its leases
+/// to end. It does that while a peer runs version 0.2.
 const OFFERS_NS: u64 = 500 * MS;
 
 /// An offer that has no answer yet.
 #[derive(Debug)]
 struct Offer {
+    /// The whole lease, which is offered to another heir if this one refuses.
     transfer: Transfer,
+    /// The id of the member that the offer went to.
     heir: u64,
     /// What is offered: the lease without the rules that the heir lacks.
     share: Transfer,
@@ -48,9 +54,10 @@ pub(super) struct Handover {
     waiting: Option<Vec<Transfer>>,
     /// The leases whose rules the heirs all lack. They are stranded together, once none is waiting.
     unwanted: Vec<Transfer>,
-    /// By lease.
+    /// The offers that have no answer yet, by lease.
     offers: BTreeMap<u64, Offer>,
     pub(super) heirs: Heirs,
+    /// When offers and probes are next repeated.
     retry_ns: u64,
 }
 
@@ -66,6 +73,7 @@ impl Handover {
         }
     }
 
+    /// Whether the leases have been set aside, so that this member takes no more releases.
     pub(super) fn is_packed(&self) -> bool {
         self.waiting.is_some()
     }
@@ -99,6 +107,7 @@ impl Handover {
             self.heirs.search(&transfers, round.now_ns);
             self.waiting = Some(transfers);
         }
+        // Time is up. An heir may or may not hold a lease whose offer it has not answered.
         if round.now_ns >= self.until_ns {
             let offers = std::mem::take(&mut self.offers).into_values();
             let uncertain = Vec::from_iter(offers.map(|offer| offer.transfer));
@@ -151,6 +160,8 @@ impl Handover {
     fn strand_all(&mut self, round: &mut Round<'_>) {
         let mut stranded = self.waiting.replace(Vec::new()).unwrap_or_default();
         stranded.append(&mut self.unwanted);
+        // With a peer of version 0.2, this stop may be a rollback. That version reads no saved
+        // leases, so they are charged their estimates instead.
         let fate = if round.has_earlier_peer() {
             Fate::RolledBack
         } else {
@@ -170,6 +181,7 @@ impl Handover {
         let Entry::Occupied(entry) = self.offers.entry(lease) else {
             return;
         };
+        // The answer is from an earlier heir, and the lease has been offered to another since.
         if entry.get().heir != from {
             return;
         }
@@ -182,8 +194,8 @@ impl Handover {
     }
 
     /// Takes back the offers to a member that has left. That is safe, because a member which
-    /// accepts an offer stays for a while to repeat its answer. So this member has accepted none of
-    /// them.
+    /// accepts an offer stays for a while to repeat its answer. So the member that has left has
+    /// accepted none of the unanswered offers.
     pub(super) fn give_up_on(&mut self, member: u64) {
         self.heirs.exclude(member);
         if let Some(waiting) = &mut self.waiting {
@@ -239,7 +251,8 @@ impl Heir {
 pub(super) struct Heirs {
     /// The names of the leases' rules.
     names: BTreeSet<u64>,
-    /// Until when only the peers with the most of them are chosen.
+    /// Until when only the peers with the most of those rules are chosen, even if they have yet to
+    /// answer a probe.
     choosy_until_ns: u64,
     /// The peers that have refused a lease, or have left.
     unwilling: BTreeSet<u64>,

@@ -24,7 +24,7 @@ use super::{MS, Round};
 
 /// The most undelivered releases.
 const PENDING_MAX: usize = 1 << 16;
-/// The most of them that are still repeated although every member has answered "unknown".
+/// The most missed releases that are still repeated. A further one is given up at once.
 const MISSED_MAX: usize = 1 << 12;
 /// How long a release is repeated.
 const PATIENCE_NS: u64 = 60_000 * MS;
@@ -42,6 +42,7 @@ struct Pending {
     ticket: Option<u64>,
     /// `None` before the first attempt.
     started_ns: Option<u64>,
+    /// When it is next sent; 0 is at once.
     due_ns: u64,
     /// Whether its issuer has said that it hands its leases over.
     has_moved: bool,
@@ -50,7 +51,7 @@ struct Pending {
     unsure: Option<BTreeSet<u64>>,
     /// Whether it has been reported as unknown. A member that joins may still have the lease.
     is_missed: bool,
-    /// How often a peer has been asked to deliver it.
+    /// How many times a peer has been asked to deliver it, which selects the peer to ask next.
     entrusted: usize,
 }
 
@@ -72,8 +73,8 @@ pub(crate) struct Releases {
     pub(crate) for_channels: Vec<Release>,
     /// The leases that those members have answered for, and whether they knew them.
     from_channels: Vec<(u64, bool)>,
-    /// The releases for which there was no room, or whose lease already has another pending. They
-    /// are reported as missed in the next turn.
+    /// The releases for which there was no room, or whose lease already has a different release
+    /// pending. They are reported as missed in the next turn.
     refused: Vec<Release>,
     /// The releases that were given up because this member stops. They are saved for its successor.
     cut_short: Vec<Release>,
@@ -81,6 +82,9 @@ pub(crate) struct Releases {
 
 impl Releases {
     /// Queues a release, and returns whether it will be delivered.
+    ///
+    /// `ticket` identifies a caller that waits for the result. Only a release with a ticket is
+    /// reported if it is refused.
     pub(crate) fn add(&mut self, release: Release, ticket: Option<u64>) -> bool {
         let lease = release.lease;
         let known = self.pending.get(&lease);
@@ -117,7 +121,9 @@ impl Releases {
         is_pending
     }
 
-    /// Ends the releases that are over, and returns the next one to send.
+    /// Ends the releases that are over, and returns the next one to send. `round` has the time, the
+    /// gossip node and this member's own leases (the *lessor*), whose `miss` notes a release that
+    /// found no lease.
     pub(super) fn next_due(&mut self, round: &mut Round<'_>) -> Option<Release> {
         for release in self.refused.drain(..) {
             round.lessor.miss(&release.report);
@@ -174,7 +180,8 @@ impl Releases {
     }
 
     /// Sends a release for which this member has no lease: to its issuer, or else to every peer
-    /// that may have taken the lease over. `is_expected` if the issuer was up a moment ago.
+    /// that may have taken the lease over. `is_expected` says that the issuer was up a moment ago,
+    /// and `is_leaving` that this member is stopping.
     pub(super) fn send(
         &mut self,
         release: &Release,
@@ -194,11 +201,15 @@ impl Releases {
             .iter()
             .find(|peer| peer.member == release.issuer);
         let receivers = match issuer.and_then(|peer| peer.role) {
+            // The issuer runs version 0.2, and takes no parcels.
             Some(LeaseRole::Earlier) => {
                 self.for_channels.push(release.clone());
                 BTreeSet::new()
             }
+            // The usual case: the issuer is up and still has its leases.
             Some(LeaseRole::Lessor) if !pending.has_moved => BTreeSet::from([release.issuer]),
+            // The issuer is handing over, says that it has no leases, or is not known to be up
+            // (`None`).
             role => {
                 let all = BTreeSet::from_iter(round.lessors().map(|peer| peer.member));
                 // An issuer that may return could still have the lease, whatever the peers answer.
@@ -239,7 +250,9 @@ impl Releases {
         };
         let is_issuer = from == pending.release.issuer;
         match answer {
+            // `Entrusted` means that a peer has promised to deliver the release instead.
             Answer::Ended | Answer::Entrusted => self.close(lease, true),
+            // An issuer that hands its leases over answers `Leaving`, so this answer is final.
             Answer::Unknown if is_issuer => self.give_up(lease, round),
             Answer::Unknown => {
                 if let Some(unsure) = &mut pending.unsure {
@@ -252,11 +265,13 @@ impl Releases {
                 pending.has_moved = true;
                 self.postpone(lease, 0);
             }
+            // After any other `Leaving` the release is simply repeated. `Accepted` and `Refused`
+            // answer offers of leases, and not releases.
             Answer::Leaving | Answer::Accepted | Answer::Refused => {}
         }
     }
 
-    /// Reports a release, once, that every member has answered with "unknown".
+    /// Reports a release as missed, once, if every peer that was asked has answered "unknown".
     fn miss_if_unknown(&mut self, lease: u64, round: &mut Round<'_>) {
         let Some(pending) = self.pending.get_mut(&lease) else {
             return;
@@ -314,7 +329,7 @@ impl Releases {
         [std::mem::take(&mut self.cut_short), pending].concat()
     }
 
-    /// Whether each release has been delivered or reported.
+    /// Whether each release has been delivered, or reported as missed.
     pub(super) fn is_idle(&self) -> bool {
         self.pending.len() == self.missed
     }

@@ -17,6 +17,11 @@
 //!
 //! Reports go into the table only, so each replicated count keeps one writer. Every value written
 //! is a lower bound that the table merges by maximum, so no hit counts twice. spec: exa-8
+//!
+//! A *counter* is a rule's name on the wire and a key. The *pump* moves counts between the table
+//! and the node, and a *replay* computes a token bucket's debt (the tokens that are spent and not
+//! yet refilled) from its replicated history. One hit is `1 << tick_shift` *ticks* of a bucket's
+//! clock.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -47,11 +52,13 @@ const CHARGES_MAX: usize = 64;
 /// The reports on recently granted keys.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
+    /// The reports, by rule and key.
     keys: BTreeMap<(RuleIdx, Key), Reports>,
     /// Each key once, with the time at which to look at it again.
     queue: VecDeque<(u64, (RuleIdx, Key))>,
 }
 
+/// What members have reported on one key.
 #[derive(Debug, Default)]
 struct Reports {
     /// The monotonic time until which the reports are kept.
@@ -86,6 +93,7 @@ impl Debt {
     fn add(&mut self, plan: &GcraPlan, charge: (u64, u32)) -> u64 {
         let position = self.charges.partition_point(|earlier| *earlier < charge);
         self.charges.insert(position, charge);
+        // The oldest charges beyond the bound are applied to `tat` for good.
         let excess = self.charges.len().saturating_sub(CHARGES_MAX);
         for old in self.charges.drain(..excess) {
             self.tat = tat_after(plan, self.tat, old);
@@ -132,7 +140,9 @@ impl Recent {
 pub(crate) struct TableBooks<'b, T: ?Sized> {
     pub(crate) pump: &'b mut Pump,
     pub(crate) recent: &'b mut Recent,
+    /// The concurrency slots, if this member shares any.
     pub(crate) slots: Option<&'b SlotTable>,
+    /// The counter table, the gossip node and the time.
     pub(crate) m: Member<'b, T>,
     /// Whether requests have begun to wait for a slot.
     pub(crate) has_watched: bool,
@@ -147,6 +157,7 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
         (!plan.is_local()).then_some((rule, key))
     }
 
+    /// The rule's parameters if it is a token bucket; `None` for a window.
     fn bucket(&self, rule: RuleIdx) -> Option<GcraPlan> {
         let rule = self.pump.rules.get(usize::from(rule))?;
         rule.plan.as_bucket().copied()
@@ -162,6 +173,8 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
     /// Writes all that is known of a key into its row, and gives it one if it has any hits.
     fn refresh(&mut self, rule: RuleIdx, key: Key) {
         let has_row = self.absorb(rule, key);
+        // The pump replays a bucket whenever its history changes, and `settle` writes reports
+        // straight into its row. So only a key without a row needs a replay here.
         if self.bucket(rule).is_some() {
             if !has_row {
                 self.pump.buckets.replay(&mut self.m, rule, key, false);
@@ -169,6 +182,7 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
             return;
         }
         if !has_row {
+            // The owner judges by the row, so the key may evict another however few hits it has.
             self.pump.claim_as(&mut self.m, rule, key, true);
         }
         let Member { table, now, .. } = self.m;
@@ -208,6 +222,7 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
         }
         let has_row = self.absorb(rule, key);
         if has_row {
+            // `true` lets the replay replicate whatever the row owes beyond its history.
             self.pump.buckets.replay(&mut self.m, rule, key, true);
         }
     }
@@ -220,7 +235,9 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
         }
     }
 
-    /// Drops the reports that gossip has had time to replace.
+    /// Drops the reports that gossip has had time to replace, and the oldest ones while there are
+    /// more than [`KEYS_MAX`] keys. A bucket gets a checkpoint as its reports go, so that the debt
+    /// which they have added to its row is replicated.
     pub(crate) fn expire(&mut self) {
         let now_ns = self.m.now.mono_ns;
         while let Some(&(due_ns, counter @ (rule, key))) = self.recent.queue.front() {
@@ -243,6 +260,7 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
 }
 
 impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
+    /// The verdict on a claim by all hits that this member knows of, without charging it.
     fn peek(&mut self, claim: &Claim) -> Option<Verdict> {
         let (rule, key) = self.locate(claim.counter)?;
         self.refresh(rule, key);
@@ -252,12 +270,15 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
             .table
             .peek(rule, key, (claim.hits, claim.limit), now_ns)?;
         if verdict.outcome == Outcome::Denied {
-            // Lets the other members deny without asking.
+            // The checkpoint gives the other members this debt, so that they can deny without
+            // asking.
             self.checkpoint(rule, key);
         }
         Some(verdict)
     }
 
+    /// This member's counts of a window in the epoch of `at_ns` and in the next. They are 0 for a
+    /// token bucket, whose report is its charge.
     fn own_counts(&mut self, counter: Counter, at_ns: u64) -> [u32; 2] {
         let Some((rule, key)) = self.locate(counter) else {
             return [0; 2];
@@ -272,6 +293,8 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         [epoch, epoch + 1].map(|epoch| self.m.node.own_count(rule, key, epoch))
     }
 
+    /// Called before a key's first open grant, and with `false` after its last has ended. A token
+    /// bucket keeps a [`Debt`] in between, which starts from the row's debt.
     fn set_granting(&mut self, counter: Counter, is_granting: bool) {
         let Some((rule, key)) = self.locate(counter) else {
             return;
@@ -281,6 +304,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         };
         let Member { table, now, .. } = self.m;
         let debt = if is_granting {
+            // Merging a debt of 0 changes nothing, and returns the row's debt.
             let level = table.merge_level(rule, key, 0, now.cluster_ns);
             Some(Debt {
                 tat: plan.ticks(now.cluster_ns) + level.map_or(0, |level| level.debt_ticks),
@@ -294,11 +318,13 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         self.recent.touch((rule, key), now.mono_ns).debt = debt;
     }
 
+    /// Takes a member's report, and raises the key's row by it.
     fn settle(&mut self, counter: Counter, settled: Settled) {
         let Some((rule, key)) = self.locate(counter) else {
             return;
         };
         let Member { table, now, .. } = self.m;
+        // The reporter's clock may be ahead, but the hits have happened.
         let at_ns = settled.at_ns.min(now.cluster_ns);
         if let Some(plan) = self.bucket(rule) {
             let debt = &mut self.recent.touch((rule, key), now.mono_ns).debt;
@@ -323,6 +349,8 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
                 }
             }
         } else if let Some(origin) = self.m.node.origin_of(settled.member) {
+            // A window's report is compared with gossip's count of the same origin, so it is
+            // ignored if the node knows no origin for that member.
             let plan = self.pump.rules[usize::from(rule)].plan;
             let counts = &mut self.recent.touch((rule, key), now.mono_ns).counts;
             for (epoch, count) in (plan.epoch_of(settled.at_ns)..u64::MAX).zip(settled.counts) {
@@ -338,6 +366,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
             .is_some_and(|(rule, _)| self.bucket(rule).is_some())
     }
 
+    /// The least time until the claim's counter has admitted this many more hits.
     fn accrual_ns(&mut self, claim: &Claim, hits: u64) -> u64 {
         let Some((rule, key)) = self.locate(claim.counter) else {
             return 0;
@@ -353,6 +382,8 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         })
     }
 
+    // The methods from here on concern concurrency slots. An `id` identifies a key's slots, and a
+    // *weight* is the amount of the limit that they take.
     fn has_slots(&self) -> bool {
         self.slots.is_some()
     }
@@ -361,10 +392,12 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         self.slots.map_or(0, |slots| slots.read(id).own)
     }
 
+    /// This member's weight, if it differs from what peers were last sent. The caller sends it.
     fn publish(&mut self, id: u64) -> Option<u32> {
         self.slots?.publish(id)
     }
 
+    /// Whether peers were last sent a weight above 0.
     fn is_published(&self, id: u64) -> bool {
         self.slots.is_some_and(|slots| slots.is_published(id))
     }
@@ -375,6 +408,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
             .collect()
     }
 
+    /// Stores the peers' weight. False if the slot table has no room for it.
     fn set_remote(&mut self, id: u64, weight: u64) -> bool {
         match self.slots {
             Some(slots) => slots.set_remote(id, weight),
@@ -382,6 +416,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         }
     }
 
+    /// Asks to be told of the next change of this member's weight. False without a slot table.
     fn watch(&mut self, id: u64) -> bool {
         self.has_watched = true;
         let Some(slots) = self.slots else {

@@ -9,6 +9,10 @@
 //!
 //! The gossip thread runs this in each turn of the pump. If a key has no row, because no request
 //! here has used it, `Pump::claim` decides whether it is worth one.
+//!
+//! To *publish* a total is to write it into the table. An epoch is *live* while it counts towards
+//! the limit. A row *keeps* the live epochs, and in some fixed windows also the previous period,
+//! for usage exports.
 
 use gabion_node::internal::LOSS_MARK;
 use gabion_node::{Effect, Node, Slot};
@@ -31,7 +35,8 @@ pub(super) enum Rise {
 }
 
 impl Pump {
-    /// Raises a remote total in the table, less what a reset has forgiven.
+    /// Raises a remote total in the table, less what a reset has forgiven. Returns `Absent` if the
+    /// key has no row, and `Stale` if the row cannot hold the epoch.
     ///
     /// A peer whose clock is ahead can send a total for an epoch that the row cannot hold yet. The
     /// key then waits in a bounded set, and [`Pump::begin_epochs`] publishes its total when the
@@ -50,13 +55,15 @@ impl Pump {
         let RulePlan {
             plan, shared_from, ..
         } = self.rules[usize::from(rule)];
-        // The rule is local, or is not replicated in this epoch.
+        // The rule is never replicated, or it has `pace: strict` and is not replicated in the epoch
+        // in which this member took a new identity.
         if epoch < shared_from {
             return Publish::Unchanged;
         }
         let total = total.saturating_sub(m.node.forgiven(rule, key, epoch));
         // This matters only for a token bucket that is replicated as totals, as in release 0.1. The
-        // table dates new hits at their arrival, unless they may be old and so have refilled.
+        // table dates new hits at their arrival. Hits that may be old (*undated*) are dated at the
+        // start of their epoch instead, so that tokens which have refilled are not charged again.
         let answer = if m.node.take_undated(rule, key, epoch) || rise == Rise::Base {
             table.publish_undated(rule, key, epoch, total, now.cluster_ns)
         } else {
@@ -67,6 +74,7 @@ impl Pump {
                 self.stats.early_kept += 1;
             } else {
                 self.stats.early_refused += 1;
+                // The bound on over-admission that the node reports allows for the dropped total.
                 m.node.note_loss(rule, epoch);
             }
         }
@@ -95,7 +103,7 @@ impl Pump {
     }
 
     /// Takes effects from the node. Returns the number of remote totals, and whether the budget was
-    /// used up. Other effects are kept for the driver.
+    /// used up. Other effects are kept for the gossip thread's loop (the *driver*).
     ///
     /// A total for the reserved key `LOSS_MARK` is no real count. It is a peer's notice that hits
     /// of that epoch are lost, which usage reports must mention.
@@ -103,6 +111,7 @@ impl Pump {
         let Member { table, now, .. } = *m;
         let mut totals = 0;
         for taken in 0..self.tunables.effects_per_turn {
+            // The rest stay in the node until the driver has taken those that wait for it.
             if self.forwarded.len() >= limits::HANDED_ON_MAX {
                 return (totals, false);
             }
@@ -140,7 +149,8 @@ impl Pump {
         (totals, true)
     }
 
-    /// Prefetches what the next totals will read and write.
+    /// Prefetches what the next totals will read and write. A token bucket also reads its history
+    /// from the node.
     fn prefetch_totals<T: Counters + ?Sized>(&self, table: &T, node: &Node) {
         in_runs(node.next_totals(limits::PREFETCH_ROWS), |rule, keys| {
             table.prefetch_rows(rule, keys);
@@ -206,11 +216,13 @@ impl Pump {
         let live = plan.live(now.cluster_ns);
         let totals = live.map(|epoch| net_total(m.node, rule, key, epoch));
         let sum = totals.fold(0u64, u64::saturating_add);
+        // There is nothing to write. A window with periods may still have hits in the previous one.
         if is_needed && sum == 0 && !plan.has_periods {
             return;
         }
         // Two more kinds of key always need a row. Refunds have a key of their own, without which a
-        // client would be denied too early. A quota without a row would be missing from an export.
+        // client would be denied too early. A *quota* (a long limit, or a window whose keys have
+        // limits of their own) without a row would be missing from a usage export.
         let is_needed = is_needed || self.buckets.has_refunds(rule) || plan.priority.is_quota();
         let small = !is_needed && sum <= plan.limit / self.members(m.node).saturating_mul(2);
         let mut claimed = false;
@@ -241,7 +253,8 @@ impl Pump {
         }
     }
 
-    /// Members of the cluster, self included; counted at most once per turn.
+    /// The members of the cluster, including this one, and at least the expected number. They are
+    /// counted at most once per turn.
     fn members(&mut self, node: &Node) -> u64 {
         let hint = u64::from(self.members_hint.max(1));
         *self.members.get_or_insert_with(|| {

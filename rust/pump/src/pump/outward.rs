@@ -51,7 +51,9 @@ use crate::counters::Counters;
 use crate::limits;
 
 impl Pump {
-    /// Notes that a rule has refunds. A count on the reserved key [`Key::REFUND_MARK`] shows that.
+    /// Notes that a rule has *refunds*, which are hits that are given back and are counted under a
+    /// second key. A count on the reserved key [`Key::REFUND_MARK`] shows that a rule has any. Only
+    /// then do decisions and replays look that second key up.
     /// spec: bud-6
     #[cold]
     pub(super) fn expect_refunds<T: Counters + ?Sized>(&mut self, table: &T, rule: RuleIdx) {
@@ -72,7 +74,9 @@ impl Pump {
         if self.may_rebuild() && self.resets.is_empty() && !self.rewind.is_running() {
             self.absorb_lone(m, &mut rows);
         }
-        // No dirty row is left, so every hit from before the earlier replays has been collected.
+        // A replay that raises a row can hide a local hit which is not announced yet, so such
+        // (*raised*) keys are replayed again at their next hit. Once no dirty row is left, all
+        // those hits have been collected, and the keys can be forgotten.
         if marks < budget {
             self.buckets.forget_raised();
         }
@@ -83,7 +87,9 @@ impl Pump {
 
     /// Announces the token buckets that need no replay, and removes them from `rows`. A *replay*
     /// recomputes a key's debt from all members' hits, which is needless if the row's own latest
-    /// hits explain that debt. spec: bkt-18
+    /// hits explain that debt. Such a row is called *lone*. spec: bkt-18
+    ///
+    /// Only a token bucket's row that the pump has visited before, under the same key, can be lone.
     fn absorb_lone<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -129,6 +135,11 @@ impl Pump {
 
     /// Announces the local counts of one row, each as the absolute value `base + row count`, and
     /// returns whether any was new to the node.
+    ///
+    /// `known` is the count that the node already has. A *local* rule is not replicated, so its
+    /// rows are only noted as visited. Epochs before `shared_from` are skipped: after this member
+    /// has taken a new identity, peers have those hits under the old one. A token bucket that
+    /// `is_replayed` has a history instead of counts, and goes to `Buckets`.
     pub(super) fn absorb<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -151,7 +162,8 @@ impl Pump {
         if row.is_replayed() {
             let raised = self.buckets.absorb(m, row, claimed);
             // A replay can replicate the row's debt as a checkpoint, which must not happen to a
-            // debt from before a clock step or a reset.
+            // debt from before a clock step or a reset. A *checkpoint* is a lower bound on the debt
+            // for all members.
             let stale = self.rewind.is_running() || self.resets.contains(&(row.rule, row.key));
             self.buckets.replay(m, row.rule, row.key, !stale);
             return raised;
@@ -197,7 +209,8 @@ impl Pump {
 
     /// Gives a newly seen row the node's remote totals for all epochs that it holds, in the turn
     /// that first finds it. If the row was `claimed` while this pump was running, the hits
-    /// announced for its key until then become its base.
+    /// announced for its key until then become its base. `Rise::Base` tells the table that those
+    /// hits may be old, so that a token bucket does not charge them as new.
     // defines: pmp-5
     fn adopt<T: Counters + ?Sized>(
         &mut self,

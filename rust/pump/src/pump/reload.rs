@@ -67,6 +67,10 @@ pub struct Reload<'r, T: ?Sized> {
 impl Pump {
     /// Adopts a reload, and returns the new position of each limiter.
     ///
+    /// Hits are *announced* when the pump passes them to the node. The old table's last hits are
+    /// announced before anything is renumbered. A rule counts as `changed` if it is new, or if its
+    /// algorithm or parameters differ.
+    ///
     /// Unstable.
     #[doc(hidden)]
     pub fn reload<T: Counters + ?Sized>(
@@ -85,12 +89,16 @@ impl Pump {
             tunables: reload.node_tunables,
         };
         let renumbering = node.reload(settings, now);
-        // Rules with `pace: strict` carry this member's ordinal, which the node announces to peers.
+        // Under `pace: strict`, the limit is divided among a fixed number of members, each of which
+        // is configured with its own number (its ordinal, or `place`). The node announces that
+        // number to peers.
         let mut pacings = reload.rules.iter().map(|rule| rule.plan.pacing());
         node.set_place(pacings.find_map(|pacing| pacing.place()));
         self.tunables = reload.tunables;
         self.members_hint = reload.members_hint;
         let changed = self.renumber(reload.rules, &renumbering);
+        // These record, by the old positions, which lost counts were reported to peers. Reporting a
+        // loss again is harmless.
         self.marked_losses.clear();
         self.buckets.reload(buckets, &renumbering, now);
         grants.renumber(&renumbering, &changed);
@@ -107,14 +115,17 @@ impl Pump {
         self.measure_table(reload.table);
         self.set_priorities(node);
         self.rewind.resize(self.scrub.rows_total);
+        // A new `Shares` writes the membership into the new table at its first turn.
         self.shares = Shares::new(self.tunables.pause_idle_max_ns);
         // The table records the last rebuild for a reset, and any change of the member's identity.
         // The new table copied both when it was made, but turns since then may have changed them.
+        // An incarnation of 0 means that the identity has never changed.
         let rebuilds = reload.old_table.rebuilds().max(reload.table.rebuilds());
         reload.table.set_rebuilds(rebuilds);
         if let Some(renewal) = reload.old_table.renewal().filter(|r| r.incarnation != 0) {
             reload.table.set_renewal(renewal);
         }
+        // Decisions read refunds only under the rules that the table knows to have some.
         for rule in self.buckets.refunded() {
             reload.table.expect_refunds(rule);
         }
@@ -140,10 +151,12 @@ impl Pump {
 
     /// Passes the old table's last hits to the node, while the old rule positions still apply.
     fn announce_last_hits<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) {
+        // The pump has never turned, and its first turn sets up what `drain` needs.
         if !self.seen.ready() {
             self.turn(table, node, now);
         }
-        // Memory that the new table shares is still being charged, so the loop needs a bound.
+        // Memory that the new table shares is still being charged, so the loop needs a bound. It
+        // stops after about as many rows as the table has, or once no changed row is left.
         let budget = self.tunables.dirty_rows_per_turn.max(1);
         for _ in 0..=self.scrub.rows_total / budget as u64 {
             if self.drain(&mut Member { table, node, now }) < budget {
@@ -164,10 +177,14 @@ impl Pump {
             ) else {
                 continue;
             };
+            // `shared_from` is the first epoch that is replicated, which a reload does not change.
+            // `has_copies` says that the rule's rows in the new table can hold announced hits.
             new.shared_from = old.shared_from;
             new.has_copies = keeps_local_counts(old, new);
             is_same[usize::from(to)] = old.plan == new.plan;
         }
+        // The node keeps removed limiters at positions after the configured ones. The pump drops
+        // its bases (hits of evicted rows) and waiting totals for those.
         let is_configured = |rule| usize::from(rule) < specs.len();
         self.bases
             .renumber(renumbering, is_configured, self.tunables.bases_max);
@@ -188,7 +205,9 @@ fn keeps_local_counts(old: &RulePlan, new: &RulePlan) -> bool {
     slot_settings(old) == slot_settings(new)
 }
 
-/// What gives the hits in a replayed token bucket's slots their meaning; `None` for other rules.
+/// The rate, the ticks per hit and the slot width, which give the hits in a token bucket's slots
+/// their meaning. `None` unless the bucket has a `lineage`, which means that it is replicated as a
+/// history of such slots.
 fn slot_settings(rule: &RulePlan) -> Option<impl PartialEq + use<>> {
     let plan = rule
         .plan

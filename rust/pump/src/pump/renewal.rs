@@ -33,7 +33,9 @@ impl RulePlan {
 }
 
 impl Pump {
-    /// Gives a new node the incarnation that the table's local counts belong to.
+    /// Gives the node the incarnation that the table's local counts belong to. It runs at a pump's
+    /// first turn, since the table can outlive a node, and at the end of a renewal. An incarnation
+    /// of 0 means that there has been no renewal.
     pub(super) fn resume_renewal<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
         let Some(renewal) = m.table.renewal().filter(|renewal| renewal.incarnation != 0) else {
             return;
@@ -41,12 +43,14 @@ impl Pump {
         m.node.renew(renewal.incarnation, m.now);
         let strict = self.rules.iter_mut().filter(|rule| rule.is_strict());
         for rule in strict.filter(|rule| !rule.is_local()) {
+            // The first epoch that is replicated. Peers have earlier hits under the old
+            // incarnation.
             rule.shared_from = rule.plan.epoch_of(renewal.at_ns) + 1;
         }
     }
 
-    /// Rebuilds all rows, and changes the incarnation. If a row is too busy, a later turn tries
-    /// again. Counters that cannot record an incarnation never renew.
+    /// Rebuilds all rows, and changes the incarnation. If requests keep a row too busy to be freed,
+    /// a later turn tries again. Counters that cannot record an incarnation never renew.
     pub(super) fn renew<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
         if m.table.renewal().is_none() || !self.rebuild_all_rows(m) {
             return;
@@ -66,6 +70,7 @@ impl Pump {
     /// `strict` nor local. False when one was too busy to be freed.
     fn rebuild_all_rows<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> bool {
         let Member { table, now, .. } = *m;
+        // Operators' resets come first, or announcing a reset key would replicate its old debt.
         self.rebuild_reset_rows(m);
         let mut cursor = 0;
         let mut rows = Vec::new();

@@ -18,6 +18,10 @@
 //!
 //! Each rebuild has a number, which the table records. The bases are saved under that number with
 //! the node's state, for the next pump (spec: pmp-16).
+//!
+//! A window counts hits per *epoch* (time bucket). A token bucket has a history of hits per *slot*
+//! of time instead, from which a *replay* computes its debt. A *checkpoint* is a record in that
+//! history that gives a lower bound on the debt.
 // defines: ord-13
 
 use gabion_node::{Base, Node, Now, Slot};
@@ -30,7 +34,8 @@ use crate::buckets::{Buckets, Member};
 use crate::counters::Counters;
 use crate::limits::MS;
 
-/// How often a row is compared with the node, since a concurrent hit makes the two differ.
+/// The most times that a row is compared with the node. One comparison is not enough, since a
+/// concurrent hit makes the two differ.
 const COMPARISONS_MAX: usize = 4;
 
 impl Pump {
@@ -42,18 +47,22 @@ impl Pump {
     pub(super) fn queue_resets(&mut self, node: &mut Node, now: Now) {
         for (rule, key) in node.take_reset_keys() {
             let plan = self.rules.get(usize::from(rule));
+            // A reset of a rule that is not replicated is skipped if it is older than this pump.
             if plan.is_some_and(RulePlan::is_local)
                 && was_reset_before(node, rule, key, self.buckets.start_ns(now) / MS)
             {
                 continue;
             }
             let is_bucket = plan.is_some_and(|plan| plan.plan.as_bucket().is_some());
+            // A rebuild's number is its time in milliseconds. This is the table's last rebuild
+            // before this pump began, so an earlier pump has applied the resets up to then.
             let after_rebuild_ms = self.inherited_rebuilds.saturating_add(1);
             if is_bucket && was_reset_before(node, rule, key, after_rebuild_ms) {
                 self.repeated_resets.insert((rule, key));
             } else {
                 self.repeated_resets.remove(&(rule, key));
             }
+            // The reset also forgives any debt that was carried over a change of rate.
             self.buckets.forget_carried(rule, key);
             self.resets.insert((rule, key));
         }
@@ -75,6 +84,8 @@ impl Pump {
         // reset. It rises even if the clock does not.
         let rebuild = (m.table.rebuilds() + 1).max(m.now.cluster_ns / MS);
         for (rule, key) in self.resets.clone() {
+            // A key stays queued if its row was too busy. An index beyond `rules` is that of a
+            // removed rule, which has no rows.
             if usize::from(rule) < self.rules.len() && !self.rebuild_row(m, rule, key, rebuild) {
                 continue;
             }
@@ -94,6 +105,8 @@ impl Pump {
         key: Key,
         rebuild: u64,
     ) -> bool {
+        // A retired member must turn all local counts into remote ones, and a peer of release 0.1
+        // (*legacy*) means a second row that must go too. Both need the row to be freed.
         let may_stay = !m.node.is_retired() && !m.node.has_legacy_peer();
         let kept = if may_stay {
             self.correct_row(m, rule, key)
@@ -110,6 +123,7 @@ impl Pump {
             }
             self.absorb_all(m, &last);
         }
+        // The pairs of epoch and base to save: first a token bucket's current slot, if it is one.
         let mut bases = Vec::from_iter(self.buckets.rebase(m, rule, key, &rows));
         for epoch in self.rules[usize::from(rule)].kept(m.now.cluster_ns) {
             let holds_own = rows.iter().any(|row| {
@@ -134,6 +148,7 @@ impl Pump {
             });
         }
         if !stays {
+            // Gives the key a new row, with the node's counts less the forgiven hits.
             self.claim(m, rule, key);
         }
         // While a token bucket waited for this, its row's debt was not replicated as a checkpoint.
@@ -168,6 +183,7 @@ impl Pump {
             if self.buckets.holds_forgiven(m, rule, key, &rows) {
                 return None;
             }
+            // The key has no row to keep.
             let used = used?;
             // A replay gives only a lower bound on the debt. After a reset that was already
             // applied, the row is right as long as the hits since then can explain its debt.
@@ -178,12 +194,15 @@ impl Pump {
             if used == self.used_in_node(m, rule, key)? {
                 return Some(rows);
             }
+            // Sets a token bucket's row to the debt of its history, and does nothing for a window.
+            // The loop then compares again.
             self.buckets.set_level(m, rule, key);
         }
         None
     }
 
-    /// What a key has used according to the node; `None` for a bucket that is not replayed.
+    /// What a key has used according to the node; `None` for a token bucket that has no history,
+    /// because it is local or is replicated as plain totals.
     fn used_in_node<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -214,6 +233,7 @@ impl Pump {
             if base.rebuild > self.inherited_rebuilds || usize::from(limiter) >= self.rules.len() {
                 continue;
             }
+            // The node saves the base again, for the pump after this one.
             m.node.keep_base(base);
             // A token bucket's base is for a time slot, and a window's for an epoch.
             if let Some(slot) = Slot::of(epoch) {
@@ -226,6 +246,7 @@ impl Pump {
                     self.claim(m, limiter, key);
                 }
             }
+            // Announces the row's count again, now with its base.
             let (_, rows) = export(m, limiter, key);
             self.absorb_all(m, &rows);
         }
