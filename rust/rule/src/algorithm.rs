@@ -46,7 +46,8 @@ impl Sliding {
 pub enum Algorithm {
     /// At most `limit` hits in `window_ns`. The window is fixed when `bucket_ns == window_ns`.
     Window {
-        /// Hits, at least 1; in [`crate::Rule::unit`]s if the rule has a limit beyond 32 bits.
+        /// Hits, at least 1; in [`crate::Rule::unit`]s, each of several hits, if the rule has a
+        /// limit beyond 32 bits.
         limit: u32,
         /// The length of the window, in ns.
         window_ns: u64,
@@ -105,6 +106,7 @@ impl Algorithm {
         if fill_ns > MAX_WINDOW_NS {
             return None;
         }
+        // `MIN_BUCKET_NS` is a millisecond, and `MIN_TOKEN_EPOCH_NS` a second.
         let epoch_ms = fill_ns
             .max(MIN_TOKEN_EPOCH_NS)
             .div_ceil(MIN_BUCKET_NS)
@@ -121,8 +123,9 @@ impl Algorithm {
     /// A token bucket that fills in the same time, but whose capacity is `parts`. A window is
     /// returned unchanged.
     ///
-    /// A bucket with tiers counts small fractions of its burst instead of hits, so that keys with
-    /// different rates can share one refill rate.
+    /// *Tiers* give the keys of one rule different rates. A bucket with tiers counts small
+    /// fractions of its burst instead of hits, so that keys with different rates can share one
+    /// refill rate.
     pub(crate) fn with_burst_in(self, parts: u32) -> Self {
         match self {
             Algorithm::Window { .. } => self,
@@ -197,9 +200,10 @@ impl Algorithm {
 
     /// The tag and the numbers that go into the identity of a rule's counters.
     ///
-    /// A tag is one byte that names the algorithm. `identity` uses tags 5 to 7 for other things, so
-    /// a new algorithm must skip them. A token bucket's rate and burst enter only through its
-    /// epoch. Without `with_epoch`, its identity therefore survives any change of either.
+    /// A tag is one byte that names the algorithm. The `identity` module uses tags 5 to 7 for other
+    /// things, so a new algorithm must skip them. A token bucket's rate and burst enter only
+    /// through its epoch. Without `with_epoch`, its identity therefore survives any change of
+    /// either.
     // spec: rule-11, bkt-1
     pub(crate) fn identity_fields(&self, with_epoch: bool) -> (u8, Vec<u64>) {
         match *self {
@@ -235,7 +239,8 @@ impl Algorithm {
         }
     }
 
-    /// Writes the settings that follow the rate in a rule's one-line description.
+    /// Writes the settings that follow the rate in a rule's one-line description. `limit` is a
+    /// window's limit in hits, which can be too large for the variant's own field.
     pub(crate) fn write_settings(&self, f: &mut fmt::Formatter<'_>, limit: u64) -> fmt::Result {
         match *self {
             Algorithm::Window {

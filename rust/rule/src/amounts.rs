@@ -13,12 +13,13 @@ use crate::rule::Rule;
 
 /// The most hits that any request may have under a rule; `None` if that has no bound.
 ///
-/// There is no bound if the rule counts no hits, if each request brings its own limit
-/// (`limit_from`), or if a tier is unlimited.
+/// There is no bound if the rule counts no hits (because of its mode, or because it limits
+/// concurrency), if each request brings its own limit (`limit_from`), or if a tier is unlimited.
 fn largest_limit(rule: &Rule) -> Option<u64> {
     if !rule.mode.counts() || rule.limit_from().is_some() || rule.is_concurrency() {
         return None;
     }
+    // `default_of` is the rule's own `rate`. `most_hits` is `None` for an unlimited tier.
     let mut largest = own_limits::default_of(rule).most_hits()?;
     for limit in own_limits::of_tiers(rule) {
         largest = largest.max(limit.most_hits()?);

@@ -91,6 +91,7 @@ pub(crate) fn parse_hop(text: &[u8]) -> Option<IpAddr> {
     }
 }
 
+/// The slow path of `parse_hop`, for a text that is already trimmed.
 #[inline(never)]
 pub(super) fn parse_any_hop(text: &[u8]) -> Option<IpAddr> {
     if let Some(rest) = text.strip_prefix(b"[") {
@@ -103,6 +104,7 @@ pub(super) fn parse_any_hop(text: &[u8]) -> Option<IpAddr> {
         }
         return parse_address(inner);
     }
+    // The whole text is tried first, so `2001:db8::1:4430` is an address without a port.
     parse_address(text).or_else(|| {
         let colon = text.iter().rposition(|b| *b == b':')?;
         let host = &text[..colon];
@@ -180,7 +182,8 @@ impl AddressText {
     ///
     /// `ipv6_prefix` is 1 to 128, and `ipv4_prefix` 1 to 32. Both default to the whole address. A
     /// subscriber has at least a /64, so that default lets one IPv6 client use 2^64 counters.
-    /// `ipv4_prefix` enters a rule's digest only if it is below 32.
+    /// `ipv4_prefix` enters a rule's *digest*, the hash by which members compare their settings,
+    /// only if it is below 32.
     // spec: attr-8
     pub(crate) fn new(address: IpAddr, prefixes: Prefixes) -> Self {
         let mut text = AddressText {
@@ -217,6 +220,8 @@ impl AddressText {
     fn set_octets(&mut self, octets: [u8; 4]) {
         let mut end = 0u8;
         for octet in octets {
+            // The digits and a dot, padded to four bytes so that the copy has a fixed size. The
+            // next octet overwrites the padding.
             let (text, len) = match octet {
                 0..10 => ([b'0' + octet, b'.', 0, 0], 2),
                 10..100 => ([b'0' + octet / 10, b'0' + octet % 10, b'.', 0], 3),

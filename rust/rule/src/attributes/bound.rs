@@ -72,7 +72,7 @@ pub struct BoundAttributes {
 /// How one attribute is computed.
 #[derive(Clone, Debug)]
 pub(super) struct Origins {
-    /// What the policy declares.
+    /// How the policy says to compute it.
     pub(super) declared: Origin,
     /// Takes the place of `declared` once [`BoundAttributes::supersede`] has set it.
     pub(super) newer: OnceLock<Origin>,
@@ -81,15 +81,21 @@ pub(super) struct Origins {
 /// A [`Derivation`] with its input names resolved.
 #[derive(Clone, Debug)]
 pub(super) enum Origin {
+    /// A `client_address`, which finds the client behind trusted proxies.
     Client {
+        /// The address of the connection.
         peer: AttributeRef,
+        /// The `X-Forwarded-For` header.
         forwarded: AttributeRef,
         trusted: Trusted,
+        /// How many leading bits of an address identify one client.
         prefixes: Prefixes,
     },
+    /// The part of an input that the pattern's `{}` matches.
     Capture(AttributeRef, Glob),
+    /// A lookup in fixed pairs of texts, which are written in the policy.
     Lookup(AttributeRef, LookupTable),
-    /// A lookup whose entries can be replaced at run time.
+    /// A lookup whose entries can be replaced at run time, or whose keys are networks.
     List(AttributeRef, Arc<List>),
     /// A list of networks, and the index of the derived attribute to look up in it. If that
     /// attribute is a `client_address`, its whole address is used instead of its text.
@@ -97,6 +103,8 @@ pub(super) enum Origin {
 }
 
 impl Origin {
+    /// Only a derived input can be a `client_address`, whose text may be cut to a prefix. A raw
+    /// input is therefore looked up by its text, even in a list of networks.
     fn of_list(from: AttributeRef, list: Arc<List>) -> Origin {
         match from {
             AttributeRef::Derived(index) if list.has_networks => Origin::Networks(index, list),
@@ -136,6 +144,8 @@ impl BoundAttributes {
             origins: Vec::with_capacity(attributes.iter().len()),
         };
         for attribute in attributes.iter() {
+            // If several policies were joined, a name can have several meanings. The *scope* has
+            // the derived attributes that this attribute's own policy means by its input names.
             let scope = attributes.scope_of_inputs(attribute);
             let declared = match &attribute.derivation {
                 Derivation::ClientAddress {
@@ -154,6 +164,8 @@ impl BoundAttributes {
                             .collect(),
                     },
                     prefixes: Prefixes {
+                        // `Networks` holds this setting, since the released variant cannot gain a
+                        // field.
                         ipv4: trusted_proxies.ipv4_prefix,
                         ipv6: *ipv6_prefix,
                     },
@@ -175,7 +187,8 @@ impl BoundAttributes {
         Ok(bound)
     }
 
-    /// Resolves a name. A raw attribute gets a slot in `names`.
+    /// Resolves a name among all derived attributes, whichever policy declares them. Any other name
+    /// is a raw attribute, and gets a slot in `names`.
     ///
     /// # Errors
     /// As [`SourceNames::slot`].
@@ -204,7 +217,7 @@ impl BoundAttributes {
         self.attributes.unscoped().forwarded_name()
     }
 
-    /// Whether `network` has a trusted proxy of any `client_address`.
+    /// Whether any address in `network` is a trusted proxy of any `client_address`.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -234,6 +247,8 @@ impl BoundAttributes {
             Origin::Networks(from, _) => (AttributeRef::Derived(*from), true),
             Origin::Client { .. } | Origin::Capture(..) => return,
         };
+        // `newer` can be set only once. So it becomes a list, whose entries later calls can
+        // replace.
         let newer =
             newer.get_or_init(|| Origin::of_list(from, List::new(None, has_networks).into()));
         if let Origin::List(_, list) | Origin::Networks(_, list) = newer {

@@ -20,7 +20,8 @@ use super::address::{is_private, parse_any_hop, parse_ipv4, trim};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hop<'t> {
     pub(crate) address: IpAddr,
-    /// The address's canonical text if the request has spelt it so, and otherwise empty.
+    /// The request's own text if that is a plain IPv4 address, which is always canonical, and
+    /// otherwise empty. It saves the caller from formatting the address.
     pub(crate) text: &'t [u8],
 }
 
@@ -66,6 +67,7 @@ pub(crate) fn client<'t, E>(
     if is_trusted(hop.address) {
         hop = walk(hop, is_trusted, forwarded()?);
     } else if is_private(hop.address) {
+        // The header only feeds a warning here, so an error in reading it is ignored.
         is_private_peer = forwarded().is_ok_and(|text| !trim(text).is_empty());
     }
     Ok(Client {

@@ -59,6 +59,8 @@ impl Derivation {
     ///
     /// # Errors
     /// The pattern is too long, or does not contain exactly one `{}`.
+    ///
+    /// The name `from` decides how the pattern is read: for a path, `{name}` is a wildcard too.
     pub fn capture(from: &str, pattern: &str) -> Result<Derivation, RuleError> {
         Ok(Derivation::Capture {
             from: from.to_owned(),
@@ -142,6 +144,7 @@ impl LookupTable {
         })
     }
 
+    /// A lookup without pairs, whose entries come from a file or a URL.
     pub(crate) fn of_list(list: List) -> LookupTable {
         LookupTable {
             pairs: Arc::default(),
@@ -149,6 +152,7 @@ impl LookupTable {
         }
     }
 
+    /// Keeps the pairs as they were written, but makes requests read `list`.
     pub(crate) fn with_list(self, list: List) -> LookupTable {
         let list = Some(Arc::new(list));
         LookupTable { list, ..self }
@@ -213,10 +217,13 @@ impl Attribute {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
     pub(super) derived: Arc<Vec<Attribute>>,
+    /// If the attributes of several policies were joined, those that each domain (a namespace of
+    /// rules) must not see. It is empty for a single policy.
     pub(super) hidden: Arc<Hidden>,
     /// By domain and rule name.
     pub(super) extensions: Arc<BTreeMap<(String, String), Extensions>>,
-    /// The section `events`, for which the released `Policy` cannot gain a field.
+    /// The server that the section `events` names. It is kept here because the released `Policy`
+    /// cannot gain a field.
     pub(crate) receiver: Option<Arc<Receiver>>,
 }
 
@@ -252,6 +259,7 @@ impl Attributes {
                 }
             }
         }
+        // The search for a cycle is quadratic, so it runs only on a list of a valid size.
         if list.len() > MAX_DERIVED_ATTRIBUTES {
             errors.push((MAX_DERIVED_ATTRIBUTES, too_many(list.len())));
         } else {
@@ -291,7 +299,9 @@ impl Attributes {
         Arc::make_mut(&mut self.extensions).extend(BTreeMap::clone(&other.extensions));
     }
 
-    /// Combines the attributes of two files. Identical declarations are merged.
+    /// Combines the attributes of two files. Identical declarations are merged, and two different
+    /// ones of the same name are an error. If both files name a receiver of events, that of `self`
+    /// is kept.
     ///
     /// # Errors
     /// As for [`Attributes::new`], with indexes into the combined list.
@@ -372,6 +382,7 @@ fn find_cycle(list: &[Attribute], names: &BTreeMap<&str, usize>) -> Option<(usiz
                 .collect()
         })
         .collect();
+    // Each pass settles at least one attribute for as long as any can be settled.
     for _ in 0..list.len() {
         for at in 0..list.len() {
             if inputs[at].iter().all(|&input| settled[input]) {

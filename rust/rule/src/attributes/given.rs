@@ -15,6 +15,7 @@ use crate::table::{RuleIdx, RuleTable};
 /// The entries that an operator has given.
 pub struct Given<'g> {
     table: &'g RuleTable,
+    /// Pairs of an attribute's name and its value.
     entries: &'g [(&'g [u8], &'g [u8])],
 }
 
@@ -27,10 +28,12 @@ impl<'g> Given<'g> {
 
 impl<'g> Source<'g> for Given<'g> {
     fn raw(&self, slot: u16) -> Found<'g> {
+        // A *slot* is the number that a raw attribute's name got when the policy loaded.
         let name = self.table.sources().name(slot);
         self.find(name).map_or(Found::Absent, Found::of)
     }
 
+    /// Lookups record the keys that requests use, and an operator's query must not count as one.
     fn is_for_request(&self) -> bool {
         false
     }
@@ -54,7 +57,8 @@ pub fn with_given<T>(
 }
 
 /// The name of the first `client_address`, and of a later one whose inputs or proxies differ, so
-/// that the two can disagree about a request's client.
+/// that the two can disagree about a request's client. The admin API warns of that, because bans
+/// and exemptions of networks go only by the first.
 pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
     let mut all = table
         .attributes()
@@ -84,7 +88,14 @@ pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
 ///
 /// An operator gives only some attributes. A list of conditions therefore counts only if all its
 /// clauses test `known`, or attributes that are derived from it.
+///
+/// The rule is excluded if its `only_if` fails or its `except_if` holds. As for a request,
+/// `only_if` also tests the normal form of a path or host (`Forms::Any`), so that another spelling
+/// cannot escape the rule. `except_if` tests only the value as given, so that `//health` does not
+/// gain the exception for `/health`. A condition that cannot be evaluated (`None`) excludes
+/// nothing.
 pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl Values) -> bool {
+    // The *step* has the rule's conditions in compiled form.
     let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
         return false;
     };
@@ -97,7 +108,8 @@ pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl V
         && step.except_if.holds(values, Forms::Given) == Some(true)
 }
 
-/// Whether there are conditions, and the attribute `known` decides them all.
+/// Whether there are conditions, and each clause tests `known` or an attribute that derives from
+/// it. `scope` has the derived attributes that the rule can see.
 fn depends_only_on(scope: Scope<'_>, list: &[Alternative], known: &[u8]) -> bool {
     let mut clauses = list.iter().flat_map(|alternative| &alternative.clauses);
     !list.is_empty() && clauses.all(|clause| scope.follows(&clause.key, known))

@@ -73,7 +73,8 @@ impl Glob {
         Self::read(setting, text, false, Subject::Other)
     }
 
-    /// As [`Glob::parse`], with the notations that are usual for `subject`.
+    /// As [`Glob::parse`], with the notations that are usual for `subject`, which is the kind of
+    /// attribute that the pattern tests, such as a path or a status.
     // spec: attr-13
     pub(crate) fn parse_for(
         setting: &'static str,
@@ -110,6 +111,8 @@ impl Glob {
         })
     }
 
+    /// Splits a pattern into pieces. With `captures`, `{}` is a capture. For a path, `{name}` is a
+    /// placeholder unless a backslash precedes it, in which case the backslash stays too.
     fn read(
         setting: &'static str,
         text: &[u8],
@@ -127,6 +130,7 @@ impl Glob {
         let mut literal: Vec<u8> = Vec::new();
         let mut at = 0;
         while let Some(byte) = text.get(at) {
+            // The length of the wildcard that starts here, if one does.
             let wild = match byte {
                 b'*' => Some(1),
                 b'{' if captures && text[at..].starts_with(b"{}") => Some(2),
@@ -215,6 +219,7 @@ impl Glob {
             return self.pieces.is_empty().then_some(captured);
         }
         let mut latest: Option<Wildcard> = None;
+        // `piece` is the next piece to match, and `at` the position in the value.
         let mut piece = 0;
         let mut at = 0;
         loop {
@@ -265,6 +270,7 @@ impl Glob {
             match piece {
                 Piece::Text(text) => {
                     for (at, byte) in text.iter().enumerate() {
+                        // Text that would be read as a wildcard is escaped.
                         let wild = *byte == b'*' || (captures && text[at..].starts_with(b"{}"));
                         if wild {
                             double_slashes(&mut out);
@@ -272,6 +278,7 @@ impl Glob {
                         }
                         out.push(*byte);
                     }
+                    // A wildcard follows, which the text's last backslashes must not escape.
                     if pieces.peek().is_some() {
                         double_slashes(&mut out);
                     }
@@ -286,6 +293,7 @@ impl Glob {
     }
 }
 
+/// Doubles the backslashes at the end of `out`, so that they stay literal before a wildcard.
 fn double_slashes(out: &mut Vec<u8>) {
     let slashes = out.iter().rev().take_while(|b| **b == b'\\').count();
     out.extend(std::iter::repeat_n(b'\\', slashes));

@@ -14,6 +14,10 @@
 //! Such declarations also count once towards the limit of 64 attributes. Lookups that have the same
 //! name also share the customers that are recorded for usage exports, as the lookups of two members
 //! do (spec: use-7).
+//!
+//! A *raw* attribute is a value of a request that its adapter supplies, such as `path`. A *derived*
+//! attribute is computed from others, as by a lookup. A *domain* is a namespace of rules.
+//! `Positions` is a set of attributes, with one bit for each position in the joined list.
 // defines: attr-15
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +55,8 @@ struct Joiner<'p> {
     meanings: Vec<Meaning<'p>>,
     /// The meaning of each declaration so far, by part and name.
     resolved: BTreeMap<(usize, &'p str), usize>,
-    /// The declarations whose inputs are being resolved.
+    /// The declarations whose inputs are being resolved, outermost first. A declaration that
+    /// appears twice here derives from itself.
     trail: Vec<(usize, &'p str)>,
 }
 
@@ -73,6 +78,8 @@ pub fn join(parts: &[Part<'_>]) -> Result<Attributes, RuleError> {
             }
         }
     }
+    // Each domain gets two sets. `from_domain` has the attributes that its rules cannot read.
+    // `undeclared` has all that its own policy does not declare, including those that it borrows.
     let mut hidden = Hidden::default();
     for (index, part) in parts.iter().enumerate() {
         for &domain in &part.domains {
@@ -87,6 +94,8 @@ pub fn join(parts: &[Part<'_>]) -> Result<Attributes, RuleError> {
     }
     let mut derived = Vec::new();
     for &meaning in &order {
+        // An attribute's inputs are named as in the part that declares it, whichever domain reads
+        // it.
         let part = joiner.meanings[meaning].part;
         hidden.from_inputs.push(joiner.hidden_from(part, &order)?);
         derived.push(joiner.meanings[meaning].attribute.with_new_state());
@@ -95,6 +104,7 @@ pub fn join(parts: &[Part<'_>]) -> Result<Attributes, RuleError> {
         derived: Arc::new(derived),
         hidden: Arc::new(hidden),
         extensions: Arc::default(),
+        // The server that events are sent to. The first part that names one decides.
         receiver: parts
             .iter()
             .find_map(|part| part.attributes.receiver.clone()),
@@ -118,7 +128,7 @@ impl<'p> Joiner<'p> {
         }
     }
 
-    /// What a name means in a part; `None` for a raw attribute.
+    /// What a name means in a part, as an index into `meanings`; `None` for a raw attribute.
     fn resolve(&mut self, part: usize, name: &str) -> Result<Option<usize>, RuleError> {
         let policy = &self.parts[part];
         if let Some(attribute) = policy.attributes.unscoped().named(name) {
@@ -167,11 +177,13 @@ impl<'p> Joiner<'p> {
             let cycle = Vec::from_iter(self.trail[start..].iter().map(|(_, name)| *name));
             return Err(derives_from_itself(&cycle));
         }
+        // A longer chain would have too many attributes anyway, and this bounds the recursion.
         if self.trail.len() > MAX_DERIVED_ATTRIBUTES {
             return Err(too_many(self.trail.len()));
         }
         let derivation = &attribute.derivation;
         let mut inputs = Vec::new();
+        // A `client_address` also depends on the lookups that list its trusted proxies.
         for name in derivation.inputs().chain(derivation.trusted_lookups()) {
             inputs.push(self.resolve(part, name)?);
         }

@@ -7,7 +7,7 @@
 //! read, so it sees one value of the attribute throughout.
 //!
 //! Each member reads the source for itself. The entries are not replicated, and neither they nor
-//! the source are in a rule's digest.
+//! the source are in a rule's digest, the hash by which members compare their rules.
 // defines: lkp-1
 
 mod builder;
@@ -41,8 +41,10 @@ pub struct List {
     /// The keys that requests have looked up. They are recorded while the source fails or is being
     /// polled, to find out later whether a request was decided on outdated entries.
     pub sought_keys: SoughtKeys,
-    /// The proxies that the adapter trusts outside the policy. Only a warning reads them.
+    /// The proxies that the adapter trusts outside the policy. They are read only to warn if the
+    /// list would deny one of those proxies.
     pub(crate) adapter_proxies: OnceLock<Networks>,
+    /// The active entries; empty until the list has first loaded.
     snapshot: ArcSwapOption<Snapshot>,
     status: ArcSwap<Status>,
     /// See [`List::take_miss`]. It publishes no other memory.
@@ -58,11 +60,12 @@ pub struct Status {
     pub error: Option<String>,
     /// Warnings about the entries, and about their last change.
     pub warnings: Vec<String>,
-    /// The digests of its earlier entries.
+    /// The hashes of the list's earlier versions, oldest first. The follower warns if the list
+    /// reverts to one of them.
     pub earlier: Vec<u64>,
-    /// Whether the member is not ready, because it still waits for the first copy.
+    /// Whether the member is not ready, because it still waits for the first version of the list.
     pub is_awaited: bool,
-    /// Whether a command has loaded it once, so that it is not followed.
+    /// Whether it was loaded once for a command that needs no updates, so that it is not followed.
     pub is_final: bool,
 }
 
@@ -79,6 +82,7 @@ impl Eq for List {}
 #[derive(Debug)]
 pub(crate) struct Listed {
     snapshot: Guard<Option<Arc<Snapshot>>>,
+    /// Where the value is among the snapshot's values.
     offset: u32,
 }
 
@@ -126,7 +130,8 @@ impl List {
         self.snapshot.store(Some(snapshot));
         if !self.has_networks {
             // A key may be new or have another value now, so requests must record their customers
-            // for usage exports again.
+            // for usage exports again. A *mark* is the cache entry by which a request skips that
+            // work.
             forget_marks();
         }
     }
@@ -164,6 +169,7 @@ impl List {
         if let Some(offset) = snapshot.as_ref().and_then(|list| list.find(key)) {
             return Ok(Listed { snapshot, offset });
         }
+        // The key may be among the entries that are missing, which `take_miss` reports.
         if is_request && snapshot.as_ref().is_none_or(|list| list.is_partial()) {
             self.has_missed.store(true, Relaxed);
         }
@@ -174,7 +180,7 @@ impl List {
         })
     }
 
-    /// As [`List::get`], for a list of networks.
+    /// As [`List::get`], for a list of networks. It records neither the address nor a miss.
     #[inline]
     pub(crate) fn get_address(&self, address: IpAddr) -> Result<Listed, Found<'static>> {
         let snapshot = self.snapshot.load();

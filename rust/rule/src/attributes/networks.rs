@@ -30,11 +30,13 @@ const PRESET_WORDS: &str = "preset:private, preset:loopback, preset:link-local, 
 /// A set of networks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Networks {
+    /// The entries as they were written, including presets and lookups.
     entries: Arc<[String]>,
     v4: Ranges<u32>,
     v6: Ranges<u128>,
-    /// The `ipv4_prefix` of the `client_address` that trusts these networks. It is kept here
-    /// because the released variant `Derivation::ClientAddress` cannot gain a field.
+    /// The `ipv4_prefix` of the `client_address` that trusts these networks: how many leading bits
+    /// of an IPv4 address identify one client. It has no effect on the set. It is kept here because
+    /// the released variant `Derivation::ClientAddress` cannot gain a field.
     pub(crate) ipv4_prefix: u8,
 }
 
@@ -131,7 +133,7 @@ impl Networks {
         self.contains_range(first, last)
     }
 
-    /// Whether any of their addresses is in `network`.
+    /// Whether any address of the set is in `network`.
     pub(crate) fn overlaps(&self, network: Network) -> bool {
         match (network.first(), network.last()) {
             (IpAddr::V4(a), IpAddr::V4(b)) => self.v4.overlaps(a.to_bits(), b.to_bits()),
@@ -140,7 +142,7 @@ impl Networks {
         }
     }
 
-    /// The first address of each of their ranges.
+    /// The first address of each range of the set.
     pub(crate) fn range_starts(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let ipv4 = self.v4.0.iter().map(|&(first, _)| IpAddr::V4(first.into()));
         ipv4.chain(self.v6.0.iter().map(|&(first, _)| IpAddr::V6(first.into())))
@@ -176,11 +178,13 @@ impl<T: Copy + Ord + Into<u128>> Ranges<T> {
         Ranges(merged.into())
     }
 
+    /// Of the ranges that start at or before `last`, the last one ends highest, so it decides.
     fn overlaps(&self, first: T, last: T) -> bool {
         let after = self.0.partition_point(|(start, _)| *start <= last);
         self.0[..after].last().is_some_and(|(_, end)| first <= *end)
     }
 
+    /// Ranges never touch, so `first..=last` is covered only if a single range covers it.
     #[inline]
     fn contains(&self, first: T, last: T) -> bool {
         let after = self.0.partition_point(|(start, _)| *start <= first);
@@ -198,7 +202,8 @@ pub(crate) fn parse_block(address: &[u8], length: &[u8]) -> Option<(IpAddr, u8)>
         .iter()
         .fold(0u16, |n, b| n * 10 + u16::from(b - b'0'));
     let length = u8::try_from(length).ok()?;
-    // The length of an IPv4-mapped network counts all 128 bits.
+    // The length of an IPv4-mapped network counts all 128 bits, of which the first 96 are fixed. So
+    // `::ffff:10.1.0.0/112` is `10.1.0.0/16`.
     let mapped = address.contains(&b':');
     match parse_address(address)? {
         IpAddr::V4(_) if mapped && !(96..=128).contains(&length) => None,
@@ -233,6 +238,7 @@ fn networks_of(setting: &'static str, entry: &str) -> Result<Vec<(IpAddr, IpAddr
     Ok(vec![parse_network(setting, entry)?])
 }
 
+/// Parses an address or an `ADDR/len` network into its first and last address.
 pub(super) fn parse_network(
     setting: &'static str,
     entry: &str,

@@ -7,8 +7,9 @@
 //! | `path`, `uri` | `{name}`, also in a capture | One or more characters except `/` |
 //! | Any but a method or status | An entry of a network list | Addresses and networks inside it |
 //!
-//! After a backslash, braces are text. Each notation still matches its own text, and is printed and
-//! hashed into the digest as written.
+//! After a backslash, braces are text. Each notation still matches its own text, and is printed as
+//! written. It is also hashed as written into the rule's digest, by which members compare their
+//! rules.
 //!
 //! An attribute's kind is guessed from the words of its name, ignoring case and filler words such
 //! as `x`, `http` and `request`. So `:path` and `request_uri` are both paths.
@@ -50,6 +51,8 @@ pub(crate) enum Subject {
     Method,
     Status,
     Path,
+    /// An IP address. Its patterns are read like those of `Other`, but get more warnings about
+    /// likely mistakes.
     Address,
     /// A route's template, in which braces are ordinary text.
     Route,
@@ -68,7 +71,8 @@ impl Subject {
             ["method" | "verb"] => Self::Method,
             ["status" | "code"] | ["status", "code"] => Self::Status,
             ["path" | "uri"] => Self::Path,
-            // A masked address is itself written as a network, so that text gets no warning.
+            // A masked address is itself written as a network, such as `10.1.0.0/16`. It is not
+            // taken for an `Address`, so that the warnings about addresses leave such a text alone.
             ["masked", ..] => Self::Other,
             [.., "peer" | "ip" | "addr" | "address"] => Self::Address,
             [.., "route" | "template" | "pattern"] => Self::Route,
@@ -86,8 +90,11 @@ pub(crate) struct Notation {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Meaning {
+    /// The text in any mix of upper and lower case.
     AnyCase,
+    /// Any three-digit status in the range.
     Statuses(RangeInclusive<u16>),
+    /// Any address or network that lies inside these networks.
     Within(Networks),
 }
 
@@ -98,7 +105,8 @@ impl Notation {
             Subject::Method if is_method_in_other_case(text) => Meaning::AnyCase,
             Subject::Method => return None,
             Subject::Status => Meaning::Statuses(statuses(text)?),
-            // A single address in its usual form stays text, which the index can look up.
+            // A single address in its canonical form stays a literal text, which the index of rules
+            // can look up directly.
             _ if text.parse().is_ok_and(|ip: IpAddr| ip.to_string() == text) => return None,
             _ => Meaning::Within(Networks::parse("", &[text]).ok()?),
         };
@@ -137,6 +145,7 @@ pub(crate) fn status(text: &[u8]) -> Option<u16> {
 fn statuses(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let range = fill_status(first, "0")?..=fill_status(last, "9")?;
+    // A plain status such as `404` is an ordinary pattern.
     let is_notation = text.contains(['-', 'x', 'X']);
     (is_notation && !range.is_empty()).then_some(range)
 }
@@ -149,7 +158,7 @@ fn fill_status(text: &str, digit: &str) -> Option<u16> {
     status(filled.as_bytes())
 }
 
-/// The length of the `{name}` that `text` starts with.
+/// The length of the `{name}` that `text` starts with, including the braces. The name may be empty.
 pub(crate) fn placeholder(text: &[u8]) -> Option<usize> {
     let inner = text.strip_prefix(b"{")?;
     let name = inner

@@ -11,6 +11,10 @@
 //! `/login` for `/%6cogin`.
 //!
 //! This code is on the request path, so rare cases are kept out of line.
+//!
+//! Reading an attribute gives a `Found`. `Absent` means that the request does not have the
+//! attribute, and `Failed` that it could not be evaluated. Both pass on to whatever derives from
+//! it. A *hop* is an address from the connection or from the forwarded header.
 
 use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;
@@ -59,7 +63,8 @@ pub trait Source<'r> {
         None
     }
 
-    /// The attribute as the client sent it, if the adapter may have rewritten it.
+    /// The attribute as the client sent it, if the adapter may have rewritten it, as nginx decodes
+    /// and rewrites `$uri`. The normal form is computed from this text.
     #[doc(hidden)]
     fn as_sent(&self, _slot: u16) -> Option<&'r [u8]> {
         None
@@ -83,6 +88,7 @@ impl<'r, F: Fn(u16) -> Found<'r>> Source<'r> for F {
 /// A derived value.
 #[derive(Debug)]
 enum Derived<'r> {
+    /// A text in the request or in the policy, or the reason why there is none.
     Bytes(Found<'r>),
     /// An address whose canonical text is in the request already.
     Hop(Hop<'r>),
@@ -90,7 +96,8 @@ enum Derived<'r> {
     Address(AddressText),
     /// A value in a lookup's list, which keeps that version of the list alive.
     Listed(Listed),
-    /// A part of another attribute's value.
+    /// A part of another attribute's value, by position. That value is held by another cell of the
+    /// resolver, so it cannot be borrowed for `'r`.
     Part(AttributeRef, Range<usize>),
 }
 
@@ -108,9 +115,12 @@ impl Derived<'_> {
 /// Computes and caches the attributes of one request.
 #[derive(Debug)]
 pub struct Resolver<'r, S> {
+    /// How to compute each derived attribute (its *origin*).
     bound: &'r BoundAttributes,
     source: &'r S,
+    /// One cell for each origin, in the same order.
     derived: ArrayVec<OnceCell<Derived<'r>>, MAX_DERIVED_ATTRIBUTES>,
+    /// See [`Resolver::untrusted_peer`].
     untrusted_peer: Cell<Option<IpAddr>>,
     normal_forms: NormalForms<'r>,
 }
@@ -126,6 +136,7 @@ struct NormalForms<'r> {
 }
 
 impl<'r> NormalForms<'r> {
+    /// The cached normal form, if it is known and differs from the value.
     #[inline(always)]
     fn other(&self, kind: Kind) -> Option<&[u8]> {
         Some(self.others.get()?[kind as usize].get()?)
@@ -216,7 +227,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         self.untrusted_peer.get()
     }
 
-    /// The whole address that the first `client_address` gives. spec: ban-18
+    /// The address that the first `client_address` gives. It is *whole*: not cut to the prefix by
+    /// which clients are counted. spec: ban-18
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -226,6 +238,9 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
 
     /// The whole address that the first `client_address` of a scope gives.
     ///
+    /// A member can run several policies, and a *scope* has the attributes that one of them can
+    /// see.
+    ///
     /// Unstable.
     #[doc(hidden)]
     #[inline]
@@ -234,6 +249,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         if let Some(address) = self.derived.get(position)?.get().and_then(Derived::address) {
             return Some(address);
         }
+        // No rule has derived the address yet. Only the address is needed, so no text is formatted,
+        // and the cell is left alone.
         let hop = self.client(inputs, trusted, |input| self.value(input));
         Some(hop.ok()?.address)
     }
@@ -299,6 +316,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         cell.get()
     }
 
+    /// Computes an attribute into its cell. `newer` is set in an nginx worker that a reload has
+    /// replaced, and has a lookup's entries from the new configuration.
     #[inline(always)]
     fn fill(&self, cell: &OnceCell<Derived<'r>>, index: u8) {
         if let Some(Origins { declared, newer }) = self.bound.origins.get(usize::from(index)) {
@@ -366,6 +385,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         })
     }
 
+    /// Looks an attribute up in the fixed pairs of a policy.
     #[inline(never)]
     fn looked_up(&self, from: AttributeRef, values: &'r LookupTable) -> Derived<'r> {
         Derived::Bytes(match self.value(from) {
@@ -378,6 +398,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         })
     }
 
+    /// Looks an attribute up in a list whose entries can be replaced at run time.
     #[inline(never)]
     fn listed(&self, from: AttributeRef, list: &List) -> Derived<'r> {
         match self.value(from) {
@@ -397,10 +418,12 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
                 let found = list.get_address(address);
                 found.map_or_else(Derived::Bytes, Derived::Listed)
             }
+            // The input is no client's address, so its text is looked up.
             None => self.listed(AttributeRef::Derived(from), list),
         }
     }
 
+    /// The part of an attribute that the pattern's `{}` matches. It is absent if there is no match.
     #[inline(never)]
     fn capture(&self, from: AttributeRef, pattern: &Glob) -> Derived<'r> {
         let found = match from {
@@ -448,6 +471,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
                 address: address.into(),
                 text: peer,
             },
+            // A peer that is no address, such as a Unix socket, gives no client.
             None => Hop::parse(peer).ok_or(Missing::Absent)?,
         };
         let found = client(
@@ -472,6 +496,8 @@ impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
         Resolver::value(self, at)
     }
 
+    /// The normal form of the attribute `name`, if it differs from the value. Only a raw path or
+    /// host has one.
     #[inline(always)]
     fn normal_form(&self, name: &[u8], at: AttributeRef) -> Option<&[u8]> {
         let kind = Kind::of(name)?;
@@ -484,7 +510,8 @@ impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
         }
         let value = self.raw(slot).value()?;
         let sent = self.source.as_sent(slot).unwrap_or(value);
-        // Most values are the very bytes that were sent, which saves comparing them.
+        // `normal_part` gives the normal form cheaply if that is a part of the sent text. Most
+        // values are those very bytes, so comparing the pointers saves comparing the contents.
         let part = kind.normal_part(sent);
         if part.is_some_and(|part| std::ptr::eq(part, value) || part == value) {
             is_value.set(true);

@@ -27,10 +27,13 @@ use crate::error::RuleError;
 /// The value of a key that is listed without one.
 pub const BARE_VALUE: &str = "1";
 
+/// The hash key of the *digest*, by which members compare their lists. Unlike the secret, it is the
+/// same on every member.
 const DIGEST_KEY: &[u8; 16] = b"gabion lookup  1";
 /// This many distinct values are stored once each. Further ones are stored for each key.
 const SHARED_VALUES_MAX: usize = 4_096;
-/// The average number of hashes that a lookup scans after reading the index.
+/// The average number of hashes in a *bucket*, which is the run of hashes that one entry of the
+/// index points to, and that a lookup scans.
 const KEYS_PER_BUCKET: usize = 3;
 
 /// Why a line cannot be used. The text never has its key, which can be a credential.
@@ -43,11 +46,13 @@ pub struct BadLine {
     pub why: String,
 }
 
+/// One key, as a hash or as a network, with its value.
 #[derive(Clone, Copy)]
 struct Entry<K> {
     key: K,
     /// An offset into the values.
     value: u32,
+    /// The line of the source, for errors, and to keep the first of repeated keys.
     line: u32,
 }
 
@@ -62,17 +67,21 @@ type Network = (u128, Reverse<u128>);
 
 /// Collects the entries of one snapshot.
 pub struct Builder {
+    /// Whether the keys are networks, which go into `ipv4` and `ipv6` instead of `hashed`.
     has_networks: bool,
     secret: [u8; 16],
+    /// The sum of the hashes of all entries that were added, including any that are dropped later.
     digest: u64,
     hashed: Vec<Entry<u64>>,
     ipv4: Vec<Entry<Network>>,
     ipv6: Vec<Entry<Network>>,
     /// The numbers of the lines that give a range of addresses as several networks, in order.
     joined: Vec<u32>,
+    /// The values, each after its length.
     values: Vec<u8>,
     /// Where each of the first [`SHARED_VALUES_MAX`] distinct values is in `values`.
     offsets: BTreeMap<Box<[u8]>, u32>,
+    /// The keys as they were written, each after its length. They serve only to list the keys.
     keys: Vec<u8>,
 }
 
@@ -101,7 +110,8 @@ impl Builder {
         }
     }
 
-    /// Adds an entry. `check` sees each value at least once. An error adds no entry.
+    /// Adds an entry. `check` validates a value. It sees each distinct value at least once, but is
+    /// skipped for a value that is already stored and shared. An error adds no entry.
     ///
     /// # Errors
     /// A field is too long, the key is not a network, or `check` refuses the value.
@@ -141,8 +151,9 @@ impl Builder {
         Ok(())
     }
 
-    /// Records that the networks of the latest line together make one range of addresses. An entry
-    /// that is smaller than the whole range then wins over all of them.
+    /// Records that the networks of the latest line together make one range of addresses, as
+    /// `10.0.0.1` and `10.0.0.2/31` do for the range from 10.0.0.1 to 10.0.0.3. An entry that is
+    /// smaller than the whole range then wins over all of them.
     pub fn join_line(&mut self, line: u32) {
         self.joined.push(line);
     }
@@ -197,7 +208,8 @@ impl Builder {
         conflicts
     }
 
-    /// Lays the entries out, after [`Builder::remove_repeats`]. See [`Snapshot::is_partial`].
+    /// Lays the entries out, after [`Builder::remove_repeats`]. `is_partial` says that these are
+    /// only the valid rows of a faulty list: see [`Snapshot::is_partial`].
     pub fn build(self, is_partial: bool) -> Snapshot {
         let count = self.hashed.len() + self.ipv4.len() + self.ipv6.len();
         let index = index_of(&self.hashed);
@@ -276,6 +288,7 @@ fn remove_covered(networks: &mut Vec<Entry<Network>>, joined: &[u32]) {
         let (first, Reverse(last)) = entry.key;
         (last - first).saturating_add(1)
     };
+    // Each network with the size that it competes by: that of its whole range, if it is a piece.
     let mut sized = Vec::with_capacity(networks.len());
     for of_line in networks.chunk_by(|a, b| a.line == b.line) {
         let is_range = joined.binary_search(&of_line[0].line).is_ok();
@@ -339,6 +352,7 @@ fn ranges_of(networks: &[Entry<Network>], highest: u128) -> Vec<(u128, u32)> {
     let mut open: Vec<(u128, u32)> = Vec::new();
     for network in networks {
         let (first, Reverse(last)) = network.key;
+        // After each network that ends before this one, the network around it applies again.
         while let Some((end, _)) = open.pop_if(|(end, _)| *end < first) {
             begin_range(&mut ranges, end + 1, last_value(&open));
         }
@@ -346,6 +360,7 @@ fn ranges_of(networks: &[Entry<Network>], highest: u128) -> Vec<(u128, u32)> {
         open.push((last, network.value));
     }
     while let Some((end, _)) = open.pop() {
+        // No address follows a network that reaches the highest one.
         if end < highest {
             begin_range(&mut ranges, end + 1, last_value(&open));
         }
@@ -353,7 +368,8 @@ fn ranges_of(networks: &[Entry<Network>], highest: u128) -> Vec<(u128, u32)> {
     ranges
 }
 
-/// Begins a range at `first`. It replaces an empty range, and extends one with the same value.
+/// Begins a range at `first`. If the previous range also begins there, that range is empty and is
+/// replaced. If the previous range has the same value, it simply goes on.
 fn begin_range(ranges: &mut Vec<(u128, u32)>, first: u128, value: u32) {
     ranges.pop_if(|(start, _)| *start == first);
     if last_value(ranges) != value {
@@ -361,6 +377,7 @@ fn begin_range(ranges: &mut Vec<(u128, u32)>, first: u128, value: u32) {
     }
 }
 
+/// The value of the last entry, or `NO_VALUE` if there is none.
 fn last_value(entries: &[(u128, u32)]) -> u32 {
     entries.last().map_or(NO_VALUE, |(_, value)| *value)
 }

@@ -51,11 +51,14 @@ pub type Bytes =
 /// An immutable map from keys, or from networks, to values.
 pub struct Snapshot {
     bytes: Bytes,
+    /// Whether the keys are networks, in `ipv4` and `ipv6`, rather than texts in `hashes`.
     has_networks: bool,
     is_partial: bool,
+    /// Keyed with the header's secret, so that a client cannot find a key that passes for another.
     hasher: SipHasher13,
     digest: u64,
     count: u64,
+    /// This field and the next five are the positions of the sections in `bytes`.
     index: Range<usize>,
     hashes: Range<usize>,
     ipv4: Range<usize>,
@@ -73,6 +76,7 @@ impl fmt::Debug for Snapshot {
     }
 }
 
+/// Removes the first `N` bytes, and returns them.
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (first, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
@@ -107,7 +111,7 @@ pub(super) fn bucket_of(hash: u64, buckets: usize) -> usize {
     usize::try_from((u128::from(hash) * buckets as u128) >> 64).unwrap_or(0)
 }
 
-/// The offset at the end of a record.
+/// The offset of the value, which is at the end of a record; `None` for `NO_VALUE`.
 #[inline]
 fn offset_of(record: &[u8]) -> Option<u32> {
     let offset = u32::from_le_bytes(*record.last_chunk()?);
@@ -159,7 +163,8 @@ impl Snapshot {
         (*self.bytes).as_ref()
     }
 
-    /// Reads each page that lookups need, so that no request waits for the disk.
+    /// Reads each page that lookups need, so that no request waits for the disk. Lookups never read
+    /// the last section, which has the keys' texts.
     pub fn prefault(&self) {
         let pages = self.bytes()[..self.keys.start].iter().step_by(4_096);
         std::hint::black_box(pages.fold(0, |all, byte| all ^ byte));
@@ -183,8 +188,8 @@ impl Snapshot {
         values.map(|(value, _)| value)
     }
 
-    /// The highest of its values, if they are weights in a price. A request that is not listed is
-    /// charged by that weight.
+    /// The highest of its values that are numbers. A rule's price can look up a *weight*, such as
+    /// the cost of a model, and a request whose key is not listed is charged by the highest weight.
     pub(crate) fn highest_weight(&self) -> Option<Weight> {
         // Relaxed: every thread would find the same number.
         if let Some(known) = self.highest.load(Ordering::Relaxed).checked_sub(1) {
@@ -238,6 +243,7 @@ impl Snapshot {
             .as_chunks::<HASH_RECORD_BYTES>();
         let start = u32::from_le_bytes(*index.get(bucket)?) as usize;
         let end = u32::from_le_bytes(*index.get(bucket + 1)?) as usize;
+        // Only the 64-bit hash is compared, and not the key's text.
         let record = hashes
             .get(start..end)?
             .iter()
@@ -245,6 +251,7 @@ impl Snapshot {
         offset_of(record)
     }
 
+    /// The offset of the value of the range around an address. IPv4-mapped IPv6 counts as IPv4.
     pub(super) fn find_address(&self, address: IpAddr) -> Option<u32> {
         match address.to_canonical() {
             IpAddr::V4(address) => self.find_range::<IPV4_RECORD_BYTES>(&self.ipv4, |record| {
@@ -262,6 +269,7 @@ impl Snapshot {
 
     /// Whether any address of `network` has a value.
     pub(super) fn overlaps(&self, network: Network) -> bool {
+        // Either a range with a value starts inside the network, or one covers its first address.
         self.range_starts().any(|first| network.contains(first))
             || self.find_address(network.first()).is_some()
     }
@@ -286,7 +294,8 @@ impl Snapshot {
         ranges.iter().filter(|record| offset_of(*record).is_some())
     }
 
-    /// The value of the last range that `has_begun` at the address.
+    /// The offset of the value of the last range that starts at or before an address. `has_begun`
+    /// tests a record for that.
     fn find_range<const N: usize>(
         &self,
         section: &Range<usize>,

@@ -24,6 +24,7 @@ const BITS_PER_KEY: usize = 4;
 #[derive(Debug, Default)]
 pub struct SoughtKeys {
     is_open: AtomicBool,
+    /// Allocated when the filter is first opened, so a list that is never stale needs no memory.
     words: OnceLock<Vec<AtomicU64>>,
 }
 
@@ -43,7 +44,8 @@ impl SoughtKeys {
         }
     }
 
-    /// Its bits, for another filter to [merge](Self::merge).
+    /// Its bits, for another filter to [merge](Self::merge). They are saved in a file, so that
+    /// other processes learn which keys this one has looked up.
     pub fn to_words(&self) -> Vec<u64> {
         self.words().iter().map(|word| word.load(Relaxed)).collect()
     }
@@ -55,7 +57,7 @@ impl SoughtKeys {
         }
     }
 
-    /// Whether another filter has all of its keys.
+    /// Whether another filter has all of its keys, so that there is nothing new to save.
     pub fn is_within(&self, other: &[u64]) -> bool {
         let other = other.iter().copied().chain(std::iter::repeat(0));
         let mut pairs = self.words().iter().zip(other);
