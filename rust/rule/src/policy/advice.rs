@@ -26,7 +26,7 @@ struct Synonyms {
     /// A key that the section must have. Adapters differ in their top-level keys, so this keeps
     /// gabiond's settings out of the advice for nginx.
     needs: &'static str,
-    /// What follows "write".
+    /// The advice, which follows the word "write" in the message.
     form: &'static str,
 }
 
@@ -44,6 +44,7 @@ const fn synonyms(
     }
 }
 
+/// Other products' words for a list of peers. `LISTEN` has their words for a listening address.
 const PEERS: &str = "peers peer members seeds nodes join hosts addresses";
 const STATIC_PEERS: &str = "the peers in the top-level setting discovery.static, as in \
                             discovery: {static: [10.0.0.2:7946]}";
@@ -148,6 +149,7 @@ const FORMS: &[(&str, &str)] = &[
     ("json_tls", "json_tls: {cert_file: FILE, key_file: FILE}"),
 ];
 
+/// The section of a key path: `limits[2].descriptors[0]` gives `limits[].descriptors[]`.
 fn section_of(path: &str) -> String {
     let mut section = String::new();
     for part in path.split_inclusive(']') {
@@ -163,6 +165,7 @@ fn has_word(words: &str, word: &str) -> bool {
     words.split(' ').any(|listed| listed == word)
 }
 
+/// The text that a table has for a section.
 fn row<'t>(table: &[(&str, &'t str)], section: &str) -> Option<&'t str> {
     let found = table.iter().find(|(name, _)| *name == section);
     found.map(|(_, text)| *text)
@@ -190,6 +193,7 @@ fn is_word(text: &str) -> bool {
 }
 
 /// The error for `key` in the mapping at `path`, and the known key that it probably misspells.
+/// `known` has the keys that the mapping accepts.
 pub(super) fn unknown_key(
     path: &str,
     key: &str,
@@ -218,9 +222,11 @@ fn synonym(section: &str, key: &str, known: &[&str]) -> Option<String> {
     Some(format!("write {}", found.form))
 }
 
-/// Says where a key belongs that another section has.
+/// Says where a misplaced key belongs, if it is an option of a rule or a usual key of another
+/// section.
 fn home(section: &str, key: &str, known: &[&str]) -> Option<String> {
-    // The key differs from one of this section only in case or in its dashes.
+    // The key differs from one of this section only in case or in its dashes. That is left to the
+    // check for typos.
     if known.contains(&key) {
         return None;
     }
@@ -231,8 +237,11 @@ fn home(section: &str, key: &str, known: &[&str]) -> Option<String> {
             "it belongs to a rule, as in limits: [{{{key}: ...}}]"
         ));
     }
+    // Only the sections in `USUAL` get advice about each other.
     row(&USUAL, section)?;
     let (home, _) = USUAL.iter().find(|(home, keys)| {
+        // From the top, only a section that this file accepts is suggested. From a rule, only the
+        // top is.
         let is_reachable = if is_top {
             known.contains(home)
         } else {
@@ -263,6 +272,7 @@ fn choices(section: &str, key: &str, known: &[&str]) -> String {
         };
     };
     let usual = Vec::from_iter(usual.split(' ').filter(|word| all.contains(word)));
+    // Searching only the usual keys avoids suggesting a key that has no effect.
     let mut similar = if has_ignored_keys { usual.clone() } else { all };
     similar.retain(|other| {
         let mut words = other.split('_');

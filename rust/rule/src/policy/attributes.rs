@@ -66,12 +66,15 @@ pub(super) fn read_attributes(map: &mut MapReader<'_, '_>, problems: &Problems) 
     Attributes::default()
 }
 
+/// Reads how one attribute is computed, which must be exactly one of the three kinds.
 fn read_derivation(node: &Node, path: &str, problems: &Problems) -> Option<Derivation> {
     let mut map = MapReader::new(node, path, problems)?;
     let given = map.present(&["client_address", "capture", "lookup"]);
     let derivation = match given[..] {
         [kind] => {
             let inner = map.map(kind);
+            // `map` has reported a value of the wrong type, but is silent about a key without a
+            // value.
             if inner.is_none() && map.node(kind).is_none() {
                 map.problem(kind, "it is empty; a mapping of keys is expected");
             }
@@ -94,6 +97,11 @@ fn read_derivation(node: &Node, path: &str, problems: &Problems) -> Option<Deriv
     derivation
 }
 
+/// Reads a `client_address`.
+///
+/// `peer` and `forwarded` name the attributes that hold the connection's address and the forwarded
+/// header, and default to attributes of those names. The prefixes say how many leading bits of an
+/// address identify one client, and default to all.
 // spec: attr-6, attr-8
 fn read_client_address(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Derivation> {
     let peer = map.text("peer").unwrap_or("peer").to_owned();
@@ -104,6 +112,7 @@ fn read_client_address(mut map: MapReader<'_, '_>, problems: &Problems) -> Optio
     let ipv4_prefix = map.u64_in("ipv4_prefix", 1..=u64::from(Prefixes::WHOLE.ipv4));
     map.finish();
     let mut trusted_proxies = trusted?;
+    // The released variant cannot gain a field, so the set of proxies carries this setting.
     if let Some(ipv4_prefix) = ipv4_prefix {
         trusted_proxies.ipv4_prefix = ipv4_prefix.try_into().ok()?;
     }
@@ -135,6 +144,7 @@ pub(crate) fn read_networks(
         Err(errors) => errors,
     };
     for (index, error) in errors {
+        // There is no item for a single scalar, or for an error about the whole list.
         match items.get(index) {
             Some(item) => report(problems, item.pos, &format!("{path}[{index}]"), &error),
             None => report(
@@ -181,8 +191,9 @@ pub(super) fn report(problems: &Problems, pos: Pos, path: &str, error: &RuleErro
     problems.report(problems.place(pos), path, message, suggestion);
 }
 
-/// Prints the `attributes:` section, or an empty string if there are none. A preset that can become
-/// outdated gets a comment with its date.
+/// Prints the `attributes:` section, or an empty string if there are none. A *preset* is a built-in
+/// list of networks, such as `preset:cloudflare`. If it can become outdated, it gets a comment with
+/// its date.
 pub fn attributes_to_yaml(attributes: &Attributes) -> String {
     let mut out = String::new();
     if !attributes.is_empty() {

@@ -17,8 +17,9 @@ use crate::on_off::{is_off, is_on};
 ///
 /// The default applies while the flag is unset, or has been set back to its default. A rule may
 /// name one flag in `if_flag` or `unless_flag`, and is skipped for the keys that fail that test. It
-/// may name another in `charge`. Flags are in the digest by which members compare a rule's
-/// settings, but not in the identity of its counters, so adding a flag keeps the counts.
+/// may name another in `charge`, to switch whether the charge waits for the response. Flags are in
+/// the digest by which members compare a rule's settings, but not in the identity of its counters,
+/// so adding a flag keeps the counts.
 // defines: ord-7
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlagSpec {
@@ -132,6 +133,7 @@ pub(super) fn read_switch(
                 "unless_flag",
                 "if_flag and unless_flag cannot be combined; keep one of the two",
             );
+            // Carry on with one of the two, so that an undeclared flag is reported too.
             ("if_flag", true)
         }
     };

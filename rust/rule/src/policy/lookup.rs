@@ -18,7 +18,8 @@ use crate::attributes::{Derivation, LookupTable};
 use crate::duration::{DurationText, shorten};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The defaults of `every`, `timeout` and `max_size`.
+/// The defaults of `every` (the time between two polls of a URL), `timeout` (of a download) and
+/// `max_size`.
 const EVERY_NS: u64 = 60 * SECOND_NS;
 const TIMEOUT_NS: u64 = 60 * SECOND_NS;
 const MAX_BYTES: u64 = 1 << 30;
@@ -26,6 +27,10 @@ const KINDS: [&str; 3] = ["values", "file", "url"];
 /// The settings that need `url`.
 const OF_URLS: [&str; 4] = ["every", "timeout", "token_file", "ca_file"];
 /// The settings that need `file` or `url`.
+///
+/// `column` and `key_column` name the columns with the values and the keys, and `entries` is the
+/// JSONPath of the entries. A copy of the source is refused if it has fewer keys than `min_keys`,
+/// or more bytes than `max_size`. The last good copy is kept in `copy_dir`.
 const OF_SOURCES: [&str; 6] = [
     "column",
     "key_column",
@@ -35,6 +40,7 @@ const OF_SOURCES: [&str; 6] = [
     "copy_dir",
 ];
 
+/// Reads the mapping under `lookup`. `from` names the attribute whose value is looked up.
 pub(super) fn read(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Derivation> {
     let from = map.required_text("from");
     let has_networks = map.bool("networks").unwrap_or(false);
@@ -56,6 +62,7 @@ pub(super) fn read(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<De
     }
     let values = match given[..] {
         ["values"] => read_values(&mut map, has_networks, problems),
+        // A file or a URL. The list starts empty, and `gabion-lists` loads its entries later.
         [_] => read_source(&mut map, problems)
             .map(|source| LookupTable::of_list(List::new(Some(source), has_networks))),
         [] => {
@@ -125,7 +132,8 @@ fn read_url(map: &mut MapReader<'_, '_>) -> Option<String> {
     None
 }
 
-/// Why a URL cannot be requested, which is `not_http` if it has another scheme or no host.
+/// Why a URL cannot be requested, or `None` if it can. The caller supplies `not_http`, the message
+/// for another scheme or no host.
 pub(crate) fn url_problem(url: &str, not_http: &'static str) -> Option<&'static str> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
@@ -141,6 +149,7 @@ pub(crate) fn url_problem(url: &str, not_http: &'static str) -> Option<&'static 
     }
 }
 
+/// Reads the pairs under `values`.
 fn read_values(
     map: &mut MapReader<'_, '_>,
     has_networks: bool,
@@ -169,6 +178,7 @@ fn read_values(
     if !has_networks {
         return Some(table);
     }
+    // The table finds only equal keys, so networks also need a list, which is searched by address.
     Some(table.with_list(networks_of(&pairs, node, &path, problems)?))
 }
 
@@ -186,6 +196,7 @@ fn networks_of(
             Some(list)
         }
         Err(bad) => {
+            // The builder is made for files, so it reports the entry's number as a line, from 1.
             let entry = node.as_map()?.get(bad.line as usize - 1)?;
             let path = format!("{path}.{}", shorten(&entry.key));
             problems.at(entry.pos, &path, bad.why.replacen("line", "entry", 1));
@@ -194,8 +205,10 @@ fn networks_of(
     }
 }
 
-/// Builds a snapshot of networks. An error counts entries as lines.
+/// Builds a *snapshot*, which is the searchable form of a list's entries, from networks. An error
+/// counts entries as lines.
 fn snapshot_of(pairs: &[(&str, &str)]) -> Result<Snapshot, BadLine> {
+    // Networks are not hashed, so the secret does not matter, and any value is accepted.
     let mut builder = Builder::new(true, [0; 16]);
     for ((key, value), number) in pairs.iter().zip(1..) {
         builder.add(number, key.as_bytes(), value.as_bytes(), &|_| Ok(()))?;

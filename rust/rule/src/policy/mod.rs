@@ -1,9 +1,11 @@
 //! Parses the text of a policy file into validated rules.
 //!
 //! A policy file is one YAML document. `limits` is a list of rules, each a mapping of the options
-//! in [`crate::options`]. `flags`, `attributes` and `events` are optional. Each item of a rule's
-//! `descriptors` has a `key`, and optionally `value`, `shared`, `fallback` and `known`. Scalars are
-//! read as written, without type coercion, and a key without a value counts as absent.
+//! in [`crate::options`]. Three sections are optional: `flags` declares run-time switches,
+//! `attributes` declares values that are derived from a request, and `events` names a receiver of
+//! events. Each item of a rule's `descriptors` has a `key`, and optionally `value`, `shared`,
+//! `fallback` and `known`. Scalars are read as written, without type coercion, and a key without a
+//! value counts as absent.
 //!
 //! Any error rejects the whole file. Each error gives the file, line, column and key path, and
 //! suggests a correction for a misspelling. All errors of a well-formed document are reported
@@ -48,7 +50,8 @@ use yaml::{Node, Pos};
 /// The contents of a policy file, in the order written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The derived attributes, and the rules' [`crate::Extensions`].
+    /// The derived attributes. They also carry the rules' [`crate::Extensions`] and the receiver of
+    /// events, because this released type cannot gain a field.
     pub attributes: Attributes,
     /// The rules.
     pub rules: Vec<Rule>,
@@ -83,8 +86,8 @@ pub fn parse_limits(file_name: &str, yaml: &str) -> Result<Policy, Vec<PolicyErr
     }
 }
 
-/// Parses a rule file according to its name: `.toml` with [`crate::registry::parse`], and anything
-/// else with [`parse_limits`].
+/// Parses a rule file according to its name: `.toml` as a container registry's configuration, with
+/// [`crate::registry::parse`], and anything else with [`parse_limits`].
 ///
 /// # Errors
 /// Every error found, in file order.
@@ -102,6 +105,7 @@ pub fn parse_file(file_name: &str, text: &str) -> Result<Policy, Vec<PolicyError
 /// absent keys as empty. Errors, including conflicts between rules, go to `problems`, and the
 /// result is meaningful only if there are none.
 pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
+    // Attributes and flags come first, because rules refer to them.
     let mut attributes = attributes::read_attributes(map, problems);
     if let Some(receiver) = Receiver::read(map, problems) {
         receiver.add_to(&mut attributes);
@@ -118,10 +122,12 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
         return Policy::default();
     }
     let mut rules = Vec::with_capacity(items.len());
+    // `lookalikes` warns about values that look like patterns, and about misspelt lookups.
     let mut notices = crate::lookalikes::of_attributes(&attributes);
     for (index, item) in items.iter().enumerate() {
         let path = format!("{path}[{index}]");
         if let Some((rule, extensions, rule_notices)) = read_rule(item, &path, &flags, problems) {
+            // A cost can take its weights from a lookup, which must exist and hold numbers.
             price::check_weights(item, &path, &extensions, &attributes, problems);
             attributes.set_extensions(&rule.domain, &rule.name, extensions);
             rules.push(rule);
@@ -129,6 +135,7 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
         }
     }
     for error in crate::conflicts::check_conflicts(&rules) {
+        // A conflict without a place of its own is reported at the start of the file.
         let nowhere = Pos { line: 1, column: 1 };
         let place = error
             .place()
@@ -149,8 +156,13 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
 }
 
 /// [`Draft::build`], with the checks that hold only for a policy file.
+///
+/// The rule must be able to read the attribute by which its queue is shared fairly. A fixed cost or
+/// estimate that is read before admission must not exceed every limit of the rule, since no request
+/// could then be admitted.
 fn build(draft: &Draft, node: &Node) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
     let (rule, notices) = draft.build()?;
+    // The error points at the key that was used: `queue_fair_by`, or `fair_by` inside `queue`.
     let setting = match node.get("queue_fair_by") {
         Some(_) => "queue_fair_by",
         None => "queue",
@@ -168,6 +180,9 @@ fn build(draft: &Draft, node: &Node) -> Result<(Rule, Vec<Notice>), Vec<RuleErro
 }
 
 /// Reads and validates one item of `limits`. Returns `None` after reporting its errors.
+///
+/// The loop passes the scalar options to the draft. The `Structured` options, such as lists and
+/// mappings, are then read one by one. A `ban` gets a warning if many clients share its counter.
 fn read_rule(
     node: &Node,
     path: &str,

@@ -13,7 +13,7 @@ use crate::rule::{DescriptorPattern, ValuePattern};
 use crate::spec::TiersSpec;
 use crate::tier::ChargeAfter;
 
-/// Starts each item of a block list.
+/// Starts each item of a block list. `summary` relies on it to put such a list on one line.
 pub(super) const ITEM: &str = "\n  - ";
 
 /// A printed value on one line, cut to 200 characters for a log. `None` gives `none`.
@@ -28,6 +28,7 @@ pub(crate) fn summary(value: Option<String>) -> String {
     value
 }
 
+/// A rule's `descriptors`. An empty list is printed too, for a rule that has a single counter.
 pub(crate) fn descriptors(entries: &[DescriptorPattern]) -> String {
     block(entries.iter().map(descriptor)).unwrap_or_else(|| "[]".to_owned())
 }
@@ -146,6 +147,10 @@ fn list(items: impl Iterator<Item = String>) -> String {
 }
 
 /// Formats a YAML scalar, in double quotes unless it is unambiguous without them.
+///
+/// The keywords are quoted because other YAML readers take them for null or booleans. Outside
+/// ASCII, only letters and digits are printed as they are, so that invisible characters and line
+/// separators are escaped.
 pub(crate) fn scalar(text: &str) -> String {
     let keywords = ["null", "true", "false", "yes", "no", "on", "off", "y", "n"];
     let is_bare = text.starts_with(|c: char| c.is_ascii_alphanumeric())

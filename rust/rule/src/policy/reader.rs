@@ -124,8 +124,11 @@ impl Problems {
 #[derive(Debug)]
 pub struct MapReader<'d, 'p> {
     node: &'d Node,
+    /// The key path of the mapping, such as `limits[0]`.
     path: String,
     problems: &'p Problems,
+    /// Every key that a getter has asked for, present or not. `finish` accepts only these keys, and
+    /// suggests corrections from them.
     known: Vec<&'static str>,
 }
 
@@ -136,6 +139,8 @@ impl<'d, 'p> MapReader<'d, 'p> {
         if node.as_map().is_none() {
             let message = match (&node.value, path) {
                 (Value::Null, "") => "the file is empty; a mapping is expected".to_owned(),
+                // YAML needs a plain space after a colon, so it has read the intended mapping as
+                // one text.
                 (Value::Text(text), _) if text.contains(":\u{a0}") => {
                     "a no-break space (U+00A0) follows the colon; use a plain space".to_owned()
                 }
@@ -349,6 +354,8 @@ impl<'d, 'p> MapReader<'d, 'p> {
     }
 }
 
+/// Reads a decimal or hexadecimal number. It must start with a digit, which rules out `+1` and
+/// `_1`.
 fn parse_u64(text: &str) -> Option<u64> {
     let (digits, radix) = match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
         Some(hex) => (hex, 16),

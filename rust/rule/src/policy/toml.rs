@@ -37,7 +37,7 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
         problems.at(index.at(0), "", message);
         return Err(problems.into_errors());
     }
-    // The parser keeps every token in memory.
+    // The parser keeps every token in memory, so the tokens are counted first, without being kept.
     if let Some(excess) = toml_parser::Source::new(text).lex().nth(MAX_TOKENS) {
         let message =
             format!("more than {MAX_DOCUMENT_NODES} values with their separators; split the file");
@@ -65,7 +65,8 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
     })
 }
 
-/// Whether the value at `pos` is a quoted string.
+/// Whether the value at `pos` is a quoted string. A node does not record that, so this reads the
+/// document's `text` again. `registry` uses it to reject a number or a boolean in quotes.
 pub fn is_quoted(text: &str, pos: Pos) -> bool {
     let line = strip_bom(text)
         .split('\n')
@@ -139,6 +140,8 @@ fn node(value: &DeValue<'_>, pos: Pos, index: &LineIndex<'_>) -> Node {
         DeValue::Boolean(boolean) => Value::Text(boolean.to_string()),
         DeValue::Datetime(time) => Value::Text(time.to_string()),
         DeValue::Integer(number) => {
+            // Integers become decimal text, so `0x1F` is `31`. An integer that is too large is left
+            // for the code that reads its key to reject.
             let whole = i128::from_str_radix(number.as_str(), number.radix());
             Value::Text(whole.map_or_else(|_| number.to_string(), |whole| whole.to_string()))
         }

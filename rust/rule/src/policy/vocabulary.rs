@@ -58,6 +58,8 @@ pub(super) fn read_conditions(
     alternatives
 }
 
+/// Reads the test of one attribute: a pattern, a list of patterns, or `{networks: [...]}`. The
+/// attribute's name decides which notations a pattern may use, such as `4xx` for a status.
 fn read_test(
     setting: &'static str,
     entry: &Entry,
@@ -88,6 +90,7 @@ fn read_test(
         }
     }
     if patterns.is_empty() {
+        // In any other case, each item has already been reported as invalid.
         if value.as_list().is_some_and(<[Node]>::is_empty) {
             problems.at(value.pos, path, "the list is empty; it would never match");
         }
@@ -109,6 +112,7 @@ fn one_or_more<'n>(node: &'n Node, path: &str) -> Vec<(String, &'n Node)> {
     }
 }
 
+/// Reads `{networks: [...]}`, which tests whether an address is in one of the networks.
 fn read_within(node: &Node, path: &str, problems: &Problems) -> Option<Networks> {
     let mut map = MapReader::new(node, path, problems)?;
     if map.node("networks").is_none() {
@@ -131,6 +135,10 @@ fn read_within(node: &Node, path: &str, problems: &Problems) -> Option<Networks>
 }
 
 /// Reads `tiers` and `limit_from: ATTRIBUTE`.
+///
+/// `tiers` selects one of several rates by an attribute's value, and `limit_from` names an
+/// attribute whose value is itself the limit. With `limit_from` alone, the rule gets tiers without
+/// any rates.
 // spec: pol-24
 pub(super) fn read_tiers(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<TiersSpec> {
     let listed = read_listed_tiers(map, problems);
@@ -186,6 +194,9 @@ fn read_listed_tiers(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option
 }
 
 /// Reads `charge: {after: response, status: [...]}`.
+///
+/// The option defers a charge until the response, and `status` restricts it to some responses.
+/// `after: request` is what a rule does without the option, so it gives `None`.
 // spec: pol-16, pol-17
 pub(super) fn read_charge(
     map: &mut MapReader<'_, '_>,
@@ -248,6 +259,7 @@ pub(super) fn read_queue(map: &mut MapReader<'_, '_>, extensions: &mut Extension
         Err(error) => queue.problem("fair_by", error.to_string()),
     }
     queue.finish();
+    // The rule can also give these two settings as keys of its own, beside `queue`.
     if extensions.queue_fair_by.is_some() && map.has("queue_fair_by") {
         map.problem(
             "queue_fair_by",
@@ -262,7 +274,8 @@ pub(super) fn read_queue(map: &mut MapReader<'_, '_>, extensions: &mut Extension
     }
 }
 
-/// Reads `fallback` and `known` of a descriptor.
+/// Reads `fallback` and `known` of a descriptor. A request is counted under the fallback value if
+/// its own is absent, or if there is a `known` list that lacks it.
 // spec: pol-6
 pub(super) fn read_fallback(entry: &mut MapReader<'_, '_>) -> Option<Fallback> {
     let value = entry.text("fallback");
@@ -290,10 +303,12 @@ pub(super) fn read_log(map: &mut MapReader<'_, '_>) -> Option<LogLine> {
     (line != LogLine::default()).then_some(line)
 }
 
-/// Reads `raw_body`, `raw_body_type` and `raw_headers`.
+/// Reads `raw_body`, `raw_body_type` and `raw_headers`, which make up the response to a denied
+/// request. Headers need no body.
 pub(super) fn read_denial(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Denial> {
     let body = map.text("raw_body");
     let content_type = map.text("raw_body_type");
+    // `has` avoids a second error for a `raw_body` of the wrong type.
     if body.is_none() && content_type.is_some() && !map.has("raw_body") {
         map.problem(
             "raw_body_type",

@@ -1,5 +1,9 @@
 //! Parses a YAML document into a tree of [`Node`]s with line and column positions.
 //!
+//! An *anchor* (`&name`) names a value, an *alias* (`*name`) repeats it, and a *merge key* (`<<`)
+//! copies the entries of other mappings. Aliases are expanded into copies, so a few nested ones
+//! could otherwise fill the memory.
+//!
 //! Bad input (binary, not UTF-8, huge, an alias bomb) gives an error with a position and never
 //! panics. Scalars stay text; the code that reads a key decides its type.
 //!
@@ -139,6 +143,7 @@ impl Node {
     }
 }
 
+/// What a copy of a node costs: its number of nodes, and the bytes of its keys and scalars.
 #[derive(Clone, Copy, Debug, Default)]
 struct Size {
     nodes: usize,
@@ -165,13 +170,16 @@ pub fn parse_bytes(file: &str, bytes: &[u8]) -> Result<Node, Vec<PolicyError>> {
 /// The first document of a file.
 pub(crate) struct Document {
     pub(crate) root: Node,
-    /// The scalars that are written as strings: in quotes, as a block or with a tag.
+    /// The scalars that are written as strings: in quotes, as a block or with a tag. Nodes have no
+    /// types, so the reader of envoyproxy/ratelimit files needs this to tell `"1"` from `1` in
+    /// `metadata`.
     pub(crate) quoted: BTreeSet<Pos>,
     /// Where another document starts.
     pub(crate) next: Option<Pos>,
 }
 
-/// As [`parse_bytes`], but stops at a second document.
+/// As [`parse_bytes`], but stops at a second document instead of rejecting it, for files of
+/// envoyproxy/ratelimit.
 pub(crate) fn parse_first(file: &str, bytes: &[u8]) -> Result<Document, Vec<PolicyError>> {
     first_document(file, utf8(file, bytes)?)
 }
@@ -309,10 +317,12 @@ impl From<ScanError> for ParseError {
 /// Builds nodes from the events of the parser.
 struct Builder<'i> {
     events: Parser<'i, StrInput<'i>>,
-    /// Finished anchored nodes; `None` for one that is too large to be repeated.
+    /// The finished anchored nodes, by the parser's id of the anchor; `None` for a node that is too
+    /// large to be repeated.
     anchors: BTreeMap<usize, Option<Node>>,
     nodes: usize,
-    /// The nodes that `anchors` holds.
+    /// The number of nodes that `anchors` holds. Nested anchors each keep a copy, so this can
+    /// exceed `nodes`, which counts the values written so far.
     anchored_nodes: usize,
     /// What aliases have added so far.
     aliased: Size,
@@ -327,6 +337,7 @@ impl<'i> Builder<'i> {
         }
     }
 
+    /// Builds the first document that is not empty, and notes where the next one starts.
     fn document(&mut self) -> Result<Document, ParseError> {
         let mut root: Option<Node> = None;
         let next = loop {
@@ -352,6 +363,7 @@ impl<'i> Builder<'i> {
         })
     }
 
+    /// Builds the node that starts with `event`. The bound on `depth` also bounds the recursion.
     fn node(&mut self, event: Event<'i>, pos: Pos, depth: usize) -> Result<Node, ParseError> {
         self.nodes += 1;
         if self.nodes > MAX_DOCUMENT_NODES {
@@ -385,6 +397,7 @@ impl<'i> Builder<'i> {
             _ => return Err(ParseError(pos, "expected a value".into())),
         };
         let node = Node { pos, value };
+        // The parser gives the id 0 to a node without an anchor.
         if anchor != 0 {
             self.remember(anchor, &node)?;
         }
@@ -418,6 +431,8 @@ impl<'i> Builder<'i> {
             };
             let (event, span) = self.next()?;
             let value = self.node(event, pos_of(&span), depth + 1)?;
+            // A quoted `"<<"` is an ordinary key. Merges wait until the end, so that a written key
+            // wins wherever it stands.
             if plain && key == "<<" {
                 merges.push(value);
                 continue;
@@ -468,6 +483,7 @@ impl<'i> Builder<'i> {
                 ),
             )
         };
+        // An anchor is stored when its node is finished, so a missing one is still being built.
         let target = self
             .anchors
             .get(&id)
@@ -514,6 +530,7 @@ fn merge_into(
     }
 }
 
+/// Accepts no tag, or the standard tag `core` for this kind of node, such as `!!seq`.
 fn check_tag(tag: Option<&Tag>, core: &str, pos: Pos) -> Result<(), ParseError> {
     match tag {
         Some(tag) if tag.core_suffix() != Some(core) => Err(ParseError(
@@ -524,6 +541,8 @@ fn check_tag(tag: Option<&Tag>, core: &str, pos: Pos) -> Result<(), ParseError> 
     }
 }
 
+/// Converts a scalar. The standard tags are accepted, and only `!!str` has an effect: like quotes,
+/// it keeps a word such as `null` as text.
 fn scalar(
     text: Cow<'_, str>,
     style: ScalarStyle,
