@@ -33,7 +33,9 @@ use crate::key::Key;
 const LOW_24: u64 = (1 << 24) - 1;
 const SCALE_MASK: u32 = (1 << 28) - 1;
 const FIRST_BIT: u32 = 1 << 28;
-/// The upper 24 bits of the second half in the key of a later plan's row, and of its seed.
+/// The upper 24 bits of the second half in the key of a later plan's row, and of its seed. They are
+/// `pla` and `sed` in ASCII. The two keys differ only in these tags, so the replication code can
+/// recognize a seed and find its row from the key alone.
 const ROW_TAG: u64 = 0x70_6c61 << 24;
 const SEED_TAG: u64 = 0x73_6564 << 24;
 
@@ -46,7 +48,8 @@ pub const SEED_HITS: u32 = u32::MAX;
 pub struct KeyPlan {
     /// The parts that a hit takes: 1 to 2^28.
     pub scale: u32,
-    /// Whether the key had no other plan when this one began. Its row is then under the key itself.
+    /// Whether the key had no other plan when this one began. Its row is then under the key itself,
+    /// where release 0.3 counts all plans. Any other plan is a *later* plan.
     pub is_first: bool,
 }
 
@@ -64,6 +67,7 @@ impl KeyPlan {
     /// The key of its marker.
     pub fn marker(self, key: Key) -> Key {
         let first = if self.is_first { FIRST_BIT } else { 0 };
+        // The scale is at least 1, so storing one less fits 2^28 into 28 bits.
         let bits = u64::from(first | self.scale.wrapping_sub(1) & SCALE_MASK);
         let low = bits & LOW_24;
         let high = bits >> 24;
@@ -79,11 +83,14 @@ impl KeyPlan {
             scale: (bits & SCALE_MASK) + 1,
             is_first: bits & FIRST_BIT != 0,
         };
+        // The bits came from `b` alone. Building the marker again also checks `a` and the zero
+        // bits.
         (plan.marker(key) == marker).then_some(plan)
     }
 }
 
-/// A key that the table hashes like every marker of `key`.
+/// A key that the table hashes like every marker of `key`. The constants only set it apart from the
+/// key's own row.
 pub fn family(key: Key) -> Key {
     Key::new(key.a ^ 0x1f83_d9ab_fb41, key.b ^ 0x6a09_e667_f3bd)
 }

@@ -1,10 +1,12 @@
 //! Remembers which rate a request had under a token bucket with tiers, until it is charged at its
 //! end.
 //!
-//! Such a bucket counts *parts* of its burst, and a rate sets how many parts a hit takes. A reload
-//! may change the rule while the request runs, and the old number of parts would then mean another
-//! rate. So the request keeps a [`Plan`], which names its tier or its rate, and is converted to
-//! parts again under the rule as it is when the request ends.
+//! A *tier* is one of a rule's named rates, which an attribute selects, and `limit_from` reads a
+//! rate from the request itself. A bucket with either option counts *parts* of its burst, and a
+//! rate sets how many parts a hit takes, which is its *scale*. A reload may change the rule while
+//! the request runs, and the old number of parts would then mean another rate. So the request keeps
+//! a [`Plan`], which names its tier or its rate, and is converted to parts again under the rule as
+//! it is when the request ends.
 // spec: slt-8
 
 use std::num::NonZeroU32;
@@ -27,11 +29,12 @@ pub struct Plan(NonZeroU32);
 
 #[allow(clippy::cast_possible_truncation)] // an `f32` has 7 digits, and parts are clamped
 impl Plan {
-    /// The plan of a request that has the rule's own rate.
+    /// The plan of a request that has the rule's own rate. It has the `NAMED` bit too, so it must
+    /// be tested first.
     const DEFAULT: Plan = Plan(NonZeroU32::MAX);
 
     /// The plan of a request whose hits take `scale` parts each. `None` unless the rule
-    /// [`is_scaled`].
+    /// [`is_scaled`], which means that it counts parts.
     ///
     /// That is the rule's own rate if it has this scale, or else the first tier that has it. Any
     /// other scale must have come from `limit_from`.
@@ -52,8 +55,9 @@ impl Plan {
         Plan::from_bits(hit_ns.to_bits())
     }
 
-    /// The parts that a hit takes under the rule as it is now, for [`super::recall`]. `None` if the
-    /// rule no longer has the tier, or no longer counts parts.
+    /// The parts that a hit takes under the rule as it is now, which [`super::recall`] turns back
+    /// into the request's limit. `None` if the rule no longer has the tier, or no longer counts
+    /// parts.
     pub fn kept_under(self, rule: &Rule) -> Option<u32> {
         let bits = self.to_bits();
         if !is_scaled(rule) {
@@ -80,7 +84,8 @@ impl Plan {
     }
 }
 
-/// The parts that a tier's hit takes, as [`super::recall`] reads them.
+/// The parts that a tier's hit takes, as [`super::recall`] reads them. `u32::MAX` stands for an
+/// unlimited tier, and a tier of 0 has no scale.
 fn scale_of(rule: &Rule, tier: &Tier) -> Option<u32> {
     match Basis::of(rule, rule.unit()).limit(tier.rate).ok()? {
         OwnLimit::Bucket { scale, .. } => Some(scale),
@@ -89,7 +94,8 @@ fn scale_of(rule: &Rule, tier: &Tier) -> Option<u32> {
     }
 }
 
-/// The time in which one part refills.
+/// The time in which one part refills. A token bucket's `period_ns` is the time in which its whole
+/// burst does.
 fn part_ns(rule: &Rule) -> f64 {
     rule.algorithm.period_ns() as f64 / f64::from(parts_of(&rule.algorithm))
 }

@@ -1,11 +1,11 @@
 //! The table rows that together make up a key's usage under a window.
 //!
 //! A *row* is one count in the counter table. It has 32 bits, in the rule's *unit* of hits, which
-//! suits the limits that are written in the rule. `limit_from` can give a key a far larger or
-//! smaller limit. Such a key is counted in a further row, under a derived key and in another unit:
-//! a *coarse* row for a large limit, or a *fine* row for a small one. Its usage is the sum of all
-//! its rows, so it survives any change of limit. Counts only grow, so each row's refunds are
-//! counted in a row of their own and subtracted.
+//! suits the limits that are written in the rule. The option `limit_from`, which reads a limit from
+//! the request, can give a key a far larger or smaller limit. Such a key is counted in a further
+//! row, under a derived key and in another unit: a *coarse* row for a large limit, or a *fine* row
+//! for a small one. Its usage is the sum of all its rows, so it survives any change of limit.
+//! Counts only grow, so each row's refunds are counted in a row of their own and subtracted.
 // spec: bud-3, bud-4
 
 use crate::key::Key;
@@ -15,7 +15,7 @@ const COARSE_FACTOR: u32 = 100_000;
 /// The most hits in such a unit. It is a multiple of every rule's unit.
 const COARSE_UNIT_MAX: u32 = 1_000_000_000;
 /// Under a large limit, a key's charges go to its ordinary row until the count reaches this. Later
-/// charges go to the coarse row.
+/// charges go to the coarse row. The ordinary row thus keeps room for remainders.
 pub const WHOLE_MAX: u64 = 1 << 31;
 /// The count up to which the ordinary row still takes remainders. Later remainders are kept under
 /// [`loose_key`].
@@ -39,7 +39,7 @@ impl Tally {
     /// In the order in which refunds are taken from them.
     pub const ALL: [Tally; 3] = [Tally::Fine, Tally::Coarse, Tally::Ordinary];
 
-    /// The key of its row.
+    /// The key of its row. The constants are arbitrary, but all members must use the same ones.
     #[inline]
     pub fn key(self, key: Key) -> Key {
         match self {
@@ -60,9 +60,13 @@ impl Tally {
     }
 
     /// The hits in this row of `key`, after refunds.
+    ///
+    /// The ordinary row also includes its overflow under `loose_key`, and the hits that make no
+    /// whole unit. With a unit of 100, a count of 7 with 2 refunded and 30 odd hits is 530 hits.
     pub fn hits(self, rows: &impl Rows, key: Key, unit: u32) -> u64 {
         let row = self.key(key);
         let count = rows.count(row);
+        // An empty row needs no lookup of its refunds.
         let mut units = match count {
             0 => 0,
             _ => count.saturating_sub(rows.refunded(row)),
@@ -74,6 +78,7 @@ impl Tally {
             units += rows.count(loose_key(key));
         }
         let hits = units * u64::from(unit) + rows.remainder(row);
+        // Refunds have odd hits of their own, beside the row that counts them.
         hits.saturating_sub(rows.remainder(row.refunds()))
     }
 }
@@ -102,7 +107,9 @@ pub trait Rows {
         self.count(row.refunds())
     }
 
-    /// The hits that are kept beside a row because they do not add up to a whole unit.
+    /// The odd hits that are kept beside a row because they do not add up to one unit of the rule.
+    /// These are not the remainders of `REMAINDERS_MAX`, which are whole units of the rule that
+    /// make no coarse unit.
     fn remainder(&self, _row: Key) -> u64 {
         0
     }
