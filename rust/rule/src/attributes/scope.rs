@@ -1,11 +1,12 @@
 //! Tells which derived attribute a name means in a domain.
 //!
 //! A *derived* attribute is a value that a policy computes from a request, such as the result of a
-//! lookup, and a *domain* is a namespace of rules. One policy has one attribute of each name. A
-//! member that runs several policies, as the Envoy module does for several filters, joins their
-//! attributes into one list, in which a name can appear more than once. A [`Scope`] is a view of
-//! that list which hides every attribute that the name does not mean for one domain, or for the
-//! inputs of one attribute. With a single policy, nothing is hidden.
+//! lookup, and a *raw* attribute comes from the adapter, such as `path`. A *domain* is a namespace
+//! of rules. One policy has one attribute of each name. A member that runs several policies, as the
+//! Envoy module does for several filters, joins their attributes into one list, in which a name can
+//! appear more than once. A [`Scope`] is a view of that list which hides every attribute that the
+//! name does not mean for one domain, or for the inputs of one attribute. With a single policy,
+//! nothing is hidden.
 // spec: attr-15
 
 use std::collections::BTreeMap;
@@ -27,7 +28,9 @@ const _: () = assert!(MAX_DERIVED_ATTRIBUTES <= Positions::BITS as usize);
 pub(super) struct Hidden {
     /// For each domain, the attributes that its rules cannot read.
     pub(super) from_domain: BTreeMap<String, Positions>,
-    /// For each domain, the attributes that its own policy does not declare.
+    /// For each domain, the attributes that its own policy does not declare. This can be more than
+    /// `from_domain`, since rules may read another policy's attribute if its name has no meaning in
+    /// their own.
     pub(super) undeclared: BTreeMap<String, Positions>,
     /// For the attribute at each position, the attributes that cannot be its inputs.
     pub(super) from_inputs: Vec<Positions>,
@@ -36,7 +39,9 @@ pub(super) struct Hidden {
 /// The derived attributes that the rules of one domain can read.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope<'a> {
+    /// The derived attributes of all policies.
     all: &'a [Attribute],
+    /// The positions in `all` that are out of this scope.
     hidden: Positions,
 }
 
@@ -136,7 +141,8 @@ impl<'a> Scope<'a> {
         Some(&self.all[self.position(name.as_ref())?])
     }
 
-    /// Resolves a name. A raw attribute gets a slot in `names`.
+    /// Resolves a name to an index. A name that no attribute in this scope has is a raw attribute,
+    /// and is numbered in `names`, the list of the values that the adapter must supply.
     pub(crate) fn reference(
         self,
         name: &[u8],
@@ -165,7 +171,8 @@ impl<'a> Scope<'a> {
         chain.take(self.all.len() + 1).any(|name| name == known)
     }
 
-    /// See [`Attributes::sources_of`].
+    /// The raw attributes from which `name` is computed, directly or through other derived
+    /// attributes. See [`Attributes::sources_of`].
     pub fn sources_of(self, name: &str) -> Vec<String> {
         let mut sources = Vec::new();
         let mut open = vec![name];
@@ -183,12 +190,13 @@ impl<'a> Scope<'a> {
         sources
     }
 
-    /// The name of the first `client_address`, which says who a request's client is.
+    /// The name of the first `client_address`, the kind of attribute that finds a request's client
+    /// behind trusted proxies.
     ///
     /// Manual bans and exemptions of networks apply to that client. Adapters take the first of
     /// these that gives an address:
     ///
-    /// 1. This attribute, before any prefix is cut.
+    /// 1. This attribute, before its address is cut to `ipv4_prefix` or `ipv6_prefix` bits.
     /// 2. The entry `remote_address`, and then the entry `peer`. nginx takes its own client address
     ///    for both.
     /// 3. Any entry but `host` that holds an address. Such a client is only *presumed*, since it
@@ -196,7 +204,8 @@ impl<'a> Scope<'a> {
     ///    address.
     ///
     /// If the source gives several addresses, a ban of any one holds, and an exemption holds only
-    /// if all are exempt. A masked address is in the networks that contain all of it.
+    /// if all are exempt. A masked address, such as `10.1.2.0/24`, is in the networks that contain
+    /// all of it.
     ///
     /// A rule also follows a forwarded address in its own key. In nginx that is a value which
     /// comes, directly or through `map` and `set`, from `$proxy_protocol_addr`, `Forwarded`, or a
