@@ -46,7 +46,9 @@ pub fn forget_marks() {
 pub struct Marks(Arc<[[AtomicU32; 4]]>);
 
 impl Marks {
-    /// Creates a cache with room for about twice this many counters, within 128 KiB to 4 MiB.
+    /// Creates a cache with room for about twice this many counters, within 128 KiB to 4 MiB. A set
+    /// has four marks in 16 bytes, and the number of sets is a power of two so that a mask selects
+    /// one.
     pub fn new(counters: usize) -> Marks {
         let sets = (counters / 2).clamp(1 << 13, 1 << 18).next_power_of_two();
         Marks((0..sets).map(|_| Default::default()).collect())
@@ -103,6 +105,7 @@ impl Billed {
     #[inline(never)]
     fn key_of_customer(&self, counter: Key, values: &(impl Values + ?Sized)) -> Key {
         let mut hasher = SipHasher13::new_with_keys(counter.a, counter.b);
+        // The inputs of the lookups, such as the API key, tell the customers apart.
         for (from, _) in &self.lookups {
             hasher.write(from.read(values).value().unwrap_or_default());
         }
@@ -110,6 +113,7 @@ impl Billed {
         Key::new(hash >> 32, hash)
     }
 
+    /// Records the request's entry in each lookup whose input the request has.
     #[cold]
     #[inline(never)]
     fn name(&self, values: &(impl Values + ?Sized)) {
@@ -128,10 +132,14 @@ pub fn attach(table: &RuleTable, index: RuleIdx, marks: &Marks, namers: Vec<(&st
     let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
         return;
     };
+    // All values of an entry with `shared: true` have one counter, so such an entry does not tell
+    // customers apart.
     let is_in_key = |from: &str| {
         let mut parts = rule.descriptors.iter();
         parts.any(|part| part.key == from.as_bytes() && !part.shared)
     };
+    // An input is a derived attribute, or else a raw one from the adapter. `UNBOUND` leaves it to
+    // be found by name among a descriptor's entries.
     let operand = |from: &[u8]| {
         let position = table.scope(rule).position(from);
         let derived = position.and_then(|at| u8::try_from(at).ok());
@@ -178,6 +186,9 @@ pub fn name_customer(
 
 /// Whether some lookup takes an attribute of the rule's key as its input, so that the rule may be
 /// billed.
+///
+/// An entry with `shared: true` counts too, since its customers are also recorded. The request path
+/// asks this before it gives a rule the shortcut that skips `name_customer`.
 pub fn may_be_billed(table: &RuleTable, index: RuleIdx) -> bool {
     let Some(rule) = table.rule(index) else {
         return false;

@@ -47,9 +47,11 @@ impl Operand {
 
 /// All attributes that a rule reads.
 pub(crate) struct Bound {
+    /// The response status, which every rule reads to tell whether the response is known.
     pub(crate) status: AttributeRef,
     pub(crate) only_if: Condition,
     pub(crate) except_if: Condition,
+    /// Kept apart, because the compiled rule boxes these and stores the other fields inline.
     pub(crate) rest: Bindings,
 }
 
@@ -57,14 +59,20 @@ pub(crate) struct Bound {
 /// field is named after the rule's option that reads the attribute.
 #[derive(Debug)]
 pub(crate) struct Bindings {
-    /// In the order of the descriptors.
+    /// The attributes of the rule's key, in the order of its `descriptors`.
     pub(crate) keys: Box<[AttributeRef]>,
+    /// The `by` of `tiers`, whose value selects the limit.
     pub(crate) tier: AttributeRef,
+    /// The attribute whose value is itself the limit.
     pub(crate) limit_from: AttributeRef,
+    /// The attribute among whose values the rule's flag selects when it is set to a percentage.
     pub(crate) flag_by: AttributeRef,
+    /// The same for the flag that decides whether the charge waits for the response.
     pub(crate) charge_flag_by: AttributeRef,
+    /// The attribute, such as a tenant, among whose values a queue is shared fairly.
     pub(crate) fair_by: AttributeRef,
-    /// `estimate` and `cost` are each in the order of [`Price::names`].
+    /// The inputs of the two prices, which compute a request's hits. `estimate` and `cost` are each
+    /// in the order of [`Price::names`].
     pub(crate) estimate: Box<[AttributeRef]>,
     pub(crate) cost: Box<[AttributeRef]>,
     /// In the order of the log's fields.
@@ -124,6 +132,7 @@ fn by(switch: Option<&Switch>) -> Option<&[u8]> {
 /// Resolves the names of one rule. `scope` has the derived attributes that the rule can see. Any
 /// other name is a raw attribute, which the adapter supplies, and is added to `names`.
 struct Binder<'b> {
+    /// Whether the rule has `match: request`. If not, every name gives `UNBOUND`.
     is_request: bool,
     scope: Scope<'b>,
     names: &'b mut SourceNames,

@@ -1,8 +1,9 @@
 //! Warns about a block list that covers a trusted proxy.
 //!
 //! A *block list* is a lookup of networks whose addresses a rule denies, with `mode: deny` or a
-//! tier of 0. If it covers a trusted proxy, that proxy's own requests, such as health checks, are
-//! denied.
+//! tier of 0. A *lookup* is an attribute that maps a value through a table, and a *tier* is a limit
+//! that an attribute's value selects. If the list covers a trusted proxy, that proxy's own
+//! requests, such as health checks, are denied.
 //!
 //! The check evaluates each such rule for an imagined request of which only the address is known.
 //! It tries the first address of each range in the list and among the proxies, since two ranges
@@ -22,7 +23,8 @@ use crate::condition::{Alternative, Clause};
 use crate::rule::{Mode, Rule};
 use crate::table::RuleTable;
 
-/// Tells a policy's lists about the proxies that the adapter trusts, as nginx's realip does.
+/// Tells a policy's lists about the proxies that the adapter trusts, such as those of nginx's
+/// realip module. Only the first call for a list has an effect.
 pub fn trust(table: &RuleTable, proxies: &[Network]) {
     let entries = Vec::from_iter(proxies.iter().map(Network::to_string));
     if let Ok(networks) = Networks::parse("trusted_proxies", &entries) {
@@ -34,8 +36,10 @@ pub fn trust(table: &RuleTable, proxies: &[Network]) {
 
 /// A list of networks, and the rules that may deny every request of an address in it.
 pub struct BlockList {
+    /// The lookup's name.
     name: String,
     list: Arc<List>,
+    /// All derived attributes of the policy, which the rules' conditions may read.
     attributes: Attributes,
     /// Copies of the rules that may deny. The `except_if` of each copy also has the `only_if` of
     /// every rule that overrides it.
@@ -69,6 +73,9 @@ impl BlockList {
     }
 
     /// A number that changes with the entries on which [`BlockList::warning`] depends.
+    ///
+    /// Those are the entries of every list of networks, which may hold proxies or an allow list,
+    /// and of every lookup whose input comes from the block list.
     pub fn revision(&self) -> u64 {
         let mut revision = 0_u64;
         for attribute in self.attributes.iter() {
@@ -119,6 +126,9 @@ impl BlockList {
 
 /// A copy of the rule at `index`, with an exception for each rule that overrides it through
 /// `replaces` or `last`, as an allow list does.
+///
+/// Only the other rule's `only_if` is carried over. A rule that is disabled, is a dry run or itself
+/// denies everything adds no exception.
 fn with_overrides(rules: &[Rule], index: usize) -> Rule {
     let mut rule = rules[index].clone();
     for (position, other) in rules.iter().enumerate() {
@@ -133,7 +143,9 @@ fn with_overrides(rules: &[Rule], index: usize) -> Rule {
 
 /// The trusted proxies of the adapter and of each `client_address`.
 struct Proxies<'a> {
+    /// The networks that are written in the configuration.
     networks: Vec<&'a Networks>,
+    /// The lookups that a `trusted_proxies` names.
     lists: Vec<&'a Arc<List>>,
 }
 
@@ -161,6 +173,7 @@ impl<'a> Proxies<'a> {
             || self.lists.iter().any(|list| list.contains(address))
     }
 
+    /// The first address of each range of proxies.
     fn starts(&self) -> Vec<IpAddr> {
         let mut starts = Vec::from_iter(self.networks.iter().flat_map(|set| set.range_starts()));
         for entries in self.lists.iter().filter_map(|list| list.snapshot()) {
@@ -194,18 +207,20 @@ impl Request<'_> {
                     None => values.get(&key).unwrap_or_default().into(),
                 });
             }
+            // A capture extracts a part of a text, and the check does not try to compute that.
             Some(Derivation::Capture { .. }) => false,
             Some(Derivation::ClientAddress { .. }) => true,
             None => {
-                // A raw attribute holds the address if it has one of the usual names, or if the
-                // block list is looked up by it.
+                // A raw attribute, which the adapter supplies, holds the address if it has one of
+                // the usual names, or if the block list is looked up by it.
                 matches!(name, b"peer" | b"remote_address") || self.scope.follows(self.lookup, name)
             }
         };
         is_address.then(|| self.address.to_string().into())
     }
 
-    /// The value that an attribute has because the address is in the block list.
+    /// The value that an attribute has because the address is in the block list. `None` unless the
+    /// attribute is that lookup, or is derived from it, and has a value.
     fn listed_value(&self, name: &[u8]) -> Option<Vec<u8>> {
         let value = self.value(name)?;
         (self.scope.follows(name, self.lookup) && !value.is_empty()).then_some(value)

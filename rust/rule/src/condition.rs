@@ -63,6 +63,9 @@ impl Test {
 type Answer = Option<bool>;
 
 /// Which spellings of a path or host a clause tests.
+///
+/// `only_if` uses `Any`, so that a client cannot evade a rule by respelling a path. `except_if`
+/// uses `Given`, so that a respelling cannot gain an exception.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Forms {
     /// The attribute's value.
@@ -81,6 +84,7 @@ pub(crate) struct Condition(Box<[BoundClause]>);
 pub(crate) struct BoundClause {
     pub(crate) operand: Operand,
     matcher: Matcher,
+    /// Whether the attribute is `path` or `host`, the only two that have a normal form.
     has_normal_form: bool,
     /// Whether it is the last clause of its alternative.
     is_last: bool,
@@ -89,8 +93,11 @@ pub(crate) struct BoundClause {
 /// A [`Test`]. Most tests are one short text, which is stored inline to save a cache miss.
 #[derive(Debug)]
 enum Matcher {
+    /// One pattern without a wildcard.
     Exact(SmallVec<[u8; 16]>),
+    /// One pattern whose only wildcard is a final `*`. This is the text before it.
     Prefix(SmallVec<[u8; 16]>),
+    /// Any other test.
     Other(Box<Test>),
 }
 
@@ -151,6 +158,7 @@ impl Condition {
     /// Whether any alternative holds; false for an empty list.
     #[inline(never)]
     pub(crate) fn holds(&self, values: &(impl Values + ?Sized), forms: Forms) -> Answer {
+        // `any` is the result of the finished alternatives, and `all` that of the current one.
         let mut any = Some(false);
         let mut all = Some(true);
         for clause in &self.0 {
@@ -189,6 +197,7 @@ impl BoundClause {
         if self.matcher.passes(value) {
             return Some(true);
         }
+        // The value as given has failed. Only a path or a host gets a second try.
         if forms == Forms::Given || !self.has_normal_form {
             return Some(false);
         }

@@ -1,7 +1,8 @@
 //! The state that control commands change at run time: reset generations and flags.
 //!
-//! A reset raises a limiter's generation, which is hashed into its keys, so counting starts again
-//! from zero. A flag turns rules on or off, for all keys or a percentage of them.
+//! A *limiter* is the name of a rule's counters. A reset raises a limiter's generation, which is
+//! hashed into its keys, so counting starts again from zero. A flag turns rules on or off, for all
+//! keys or a percentage of them.
 //!
 //! Defines the ids by which members refer to limiters and flags, percentage rollouts, and the
 //! packed word from which a decision reads a rule's state. Public names call a control command an
@@ -201,7 +202,8 @@ pub enum Order {
     },
 }
 
-/// Whether a command affects the rule with these ids, from [`crate::Rule::order_names`].
+/// Whether a command affects the rule with these ids, from [`crate::Rule::order_names`]. They are
+/// the id of the rule's limiter, and that of its flag if it has one.
 pub fn concerns(names: (u64, Option<u64>), order: Order) -> bool {
     let (own_limiter, own_flag) = names;
     match order {

@@ -17,7 +17,8 @@ use crate::limits::{
 /// pages. `raw_headers` adds up to 16 headers, whose names and values have at most 1,024 bytes
 /// each. Framing headers and headers that Gabion sets are rejected.
 ///
-/// A response changes no verdict, so it is in neither the counter identity nor the digest.
+/// A response changes no verdict, so it is in neither the identity of the rule's counters nor the
+/// digest by which members compare their settings.
 // defines: rule-31, pol-18
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Denial {

@@ -12,7 +12,9 @@ use crate::key::Key;
 
 /// How long a key is listed after its last denial.
 pub const RECENT_MS: u64 = 600_000;
-/// The longest *sealed* text of a key, which is its descriptor encrypted under the counter secret.
+/// The longest *sealed* text of a key, which is its descriptor encrypted under the *counter
+/// secret*, the secret under which all members hash keys. A key is only a hash, so a listing needs
+/// that text to show the client.
 pub const SEALED_BYTES_MAX: usize = 127;
 /// How far in the future a time may be, because of another member's clock.
 const SKEW_MS: u64 = 60_000;
@@ -22,8 +24,9 @@ const VALUE_MAX: u32 = (1 << VALUE_BITS) - 1;
 /// Names a rule's counters in one reset generation, as the owner of their denials and bans.
 ///
 /// A reset of the limiter, or a change that restarts its counters, gives a new scope and so ends
-/// its bans. Bit 0 is set for a rule that is not shared, and bit 1 for a dry run, so that a dry
-/// run's bans block nothing even at members that enforce the rule.
+/// its bans. Bit 0 is set for a rule that is not *shared*, which means that its records stay at
+/// this member, and bit 1 for a dry run, so that a dry run's bans block nothing even at members
+/// that enforce the rule.
 // spec: ban-1
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Scope(pub u64);
@@ -32,7 +35,8 @@ impl Scope {
     const LOCAL: u64 = 1;
     const DRY_RUN: u64 = 2;
 
-    /// The scope of an enforced, shared rule whose counters have this name on the wire.
+    /// The scope of an enforced, shared rule in this reset generation. `name` is the 64-bit hash by
+    /// which all members identify the rule's counters.
     #[inline]
     pub fn new(name: u64, generation: u32) -> Scope {
         // The odd multiplier spreads the generation over the whole word, so that consecutive
@@ -155,7 +159,7 @@ pub struct Denials {
     pub count: u64,
     /// The limit that applied.
     pub limit: u32,
-    /// The rule's `ban`; 0 without one.
+    /// How long the rule bans a key; 0 if it has no `ban`.
     pub ban_seconds: u32,
     /// The denials that count towards a ban, dated by the first.
     pub strikes: Dated,

@@ -27,7 +27,7 @@ const SHOWN_MAX: usize = 5;
 /// A kind of setting, with its old and its new value.
 type Difference = (&'static str, String, String);
 
-/// The flags that a rule tests.
+/// The flags that a rule tests: that of its `if_flag` or `unless_flag`, and that of its `charge`.
 pub(crate) fn flags(rule: &Rule) -> impl Iterator<Item = &Flag> {
     let switches = rule.switch.iter().chain(rule.charge_switch());
     switches.map(|switch| &switch.flag)
@@ -44,7 +44,8 @@ fn selecting(rule: &Rule) -> impl Iterator<Item = &[u8]> {
 /// The attributes that decide how much usage a rule records.
 ///
 /// They are the attributes in its key, its conditions and its `cost`, and those in the key and
-/// conditions of every rule that replaces it.
+/// conditions of every rule that replaces it, since the rule records nothing for a request that
+/// such a rule takes over.
 pub fn of_usage(table: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &[u8]> {
     let price = Price::of(table.extensions(rule), Kind::Cost);
     let all = table.rules().iter().zip(0..=RuleIdx::MAX);
@@ -53,7 +54,8 @@ pub fn of_usage(table: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &[u8]>
         .chain(price.into_iter().flat_map(Price::names).map(str::as_bytes))
 }
 
-/// The attributes that a rule names.
+/// The attributes that a rule names in its key, conditions, tiers, `limit_from` and flags, once for
+/// each use. Those of its prices, queue and log are left out.
 fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
     selecting(rule)
         .chain(rule.tiers.iter().map(|tiers| tiers.by()))
@@ -72,6 +74,7 @@ pub(crate) fn reads_value(rule: &Rule, name: &[u8]) -> bool {
             .all(|pattern| matches!(&*pattern.text(), b"" | b"*" | b"?*")),
         _ => false,
     });
+    // Each test for presence is also one of the uses, so any further use reads the value.
     named(rule).filter(|used| *used == name).count() > tests.count()
 }
 
@@ -87,6 +90,9 @@ pub fn raw<'a>(rule: &'a Rule, attributes: &'a Attributes) -> BTreeSet<&'a [u8]>
 }
 
 /// The derived attributes that a rule reads, directly or through others, by name.
+///
+/// There are none unless the rule has `match: request`, since any other rule reads only the entries
+/// of its descriptor.
 pub fn derived<'a>(rule: &Rule, attributes: &'a Attributes) -> BTreeMap<&'a str, &'a Attribute> {
     let mut found = BTreeMap::new();
     if attributes.is_empty() || rule.matching != Matching::Request {
@@ -100,6 +106,7 @@ pub fn derived<'a>(rule: &Rule, attributes: &'a Attributes) -> BTreeMap<&'a str,
         };
         if found.insert(&*attribute.name, attribute).is_none() {
             open.extend(attribute.derivation.inputs().map(str::as_bytes));
+            // A `client_address` also depends on the lookups that list its trusted proxies.
             open.extend(attribute.derivation.trusted_lookups().map(str::as_bytes));
         }
     }
@@ -131,6 +138,8 @@ impl<'a> Comparison<'a> {
     /// can be API keys.
     pub fn differences(&mut self, old: &Rule, new: &Rule) -> Vec<Difference> {
         let mut all = Vec::new();
+        // Only a changed declaration counts here. Naming another flag changes an option of the rule
+        // itself.
         for is in flags(new) {
             if let Some(was) = flags(old).find(|was| was.name == is.name && *was != is) {
                 let difference = ("flag", flag_text(was), flag_text(is));
@@ -139,6 +148,8 @@ impl<'a> Comparison<'a> {
                 }
             }
         }
+        // The names from both sides, so that an attribute which only one policy derives is compared
+        // too.
         let mut names = derived(old, self.old);
         names.append(&mut derived(new, self.new));
         let scopes = [self.old.scope(&old.domain), self.new.scope(&new.domain)];
@@ -168,6 +179,7 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
     let old_text = outline(was);
     let new_text = outline(is);
     if old_text != new_text {
+        // A client's key is its address cut to these prefix lengths, so new lengths mean new keys.
         let effect = match was.and_then(Prefixes::of).zip(is.and_then(Prefixes::of)) {
             Some((old, new)) if old != new => {
                 ", which gives clients new keys, without their counts, bans and exemptions"
@@ -181,6 +193,8 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
         ));
     }
     match was.zip(is) {
+        // Only pairs that are written in both policies are compared. A lookup that loads a file or
+        // a URL has none, and its outline shows a change of source.
         Some((Derivation::Lookup { values: old, .. }, Derivation::Lookup { values: new, .. }))
             if old.pairs().next().is_some() && new.pairs().next().is_some() =>
         {
@@ -220,6 +234,7 @@ fn outline(derivation: Option<&Derivation>) -> String {
             }
             if let Some(source) = list.and_then(|list| list.source.as_ref()) {
                 for (key, value) in crate::policy::lookup::settings(source) {
+                    // `shown` leaves out the query, which can hold a signature.
                     let value = if key == "url" { source.shown() } else { value };
                     text += &format!(", {key} {value}");
                 }
@@ -237,6 +252,7 @@ fn outline(derivation: Option<&Derivation>) -> String {
         }) => {
             let text =
                 format!("client_address of {peer} and {forwarded}, ipv6_prefix {ipv6_prefix}");
+            // 32 is the default, which keeps the whole address.
             match trusted_proxies.ipv4_prefix {
                 32 => text,
                 ipv4_prefix => format!("{text}, ipv4_prefix {ipv4_prefix}"),
@@ -245,7 +261,8 @@ fn outline(derivation: Option<&Derivation>) -> String {
     }
 }
 
-/// The entries of `these` that `others` lacks. An ellipsis stands for the rest.
+/// Lists up to `SHOWN_MAX` entries of `these` that `others` lacks. An ellipsis stands for all other
+/// entries of `these`, including those that both have.
 fn only_in(these: &Networks, others: &Networks) -> String {
     let all = entries(these);
     let mut shown = Vec::from_iter(all.difference(&entries(others)).copied().take(SHOWN_MAX));

@@ -6,8 +6,8 @@
 //! rejected, because it is ambiguous.
 //!
 //! A unit is required and a fraction of a nanosecond is rejected, so a printed duration parses to
-//! the same value. The exceptions are the named windows, which parse only for the `window` and
-//! `bucket` settings.
+//! the same value. The exceptions are the named windows, `calendar_month` and `in_flight`, which
+//! parse only for the `window` and `bucket` settings.
 //!
 //! The module also has the helpers that shorten a setting's text for an error message.
 // defines: rule-2
@@ -20,7 +20,8 @@ use crate::error::RuleError;
 use crate::limits::{CALENDAR_MONTH_NS, IN_FLIGHT_NS};
 use crate::scalar::Decimal;
 
-/// Units from long to short with their length in nanoseconds.
+/// The units that are printed, from long to short, with their length in nanoseconds. Months and
+/// years are only parsed, as multiples of a day.
 const UNITS: [(&str, u64); 8] = [
     ("w", 604_800_000_000_000),
     ("d", 86_400_000_000_000),
@@ -45,6 +46,7 @@ const HINT: &str = "a duration like 500ms, 30s or 2h30m";
 
 /// The length of a unit in nanoseconds, by any of its usual names.
 pub(crate) fn unit_ns(name: &str) -> Option<u64> {
+    // No name is longer than the 12 bytes of `milliseconds`.
     let mut lowercase = ArrayString::<12>::from(name).ok()?;
     lowercase.make_ascii_lowercase();
     let (times, unit) = match lowercase.as_str() {
@@ -114,6 +116,7 @@ pub fn parse_duration_ns(setting: &'static str, text: &str) -> Result<u64, RuleE
                 "units must go from longest to shortest, once each".into(),
             ));
         }
+        // The number is `digits / scale`: `1.5` is 15 / 10. Multiplying first keeps it exact.
         let scaled = number
             .digits
             .checked_mul(unit.into())

@@ -1,6 +1,10 @@
 //! Errors that reject a rule, and notices about rules that are accepted, with the text of both.
 //!
 //! Each error shows what was written and what to write instead.
+//!
+//! A *domain* is a namespace of rules, and a *limiter* is the name of a rule's counters. A
+//! *descriptor* is a list of key-value entries that describes a request. A sliding window is
+//! divided into *buckets*, which expire one at a time.
 
 use std::fmt;
 use std::sync::Arc;
@@ -125,7 +129,8 @@ pub enum RuleError {
         /// Shortest window that holds one hit.
         least: String,
     },
-    /// The limit of the window is too large.
+    /// The limit of the window is too large. The bound in the message is 2 * 10^9 counts of 10^8
+    /// hits each, which is the largest unit in which a rule can count.
     #[error(
         "{rate} over {window} is {limit} hits, more than 200000000000000000; write a lower rate or \
          a shorter window"
@@ -138,7 +143,8 @@ pub enum RuleError {
         /// The limit it would be.
         limit: u128,
     },
-    /// A request's `limit_from` is a limit that its rule cannot count.
+    /// The attribute that `limit_from` names gives a request a limit that is too small or too large
+    /// for its rule to count. This is only a warning, and rejects no rule.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -242,7 +248,8 @@ pub enum RuleError {
         /// Rules allowed.
         most: usize,
     },
-    /// Too many combinations of value patterns over one set of descriptor keys.
+    /// Too many combinations of value patterns over one set of descriptor keys. Each combination,
+    /// or *signature*, costs every matching request one search.
     #[error(
         "domain {domain}, keys {keys}: {count} combinations of exact, any and prefix lengths \
              are more than {most}; use prefixes of fewer different lengths"
@@ -313,15 +320,15 @@ impl Notice {
         Notice { rule, place, kind }
     }
 
-    /// A notice that `later` never matches, because `earlier` shadows it.
+    /// A notice that `later` never matches. Only the first matching rule with `match: path`
+    /// applies, and `earlier` matches all that `later` does.
     pub(crate) fn never_matches(later: &Rule, earlier: &Rule) -> Notice {
         let by = earlier.name.clone();
         let by_place = earlier.place.clone();
         Notice::about(later, NoticeKind::NeverMatches { by, by_place })
     }
 
-    /// Whether the rule probably never matches what its author meant. Adapters log these as
-    /// warnings.
+    /// Whether the rule probably does not do what its author meant. Adapters log these as warnings.
     pub fn is_warning(&self) -> bool {
         use NoticeKind::{MisspeltLookup, NeedsStatus, PlainText, SharedBan};
         matches!(
@@ -335,7 +342,7 @@ impl Notice {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NoticeKind {
-    /// The bucket was finer than the table can hold.
+    /// The window would have had more buckets than a counter can hold, so each was made longer.
     BucketCoarsened {
         /// Bucket as written, ns.
         from_ns: u64,
@@ -395,7 +402,9 @@ pub enum NoticeKind {
     NeedsStatus,
     /// It bans a counter that many clients share.
     SharedBan,
-    /// Its limit depends on an attribute whose name is close to that of an unused lookup.
+    /// Its limit depends on an attribute whose name is close to that of an unused lookup. A
+    /// *lookup* is an attribute that the policy derives through a table, such as a plan from an API
+    /// key.
     MisspeltLookup {
         /// The name as written.
         written: String,

@@ -21,6 +21,12 @@
 //!
 //! A rule that needs an unreadable attribute is skipped as [`Dropped::Unreadable`].
 //!
+//! An *attribute* is a named value of a request. A rule with `match: request` can read any
+//! attribute, and any other rule only the key-value entries of the *descriptor* that it matched. A
+//! *flag* is a switch that an operator sets at run time, and a *tier* is a limit that an
+//! attribute's value selects. A *lookup* is an attribute that maps a value through a list, and is
+//! *awaited* until that list has first loaded.
+//!
 //! An ordinary rule is evaluated from its [`Step`] alone, which is a compact form of the rule that
 //! is compiled at load time. A domain's list of steps is its *program*. Phases, flags and keys of
 //! several values read the full [`crate::Rule`], in functions that stay out of line so that the
@@ -58,7 +64,9 @@ pub trait Environment {
     /// What a flag is set to, or `None` for its default. It must not change during a request.
     fn flag(&mut self, flag: FlagIdx) -> Option<Share>;
 
-    /// The counter key of one value, for a rule that hashes its values as they are.
+    /// The counter key of one value, for a rule that hashes its values as they are. The entry's
+    /// name is not hashed, so it is left empty. The pipeline overrides this method to reuse cached
+    /// hash states.
     fn key_of_value(&mut self, table: &RuleTable, rule: RuleIdx, value: &[u8]) -> Option<Key> {
         table.key(self.hasher(), rule, &[(b"", value)], self.generation(rule))
     }
@@ -74,7 +82,8 @@ struct FlagTest<'r> {
 
 impl RuleTable {
     /// Evaluates a program's rules with `match: request`, and visits each outcome in configuration
-    /// order. See [`RuleTable::for_each_request_rule`].
+    /// order. With `Scan::Indexed`, a large domain skips the rules that its index excludes. See
+    /// [`RuleTable::for_each_request_rule`].
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -157,7 +166,11 @@ impl RuleTable {
     }
 
     /// Notes a rule whose `replaces` and `last` take effect for this request. They do if the rule
-    /// applies, and also if it might apply but for a lookup that has not loaded yet.
+    /// applies, and also if it might apply but for a lookup that has not loaded yet. Without that
+    /// second case, a general rule would limit the clients that the lookup will spare.
+    ///
+    /// `displaces` also requires that `only_if` holds for the path and host as the client sent
+    /// them, so that a respelling cannot gain an exemption.
     // spec: lkp-6
     fn note_if_displacing(
         &self,
@@ -191,8 +204,8 @@ impl RuleTable {
         values: &(impl Values + ?Sized),
         environment: &mut impl Environment,
     ) -> Result<Applies, Dropped> {
-        // A plain rule only matches descriptors. Its attribute names were never resolved, so it
-        // cannot be evaluated against a request.
+        // A plain rule has no flag, condition or tier, and is not an enabled `match: request` rule.
+        // Its attribute names were never resolved, so it cannot be evaluated against a request.
         if self.is_plain(rule) {
             return Err(Dropped::Unreadable);
         }
@@ -218,6 +231,8 @@ impl RuleTable {
             counted = self.check_phase_and_flag(rule, status(), values, environment)?;
         }
         check_conditions(step, values)?;
+        // The common key is one attribute without a pattern or fallback, and needs no array of
+        // entries.
         let key = match &step.sole_key {
             Some(operand) => match operand.read(values) {
                 Found::Value(value) => environment.key_of_value(self, rule, value),
@@ -260,6 +275,7 @@ impl RuleTable {
     ) -> Result<Applies, Dropped> {
         let step = self.step(rule).ok_or(Dropped::Unreadable)?;
         let mut limit = None;
+        // A rule without bindings has no flag, condition or tier to test.
         if step.bindings.is_some() {
             limit = self.check_entries(rule, step, entries, environment)?;
         }
@@ -285,7 +301,8 @@ impl RuleTable {
         if let Some(test) = self.own_flag(rule) {
             test.check(&entries, environment, |hasher| {
                 // The key of generation 0, so that a reset does not change which keys a percentage
-                // selects.
+                // selects. `legacy_key` is the key as release 0.1 computes it, which all rollouts
+                // use.
                 let key = self.legacy_key(hasher, rule, entries.entries, 0);
                 key.ok_or(Dropped::Unreadable)
             })?;
@@ -309,6 +326,8 @@ impl RuleTable {
     }
 
     /// The counter key of a rule's entries. A single value takes the environment's faster path.
+    /// That needs `hashes_values`, which is false if an entry is `shared` or the rule follows
+    /// envoyproxy/ratelimit, since the value is then not hashed as it is.
     #[inline(always)]
     fn key_of_entries(
         &self,
@@ -327,7 +346,8 @@ impl RuleTable {
         }
     }
 
-    /// The key of a rule with several values, a pattern or a fallback.
+    /// The key of a `match: request` rule that has no `sole_key`, such as a rule with several
+    /// values, a pattern or a fallback.
     #[inline(never)]
     fn key_of_parts(
         &self,
@@ -382,6 +402,7 @@ impl RuleTable {
         if status == Found::Failed {
             return Err(Dropped::Unreadable);
         }
+        // The key by which a flag at a percentage selects, as in `check_entries`.
         let rollout_key = |hasher: &KeyHasher| {
             let mut entries = KeyEntries::new();
             self.read_key(rule, values, &mut entries)?;
@@ -390,12 +411,13 @@ impl RuleTable {
         };
         let mut charge = self.rule(rule).and_then(|rule| rule.charge.as_ref());
         if self.holds(rule) {
-            // A rule that holds a reservation is charged when that is settled at the end of the
-            // request, and not by a second evaluation.
+            // The rule has `reserve` or `concurrency`. What the request holds is settled when it
+            // ends, and not by a second evaluation.
             charge = None;
         } else if let Some(test) = self.charge_flag(rule) {
             match test.check(values, environment, rollout_key) {
                 Ok(()) => {}
+                // The flag only defers the charge, so the rule still applies, and charges now.
                 Err(Dropped::Flag) => charge = None,
                 Err(why) => return Err(why),
             }
@@ -416,6 +438,7 @@ impl RuleTable {
         Ok(counted)
     }
 
+    /// The test of a rule's `if_flag` or `unless_flag`, which decides whether the rule applies.
     fn own_flag(&self, rule: RuleIdx) -> Option<FlagTest<'_>> {
         let step = self.step(rule)?;
         Some(FlagTest {
@@ -553,7 +576,8 @@ fn check_conditions(step: &Step, values: &(impl Values + ?Sized)) -> Result<(), 
     Ok(())
 }
 
-/// The value of one entry of a rule's key, after applying its fallback.
+/// The value of one entry of a rule's key, after applying its fallback. The fallback stands in for
+/// an absent value, and for a value outside the entry's `known` list if it has one.
 // spec: pol-3, pol-6
 #[inline(always)]
 fn key_value<'v>(

@@ -6,6 +6,13 @@
 //! found, such as a failed condition. `never_apply` needs no request: it finds rules that another
 //! rule always overrides.
 //!
+//! A rule matches in one of three ways:
+//!
+//! - `match: all` (`Matching::All`, the default) needs a descriptor with the same keys, in any
+//!   order. Every such rule that matches applies.
+//! - `match: path` also needs the keys in the same order, and only the first such rule applies.
+//! - `match: request` ignores descriptors, and reads the request's named values, its *attributes*.
+//!
 //! The module reuses the table's own matching. This code allocates and scans every rule, so it is
 //! meant for diagnostics and not for the request path.
 
@@ -53,8 +60,11 @@ pub enum Miss {
         /// Why it takes precedence.
         how: Behind,
     },
-    /// The patterns match and no other reason was found. Matching has no cap, so this arises for
-    /// `match: request` rules, which [`RuleTable::explain`] does not evaluate.
+    /// The patterns match and no other reason was found. That happens for `match: request` rules,
+    /// which [`RuleTable::explain`] does not evaluate.
+    ///
+    /// Despite the variant's released name and message, `explain` has no cap on the number of rules
+    /// that match. `Dropped::TooMany` is unrelated, and comes from the cap of `RuleTable::gather`.
     BeyondTheCap,
     /// The descriptor has too many entries to match any rule.
     TooManyEntries,
@@ -65,9 +75,11 @@ pub enum Miss {
 pub enum Behind {
     /// It is unlimited and at least as specific, so it exempts the descriptor.
     Shielded,
-    /// Both have `match: path`, and it comes first.
+    /// Both have `match: path`, and it comes first. For a rule from an envoyproxy/ratelimit file,
+    /// this can also mean that the search of its tree took another branch, and no rule is then
+    /// named.
     Earlier,
-    /// It replaces the other's limiter.
+    /// Its `replaces` lists the other's limiter, which is the name of that rule's counters.
     Replaced,
 }
 
@@ -121,6 +133,7 @@ impl RuleTable {
         let report = self.for_each_match(domain, entries, |rule| matches.push(rule));
         let mut misses = Vec::with_capacity(self.rules().len());
         for (rule, index) in self.rules().iter().zip(0..) {
+            // `for_each_match` visits rules in ascending order, so `matches` is sorted.
             let miss = if matches.binary_search(&index).is_ok() {
                 None
             } else if rule.domain.as_bytes() != domain {
@@ -162,6 +175,8 @@ impl RuleTable {
                 how: Behind::Earlier,
             };
         }
+        // An unlimited rule exempts a descriptor only from rules that *cover* it, which means that
+        // they match everything that it does.
         if rule.mode != Mode::Unlimited {
             for (other, _) in others {
                 if other.mode == Mode::Unlimited && covers(rule, other) {
@@ -187,7 +202,8 @@ impl RuleTable {
     /// list may be incomplete; for example, it ignores `last` and `match: request` rules.
     pub fn never_apply(&self) -> Vec<(RuleIdx, Miss)> {
         let rules = self.rules();
-        // Only rules without a flag, condition or tier are considered as hiding others.
+        // Only *plain* rules, which have no flag, condition or tier, are considered as hiding
+        // others. A rule with a flag or a condition does not always apply.
         let paths = Index::new(rules, |rule| {
             rule.matching == Matching::Path && rule.is_plain()
         });
@@ -200,6 +216,8 @@ impl RuleTable {
             if rule.mode == Mode::Disabled {
                 continue;
             }
+            // `covering` gives sorted lists of the indexed rules that match all that `rule` does.
+            // The first in the configuration that takes precedence is reported.
             let found = match rule.matching {
                 Matching::Request => None,
                 Matching::Path => match paths.covering(rule).filter_map(<[_]>::first).min() {
@@ -221,7 +239,8 @@ impl RuleTable {
     }
 
     /// Why rule `by` takes precedence over rule `index`, if it does. The caller ensures that `by`
-    /// matches everything that `index` does.
+    /// matches everything that `index` does. An unlimited rule exempts only from rules that are at
+    /// least as broad as itself, so for `Shielded` each rule must match all that the other does.
     fn overrides(&self, by: RuleIdx, index: RuleIdx) -> Option<Behind> {
         let wide = self.rule(by)?;
         let rule = self.rule(index)?;
@@ -258,6 +277,7 @@ impl RuleTable {
             Dropped::Absent | Dropped::Value => bindings
                 .and_then(|refs| failed_key(rule, &refs.keys, values))
                 .unwrap_or_else(|| "a value does not match".to_owned()),
+            // The rule reads a lookup whose file or URL has not given any entries yet.
             Dropped::Unreadable if crate::lists::is_awaited_by(self, index) => {
                 "a lookup that it needs has never been loaded".to_owned()
             }
@@ -272,6 +292,7 @@ impl RuleTable {
             }
             Dropped::Replaced(by) => format!("{} replaces it", self.name_of(by)),
             Dropped::AfterLast(by) => format!("{} is the last rule (last: true)", self.name_of(by)),
+            // Only `gather` gives this reason, when its fixed-size output is full.
             Dropped::TooMany => "more rules apply than can be evaluated".to_owned(),
         }
     }
@@ -281,7 +302,8 @@ impl RuleTable {
     }
 }
 
-/// Describes the first entry of a rule's key that the request does not supply.
+/// Describes the first entry of a rule's key whose attribute is absent or does not match its
+/// pattern. An entry with a fallback always has a value, and is skipped.
 fn failed_key(rule: &Rule, refs: &[AttributeRef], values: &impl Values) -> Option<String> {
     for (part, at) in rule.descriptors.iter().zip(refs) {
         if part.fallback.is_some() {
@@ -304,6 +326,9 @@ fn failed_key(rule: &Rule, refs: &[AttributeRef], values: &impl Values) -> Optio
 }
 
 /// Describes the first failing clause of each alternative, with the attribute's value.
+///
+/// As in the evaluation of `only_if`, `Forms::Any` also tests the normal form of a path or host,
+/// such as `/login` for `/%6cogin`, so that a respelling cannot evade the rule.
 fn failed_clauses(
     alternatives: &[Alternative],
     condition: &Condition,
@@ -322,6 +347,9 @@ fn failed_clauses(
 }
 
 /// The first alternative that holds.
+///
+/// As in the evaluation of `except_if`, `Forms::Given` tests only the value as the client sent it,
+/// so that a respelling cannot gain an exception.
 fn first_holding(
     alternatives: &[Alternative],
     condition: &Condition,
@@ -344,7 +372,8 @@ fn value_text(operand: &Operand, values: &impl Values) -> String {
     }
 }
 
-/// The first difference between a rule's patterns and a descriptor.
+/// The first difference between a rule's patterns and a descriptor. `None` if they match, and also
+/// if the descriptor has too many entries to sort, which `explain` tests first.
 fn first_mismatch(rule: &Rule, entries: &[(&[u8], &[u8])]) -> Option<Miss> {
     let sorted = Sorted::new(entries)?;
     let patterns = rule.sorted_descriptors();

@@ -4,6 +4,11 @@
 //! adding a field to either would break their code. New options go here. A policy keeps them in its
 //! [`crate::attributes::Attributes`], and [`crate::RuleTable::extensions`] finds them by index.
 //!
+//! A *member* is one instance in the cluster, and a rule's `pace` says how the members divide its
+//! limit: `fast` not at all, and `paced` and `strict` into *shares*. A *slot* is one unit of a
+//! concurrency limit, and a *reservation* is an estimated cost that a request holds until it ends.
+//! The *error budget* is the part of the quota that may be used before it has been replicated.
+//!
 //! The module also checks that these options can be combined with each other and with their rule.
 
 use crate::error::RuleError;
@@ -21,7 +26,8 @@ pub struct Extensions {
     /// Whether the rule sets `error_budget` explicitly to the built-in default, which then takes
     /// precedence over the member's default like any other written value.
     pub error_budget_explicit: bool,
-    /// Whether a cost that crosses the limit is recorded.
+    /// Whether a cost that crosses the limit is recorded, for callers that learn a cost only after
+    /// the work is done.
     pub overdraft: Overdraft,
     /// How many excess requests of a token bucket nginx serves before it delays the rest.
     pub delay: Option<u32>,
@@ -29,7 +35,8 @@ pub struct Extensions {
     pub reference: Option<crate::reference::entry::Entry>,
     /// A JSON object for the dynamic metadata of requests that are within the limit.
     pub metadata: Option<String>,
-    /// Whether the rule has `pace: exact`. Its [`Rule::pace`] is then the fallback, `fast`.
+    /// Whether the rule has `pace: exact`. Its [`Rule::pace`] is then `fast`, which is the fallback
+    /// for a request that cannot ask its key's owner. See `asks_owner`.
     pub exact: bool,
     /// Whether a request's hits are an estimate, which is held until its real cost is known.
     pub reserve: bool,
@@ -37,15 +44,18 @@ pub struct Extensions {
     pub expiry_ns: Option<u64>,
     /// How long a key that exceeds the limit is banned.
     pub ban_seconds: Option<u32>,
-    /// The denials that start a ban, if that is not the first.
+    /// How many denials start a ban. With `None`, the first denial does.
     pub ban_after: Option<u32>,
-    /// The three options of a queue, as written. See [`queue::Queue`].
+    /// The three options of a queue, as written: how many requests may wait, for how long, and the
+    /// attribute among whose values the queue is shared fairly. See [`queue::Queue`].
     pub(crate) queue_size: Option<u32>,
     pub(crate) queue_timeout_ns: Option<u64>,
     pub(crate) queue_fair_by: Option<String>,
-    /// Boxed, so that a rule without it pays for one comparison.
+    /// The percentages of the limit at which an event is reported. Boxed, so that a rule without it
+    /// pays for one comparison.
     pub(crate) notify: Option<Box<Thresholds>>,
-    /// `estimate` and `cost`. Boxed for the same reason as `notify`.
+    /// `estimate` and `cost`, which compute a request's hits from its attributes. Boxed for the
+    /// same reason as `notify`.
     pub(crate) prices: Option<Box<Prices>>,
 }
 
@@ -82,6 +92,8 @@ impl Extensions {
                       or exact",
             });
         }
+        // `reference` and `metadata` describe a node of an envoyproxy/ratelimit tree, and such a
+        // node always has `match: path`.
         let is_tree = self.reference.is_some() && rule.matching == crate::Matching::Path;
         if !is_tree && (self.reference.is_some() || self.metadata.is_some()) {
             return Err(RuleError::Missing {
@@ -123,6 +135,8 @@ impl Extensions {
         }
         let first = if is_slot { "concurrency" } else { "reserve" };
         let late = "it sets when a request is charged, and this rule does that itself; remove it";
+        // `charge` defers a charge until the response. A reservation may have it, but not behind a
+        // flag. `cardinality` caps the number of counters that a rule keeps.
         let (second, why) = if rule.pace != Pace::Fast {
             ("pace", "slots have no shares; use fast or exact")
         } else if is_slot && rule.charge.is_some() {

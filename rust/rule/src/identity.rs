@@ -1,5 +1,8 @@
 //! Hashes a rule into the identity of its counters and the digest of its settings.
 //!
+//! A *member* is one instance in the cluster, and a *limiter* is the name of a rule's counters. A
+//! rule's *descriptors* are the keys, each with a pattern for its value, that it counts by.
+//!
 //! The identity decides which counters a rule uses; the digest lets members detect that their
 //! settings differ. Both hash a fixed encoding of the validated rule, so they are the same on every
 //! member, in every version and for every file format. The digest does depend on the order of lists
@@ -32,12 +35,14 @@ const OVERRIDE_KEY: &[u8; 16] = b"gabion override1";
 const DIGEST_KEY: &[u8; 16] = b"gabion digest  1";
 const FLAG_BY_KEY: &[u8; 16] = b"gabion flag by 1";
 
-/// The tags of the optional parts of an identity. Tags 1 to 4 name the algorithms.
+/// The tags of the optional parts of an identity, which `encode_identity` explains. Tags 1 to 4
+/// name the algorithms.
 const TAG_KEY_ORDER: u8 = 5;
 const TAG_UNIT: u8 = 6;
 const TAG_SCALED: u8 = 7;
 
-/// The tags of a descriptor's value patterns. [`VALUE_SHARED`] is added to a shared wildcard's.
+/// The tags of a descriptor's value patterns. [`VALUE_SHARED`] is added to the tag of a wildcard
+/// with `shared: true`, whose values all have one counter.
 const VALUE_ANY: u8 = 0;
 const VALUE_EXACT: u8 = 1;
 const VALUE_PREFIX: u8 = 2;
@@ -174,6 +179,8 @@ pub(crate) fn stable_identities(rules: &[Rule]) -> Vec<CounterIdentity> {
 /// Hashes what decides a rule's counters. The limit is left out, so changing it keeps the counts.
 /// Optional parts write nothing when they are absent, which keeps the identities of earlier
 /// releases.
+///
+/// Without `with_epoch`, a token bucket's replication interval is hashed as 0.
 fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
     let mut out = Encoder::new(IDENTITY_KEY);
     out.text(rule.domain.as_bytes());
@@ -188,6 +195,7 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
                 out.byte(VALUE_PREFIX + shared);
                 out.text(prefix);
             }
+            // An empty prefix matches every value, so it is encoded as `Any`.
             ValuePattern::Any | ValuePattern::Prefix(_) => out.byte(VALUE_ANY + shared),
             ValuePattern::Exact(value) => {
                 out.byte(VALUE_EXACT);
@@ -201,6 +209,9 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
         out.number(number);
     }
     encode_order(rule, &mut out);
+    // The last two parts change what a stored count means. A limit beyond 32 bits is counted in
+    // units of several hits. A *scaled* rule is a token bucket with `tiers` or `limit_from`, which
+    // counts fractions of its burst instead of hits.
     let unit = rule.unit();
     if unit > 1 {
         out.byte(TAG_UNIT);
@@ -212,7 +223,8 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
     out
 }
 
-/// The identity of the counters for limit overrides, in fixed windows of `window_ns`.
+/// The identity of the counters for limit overrides, in fixed windows of `window_ns`. An *override*
+/// is a limit that a caller sends with its request, so it has no rule to hash.
 // spec: rule-30
 pub(crate) fn override_identity(window_ns: u64) -> CounterIdentity {
     let mut out = Encoder::new(OVERRIDE_KEY);
@@ -220,7 +232,8 @@ pub(crate) fn override_identity(window_ns: u64) -> CounterIdentity {
     out.identity()
 }
 
-/// The identity under which the values of a flag's `by` attribute are hashed.
+/// The identity under which the values of a flag's `by` attribute are hashed. A flag that is set to
+/// a percentage selects values by that hash, which is thus the same for every rule.
 // spec: ord-9
 pub(crate) fn flag_identity(flag: &str) -> CounterIdentity {
     let mut out = Encoder::new(FLAG_BY_KEY);
@@ -245,6 +258,7 @@ fn encode_order(rule: &Rule, out: &mut Encoder) {
     }
 }
 
+/// Computes `Rule::digest`.
 fn digest_of(rule: &Rule) -> LimitDigest {
     let mut out = Encoder::new(DIGEST_KEY);
     out.hasher.write(&rule.identity().0);
@@ -275,6 +289,7 @@ fn digest_of(rule: &Rule) -> LimitDigest {
 fn encode_optional(rule: &Rule, out: &mut Encoder) {
     for (name, list) in [("only_if", &rule.only_if), ("except_if", &rule.except_if)] {
         for alternative in list {
+            // The empty list marks the start of an alternative.
             out.list(name, &[]);
             for clause in &alternative.clauses {
                 encode_clause(clause, out);
@@ -293,6 +308,8 @@ fn encode_optional(rule: &Rule, out: &mut Encoder) {
     if let Some(tiers) = &rule.tiers {
         out.list("tiers", &[tiers.by().to_vec()]);
         for tier in tiers.all() {
+            // A tier of a token bucket is hashed as its rate in lowest terms, and a tier of a
+            // window as its limit.
             let limit = match rule.algorithm.burst() {
                 Some(_) => tier.rate.reduced().to_string(),
                 None => tier.limit.to_string(),
@@ -332,7 +349,8 @@ fn encode_clause(clause: &Clause, out: &mut Encoder) {
     out.list("", &texts);
 }
 
-/// A rule's digest, extended by `overdraft: true` or `reserve` if it has either.
+/// A rule's digest, extended by `overdraft: true` or `reserve` if it has either. The two exclude
+/// each other. `overdraft: reference` adds nothing.
 fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDigest {
     let option: &[u8] = match extensions.overdraft {
         Overdraft::On => b"overdraft",
@@ -361,8 +379,8 @@ fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
     LimitDigest(out.finish())
 }
 
-/// Adds a rule's prices to its digest, if it has any. `of_attribute` gives the digest of a derived
-/// attribute.
+/// Adds a rule's prices, which are its `estimate` and `cost`, to its digest, if it has any.
+/// `of_attribute` gives the digest of a derived attribute.
 fn with_prices(
     digest: LimitDigest,
     extensions: &Extensions,
@@ -382,8 +400,9 @@ fn with_prices(
     LimitDigest(out.finish())
 }
 
-/// The digests that members compare. They also cover a rule's queue, its ban, its flags and the
-/// derived attributes that it reads. A rule without those keeps its digest from earlier releases.
+/// The digests that members compare. Beyond `Rule::digest`, they cover a rule's `overdraft`,
+/// `reserve`, queue, prices, ban and flags, and the *derived* attributes that it reads, which the
+/// policy computes from others. A rule without those keeps its digest from earlier releases.
 // spec: rule-13
 pub(crate) fn digests_of(rules: &[Rule], attributes: &Attributes) -> Vec<LimitDigest> {
     let derivations = Vec::from_iter(
@@ -412,6 +431,7 @@ fn full_digest(rule: &Rule, attributes: &Attributes, derivations: &[u64]) -> Lim
     let mut out = Encoder::new(DIGEST_KEY);
     out.number(digest.0);
     out.number(extensions.ban_seconds.unwrap_or(0).into());
+    // Without `ban_after`, the first denial starts a ban.
     out.number(extensions.ban_after.unwrap_or(1).into());
     for switch in [rule.switch.as_ref(), rule.charge_switch()] {
         out.text(switch.map_or("", |switch| switch.word()).as_bytes());

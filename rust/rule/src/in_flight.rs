@@ -22,9 +22,11 @@ pub struct Part {
     pub key: Key,
     /// The hits that the request was admitted with: its estimate, or else 1.
     pub hits: u64,
-    /// The limit of the request's tier.
+    /// The limit of the request's *tier*, which is one of several limits that an attribute such as
+    /// a customer's plan selects.
     pub limit: Option<u32>,
-    /// The tier or rate that the request had, if the rule is a token bucket with tiers.
+    /// The tier or rate that the request had, if the rule is a token bucket with tiers. It is kept
+    /// in a form that stays valid if a reload changes the rule.
     pub plan: Option<Plan>,
 }
 
@@ -35,11 +37,15 @@ pub struct Report {
     pub cost: Option<u64>,
     /// The status of its response, if that is known.
     pub status: Option<u16>,
-    /// Whether the proxy refused or failed it before any upstream received it.
+    /// Whether the proxy refused or failed it before any upstream received it. Such a request has
+    /// used nothing, so it is not charged its estimate.
     pub is_unserved: bool,
     /// Costs that override `cost`, each with an id: a [`Part::name`] for a whole rule,
-    /// [`Report::name_of`] for one counter, or [`Report::name_of_total`] for a batch. At most
-    /// [`Transfer::PARTS_MAX`].
+    /// [`Report::name_of`] for one counter, or [`Report::name_of_total`] for a *batch*, which is a
+    /// request that holds several reservations on one counter. At most [`Transfer::PARTS_MAX`].
+    ///
+    /// An `Amount` is exact, or only a lower bound if an input of the cost was missing. A lower
+    /// bound is charged only if it exceeds the estimate, which is what `Amount::over` tests.
     pub costs: Vec<(u64, Amount)>,
 }
 
@@ -52,7 +58,7 @@ impl Report {
 
     /// The id in `costs` of the total of a batch whose `items` share one counter. The total leaves
     /// out the `unreported` items, which gave no cost. Both numbers are mixed into the id, since an
-    /// entry has no other field for them.
+    /// entry has no other field for them. The inversion keeps the id apart from the counter's own.
     pub fn name_of_total(name: u64, key: Key, items: usize, unreported: usize) -> u64 {
         !Self::name_of(name, key) ^ ((items as u64) << 32) ^ unreported as u64
     }
@@ -73,7 +79,9 @@ impl Report {
         })
     }
 
-    /// The cost of a key under the rule with this name; `None` if that charges its estimate.
+    /// The cost of a key under the rule with this name; `None` if the request pays its estimate.
+    ///
+    /// The counter's own entry in `costs` comes first, then the rule's, and then `cost`.
     pub fn cost_of(&self, name: u64, key: Key, estimate: u64) -> Option<u64> {
         let find = |name| self.costs.iter().find(|(id, _)| *id == name);
         match find(Self::name_of(name, key)).or_else(|| find(name)) {
@@ -97,8 +105,8 @@ impl Report {
 pub struct Transfer {
     /// The lease's random number.
     pub lease: u64,
-    /// When its slots are freed, in cluster time. Its cost can still be reported and charged for a
-    /// while after that.
+    /// When its slots are freed, by the clock that the members share. Its cost can still be
+    /// reported and charged for a while after that.
     pub expiry_ns: u64,
     /// At most [`Transfer::PARTS_MAX`].
     pub parts: Vec<Part>,

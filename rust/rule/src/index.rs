@@ -2,7 +2,8 @@
 //!
 //! A *descriptor* is the list of key-value entries that describes a request, such as `user=ann`.
 //! The rule table builds one index for its `match: all` rules and one for its `match: path` rules,
-//! and queries them for each descriptor.
+//! and queries them for each descriptor. A `match: all` rule accepts its keys in any order, and a
+//! `match: path` rule only in the order written.
 //!
 //! Rules are grouped by domain and keys, then by *signature*: which positions are exact, any, or a
 //! prefix of a given length. For example, `user=ann` and `user=bob` have one signature, and
@@ -29,6 +30,7 @@ pub(crate) enum Shape {
 }
 
 impl Shape {
+    /// A pattern's shape, and the text that the compared part must equal.
     pub(crate) fn of(pattern: &ValuePattern) -> (Shape, &[u8]) {
         match pattern {
             ValuePattern::Exact(value) => (Shape::Exact, value),
@@ -48,12 +50,13 @@ impl Shape {
     }
 }
 
-/// One string per descriptor entry: in canonical order, or as written for `match: path`.
+/// One string per descriptor entry: sorted by key, or as written for `match: path`.
 type Parts = Box<[Box<[u8]>]>;
 
 /// Rules of one signature, sorted by (parts, index).
 #[derive(Debug)]
 pub(crate) struct Signature {
+    /// How each entry of a descriptor is compared.
     shapes: Box<[Shape]>,
     /// Every shape is [`Shape::Any`], so there is nothing to compare.
     matches_all: bool,
@@ -119,7 +122,9 @@ impl Index {
         Self { groups }
     }
 
-    /// The signatures of the group with this domain and these keys; empty if there is none.
+    /// The signatures of the group with this domain and these keys; empty if there is none. `keys`
+    /// is a function because the keys are read more than once: to hash them, and to rule out a
+    /// collision.
     pub(crate) fn signatures<'k, K: Iterator<Item = &'k [u8]>>(
         &self,
         domain: &[u8],
@@ -141,10 +146,14 @@ impl Index {
     }
 
     /// The indexed rules that match everything `rule` matches, as one sorted list per signature.
+    ///
+    /// The text of `rule`'s patterns is looked up as if it were a descriptor's values. For
+    /// `user=adm*`, the value `adm` finds the rules with `user=ad*` and those that accept any user.
     pub(crate) fn covering<'i>(
         &'i self,
         rule: &'i Rule,
     ) -> impl ExactSizeIterator<Item = &'i [RuleIdx]> {
+        // The row is only a query, so its index is unused.
         let row = Row::new(rule, 0);
         let signatures = self.signatures(row.domain, || row.keys.iter().copied());
         signatures.iter().map(move |signature| {
@@ -225,11 +234,13 @@ impl Signature {
             .unwrap_or(0)
     }
 
-    /// The rules that match the given value at every position, in ascending order.
+    /// The rules that match a descriptor, in ascending order. `value` gives the descriptor's value
+    /// at each position.
     pub(crate) fn matching<'v>(&self, value: impl Fn(usize) -> &'v [u8]) -> &[RuleIdx] {
         if self.matches_all {
             return &self.rules;
         }
+        // A value that is shorter than a prefix of this signature matches none of its rules.
         for (at, shape) in self.shapes.iter().enumerate() {
             if shape.part(value(at)).is_none() {
                 return &[];

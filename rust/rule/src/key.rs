@@ -21,7 +21,8 @@ use crate::override_unit::OverrideUnit;
 
 /// The 48 bits of one half of a key.
 const HALF_MASK: u64 = (1 << 48) - 1;
-/// What [`Key::refunds`] adds to the halves of a key.
+/// What [`Key::refunds`] adds to the halves of a key. Members of different releases must derive the
+/// same key, so the value cannot change.
 const REFUNDS_OFFSET: Key = Key {
     a: 0x9e37_79b9_7f4b,
     b: 0xc2b2_ae3d_27d5,
@@ -51,7 +52,8 @@ impl Key {
     /// were charged.
     ///
     /// The rule's first refund also increments this key. Members read refunds only for rules that
-    /// have this key, so other rules need no second lookup.
+    /// have this key, so other rules need no second lookup. The key's second half spells `refund`
+    /// in ASCII.
     // spec: bud-6
     #[doc(hidden)]
     pub const REFUND_MARK: Key = Key {
@@ -103,8 +105,8 @@ impl Key {
 }
 
 impl Share {
-    /// Whether the flag is on for a key. Pass the key of reset generation 0, so that a reset does
-    /// not change the outcome.
+    /// Whether a flag that is set to this percentage of keys is on for `key`. Pass the key of reset
+    /// generation 0, so that a reset does not change the outcome.
     // spec: ord-9
     pub fn admits(self, key: Key) -> bool {
         // Mix the bits, so that the outcome is independent of the key's position in the counter
@@ -116,8 +118,8 @@ impl Share {
     }
 }
 
-/// Hashes a value of a flag's `by` attribute for [`Share::admits`]. The result is the same for
-/// every rule and on every member of a cluster.
+/// Hashes a value of a flag's `by` attribute, such as a tenant, for [`Share::admits`]. The result
+/// is the same for every rule and on every member of a cluster.
 // spec: ord-9
 pub(crate) fn flag_key(hasher: &KeyHasher, flag: &str, value: &[u8]) -> Key {
     hasher.key(&flag_identity(flag), &[(b"", value)], 0)
@@ -128,6 +130,7 @@ pub(crate) fn flag_key(hasher: &KeyHasher, flag: &str, value: &[u8]) -> Key {
 #[derive(Clone)]
 pub struct KeyHasher {
     pub(crate) secret: [u8; 16],
+    /// Whether the secret is derived from the cluster id, so that anyone can compute it.
     pub(crate) is_public: bool,
 }
 
@@ -163,8 +166,8 @@ impl KeyHasher {
     }
 
     /// Like [`KeyHasher::key`], but hashes the values selected by `shared` as empty, so that they
-    /// share one counter. Bit `i` selects position `i` in canonical order: with the keys `path` and
-    /// `user`, `0b10` selects `user`.
+    /// share one counter. Bit `i` selects position `i` in *canonical order*, which is sorted by
+    /// key: with the keys `path` and `user`, `0b10` selects `user`.
     // spec: rule-22
     pub fn key_sharing(
         &self,
@@ -175,6 +178,7 @@ impl KeyHasher {
     ) -> Key {
         let mut hasher = self.start(identity, era, entries.len());
         match entries {
+            // One value needs no sorting.
             [(_, value)] if shared == 0 => write_value(&mut hasher, value),
             _ => hasher = with_values(hasher, entries, shared),
         }
@@ -194,6 +198,8 @@ impl KeyHasher {
         let [k0, k1] = halves(self.secret).map(u64::from_le_bytes);
         let mut hasher = SipHasher24::new_with_keys(k0, k1);
         // Whole words at known offsets compile to bare rounds, without the hasher's buffering.
+        // `write_u64` hashes a word's bytes in the machine's order, so `from_ne_bytes` and `to_le`
+        // give the same input on every machine.
         let [first, second] = halves(identity.0);
         hasher.write_u64(u64::from_ne_bytes(first));
         hasher.write_u64(u64::from_ne_bytes(second));
@@ -217,6 +223,8 @@ impl KeyHasher {
         self.key_of_override(unit, hits.into(), domain, entries)
     }
 
+    /// Computes `override_key`. `overrides` also calls this with `u64::MAX` as `hits`, for a key
+    /// that stays the same when the caller changes the limit.
     pub(crate) fn key_of_override(
         &self,
         unit: OverrideUnit,
@@ -314,12 +322,14 @@ fn write_text(hasher: &mut SipHasher24, text: &[u8]) {
 fn write_value(hasher: &mut SipHasher24, value: &[u8]) {
     hasher.write_u64((value.len() as u64).to_le());
     match *value {
-        // An IPv4 address, the most common key.
+        // A binary IPv4 address, the most common key. This hashes the same bytes as `write`, but
+        // faster.
         [a, b, c, d] => hasher.write_u32(u32::from_ne_bytes([a, b, c, d])),
         _ => hasher.write(value),
     }
 }
 
+/// Hashes the values in canonical order, with an empty text for each whose bit is set in `shared`.
 #[inline(never)]
 fn with_values(
     mut hasher: SipHasher24,

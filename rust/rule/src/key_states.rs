@@ -22,9 +22,10 @@ const RULE_STRIDE: usize = 17;
 
 /// One thread's cache of hash states, for the rules of one table under one secret.
 ///
-/// A key hashes the rule's identity, its reset generation and the length of the value, and then the
-/// value. For an address, the first part is half of the work, and many requests have it in common.
-/// The default cache is empty, and hashes every key from its start.
+/// A key hashes the identity of the rule's counters, its reset generation (which an operator's
+/// reset raises) and the length of the value, and then the value. For an address, the first part is
+/// half of the work, and many requests have it in common. The default cache is empty, and hashes
+/// every key from its start.
 #[derive(Default)]
 pub struct KeyStates(Box<[State]>);
 
@@ -64,6 +65,7 @@ impl KeyStates {
             length: value.len(),
         };
         let position = (usize::from(rule) * RULE_STRIDE + value.len()) % STATES;
+        // Only the default cache, which has no states, lacks the position.
         let Some(state) = self.0.get_mut(position) else {
             cold_path();
             return table.key(hasher, rule, &[(b"", value)], generation);
@@ -77,6 +79,7 @@ impl KeyStates {
 }
 
 impl State {
+    /// Fills the state for a new start, in the order in which `KeyHasher::key` hashes one value.
     #[cold]
     fn restart(&mut self, hasher: &KeyHasher, identity: &CounterIdentity, start: Start) {
         self.of = Some(start);

@@ -2,6 +2,9 @@
 //!
 //! The bounds limit the memory and the time that a configuration can cost. Most are checked when it
 //! loads, and exceeding one is then an error that names the bound.
+//!
+//! A *descriptor* is a list of key-value entries that describes a request, and an *attribute* is a
+//! named value of a request. A *node* is one value in a YAML or TOML document.
 
 /// Maximum rules in a configuration. Rules are indexed by `u16`, whose last value is unused.
 pub const MAX_RULES: usize = 65_535;
@@ -16,12 +19,13 @@ pub(crate) const MAX_VALUE_BYTES: usize = 65_536;
 /// Maximum combinations of exact, any and prefix lengths for one domain and set of keys. Each costs
 /// a binary search per request, so this bounds the work of a match.
 pub const MAX_SIGNATURES_PER_GROUP: usize = 256;
-/// Maximum limiters in one rule's `replaces`.
+/// Maximum limiters, which are names of other rules' counters, in one rule's `replaces`.
 pub const MAX_REPLACED: usize = 256;
 /// Index lookups after which the search for rules that never match gives up on a set of keys with
 /// more than [`MAX_SIGNATURES_PER_GROUP`] signatures.
 pub const MAX_NEVER_MATCH_COMPARISONS: usize = 4_000_000;
-/// Maximum buckets that count towards a window, including the current one.
+/// Maximum buckets that count towards a window, including the current one. A sliding window is
+/// divided into buckets of time, which expire one by one.
 pub const MAX_LIVE_BUCKETS: u64 = 64;
 /// Shortest bucket, and so the shortest window: 1 ms.
 pub const MIN_BUCKET_NS: u64 = 1_000_000;
@@ -34,11 +38,12 @@ pub const CALENDAR_MONTH_NS: u64 = 2_629_746_000_000_000 - 1;
 pub(crate) const IN_FLIGHT_NS: u64 = 1_000_000_007;
 /// Fastest rate of a token bucket, in hits per second.
 pub const MAX_HITS_PER_SECOND: u64 = u32::MAX as u64;
-/// Shortest replication epoch of a token bucket.
+/// Shortest *epoch* of a token bucket, which is the interval by which its hits are replicated.
 pub const MIN_TOKEN_EPOCH_NS: u64 = 1_000_000_000;
 /// Maximum digits in a rate, before and after the decimal point combined.
 pub const MAX_RATE_DIGITS: usize = 18;
-/// Default error budget: 1%.
+/// Default error budget: 1%. That is the part of the remaining quota that may be used before it has
+/// been replicated.
 pub const DEFAULT_ERROR_BUDGET_PPM: u32 = 10_000;
 /// Largest error budget: 100%.
 pub const MAX_ERROR_BUDGET_PPM: u32 = 1_000_000;
@@ -46,9 +51,10 @@ pub const MAX_ERROR_BUDGET_PPM: u32 = 1_000_000;
 pub const MAX_DOCUMENT_BYTES: usize = 64 << 20;
 /// Maximum nodes written in a policy document. Aliases may add at most as many again.
 pub const MAX_DOCUMENT_NODES: usize = 4_000_000;
-/// Nodes that aliases and merge keys alone may add, so that a small document stays small.
+/// Nodes that YAML aliases and merge keys may add to a document of any size. The bound keeps a
+/// small document from expanding into a huge one.
 pub const MAX_ALIAS_NODES: usize = 100_000;
-/// Text bytes that aliases and merge keys alone may add.
+/// Text bytes that aliases and merge keys may add to a document of any size.
 pub const MAX_ALIAS_BYTES: usize = 4 << 20;
 /// Nodes that aliases may add per written node, where that exceeds [`MAX_ALIAS_NODES`].
 pub const ALIAS_NODES_PER_NODE: usize = 32;
@@ -61,7 +67,8 @@ pub const MAX_REPORTED_ERRORS: usize = 64;
 /// How many unknown names in `replaces` get a suggestion, each of which costs a scan of all
 /// limiters.
 pub const MAX_SUGGESTED_LIMITERS: usize = 8;
-/// Maximum flags in a configuration, equal to the number that a member stores for its cluster.
+/// Maximum flags in a configuration, equal to the number that a member stores for its cluster. A
+/// flag switches rules on or off at run time.
 pub const MAX_FLAGS: usize = 1_024;
 /// Maximum size of a denial's body.
 pub const MAX_RAW_BODY_BYTES: usize = 16 << 10;
@@ -76,9 +83,10 @@ pub const MAX_ALTERNATIVES: usize = 16;
 pub const MAX_CLAUSES: usize = 16;
 /// Maximum patterns for one attribute of an alternative, or statuses in a `charge`.
 pub const MAX_PATTERNS: usize = 256;
-/// Maximum tiers in a rule.
+/// Maximum tiers in a rule, which are the limits among which an attribute's value selects.
 pub const MAX_TIERS: usize = 64;
-/// Maximum values in a descriptor's `known`.
+/// Maximum values in a descriptor's `known`, the values that have a counter of their own instead of
+/// the fallback's.
 pub const MAX_KNOWN: usize = 4_096;
 /// How many rules with `replaces`, and how many with `last`, a request tracks without allocating.
 pub const MAX_STANDING: usize = 64;
@@ -92,9 +100,9 @@ pub const MAX_LOG_FIELDS: usize = 4;
 pub const MAX_LOG_NAME_BYTES: usize = 32;
 /// Maximum length of a rule's `log.message`.
 pub const MAX_LOG_MESSAGE_BYTES: usize = 64;
-/// Maximum derived attributes in a configuration.
+/// Maximum derived attributes, which a policy computes from others, in a configuration.
 pub const MAX_DERIVED_ATTRIBUTES: usize = 64;
-/// Maximum raw attributes that a configuration refers to.
+/// Maximum raw attributes, which the adapter supplies, that a configuration refers to.
 pub const MAX_SOURCE_ATTRIBUTES: usize = 4_096;
 /// Maximum values in one lookup.
 pub const MAX_LOOKUP_VALUES: usize = 100_000;

@@ -12,11 +12,12 @@
 //! Without any entries, the attribute is unreadable rather than absent, and the lookup is
 //! *awaited*. Rules then fail open:
 //!
-//! - A rule that reads its limit from the lookup applies the highest of its tiers and its own
-//!   limit, or `unlimited` if it has no tiers.
-//! - Other rules that read the lookup are skipped. Their `replaces` and `last` still apply, since a
-//!   general rule would otherwise limit the clients that the lookup would spare. That holds only
-//!   against a rule that may be stricter; see `may_spare`.
+//! - A rule that reads its limit from the lookup applies the highest of its own limit and its
+//!   *tiers* (the limits that the lookup's values select), or `unlimited` if it has no tiers.
+//! - Other rules that read the lookup are skipped. Their `replaces` and `last`, which *displace*
+//!   other rules from a request, still apply, since a general rule would otherwise limit the
+//!   clients that the lookup would spare. That holds only against a rule that may be stricter; see
+//!   `may_spare`.
 //!
 //! A member that is starting waits for the entries before it reports that it is ready. A reload
 //! does not make a ready member wait again. A reload in the first 15 s, before the member has
@@ -33,7 +34,8 @@ use crate::rate::Rate;
 use crate::rule::{Mode, Rule};
 use crate::table::{RuleIdx, RuleTable};
 
-/// The list of a lookup that follows a source or has networks.
+/// The list of a lookup that follows a source or has networks. Any other lookup keeps its pairs in
+/// a plain table, and has no `List`.
 pub fn list_of(attribute: &Attribute) -> Option<&Arc<List>> {
     match &attribute.derivation {
         Derivation::Lookup { values, .. } => values.list(),
@@ -70,7 +72,8 @@ impl<'a> Followed<'a> {
     }
 }
 
-/// The present entries of a lookup of any kind.
+/// The present entries of a lookup of any kind. `None` for another attribute, or if the lookup has
+/// not loaded.
 pub fn entries_of(attribute: &Attribute) -> Option<Arc<Snapshot>> {
     let Derivation::Lookup { values, .. } = &attribute.derivation else {
         return None;
@@ -78,8 +81,9 @@ pub fn entries_of(attribute: &Attribute) -> Option<Arc<Snapshot>> {
     if let Some(list) = values.list() {
         return list.snapshot();
     }
-    // The pairs are written in the policy. They are few, and only serve until a source has loaded,
-    // so they can be hashed under a known secret.
+    // The pairs are written in the policy, so a snapshot is built from them. Requests search it
+    // only if a reload gives the lookup a source, and only until that has loaded, so a known secret
+    // will do.
     let mut builder = Builder::new(false, [0; 16]);
     for (key, value) in values.pairs() {
         builder
@@ -91,9 +95,14 @@ pub fn entries_of(attribute: &Attribute) -> Option<Arc<Snapshot>> {
 
 /// Whether a policy only tests that a key is in a lookup, and never reads its value: no rule,
 /// price, queue or other attribute does.
+///
+/// The reader of a list then accepts keys without values. A *price* is a cost that is computed from
+/// attributes.
 pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, lookup: &Attribute) -> bool {
     let name = &*lookup.name;
     let mut rules = attributes.rules_seeing(lookup, rules);
+    // The attributes for which `name` means this lookup. Several policies can each have an
+    // attribute of that name.
     let others = Vec::from_iter(
         attributes
             .iter()
@@ -112,7 +121,7 @@ pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, lookup: &Attribut
         .iter()
         .flat_map(|other| other.derivation.trusted_lookups());
     // A lookup that the policy never uses must exist for an nginx variable, which does expose its
-    // value. So at least one use is required.
+    // value. So at least one use is required: as a list of trusted proxies, or in a rule.
     let is_tested = trusted.any(|proxies| proxies == name)
         || rules
             .clone()
@@ -142,8 +151,13 @@ pub fn is_awaited_by(table: &RuleTable, rule: RuleIdx) -> bool {
 /// Whether `rule` may allow more than `other`. Only then does `rule` displace `other` while it
 /// awaits a lookup.
 ///
-/// That is so if `other` denies everything, counts in another unit (slots against hits), or has a
-/// lower rate than `rule` or one of its tiers. Rates are compared by cross-multiplying.
+/// A `rule` that denies everything never does. Otherwise it may in these cases:
+///
+/// - `rule` is unlimited, or `other` denies everything.
+/// - `rule` has `limit_from`, so its limit can be anything.
+/// - One limits concurrency and the other a rate, so they cannot be compared.
+/// - A rate of `other` is lower than a rate of `rule`, counting their tiers, but not a tier of
+///   `other` that is 0 or `unlimited`. Rates are compared by cross-multiplying.
 pub(crate) fn may_spare(rule: &Rule, other: &Rule) -> bool {
     match (rule.mode, other.mode) {
         (Mode::DenyAll, _) => return false,

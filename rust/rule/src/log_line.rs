@@ -34,7 +34,8 @@ const BUILT_IN_FIELDS: [&str; 15] = [
 ///
 /// `log: {message: TEXT, fields: [ATTRIBUTE, ...]}` starts each line with a message of 1 to 64
 /// bytes and up to 4 attributes. An absent attribute is omitted. A field's name has 1 to 32
-/// letters, digits, `_`, `-` or `.`. The option is in neither the counter identity nor the digest.
+/// letters, digits, `_`, `-` or `.`. The option changes no verdict, so it is in neither the
+/// identity of the rule's counters nor the digest by which members compare their settings.
 // defines: pol-21
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogLine {

@@ -10,7 +10,13 @@
 //! - the notations of conditions, such as `4xx`, in descriptors, tiers, `known` and lookups, which
 //!   do not support them.
 //!
-//! A `match: request` rule that requires `status` also gets a warning, since it can never deny.
+//! A `match: request` rule that requires `status` also gets a warning, since it can never deny. A
+//! limit that reads a misspelling of a lookup's name gets one too.
+//!
+//! A value's `Subject` is what its attribute holds, judging by the attribute's name: a method, a
+//! status, a path, an address or a route. A *notation* is a pattern that only makes sense for one
+//! subject, such as `4xx`, `10.0.0.0/8` or `get`. The checks are heuristics, and only produce
+//! warnings.
 // defines: attr-14
 
 use std::net::IpAddr;
@@ -29,11 +35,13 @@ const PASTED: &str = "pasted text with typographic or invisible characters";
 /// Where a value is written, which decides what it can express.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
-    /// A condition or a capture.
+    /// A condition, or a *capture*, which extracts a part of a value. Both take wildcards and
+    /// notations.
     Pattern,
-    /// A descriptor, which has prefixes only.
+    /// An entry of a rule's key, whose only wildcard is a final `*`.
     Descriptor,
-    /// A tier, a `known` value or a lookup's key.
+    /// A value that is always compared whole: the name of a tier, an item of a descriptor's `known`
+    /// list, or a key in a lookup's table.
     Exact,
 }
 
@@ -103,6 +111,7 @@ pub(crate) fn of_attributes(attributes: &Attributes) -> Vec<Notice> {
             Derivation::Capture { from, pattern } => {
                 Vec::from_iter(warning(from.as_bytes(), &pattern.text(), Position::Pattern))
             }
+            // The keys of such a lookup are networks, or come from a file or a URL.
             Derivation::Lookup { values, .. } if values.list().is_some() => continue,
             Derivation::Lookup { from, values } => values
                 .pairs()
@@ -119,7 +128,8 @@ pub(crate) fn of_attributes(attributes: &Attributes) -> Vec<Notice> {
     found
 }
 
-/// The warnings about tiers and limits that seem meant to read a lookup, and do not.
+/// The warnings about tiers and limits that seem meant to read a lookup, and do not. Only a lookup
+/// that no rule reads is suspected of being misspelt.
 pub(crate) fn of_limits(rules: &[Rule], attributes: &Attributes) -> Vec<Notice> {
     let mut found = Vec::new();
     for attribute in attributes.iter() {
@@ -152,7 +162,8 @@ fn misspelt_lookup(rule: &Rule, lookup: &str) -> Option<Notice> {
     Some(Notice::about(rule, kind))
 }
 
-/// Whether a rule applies only once there is a status, when it is too late to deny.
+/// Whether a rule applies only once there is a status, when it is too late to deny. That is so if
+/// every alternative of `only_if` needs a status, or if the key has one without a fallback.
 fn needs_status(rule: &Rule) -> bool {
     let status = STATUS.as_bytes();
     let in_conditions = rule.only_if.iter().all(|alternative| {
@@ -166,6 +177,7 @@ fn needs_status(rule: &Rule) -> bool {
     (in_conditions && !rule.only_if.is_empty()) || in_key
 }
 
+/// Whether a test fails for an absent attribute, which conditions treat as an empty text.
 fn rejects_absent(test: &Test) -> bool {
     match test {
         Test::Like(patterns) => !patterns.iter().any(|pattern| pattern.matches(b"")),
@@ -180,6 +192,7 @@ fn warning(key: &[u8], text: &[u8], position: Position) -> Option<NoticeKind> {
     let key = String::from_utf8_lossy(key).into_owned();
     let (what, suggestion) = match mistake(subject, value, position) {
         Some(found) => found,
+        // Without a mistake, the value can still be a notation, which only a pattern supports.
         None if position == Position::Pattern => return None,
         None => (notation(subject, value, position)?, Suggestion::one(value)),
     };
@@ -188,6 +201,8 @@ fn warning(key: &[u8], text: &[u8], position: Position) -> Option<NoticeKind> {
         Suggestion::Patterns(patterns) => match (&patterns[..], position) {
             ([only], Position::Pattern) => format!("write {only:?}"),
             (all, Position::Pattern) => format!("write {all:?}"),
+            // Outside a pattern, the fix must be one plain value. A method becomes one in capitals,
+            // and anything else needs an option that takes patterns.
             ([only], _) if notation(subject, only, position).is_none() => format!("write {only:?}"),
             ([_], _) if subject == Subject::Method => {
                 format!("write {:?}", value.to_ascii_uppercase())
@@ -232,12 +247,14 @@ fn notation(subject: Subject, text: &str, position: Position) -> Option<&'static
     }
 }
 
-/// With `ipv6_prefix`, a client's address is itself written as a network.
+/// Whether a text is an IPv6 /56 or /64, the usual sizes of one subscriber's network. With
+/// `ipv6_prefix`, a client's address is itself written in that form, so the text can match.
 fn is_ipv6_client(text: &str) -> bool {
     let length = text.rsplit_once('/').and_then(|(_, n)| n.parse().ok());
     text.contains(':') && matches!(length, Some(56u8 | 64))
 }
 
+/// Whether a text has a `{name}`, as in `/users/{id}`.
 fn has_placeholder(text: &str) -> bool {
     let mut braces = text.match_indices('{');
     braces.any(|(at, _)| placeholder(&text.as_bytes()[at..]).is_some())
@@ -273,8 +290,10 @@ fn mistake(subject: Subject, text: &str, position: Position) -> Option<(&'static
         Subject::Method => method_mistake(text),
         Subject::Status => status_mistake(text),
         Subject::Path => path_mistake(text, position),
+        // A route's value is a template, so braces and placeholders are its ordinary text.
         Subject::Route => None,
         Subject::Other if position == Position::Pattern && text.starts_with('/') => {
+            // `{}` marks the part that a capture extracts, and works on any attribute.
             if !has_placeholder(text) || text.contains("{}") {
                 return None;
             }
@@ -291,8 +310,10 @@ fn retyped(text: &str) -> Option<String> {
         return None;
     }
     let plain = text.chars().filter_map(|c| match c {
+        // Zero-width characters, the soft hyphen and curly quotes are dropped.
         '\u{200b}' | '\u{2060}' | '\u{feff}' | '\u{ad}' | '“' | '”' | '‘' | '’' => None,
         '\u{a0}' => Some(' '),
+        // A full-width form is its ASCII character plus 0xfee0.
         '！'..='～' => char::from_u32(u32::from(c) - 0xfee0),
         c => Some(c),
     });
@@ -300,6 +321,8 @@ fn retyped(text: &str) -> Option<String> {
     plain.is_ascii().then_some(plain)
 }
 
+/// Whether a text has a sequence that is common in regular expressions and rare in real values. A
+/// leading `~` is nginx's mark for a regular expression.
 fn is_regex(text: &str) -> bool {
     let marks = [
         "/.*", ".+", "\\d", "\\w", "\\.", "\\/", "[0-9]", "[^", "[a-z", "[A-Z", "(?", "(.*",
@@ -312,9 +335,11 @@ fn is_regex(text: &str) -> bool {
         || marks.iter().any(|mark| text.contains(mark))
 }
 
-/// Translates a simple regular expression to the closest patterns.
+/// Translates a simple regular expression to the closest patterns. `^/api/(a|b)/[0-9]+$` gives
+/// `/api/a/{id}` and `/api/b/{id}`. `None` if syntax remains that patterns cannot express.
 fn regex_as_patterns(text: &str) -> Option<Vec<String>> {
     let text = text.trim_start_matches("~*").trim_start_matches(['~', ' ']);
+    // A path that is anchored only at its start matches as a prefix.
     let is_prefix = text.starts_with("^/") && !text.ends_with(['$', '*', '+']);
     let mut text = text
         .trim_start_matches('^')
@@ -354,6 +379,7 @@ fn list(subject: Subject, text: &str) -> Option<Vec<String>> {
     {
         return Some(paths);
     }
+    // These subjects never contain a space or a `;`, so those characters also separate items.
     let is_strict = matches!(
         subject,
         Subject::Method | Subject::Status | Subject::Address
@@ -377,6 +403,8 @@ fn list(subject: Subject, text: &str) -> Option<Vec<String>> {
     Some(items.into_iter().map(str::to_owned).collect())
 }
 
+/// Whether an item could be a value on its own. If one cannot, the separator is taken to be part of
+/// a single value.
 fn looks_like_value(subject: Subject, item: &str) -> bool {
     match subject {
         Subject::Path => item.starts_with('/'),
@@ -402,6 +430,8 @@ fn method_mistake(text: &str) -> Option<(&'static str, Suggestion)> {
         ));
     }
     let is_unknown = text.bytes().all(|b| b.is_ascii_uppercase()) && !METHODS.contains(&text);
+    // A word in capitals gets a warning only if it is close to a standard method, since it may be a
+    // custom one.
     if !is_unknown || text.len() <= 2 {
         return None;
     }
@@ -411,6 +441,7 @@ fn method_mistake(text: &str) -> Option<(&'static str, Suggestion)> {
 
 fn status_mistake(text: &str) -> Option<(&'static str, Suggestion)> {
     let digits = text.bytes().filter(u8::is_ascii_digit).count();
+    // `401`, `4*`, a name without digits, and a notation such as `4xx` get no warning.
     let is_glob = digits <= 3 && text.bytes().all(|b| b.is_ascii_digit() || b == b'*');
     let is_name = !text.bytes().any(|b| b.is_ascii_digit());
     if is_glob || is_name || Notation::parse(Subject::Status, text).is_some() {
@@ -438,7 +469,8 @@ fn path_mistake(text: &str, position: Position) -> Option<(&'static str, Suggest
         let path = rest.find('/').map_or("/*", |at| &rest[at..]);
         return Some(("a URL", Suggestion::one(path)));
     }
-    // Envoy can label a descriptor with any word, and sends the query along with a real path.
+    // Envoy can label a descriptor with any word, and sends the query along with a real path. So
+    // outside a pattern, a word without a slash and a path with a query get no warning.
     let is_pattern = position == Position::Pattern;
     let rest = text.trim_start_matches('*');
     if !rest.is_empty() && !rest.starts_with('/') && (is_pattern || rest.contains('/')) {
@@ -481,6 +513,8 @@ fn respell_segment(segment: &str) -> String {
     }
 }
 
+/// Recognizes a range such as `10.0.0.1-10.0.0.9`, or a malformed network. If the attribute's name
+/// does not suggest an address, both sides must be addresses.
 fn address_mistake(subject: Subject, text: &str) -> Option<(&'static str, Suggestion)> {
     let (first, rest) = text.split_once(['/', '-'])?;
     let looks_like = match subject {

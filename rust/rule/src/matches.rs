@@ -35,6 +35,7 @@ pub(crate) fn merge<'l, L: Iterator<Item = &'l [RuleIdx]>>(
         });
         batch.iter().for_each(&mut visit);
         visited += u32::from(batch.len);
+        // The batch held all the remaining rules, so no further pass is needed.
         if left == batch.len() {
             return visited;
         }
@@ -105,7 +106,8 @@ pub struct MatchReport {
     /// The descriptor had more entries than [`crate::limits::MAX_DESCRIPTOR_ENTRIES`] and was
     /// skipped.
     pub too_many_entries: bool,
-    /// Rules that matched but were left out, because an unlimited rule exempts the descriptor.
+    /// Rules that matched but were left out, because a rule with `mode: unlimited` that is at least
+    /// as specific exempts the descriptor.
     pub shielded: u32,
     /// The number of binary searches, a measure of the work done.
     pub lookups: u32,

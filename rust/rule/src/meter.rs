@@ -6,8 +6,9 @@
 //!
 //! Counters have 32 bits, so a larger limit is counted in *units* of several hits. The limits in
 //! [`crate::Algorithm`] and [`crate::Tier`] are then in units, rounded up. For example, a limit of
-//! 3 * 10^10 hits is counted as 3 * 10^8 units of 100 hits. The unit is part of the counter
-//! identity, so all members must choose it alike.
+//! 3 * 10^10 hits is counted as 3 * 10^8 units of 100 hits. The unit is hashed into the identity of
+//! the rule's counters, so all members of a cluster must choose it alike. A rule's *tiers*, the
+//! limits that an attribute selects, share its counters and so its unit.
 
 use crate::error::RuleError;
 use crate::extensions::Extensions;
@@ -16,7 +17,8 @@ use crate::rate::Rate;
 use crate::rule::{Mode, Rule};
 use crate::spec::nominal_ns;
 
-/// The most units in a limit beyond 32 bits. The rest of a counter is for overdrafts and refunds.
+/// The most units in a limit beyond 32 bits. The rest of a counter is for hits that are recorded
+/// past the limit (overdrafts), and for hits that are refunded, which do not lower a count.
 pub(crate) const UNITS_MAX: u128 = 2_000_000_000;
 /// The units to choose from. There are few, because a change of unit restarts the counters.
 const UNITS: [u32; 4] = [100, 10_000, 1_000_000, 100_000_000];
@@ -40,7 +42,7 @@ pub enum Holds {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Meter {
-    /// The name of the rule's counters on the wire.
+    /// The 64-bit hash by which all members identify the rule's counters.
     pub name: u64,
     /// The hits in one unit of its counters.
     pub unit: u32,
@@ -63,6 +65,8 @@ impl Meter {
         self.unit == 1 && self.holds == Holds::Nothing
     }
 
+    /// The meter of a rule. A rule that is disabled, unlimited or denies everything has no
+    /// counters, and gets the plain meter.
     pub(crate) fn of(rule: &Rule, extensions: &Extensions, name: u64) -> Meter {
         if !rule.mode.counts() {
             return Meter::PLAIN;
@@ -78,13 +82,17 @@ impl Meter {
     }
 }
 
-/// The hits that `rate` allows in a window, rounded down.
+/// The hits that `rate` allows in a window, rounded down. `nominal_ns` takes a calendar month as 30
+/// days, and fails if the rate is not per month, which gives 0 here.
 fn hits_in(rate: Rate, window_ns: u64) -> u128 {
     nominal_ns(rate, window_ns).map_or(0, |ns| rate.limit_over(ns))
 }
 
 /// The unit of a rule with these rates: 1 if every limit fits 32 bits, and otherwise the smallest
 /// of [`UNITS`] that makes the largest limit at most [`UNITS_MAX`] units.
+///
+/// A `concurrency` rule always counts single slots. If no unit is large enough, the result is the
+/// largest, and `limit_of` then rejects the limit.
 // spec: bud-1
 pub(crate) fn unit_for(rates: impl Iterator<Item = Rate>, window_ns: u64) -> u32 {
     let most = rates
@@ -101,7 +109,8 @@ pub(crate) fn unit_for(rates: impl Iterator<Item = Rate>, window_ns: u64) -> u32
         .unwrap_or(largest)
 }
 
-/// The units that `rate` allows in a window.
+/// The units that `rate` allows in a window, rounded up. Fails if that is less than one hit, too
+/// few units for rounding to be harmless, or more than a counter may hold.
 // spec: rule-3, bud-1
 pub(crate) fn limit_of(rate: Rate, window_ns: u64, unit: u32) -> Result<u32, RuleError> {
     let limit = rate.limit_over(nominal_ns(rate, window_ns)?);
@@ -136,12 +145,14 @@ pub(crate) fn limit_of(rate: Rate, window_ns: u64, unit: u32) -> Result<u32, Rul
 }
 
 impl Rule {
-    /// Whether its limit is on the requests in flight.
+    /// Whether its limit is on the requests in flight. Such a rule is stored as a window of a
+    /// reserved length.
     pub fn is_concurrency(&self) -> bool {
         self.algorithm.window_ns() == Some(IN_FLIGHT_NS)
     }
 
-    /// The rule's own rate with its limit, then those of its tiers.
+    /// The rule's own rate with its limit, then those of its tiers that are neither 0 nor
+    /// `unlimited`.
     fn limits(&self) -> impl Iterator<Item = (Rate, u32)> + '_ {
         let tiers = self.all_tiers().filter(|tier| tier.is_finite());
         let own = (self.rate, self.algorithm.limit());
@@ -150,6 +161,7 @@ impl Rule {
 
     /// The hits in one unit of its counters: 1, unless one of its limits exceeds 32 bits.
     pub fn unit(&self) -> u32 {
+        // A token bucket has no window, and no units.
         let Some(window_ns) = self.algorithm.window_ns() else {
             return 1;
         };

@@ -4,6 +4,7 @@
 //! client. With an IPv6 prefix of 64, all addresses of a /64 share a counter.
 //!
 //! The module also finds addresses in the values of a request, to test them against such networks.
+//! A *hop* is one address in a forwarded header, and a *masked* address has been cut to a prefix.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -32,7 +33,8 @@ fn bits_of(address: IpAddr) -> u8 {
 }
 
 impl Network {
-    /// The network of this length around an address. An IPv4-mapped address counts as IPv4.
+    /// The network of this length around an address. A length beyond the address's bits, such as
+    /// `u8::MAX`, gives the single address. An IPv4-mapped address counts as IPv4.
     pub fn of(address: IpAddr, length: u8) -> Network {
         let address = address.to_canonical();
         let length = length.min(bits_of(address));
@@ -87,11 +89,13 @@ impl Network {
             Err(_) => IpAddr::from(<[u8; 16]>::try_from(octets).ok()?),
         };
         let network = Network { first, length };
+        // Rejects host bits, too long a prefix and IPv4-mapped addresses, so that each network has
+        // one encoding.
         (Network::of(first, length) == network).then_some(network)
     }
 
-    /// The key under which its bans and exemptions are replicated. It is the same under every
-    /// counter secret.
+    /// The key under which its bans and exemptions are replicated. Unlike a counter's key, it is
+    /// hashed under a fixed secret, so it does not depend on the cluster's.
     // spec: wire-102
     pub fn key(self) -> Key {
         let identity = CounterIdentity(*b"client network 1");
@@ -195,7 +199,10 @@ impl Prefixes {
         ipv6: 128,
     };
 
-    /// The prefixes of a `client_address`; `None` for any other derivation.
+    /// The prefixes of a `client_address`, the attribute that finds a client behind trusted
+    /// proxies; `None` for any other kind of attribute.
+    ///
+    /// `trusted_proxies` carries the IPv4 prefix, because the released variant cannot gain a field.
     pub fn of(derivation: &Derivation) -> Option<Prefixes> {
         match derivation {
             Derivation::ClientAddress {

@@ -8,7 +8,8 @@
 //!   repeated slashes. nginx takes it from the request line if `path` is `$uri`.
 //! - The normal form of a host is in lower case, without a port, brackets or a final dot.
 //!
-//! Keys, captures, `except_if`, `replaces` and `last` use only the attribute's own value, so that
+//! Counter keys, captures (attributes that extract a part of a value), `except_if`, and the
+//! `replaces` and `last` by which a rule removes others use only the attribute's own value, so that
 //! no spelling gains an exemption. A normal form allocates only if it differs from the original and
 //! exceeds 1,024 bytes.
 // defines: pol-23
@@ -130,13 +131,15 @@ pub fn path(target: &[u8]) -> Normal<'_> {
     Normal::Rewritten(path)
 }
 
-/// A request target's path, if it has nothing to decode or resolve.
+/// A request target's path, if it has nothing to decode or resolve. It gives up at any `%`, `//` or
+/// `/.`, and `path` then finds out whether the text really changes.
 fn unchanged_path(target: &[u8]) -> Option<&[u8]> {
     let mut previous = b'/';
     for (at, &byte) in target.strip_prefix(b"/")?.iter().enumerate() {
         // Every byte that matters below is at most `?` in ASCII, so letters skip the match.
         if byte <= b'?' {
             match (previous, byte) {
+                // `at` does not count the leading slash, so this ends just before the `?` or `#`.
                 (_, b'?' | b'#') => return Some(&target[..=at]),
                 (_, b'%') | (b'/', b'/' | b'.') => return None,
                 _ => {}
@@ -166,7 +169,8 @@ fn hex_byte(high: u8, low: u8) -> Option<u8> {
     u8::try_from(high * 16 + low).ok()
 }
 
-/// Resolves a final `.` or `..`, which leaves a directory.
+/// Resolves a final `.` or `..`, and keeps the slash before it: `/a/b/..` becomes `/a/`. A `..` at
+/// the root stays at the root.
 fn drop_dot_segment(path: &mut Buffer) {
     if path.ends_with(b"/.") {
         path.pop();

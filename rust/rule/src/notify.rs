@@ -2,8 +2,8 @@
 //!
 //! The option is a set of whole percentages from 1 to 100. Each is written with `%`, since a bare
 //! number could also mean hits. It needs a window, because only a window has a quota that is used
-//! up within a period. It changes no verdict, so it is in neither the counter identity nor the
-//! digest.
+//! up within a period. It changes no verdict, so it is in neither the identity of the rule's
+//! counters nor the digest by which members compare their settings.
 // defines: evt-1
 
 use std::fmt;
@@ -70,6 +70,8 @@ pub fn is_set(extensions: &Extensions) -> bool {
     extensions.notify.is_some()
 }
 
+/// Reads `80%`. The number is parsed as a float, so that `50.0%` is accepted and `99.5%` gets a
+/// precise error.
 fn parse_percent(word: &str) -> Result<u8, RuleError> {
     let number = word.strip_suffix('%').map(str::trim_end);
     let why = match number.map(str::parse::<f64>) {
@@ -88,7 +90,8 @@ fn parse_percent(word: &str) -> Result<u8, RuleError> {
     })
 }
 
-/// Refuses `notify` in a rule that has no periods.
+/// Refuses `notify` in a rule that has no periods: a concurrency limit, or a token bucket
+/// (`burst`).
 pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleError> {
     let first = if !is_set(extensions) {
         return Ok(());

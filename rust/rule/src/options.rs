@@ -30,6 +30,7 @@ const BAN_AFTER_MAX: u32 = 1_000_000;
 
 /// Gives a value of an option as YAML, or `None` if the rule has none.
 type Value = fn(&Rule, &Extensions) -> Option<String>;
+/// Validates an option's text, and stores the result.
 type Parse = fn(&mut Extensions, &str) -> Result<(), RuleError>;
 
 /// One option of a rule.
@@ -37,22 +38,27 @@ type Parse = fn(&mut Extensions, &str) -> Result<(), RuleError>;
 pub struct RuleOption {
     /// Its name.
     pub key: &'static str,
+    /// Where its text goes when it is read.
     pub(crate) input: Input,
     /// Whether an nginx directive accepts the option.
     in_directives: bool,
     value: Value,
-    /// The value that the option has if it is omitted.
+    /// The value that the option has if it is omitted, which can depend on the rest of the rule.
+    /// `value` gives the value that it has in fact.
     default: Value,
 }
 
 /// Where an option's text goes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Input {
+    /// Into this field of the spec, unchecked until the rule is built.
     Spec(fn(&mut RuleSpec) -> &mut Option<String>),
+    /// To a parser, which checks it at once and stores it in `Extensions`.
     Extension(Parse),
     /// The option stands for several settings of the spec.
     Shorthand(fn(&mut RuleSpec, &str) -> Result<(), RuleError>),
-    /// The option is not a plain scalar, and has its own reader.
+    /// The option has its own YAML reader, usually because it is a list or a mapping, so
+    /// `Draft::set` ignores it.
     Structured,
 }
 
@@ -77,6 +83,8 @@ pub static OPTIONS: &[RuleOption] = &[
     )
     .with_default(|_, _| yaml("all"))
     .yaml_only(),
+    // A window defaults to the period in which the rate is written, and a bucket to the whole
+    // window.
     spec("rate", |spec| &mut spec.rate, rate).with_default(default_rate),
     spec("window", |spec| &mut spec.window, window)
         .with_default(|rule, _| yaml(DurationText(rule.period_ns()))),
@@ -149,6 +157,8 @@ pub static OPTIONS: &[RuleOption] = &[
         |rule, _| yaml(rule.pace.members()?),
     ),
     structured("last", |rule, _| Some(rule.last.to_string())).with_default(FALSE),
+    // No default is listed, because a written 1% overrides the member's default and must be
+    // printed.
     spec("error_budget", |spec| &mut spec.error_budget, error_budget),
     extension("overdraft", set_overdraft, |_, ext| {
         Some(ext.overdraft.word().to_owned())
@@ -221,6 +231,7 @@ impl RuleOption {
         RuleOption { default, ..self }
     }
 
+    /// Keeps the option out of `directive_options`.
     const fn yaml_only(self) -> Self {
         RuleOption {
             in_directives: false,
@@ -261,8 +272,10 @@ impl Extensions {
         }
     }
 
-    /// [`Rule::describe`], followed by these options, except those at their default or with the
-    /// value `reference` or `tree`.
+    /// [`Rule::describe`], followed by these options, except those at their default.
+    ///
+    /// `overdraft: reference` and a bare `reference: tree` are left out too. They only say that the
+    /// rule was converted from an envoyproxy/ratelimit file.
     pub fn describe(&self, rule: &Rule) -> String {
         let mut line = rule.describe();
         if self.exact {
@@ -309,6 +322,8 @@ pub fn differences(
             all.push((option.key, print::summary(was), print::summary(is)));
         }
     }
+    // A limit beyond 32 bits is counted in units of several hits. The unit is no option, but a
+    // change of it restarts the counters, so it is reported.
     let old_unit = old_rule.unit();
     let new_unit = new_rule.unit();
     if old_unit != new_unit {
@@ -324,6 +339,7 @@ pub struct Draft {
     pub spec: RuleSpec,
     /// The options that `Rule` has no field for.
     pub extensions: Extensions,
+    /// The invalid values so far, which `build` reports together with its own errors.
     errors: Vec<RuleError>,
 }
 
@@ -364,6 +380,8 @@ impl Draft {
     /// Every error of the rule.
     pub fn build(&self) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
         let mut built = self.spec.build_all();
+        // Some notices are wrong for a rule from an envoyproxy/ratelimit file, where a star inside
+        // a value is a wildcard.
         if self.extensions.reference.is_some()
             && let Ok((_, notices)) = &mut built
         {
@@ -395,6 +413,7 @@ fn rate(rule: &Rule, _: &Extensions) -> Option<String> {
     yaml(rule.rate_text())
 }
 
+/// A rule that counts must have a rate. Any other rule gets a placeholder if it omits one.
 fn default_rate(rule: &Rule, _: &Extensions) -> Option<String> {
     if rule.mode.counts() {
         return None;
@@ -440,6 +459,8 @@ fn flag(rule: &Rule, key: &str) -> Option<String> {
 /// Stores `concurrency: N` as a rate of N hits in a window of a reserved length, so that the rule
 /// has an identity, tiers and statistics like any other. The settings of a rate come earlier in
 /// [`OPTIONS`], so any conflict with them is visible here.
+///
+/// An invalid N is stored as 1, so that the rule does not also report a missing rate.
 // spec: slt-1
 fn set_concurrency(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
     let slots = text.trim().parse().ok().filter(|slots: &u32| *slots > 0);
@@ -498,6 +519,7 @@ fn set_reserve(extensions: &mut Extensions, text: &str) -> Result<(), RuleError>
     Ok(())
 }
 
+/// Sets how long gabiond keeps a concurrency slot or a reservation that its caller never releases.
 fn set_expiry(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
     const RANGE_NS: std::ops::RangeInclusive<u64> = 100_000_000..=7 * 86_400_000_000_000;
     let ns = parse_duration_ns("expiry", text)?;
@@ -512,6 +534,7 @@ fn set_expiry(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> 
     Ok(())
 }
 
+/// Sets how many excess requests of a token bucket nginx serves before it delays the rest.
 fn set_delay(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
     let requests = text.parse().map_err(|_| RuleError::Malformed {
         setting: "delay",
@@ -559,6 +582,8 @@ fn set_overdraft(extensions: &mut Extensions, text: &str) -> Result<(), RuleErro
     Ok(())
 }
 
+/// Marks the rule as a node of an envoyproxy/ratelimit descriptor tree, with the settings of that
+/// service that native rules lack.
 fn set_reference(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
     extensions.reference = Some(text.parse()?);
     Ok(())

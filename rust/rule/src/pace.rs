@@ -8,12 +8,15 @@
 use crate::algorithm::Algorithm;
 use crate::error::RuleError;
 
-/// The smallest share of the limit that a strict rule may leave each member.
+/// The smallest share of the limit that a strict rule may leave each member. A share is the limit
+/// divided by the members and rounded down, so with small shares much of the limit would go unused.
 const HITS_PER_MEMBER_MIN: u64 = 4;
 /// The largest value of `members`.
 const MEMBERS_MAX: u32 = 65_535;
 
-/// The value of `pace` that sets [`crate::Extensions::exact`].
+/// The value of `pace` that sets [`crate::Extensions::exact`]. Each request then asks the one
+/// member that owns its key. The released `Pace` has no variant for that, so such a rule has
+/// `Fast`.
 pub(crate) const EXACT: &str = "exact";
 
 /// How the members share a limit.
@@ -32,7 +35,7 @@ pub enum Pace {
         members: u32,
         /// This member's *ordinal*, which is the number of its share, from 0. A member without an
         /// ordinal admits nothing. It is a setting of the member rather than the rule, so it is
-        /// neither printed nor in the digest. spec: pace-6
+        /// neither printed nor in the digest by which members compare their rules. spec: pace-6
         place: Option<u32>,
     },
 }
@@ -67,7 +70,8 @@ impl Pace {
     }
 }
 
-/// Combines `pace`, which must be absent or one of [`Pace::WORDS`], with `members`.
+/// Combines `pace`, which must be absent or one of [`Pace::WORDS`], with `members`. `members_text`
+/// is that option as written, for errors, and `members` is its parsed value.
 ///
 /// The default is `fast`. Only `strict` divides the limit into a fixed number of shares, so it
 /// requires `members` (1 to 65,535), and the other paces reject that option. [`check_pace`] checks
@@ -107,7 +111,10 @@ pub(crate) fn pace_of(
 /// Rejects settings that are incompatible with `paced` or `strict`.
 ///
 /// Both divide a window among the members, so they exclude `burst`. `strict` divides one limit, so
-/// it also excludes tiers, and needs at least [`HITS_PER_MEMBER_MIN`] hits for each member.
+/// it also excludes tiers, and needs at least [`HITS_PER_MEMBER_MIN`] hits for each member. *Tiers*
+/// are several limits, among which an attribute selects.
+///
+/// `algorithm` is `None` if the rule's limit is invalid, which is reported elsewhere.
 pub(crate) fn check_pace(
     pace: Pace,
     has_burst: bool,
