@@ -13,6 +13,10 @@
 //! One rule *covers* another if it matches every descriptor that the other does: `user=*` covers
 //! `user=admin`. An unlimited rule exempts the descriptors that it matches from the rules that
 //! cover that unlimited rule. A `match: path` rule hides later path rules that it covers.
+//!
+//! The rule table applies these rules to each request. This module gives it `Replacing` and
+//! `covers`, and has two checks that run when the rules are loaded. A *dry run* is a rule that
+//! counts and reports, but never denies.
 // defines: rule-21
 
 use std::collections::BTreeMap;
@@ -33,9 +37,9 @@ const IRREPLACEABLE: u32 = u32::MAX;
 /// Which limiters each rule replaces, with limiters numbered for fast lookup.
 #[derive(Debug, Default)]
 pub(crate) struct Replacing {
-    /// The limiter of each rule; empty when no rule replaces anything.
+    /// The number of each rule's limiter, by rule index. Empty if no rule replaces anything.
     limiters: Vec<u32>,
-    /// The limiters each rule replaces, sorted.
+    /// The numbers of the limiters that each rule replaces, sorted for a binary search.
     replaced: Vec<Box<[u32]>>,
 }
 
@@ -60,8 +64,9 @@ impl Replacing {
         let mut replacing = Self::default();
         for (rule, extensions) in rules.iter().zip(extensions) {
             let domain = rule.domain.as_str();
-            // An unlimited rule cannot be replaced, unless it stands in for an envoyproxy/ratelimit
-            // limit of zero in shadow or quota mode.
+            // An unlimited rule cannot be replaced. The exception is an envoyproxy/ratelimit limit
+            // of zero in shadow or quota mode. That is converted to an unlimited rule only because
+            // it must not deny, and is still a limit in that service.
             let is_zero = extensions.reference.is_some_and(|entry| entry.zero);
             let limiter = match numbers.get(&(domain, rule.limiter.as_str())) {
                 Some(&number) if rule.mode != Mode::Unlimited || is_zero => number,
@@ -110,6 +115,7 @@ pub(crate) fn unknown_replaced(rules: &[Rule]) -> Vec<(usize, RuleError)> {
             if numbers.contains_key(&(domain, name.as_str())) {
                 continue;
             }
+            // Each suggestion scans all limiters, so only the first few errors get one.
             let near = if errors.len() < MAX_SUGGESTED_LIMITERS {
                 let known = numbers.keys().filter(|(of, _)| *of == domain);
                 nearest(name, known.map(|(_, limiter)| *limiter))
@@ -149,6 +155,7 @@ pub(crate) fn covers(wide: &Rule, narrow: &Rule) -> bool {
     })
 }
 
+/// Whether `wide` matches every value that `narrow` does: `ad*` covers `adm*` and `admin`.
 fn covers_value(wide: &ValuePattern, narrow: &ValuePattern) -> bool {
     match (wide, narrow) {
         (ValuePattern::Any, _) => true,
@@ -175,6 +182,8 @@ pub(crate) fn never_match(rules: &[Rule]) -> Vec<(usize, usize)> {
         if !is_enabled_path(rule) {
             continue;
         }
+        // The rules that cover this one, itself included. There is one sorted list for each
+        // *signature*, which is a combination of exact, any and prefix patterns over these keys.
         let lists = paths.covering(rule);
         // These keys have too many combinations of patterns. Building the table will reject them,
         // so bound the time spent on them here.
@@ -184,6 +193,7 @@ pub(crate) fn never_match(rules: &[Rule]) -> Vec<(usize, usize)> {
             }
             lookups_left -= lists.len();
         }
+        // A list starts with its earliest rule, so this is the first covering rule of all.
         let Some(&first) = lists.filter_map(<[_]>::first).min() else {
             continue;
         };

@@ -9,6 +9,10 @@
 //! once: to 33 hits here. A request that a lookup does not list gets the lookup's highest weight,
 //! so that an unknown model is never undercharged. If a value is missing, the sum is only a lower
 //! bound; see [`Amount`].
+//!
+//! An *attribute* is a named value of a request. A *lookup* is an attribute that maps another
+//! attribute through a table, such as a model to its price. The table is written in the policy, or
+//! is a *list* that loads from a file or a URL. A rule's `Extensions` are its further options.
 // spec: prc-1
 
 mod read;
@@ -49,6 +53,7 @@ impl Kind {
     }
 }
 
+/// The prices that a rule's options set. At least one is present once they are stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Prices {
     estimate: Option<Price>,
@@ -100,8 +105,8 @@ impl Amount {
         }
     }
 
-    /// The hits to charge; `None` if the request pays its `estimate`, since only a lower bound is
-    /// known and that is not higher.
+    /// The hits to charge, given the `estimate` that was reserved. `None` if the request pays that
+    /// estimate, because only a lower bound is known and the bound does not exceed the estimate.
     pub fn over(self, estimate: u64) -> Option<u64> {
         match self {
             Amount::AtLeast(hits) if hits <= estimate => None,
@@ -138,6 +143,7 @@ impl Price {
         let kind = match (extensions.reserve, &rule.charge) {
             (true, _) => Kind::Estimate,
             (false, None) => Kind::Cost,
+            // `charge` defers the cost until the response, and nothing is reserved meanwhile.
             (false, Some(_)) => return None,
         };
         Some((kind, Price::of(extensions, kind)?))
@@ -211,6 +217,7 @@ pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleErro
     Ok(())
 }
 
+/// The table of the attribute `name`, as this rule sees it. `None` if that is not a lookup.
 fn lookup<'t>(table: &'t RuleTable, rule: RuleIdx, name: &str) -> Option<&'t LookupTable> {
     match &table.scope(table.rule(rule)?).named(name)?.derivation {
         Derivation::Lookup { values, .. } => Some(values),
@@ -252,6 +259,9 @@ pub fn of_request(
 }
 
 /// The part of a rule's cost that comes from the attributes which `counts` accepts.
+///
+/// nginx uses this to add the amounts that an earlier upstream of the same request has reported. A
+/// fixed cost has no terms, and gives 0.
 pub fn of_some_terms(
     table: &RuleTable,
     rule: RuleIdx,
@@ -264,6 +274,9 @@ pub fn of_some_terms(
 
 /// Adds up the terms that `counts` accepts, and passes each attribute that lacks a number to
 /// `invalid`. `None` unless the rule has such a price and it is a sum.
+///
+/// An unknown value adds nothing, and an unknown weight counts as 1. The `bindings` are the
+/// attributes' names resolved to references, in the order of `Price::names`.
 fn sum(
     table: &RuleTable,
     rule: RuleIdx,
@@ -290,6 +303,8 @@ fn sum(
         let units = match text.value() {
             Some(text) => cost::parse_scaled(text, weight::PLACES),
             None => {
+                // A value that comes from a lookup defaults to its highest. Any other stays
+                // unknown.
                 unlisted = Some(&term.attribute);
                 highest(table, rule, &term.attribute).map(|most| most.0.into())
             }

@@ -43,6 +43,8 @@ struct KeyRules {
 impl Program {
     /// `indices` are the enabled rules of the domain.
     fn new(indices: &[RuleIdx], rules: &[Rule], steps: &Steps) -> Program {
+        // A `Matching::Path` rule (`match: path`) needs its entries in order, and only the first
+        // such rule that matches applies. Every `Matching::All` rule that matches applies.
         let mut requests = Vec::new();
         let mut by_key = BTreeMap::<&[u8], Vec<RuleIdx>>::new();
         let mut has_paths = false;
@@ -52,6 +54,7 @@ impl Program {
                 (Matching::Request, _) => requests.push(index),
                 (Matching::Path, _) => has_paths = true,
                 (Matching::All, [part]) => by_key.entry(&part.key).or_default().push(index),
+                // A rule with several entries cannot match a descriptor that has one.
                 (Matching::All, _) => {}
             }
         }
@@ -77,8 +80,9 @@ impl Program {
         !self.requests.rules.is_empty()
     }
 
-    /// The rules that match a descriptor whose only entry has this key. `None` if that depends on
-    /// the value, so that [`RuleTable::for_each_match`] has to find them.
+    /// The rules that match a descriptor whose only entry has this key. `None` if the key has no
+    /// shortcut, because the matches depend on the value or no rule has the key alone.
+    /// [`RuleTable::for_each_match`] then has to find them.
     #[inline(always)]
     pub fn rules_of_key(&self, key: &[u8]) -> Option<&[RuleIdx]> {
         let found = match &*self.by_key {
@@ -90,6 +94,8 @@ impl Program {
     }
 }
 
+/// Whether a rule accepts any value and can be part of a shortcut. An unlimited rule cannot,
+/// because it exempts the descriptor from other rules.
 fn matches_every_value(rule: &Rule) -> bool {
     let mut shapes = rule.descriptors.iter().map(|part| Shape::of(&part.value));
     rule.mode != Mode::Unlimited && shapes.all(|(shape, _)| shape == Shape::Any)

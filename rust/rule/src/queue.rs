@@ -7,6 +7,10 @@
 //! A *slot* is one unit of a `concurrency` limit, and *quota* is room under a rate. For example, a
 //! rule for a vendor's API has one counter for all customers, and `fair_by: customer` keeps one
 //! busy customer from starving the others.
+//!
+//! A *member* is one instance in the cluster. A rule's `Extensions` are its further options. Its
+//! *tiers* give some keys other limits, and with `limit_from` an attribute of the request is the
+//! limit.
 
 use crate::attributes::value::Values;
 use crate::bindings::UNBOUND;
@@ -104,10 +108,13 @@ pub fn rank<'t>(
             if other.domain != rule.domain || Queue::of(options).is_none() {
                 continue;
             }
+            // If the other queue is keyed by this rule's tenant, the other is the client's own
+            // limit, and this rule is shared.
             let mut parts = other.descriptors.iter().enumerate();
             is_shared |= parts.any(|(position, part)| {
                 part.key == key || template(other_index, position) == Some(tenants)
             });
+            // Rates with the same key and the same tenants form one group, as described above.
             let are_rates = !rule.is_concurrency() && !other.is_concurrency();
             if are_rates
                 && fair_by(options) == Some(tenants)
@@ -132,9 +139,11 @@ fn least_daily(rule: &Rule) -> u64 {
         return 0;
     }
     let daily = |rate: Rate| match rule.algorithm.window_ns() {
+        // This window length marks a `concurrency` rule, whose hits are its slots.
         Some(IN_FLIGHT_NS) => u128::from(rate.hits),
         _ => u128::from(rate.hits).saturating_mul(DAY_NS * 1_000) / u128::from(rate.per_ns.max(1)),
     };
+    // Tiers of 0 and `unlimited` are left out.
     let tiers = rule.all_tiers().filter(|tier| tier.is_finite());
     let rates = tiers.map(|tier| tier.rate);
     let least = rates.map(daily).fold(daily(rule.rate), u128::min);
@@ -158,6 +167,7 @@ impl Tenant {
         if value.is_empty() {
             return Tenant::NONE;
         }
+        // The identity is a constant, so that a value is the same tenant under every rule.
         let key = hasher.key(&CounterIdentity([0; 16]), &[(b"tenant", value)], 0);
         Tenant::from_bits(key.a)
     }
@@ -173,6 +183,7 @@ impl Tenant {
             return Tenant::NONE;
         };
         let bindings = table.step(rule).and_then(|step| step.bindings.as_ref());
+        // A rule without resolved references (`bindings`) finds the attribute by its name.
         let attribute = bindings.map_or(UNBOUND, |bindings| bindings.fair_by);
         let value = values.value(name.as_bytes(), attribute).value();
         Tenant::of(hasher, value.unwrap_or_default())
@@ -201,7 +212,8 @@ pub fn is_for_rate(rule: &Rule, extensions: &Extensions) -> bool {
     Queue::of(extensions).is_some() && !rule.is_concurrency()
 }
 
-/// The wire name of a rule's counters, if its requests can wait in a queue.
+/// The number by which members name a rule's counters to each other, if the rule's requests can
+/// wait in a queue. Only an enforced rule makes requests wait.
 pub fn name(table: &RuleTable, rule: RuleIdx) -> Option<u64> {
     if table.rule(rule)?.mode != Mode::Enforce || Queue::of(table.extensions(rule)).is_none() {
         return None;
@@ -266,6 +278,8 @@ pub(crate) fn check_fair_by(
     let mut parts = rule.descriptors.iter();
     let why = match parts.find(|part| part.key == name.as_bytes()) {
         _ if name.contains('$') => "a policy names attributes, and not nginx's variables",
+        // An entry is usable only if it is `shared`, so that its values have one counter, and if
+        // its pattern matches more than one value.
         Some(part) if !part.shared || matches!(part.value, ValuePattern::Exact(_)) => {
             "fair_by is part of the rule's key, so each value has a limit and a queue of its own"
         }

@@ -141,12 +141,14 @@ impl Rate {
         let hits = count
             .hits()
             .ok_or_else(|| out_of_range("a rate has at most 18 digits"))?;
+        // The count is `digits / scale`. Multiplying the period by `scale` keeps the hits whole.
         let per_ns = u64::try_from(count.scale.saturating_mul(period_ns.into()))
             .map_err(|_| out_of_range("too many digits after the point for this unit"))?;
         Ok((Rate { hits, per_ns }, period_ns))
     }
 
-    /// Parses a rate, or a whole number of hits in `per_ns`. Either may be 0.
+    /// Parses the limit of a tier or a single request: a rate, or a whole number of hits in
+    /// `per_ns`. Either may be 0.
     pub(crate) fn parse_or_count(text: &str, per_ns: u64) -> Result<Rate, RuleError> {
         let (count, has_period) = match split_rate(text) {
             Some((count, _)) => (count, true),
@@ -154,6 +156,7 @@ impl Rate {
         };
         let whole = parse_count(count).filter(|count| count.scale == 1);
         match whole.and_then(Decimal::hits) {
+            // `0r/s` is handled here too, because the ordinary parser rejects a rate of zero.
             Some(hits) if hits == 0 || !has_period => Ok(Rate { hits, per_ns }),
             _ => text.parse(),
         }
@@ -164,6 +167,7 @@ impl Rate {
         if period_ns == self.unit_ns() {
             return self.to_string();
         }
+        // `per_ns` is the written period times a power of ten, which places the decimal point.
         let power = (self.per_ns / period_ns).checked_ilog10().unwrap_or(0);
         let digits = self.hits;
         format!("{}r/{}", Shifted { digits, power }, DurationText(period_ns))
@@ -323,6 +327,7 @@ pub(crate) fn parse_ppm(text: &str) -> Result<u32, RuleError> {
     if fraction.len() > decimals {
         return Err(malformed("it is finer than one part per million"));
     }
+    // The fraction in parts per million: the 25 of `0.25%` is 2 * 1,000 + 5 * 100.
     let part = fraction
         .bytes()
         .zip(1u32..)

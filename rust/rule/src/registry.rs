@@ -99,6 +99,7 @@ fn block<'d>(root: &'d Node, problems: &Problems) -> Option<(&'d Node, &'static 
         if let Some(block) = api.get("rate_limit") {
             return Some((block, "api.rate_limit"));
         }
+        // Other tables are ignored, so a misspelt name has to be looked for.
         let mut inner = api.as_map().unwrap_or_default().iter();
         let typo = inner.find(|entry| nearest(&entry.key, ["rate_limit"]).is_some());
         if let Some(typo) = typo {
@@ -110,6 +111,7 @@ fn block<'d>(root: &'d Node, problems: &Problems) -> Option<(&'d Node, &'static 
         .iter()
         .any(|entry| nearest(&entry.key, KEYS).is_some())
     {
+        // A misspelt key counts too, so that it is then reported as unknown, with a suggestion.
         return Some((root, ""));
     }
     let message = format!(
@@ -121,16 +123,19 @@ fn block<'d>(root: &'d Node, problems: &Problems) -> Option<(&'d Node, &'static 
     None
 }
 
-/// The block's settings.
+/// The block's settings. The rates and the burst are in the text form that a rule takes.
 struct Block {
     enabled: bool,
     global: String,
     per_ip: String,
     burst: String,
+    /// Whether the file sets `burst`. If not, an error about the burst is reported at the rate.
     burst_is_written: bool,
     place: Place,
 }
 
+/// Reads the block and expands it. Every key is checked before a failure returns, so that all
+/// errors are reported. `text` is the whole file.
 fn read(map: &mut MapReader<'_, '_>, text: &str, problems: &Problems) -> Option<Policy> {
     let plain_enabled = check_unquoted(map, text, "enabled", "true");
     let plain_global = check_unquoted(map, text, "global_rps", DEFAULT_GLOBAL_RPS);
@@ -263,9 +268,11 @@ fn attributes(trusted: Networks, block: &Block) -> Result<Attributes, RuleError>
     let client = Attribute {
         name: CLIENT.to_owned(),
         derivation: Derivation::ClientAddress {
+            // The attributes with the connection's address and the forwarded addresses.
             peer: "peer".to_owned(),
             forwarded: "forwarded".to_owned(),
             trusted_proxies: trusted,
+            // Each IPv6 address is a client of its own.
             ipv6_prefix: 128,
         },
         place: Some(block.place.clone()),

@@ -9,6 +9,11 @@
 //! descriptors, so the caller collects such rules in one [`Aside`], and `stands_aside` then says
 //! whether a rule is displaced.
 //!
+//! A *flag* is a switch that operators set at run time, and that turns rules on or off. Its value
+//! is a `Share`, the percentage of keys for which it is on. A rule's *tiers* give it other limits
+//! by the value of an attribute. A *lookup* is an attribute that comes from a table, which may have
+//! to load from a file or a URL first.
+//!
 //! Nothing here locks or counts hits, and only [`Aside`] can allocate.
 
 use std::cell::RefCell;
@@ -61,12 +66,16 @@ pub fn without_query(path: &[u8]) -> &[u8] {
 }
 
 /// The flags that a request has read, so that all its rules see the same value of each.
+///
+/// A value of `None` means that the flag has its default. This is the bare storage, and
+/// `FlagStates` pairs it with the function that reads a flag.
 // spec: pol-12
 #[derive(Debug, Default)]
 pub struct KnownFlags(ArrayVec<(FlagIdx, Option<Share>), MAX_FLAGS>);
 
 impl KnownFlags {
-    /// What a flag is set to. Only the first call for each flag calls `ask`.
+    /// What a flag is set to, or `None` for its default. Only the first call for each flag calls
+    /// `ask`.
     pub fn get(&mut self, index: FlagIdx, ask: impl FnOnce() -> Option<Share>) -> Option<Share> {
         if let Some((_, set)) = self.0.iter().find(|(flag, _)| *flag == index) {
             return *set;
@@ -221,7 +230,9 @@ impl Aside {
         }
     }
 
-    /// Records that a rule might apply, but for a lookup that has not loaded. spec: lkp-6
+    /// Records that a rule might apply, but cannot be evaluated until a lookup has loaded. The rule
+    /// still displaces stricter rules, so that they do not limit its requests in its place. spec:
+    /// lkp-6
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -253,6 +264,8 @@ impl Aside {
         rules.is_some_and(|(rule, other)| lists::may_spare(rule, other))
     }
 
+    /// Adds a rule to the lists that it belongs in. Callers skip this if no rule of the table has
+    /// `replaces` or `last` (`any_aside`).
     #[cold]
     fn take(&mut self, table: &RuleTable, index: RuleIdx) {
         let Some(rule) = table.rule(index) else {
@@ -375,6 +388,7 @@ impl RuleTable {
         if let Some(by) = self.replaced_by(aside, index) {
             return Some(Dropped::Replaced(by));
         }
+        // `may_displace` keeps a dry run from displacing an enforced rule.
         for &last in &aside.lasts {
             if last < index
                 && self.domain_of(last) == self.domain_of(index)

@@ -6,6 +6,11 @@
 //!
 //! A rule that requires an attribute to have an exact value or a prefix, in its descriptors or in a
 //! single `only_if` alternative, is indexed by that value. Other rules are always candidates.
+//!
+//! An *attribute* is a named value of a request, and an `AttributeRef` is its name resolved to an
+//! index. `only_if` is a list of alternatives, each of which holds if all its clauses do. A `Shape`
+//! says which part of a value is compared: all of it, a prefix of some length, or nothing. A `Step`
+//! is the compiled form of a rule, which has its references.
 // defines: pol-2
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +38,9 @@ pub enum Scan {
 /// The rules of one domain. Each is in `unindexed` or in exactly one lookup.
 #[derive(Debug)]
 pub(crate) struct DomainIndex {
+    /// All of them, in configuration order.
     pub(crate) rules: Vec<RuleIdx>,
+    /// The rules that require no particular value, and so are candidates for every request.
     unindexed: Vec<RuleIdx>,
     lookups: Vec<Lookup>,
 }
@@ -136,7 +143,9 @@ struct Lookup {
     name: Box<[u8]>,
     attribute: AttributeRef,
     shape: Shape,
+    /// All rules of this lookup, for a request whose attribute cannot be read.
     rules: Vec<RuleIdx>,
+    /// The rules that accept each value or prefix. A rule is listed under each that it accepts.
     by_value: BTreeMap<Box<[u8]>, Vec<RuleIdx>>,
 }
 
@@ -167,6 +176,7 @@ impl Lookup {
 
     /// An upper bound on the candidates for one request.
     fn max_matches(&self) -> usize {
+        // A path or a host is looked up twice, as it is and in its normal form.
         let has_normal_form = normal_form::Kind::of(&self.name).is_some();
         let forms = if has_normal_form { 2 } else { 1 };
         let longest = self.by_value.values().map(Vec::len).max().unwrap_or(0);
@@ -190,6 +200,7 @@ fn requirements<'r>(rule: &'r Rule, step: &Step) -> Vec<Requirement<'r>> {
     let keys = step.bindings.iter().flat_map(|bindings| &bindings.keys);
     for (entry, attribute) in rule.descriptors.iter().zip(keys) {
         let (shape, value) = Shape::of(&entry.value);
+        // A fallback stands in for an absent value, so an entry with one requires nothing.
         if shape != Shape::Any && entry.fallback.is_none() {
             found.push(Requirement {
                 attribute: *attribute,
@@ -200,6 +211,7 @@ fn requirements<'r>(rule: &'r Rule, step: &Step) -> Vec<Requirement<'r>> {
         }
     }
     if let [alternative] = &*rule.only_if {
+        // The compiled clauses, which are in the same order and hold the references.
         let all = step.only_if.alternatives().flatten();
         for (clause, bound) in alternative.clauses.iter().zip(all) {
             if let Some((shape, values)) = literals(&clause.test) {

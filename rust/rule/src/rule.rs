@@ -6,6 +6,9 @@
 //! its counters, so changing the identity restarts them. Its *digest* covers its settings, and the
 //! members of a cluster compare digests to detect differences.
 //!
+//! A *flag* is a switch that operators set at run time. A rule's *tiers* give it other limits by
+//! the value of an attribute, and with `limit_from` an attribute's value is itself the limit.
+//!
 //! A [`Rule`] made by [`crate::RuleSpec::build`] has been validated on its own; conflicts between
 //! rules are checked later. [`Rule::to_spec`] gives the settings that build it again. Parsing is in
 //! `rate`, `duration` and `spec`.
@@ -137,6 +140,7 @@ impl ValuePattern {
         let slashes = body.iter().rev().take_while(|b| **b == b'\\').count();
         let mut value = body[..body.len() - slashes].to_vec();
         value.extend(std::iter::repeat_n(b'\\', slashes / 2));
+        // Each pair of backslashes stands for one, and an odd one escapes the star.
         if slashes % 2 == 1 {
             value.push(b'*');
             ValuePattern::Exact(value)
@@ -269,11 +273,12 @@ pub struct Rule {
     /// neither identity nor digest.
     // defines: rule-32
     pub metric_values: Vec<String>,
-    /// How members share the limit.
+    /// How members share the limit: each admits up to all of it, or only a share.
     pub pace: Pace,
     /// A cap on the number of counters the rule may hold.
     pub cardinality: Option<u32>,
-    /// Error budget in parts per million of the limit.
+    /// The part of the limit, in parts per million, that members may hold back as unreplicated
+    /// hits. A smaller budget is more accurate, and needs more traffic between members.
     pub error_budget_ppm: u32,
     /// The flag that turns the rule on or off. Not part of the identity, because it does
     /// not change what is counted.
@@ -322,6 +327,7 @@ impl Rule {
             .filter(|limit| *limit > 0)
             .fold(self.algorithm.limit(), u32::min);
         if self.limit_from().is_some() {
+            // Such a limit comes with the request, and can be as low as 1.
             smallest.min(1)
         } else {
             smallest
@@ -369,7 +375,7 @@ impl Rule {
         self.to_string()
     }
 
-    /// [`Rule::full_limit`], saturated.
+    /// The limit in hits that [`Rule::full_limit`] gives, capped at `u32::MAX`.
     pub fn reported_limit(&self) -> u32 {
         u32::try_from(self.full_limit()).unwrap_or(u32::MAX)
     }
@@ -382,6 +388,7 @@ impl Rule {
         if !self.except_if.is_empty() {
             write!(f, " except_if({})", Shown(&self.except_if))?;
         }
+        // `limit_from` is stored with the tiers, but is shown on its own.
         if let Some(tiers) = self.listed_tiers() {
             write!(f, " tiers({}:", String::from_utf8_lossy(&tiers.by))?;
             for (value, rate) in &tiers.rates {

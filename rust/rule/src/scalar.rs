@@ -24,6 +24,7 @@ pub fn parse_bool(text: &str) -> Option<bool> {
 pub fn parse_size_bytes(text: &str) -> Option<u64> {
     let (number, unit) = Decimal::split(text.trim())?;
     let shift = match unit.to_ascii_lowercase().as_str() {
+        // A plain number of bytes must be whole.
         "" | "b" | "bytes" if number.scale == 1 => 0,
         "k" | "kb" | "ki" | "kib" => 10,
         "m" | "mb" | "mi" | "mib" => 20,
@@ -79,6 +80,7 @@ impl Decimal {
 /// The word closest to `text` by edit distance, if it is close enough to suggest a typo: one edit
 /// for each three characters of the word. Case is ignored, and `-` in `text` is read as `_`.
 pub fn nearest<'w>(text: &str, words: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
+    // This bounds the cost of the comparisons, which grows with the length.
     if text.len() > 64 {
         return None;
     }

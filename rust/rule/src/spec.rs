@@ -5,6 +5,10 @@
 //! through here, so they build the same rule. All errors of a rule are reported at once, and
 //! contradictory settings are rejected with a hint. The submodules validate the descriptors, the
 //! limit, and the options of request policies.
+//!
+//! A *notice* is a warning that does not reject the rule. A *limiter* is the name of a rule's
+//! counters. The *pace* says how the *members*, the instances of a cluster, share a limit. A rule's
+//! *tiers* give it other limits by the value of an attribute.
 
 use crate::condition::Alternative;
 use crate::control::Switch;
@@ -134,6 +138,7 @@ impl RuleSpec {
         check.compatibility(matching, &descriptors);
         check.log(matching, &descriptors);
         check.replaces();
+        // An invalid setting takes its default, so that the other settings are still checked.
         let mode = check.mode().unwrap_or_default();
         check.metric_values();
         let pace = check.pace().unwrap_or_default();
@@ -183,6 +188,7 @@ impl RuleSpec {
             log: self.log.clone(),
             place: self.place.clone(),
         };
+        // Warns about patterns that are valid, but probably do not match what was meant.
         check.notices.extend(crate::lookalikes::of_rule(&rule));
         Ok((rule, check.notices))
     }
@@ -280,6 +286,7 @@ impl Validator<'_> {
     fn mode(&mut self) -> Option<Mode> {
         let text = self.spec.mode.as_deref()?;
         if text == QUOTA {
+            // `quota` is a dry run that is also reported in the response. `Rule::quota` records it.
             return Some(Mode::DryRun);
         }
         let mode = MODES.into_iter().find(|mode| mode.word() == text);
@@ -348,6 +355,8 @@ impl Validator<'_> {
 
     fn pace(&mut self) -> Option<Pace> {
         let spec = self.spec;
+        // `exact` is moved to the rule's `Extensions` before this runs. It is listed here only as a
+        // suggestion for a typo.
         let words = ["fast", crate::pace::EXACT, "paced", "strict"];
         if let Some(text) = spec.pace.as_deref().filter(|t| !Pace::WORDS.contains(t)) {
             self.unknown_word("pace", text, &words, "fast, exact, paced, strict");
@@ -393,6 +402,7 @@ impl Validator<'_> {
     /// Parses an integer from 1 to 2^32 - 1.
     fn integer(&mut self, setting: &'static str, text: &str) -> Option<u32> {
         let hint = "a whole number";
+        // A scale of 1 means that there is no fraction, and nothing may follow the number.
         let Some((Decimal { digits, scale: 1 }, "")) = Decimal::split(text) else {
             let why = "it is not plain digits".to_owned();
             self.errors.push(RuleError::Malformed {

@@ -7,6 +7,10 @@
 //! A step is immutable, apart from `billed`, and lives in the rule table at its rule's index. The
 //! module `evaluate` runs it for each request. To *bind* an attribute is to resolve its name to an
 //! index, so that a request needs no search by name.
+//!
+//! An *attribute* is a named value of a request, and a rule's *descriptor* lists the attributes of
+//! its counter key. A *flag* is a switch that operators set at run time. *Tiers* select a limit by
+//! an attribute's value. A *lookup* is an attribute that comes from a table.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -39,7 +43,7 @@ pub(crate) struct Step {
     pub(crate) is_rare: bool,
     /// Whether it has `if_flag` or `unless_flag`.
     pub(crate) has_flag: bool,
-    /// Whether it has `charge`.
+    /// Whether it has `charge`, which defers the counting of a request until its response.
     pub(crate) has_charge: bool,
     /// Whether its key is a hash of its values as they are, with none shared or rewritten.
     pub(crate) hashes_values: bool,
@@ -49,8 +53,10 @@ pub(crate) struct Step {
     pub(crate) defers_limit: bool,
     /// The attribute whose presence marks an evaluation after the response.
     pub(crate) status: AttributeRef,
-    /// The attribute of its key, if there is only one and it has no pattern or fallback.
+    /// The attribute of its key, if there is only one and it has no pattern or fallback. Its value
+    /// can then be hashed directly.
     pub(crate) sole_key: Option<Operand>,
+    /// The rule applies only if `only_if` holds and `except_if` does not. Either may be empty.
     pub(crate) only_if: Condition,
     pub(crate) except_if: Condition,
     pub(crate) tiers: Option<Box<BoundTiers>>,
@@ -79,6 +85,7 @@ impl Step {
             is_rare: is_rare(rule, extensions),
             has_flag: rule.switch.is_some(),
             has_charge: rule.charge.is_some(),
+            // A rule from an envoyproxy/ratelimit file (`reference`) can rewrite its entries.
             hashes_values: shared == 0 && extensions.reference.is_none(),
             defers_limit: defers_limit(rule),
             status: UNBOUND,
@@ -123,10 +130,13 @@ pub(crate) struct Steps {
     pub(crate) all: Vec<Step>,
     /// The distinct flags that rules use, in order of first use.
     pub(crate) flags: Vec<Flag>,
+    /// The derived attributes, which the policy computes from others.
     pub(crate) attributes: BoundAttributes,
+    /// The names of the raw attributes, which the caller has to supply.
     pub(crate) sources: SourceNames,
     /// Whether any rule has `replaces` or `last`.
     pub(crate) any_displaces: bool,
+    /// Whether any rule has `cost` or `estimate`.
     pub(crate) any_prices: bool,
 }
 
@@ -155,6 +165,8 @@ impl Steps {
             step.flag = steps.flag_index(rule.switch.as_ref(), &mut known);
             step.charge_flag = steps.flag_index(rule.charge_switch(), &mut known);
             let is_request = rule.matching == Matching::Request && rule.mode != Mode::Disabled;
+            // A *plain* rule has no condition, flag or tier. If it matches whole descriptors, it
+            // reads no other attribute, and so needs no bindings.
             if is_request || !rule.is_plain() {
                 let scope = steps.attributes.attributes().scope(&rule.domain);
                 let bound = Bound::of(rule, extensions, scope, &mut steps.sources);
@@ -193,18 +205,23 @@ fn is_rare(rule: &Rule, extensions: &Extensions) -> bool {
         || extensions.overdraft != Overdraft::Off
         || extensions.delay.is_some()
         || extensions.ban_seconds.is_some()
+        // The one member that owns the key has to grant the quota.
         || extensions.asks_owner(rule)
         || Queue::of(extensions).is_some()
         || notify::is_set(extensions)
         || price::is_set(extensions)
+        // The rule holds slots or reservations, or counts in units of several hits. The name of its
+        // counters does not matter here, so it is 0.
         || !Meter::of(rule, extensions, 0).is_plain()
 }
 
+/// See `Step::defers_limit`. A *scaled* rule is a token bucket with tiers.
 fn defers_limit(rule: &Rule) -> bool {
     let mut tiers = rule.all_tiers();
     is_scaled(rule) || rule.limit_from().is_some() || tiers.any(|tier| !tier.is_finite())
 }
 
+/// See `Step::lists`. The search is skipped if no lookup of the policy has a file or a URL.
 fn lists_of(rule: &Rule, attributes: &Attributes) -> Box<[Arc<List>]> {
     if followed(attributes).next().is_none() {
         return Box::default();

@@ -10,6 +10,16 @@
 //! *name* of the rule's counters on the wire between members. Each rule also has a *digest* of its
 //! settings, which members compare. The `any_*` answers let a request skip the features that no
 //! rule uses.
+//!
+//! Other terms:
+//!
+//! - An *attribute* is a named value of a request. The caller supplies raw attributes, and the
+//!   policy computes *derived* ones from them.
+//! - A *flag* is a switch that operators set at run time.
+//! - A *signature* is one combination of exact, any and prefix patterns over a set of keys. An
+//!   `Index` needs one binary search for each signature.
+//! - A *reset generation*, or `era`, is a number in each counter key that an operator's reset
+//!   raises, so that counting starts again.
 
 use crate::attributes::value::Values;
 use crate::attributes::{Attributes, BoundAttributes, SourceNames};
@@ -42,6 +52,7 @@ pub use crate::matches::RuleIdx;
 #[derive(Debug)]
 pub struct RuleTable {
     rules: Vec<Rule>,
+    /// Each rule's options that are stored outside `Rule`.
     extensions: Vec<Extensions>,
     identities: Vec<CounterIdentity>,
     /// The identities hashed into keys. Equal to `identities`, except for token buckets after
@@ -56,8 +67,11 @@ pub struct RuleTable {
     paths: Index,
     /// Rules that match as in the reference service, `envoyproxy/ratelimit`.
     forest: Option<Forest>,
+    /// For each domain, the rules that its requests evaluate.
     pub(crate) programs: Programs,
+    /// The compiled form of each rule, with the names of its attributes resolved.
     steps: Steps,
+    /// Which rules each rule's `replaces` removes from a request.
     replacing: Replacing,
     any_unlimited: bool,
     any_exact: bool,
@@ -93,6 +107,7 @@ impl RuleTable {
             return Err(errors);
         }
         let groups = Index::new(&rules, |rule| rule.matching == Matching::All);
+        // A rule with the `reference` option is found through `forest` instead.
         let paths = Index::new(&rules, |rule| {
             rule.matching == Matching::Path && attributes.extensions(rule).reference.is_none()
         });
@@ -156,7 +171,8 @@ impl RuleTable {
         self
     }
 
-    /// A rule's meter, unless it only counts hits.
+    /// A rule's meter: the unit that it counts in, and whether its requests hold a slot or a
+    /// reservation. `None` if the rule only counts single hits.
     #[doc(hidden)]
     #[inline]
     pub fn meter(&self, rule: RuleIdx) -> Option<&Meter> {
@@ -228,13 +244,14 @@ impl RuleTable {
     /// [`RuleTable::with_replayed_buckets`].
     pub fn lineage(&self, rule: RuleIdx) -> Option<u64> {
         let stable = self.key_identities.get(usize::from(rule))?;
+        // Only the identities of token buckets are changed by `with_replayed_buckets`.
         if *stable == self.identities[usize::from(rule)] {
             return None;
         }
         Some(stable.short())
     }
 
-    /// Whether any rule has an [`RuleTable::exact_name`].
+    /// Whether any rule asks a key's owner for quota, and so has an [`RuleTable::exact_name`].
     #[inline]
     pub fn any_exact(&self) -> bool {
         self.any_exact
@@ -316,7 +333,9 @@ impl RuleTable {
         era: u32,
     ) -> Option<Key> {
         let identity = identities.get(usize::from(rule))?;
+        // A bit for each entry whose values all share one counter, and so are not hashed.
         let shared = self.step(rule).map_or(0, |step| step.shared);
+        // The reference search can match entries whose keys differ from the rule's.
         if self.forest.is_some() && self.extensions(rule).reference.is_some() {
             let key =
                 reference::counter_key(self.rule(rule)?, identity, entries, |identity, entries| {
@@ -412,7 +431,8 @@ impl RuleTable {
         let line = self.rule(index).and_then(|rule| rule.log.as_ref());
         let bindings = self.step(index).and_then(|step| step.bindings.as_ref());
         for (at, name) in line.iter().flat_map(|line| &line.fields).enumerate() {
-            // Rules that match whole descriptors have no bindings, and look attributes up by name.
+            // A field without a resolved reference is looked up by name, as in a plain rule that
+            // matches whole descriptors.
             let found = bindings.and_then(|bindings| bindings.log.get(at));
             let attribute = found.copied().unwrap_or(UNBOUND);
             if let Some(value) = values.value(name.as_bytes(), attribute).value() {
@@ -515,6 +535,7 @@ impl RuleTable {
         mut visit: impl FnMut(RuleIdx),
     ) -> MatchReport {
         let mut report = MatchReport::default();
+        // `match: all` ignores the order of the entries, so its index takes them sorted by key.
         let Some(sorted) = Sorted::new(entries) else {
             report.too_many_entries = true;
             return report;
@@ -531,6 +552,7 @@ impl RuleTable {
                 .chain([path.as_slice()])
         };
         let any_exempts = self.any_unlimited && self.exempting(lists(), &is_on).next().is_some();
+        // `merge` visits the rules of all lists in ascending order, which is configuration order.
         report.matched = merge(lists, |index| {
             if any_exempts && self.is_exempt_from(index, self.exempting(lists(), &is_on)) {
                 report.shielded += 1;
@@ -560,6 +582,8 @@ impl RuleTable {
         index: RuleIdx,
         mut unlimited: impl Iterator<Item = &'a Rule>,
     ) -> bool {
+        // An unlimited `user=admin` exempts from `user=*`, which *covers* it by matching all that
+        // it does. Unlimited rules do not remove each other.
         let wide = &self.rules[usize::from(index)];
         wide.mode != Mode::Unlimited && unlimited.any(|narrow| covers(wide, narrow))
     }

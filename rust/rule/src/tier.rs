@@ -125,6 +125,7 @@ impl Tiers {
 /// The limits of a rule's tiers, in the form in which requests read them.
 #[derive(Debug)]
 pub(crate) struct BoundTiers {
+    /// The attribute whose value selects the tier.
     pub(crate) by: Operand,
     /// The limit of the rule itself.
     pub(crate) default: u32,
@@ -159,6 +160,7 @@ impl BoundTiers {
         tier.map_or(self.default, |tier| tier.limit)
     }
 
+    /// The highest limit among the tiers and the rule itself.
     pub(crate) fn highest(&self) -> u32 {
         let limits = self.limits.iter().map(|tier| tier.limit);
         limits.fold(self.default, u32::max)

@@ -5,6 +5,9 @@
 //! from attributes to weights. A weight is a number or the name of a lookup. For example,
 //! `{input_tokens: 3, output_tokens: 15}` charges 3 hits for each input token and 15 for each
 //! output token.
+//!
+//! An *attribute* is a named value of a request. A *lookup* is an attribute that maps another
+//! attribute through a table, such as a model to its price.
 
 use super::{Factor, Kind, Price, Prices, Term, Weight, all};
 use crate::attributes::{Attributes, Derivation};
@@ -43,10 +46,13 @@ fn parse_term(attribute: &str, weight: &str) -> Result<Term, String> {
     Ok(Term { attribute, factor })
 }
 
+/// Parses any of the three forms of a price. The name of an attribute is a sum of one term with the
+/// weight 1.
 fn parse(node: &Node) -> Result<Price, String> {
     if let Some(text) = node.as_text().map(str::trim) {
         return Ok(match text.replace('_', "").parse() {
             Ok(hits) => Price::Fixed(hits),
+            // These words would otherwise pass as the name of an attribute.
             Err(_) if ["true", "false"].contains(&text) => return Err(FORMS.to_owned()),
             Err(_) => Price::Sum(vec![parse_term(text, "1")?]),
         });
@@ -58,6 +64,7 @@ fn parse(node: &Node) -> Result<Price, String> {
             entry.value.as_text().unwrap_or_default(),
         )?);
     }
+    // The order in which the terms are written does not make two prices differ.
     terms.sort_by(|one, other| one.attribute.cmp(&other.attribute));
     match terms.len() {
         0 => Err(FORMS.to_owned()),
@@ -84,6 +91,7 @@ pub(crate) fn read(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) {
         cost: read_one(map, Kind::Cost),
     };
     if prices.estimate.is_some() && !extensions.reserve {
+        // `reserve` is off although it is written, so the rule says `reserve: false`.
         if map.has("reserve") {
             map.problem(
                 "estimate",
@@ -111,6 +119,7 @@ fn check_lookup(name: &str, attributes: &Attributes) -> Result<(), String> {
             "the weight {name} is not a lookup of this file; {advice}"
         ));
     };
+    // Only the entries in the policy are known here. Those of a file or a URL load later.
     match values
         .pairs()
         .find(|(_, text)| Weight::parse(text.as_bytes()).is_none())

@@ -28,19 +28,21 @@ pub struct Entry {
     pub zero: bool,
     /// Its limit has a name, which is the rule's limiter.
     pub named: bool,
-    /// `shadow_mode`.
+    /// `shadow_mode`: the limit counts and reports, but never denies.
     pub shadow: bool,
-    /// `quota_mode`.
+    /// `quota_mode`: the limit denies only once all quotas of a request are used.
     pub quota: bool,
     /// The service-wide `SHADOW_MODE` environment variable.
     pub global_shadow: bool,
     /// The service-wide `QUOTA_MODE` environment variable.
     pub global_quota: bool,
-    /// `detailed_metric`.
+    /// `detailed_metric`: the limit's metrics include the values of all levels.
     pub detailed: bool,
-    /// One bit for each level of the path that has `value_to_metric`.
+    /// One bit for each level that has `value_to_metric`, which puts the level's value in the
+    /// metrics. The root is the lowest bit.
     pub measured: u32,
-    /// One bit for each level whose value is `*`, as opposed to absent.
+    /// One bit for each level whose value is `*`, as opposed to absent. The native rule has the
+    /// same pattern for both, but their composite keys differ: `user_*` and `user`.
     pub stars: u32,
 }
 
@@ -79,6 +81,7 @@ impl Entry {
         match word.split_once('=') {
             Some(("measured", level)) => self.measured |= parse_level(level)?,
             Some(("star", level)) => self.stars |= parse_level(level)?,
+            // This word sets nothing. It gives an entry without any flag a text.
             _ if word == "tree" => {}
             _ => {
                 let (_, flag) = self.flags().into_iter().find(|(name, _)| *name == word)?;
@@ -120,6 +123,7 @@ impl FromStr for Entry {
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("tree")?;
+        // `flags` also serves parsing, so it needs a mutable entry.
         let mut copy = *self;
         for (word, is_set) in copy.flags() {
             if *is_set {

@@ -8,6 +8,10 @@
 //! Only the first path rule that matches applies, so rules are ordered as the service tries them: a
 //! level's exact values, its wildcards as written, then the key alone, each followed by everything
 //! below it.
+//!
+//! A descriptor's *composite key* is the service's name for it, such as `plan_free`, and its *path*
+//! joins the composite keys from the root with dots. A *limiter* is the name of a rule's counters.
+//! A *notice* is a message for the operator that does not reject the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,6 +79,7 @@ pub(super) fn domain(
     collect(&domain.branches, &mut Vec::new(), &mut items);
     let names = Names::new(&items);
     let needed = needed(&items);
+    // Limit names are reserved first, so that a generated name never takes one of them.
     let mut taken = names.singles.iter().map(|s| (*s).to_owned()).collect();
     let mut built = Vec::new();
     // `None` stands for the placeholder of a domain without descriptors.
@@ -160,6 +165,7 @@ fn extensions(item: Option<&Item<'_>>, options: Options) -> Extensions {
         }
     }
     Extensions {
+        // The service records a cost even if it crosses the limit.
         overdraft: Overdraft::Reference,
         metadata: item.and_then(|item| item.branch().metadata.clone()),
         reference: Some(entry),
@@ -172,6 +178,8 @@ fn bounded(path: String) -> String {
     if path.len() <= MAX_NAME_BYTES {
         return path;
     }
+    // A character has up to 4 bytes, so a fifth as many characters leaves room for the hash, which
+    // `limiter_name` computes.
     let start: String = path.chars().take(MAX_NAME_BYTES / 5).collect();
     format!("{start}~{:016x}", limiter_name("", &path))
 }
@@ -179,6 +187,7 @@ fn bounded(path: String) -> String {
 /// Appends the descriptors of a level and all below it, in the order in which they are tried.
 fn collect<'b>(level: &'b [Branch], chain: &mut Vec<&'b Branch>, items: &mut Vec<Item<'b>>) {
     let mut sorted: Vec<&Branch> = level.iter().collect();
+    // The sort is stable, so wildcards stay in the order in which they were written.
     sorted.sort_by_key(|branch| branch.priority());
     for branch in sorted {
         chain.push(branch);
@@ -272,6 +281,7 @@ fn spec(
     let shadow = branch.shadow || options.shadow_mode;
     let quota = branch.quota || options.quota_mode;
     let mode = match rate {
+        // The descriptor has no `rate_limit`, or has `unlimited: true`.
         None => Some("unlimited"),
         // A limit of 0 that must not deny needs no counter, because `Entry::zero` marks it as
         // always exceeded.
@@ -327,6 +337,7 @@ fn metric_values(item: &Item<'_>) -> Vec<String> {
     keys
 }
 
+/// The descriptor entry for one level. An absent value and `*` both match any value.
 fn entry(branch: &Branch) -> DescriptorSpec {
     let pattern = match &branch.value {
         BranchValue::Exact(value) => Some(ValuePattern::Exact(value.clone().into_bytes())),

@@ -50,6 +50,7 @@ pub(crate) fn parse(text: &str) -> Result<String, RuleError> {
     }
 }
 
+/// Parses a YAML 1.1 boolean, ignoring case.
 pub(super) fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "y" => Some(true),

@@ -21,6 +21,9 @@
 //! A set of files is accepted or rejected as a whole. Every setting but the unused top-level `name`
 //! is honoured, rejected with its position, or mentioned in a notice. `docs/reference/ratelimit.md`
 //! lists the differences.
+//!
+//! A *notice* is a message for the operator that does not reject the files. A *limiter* is the name
+//! of a rule's counters, by which `replaces` refers to the rule.
 // defines: rule-24
 
 use std::collections::BTreeMap;
@@ -64,6 +67,7 @@ pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<Policy
             Err(found) => errors.extend(found),
         }
     }
+    // Duplicates are sought only now, since merged files can repeat each other's descriptors.
     for domain in &domains {
         tree::find_duplicates(domain, &mut errors);
     }
@@ -77,6 +81,7 @@ pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<Policy
     for domain in &domains {
         flatten::domain(domain, options, &mut policy, &mut errors);
     }
+    // A conflict that names no position of its own is reported at the first file.
     let first_file = files.first().map_or("", |file| file.name.as_str());
     for error in check_conflicts(&policy.rules) {
         errors.push(PolicyError {
@@ -101,6 +106,8 @@ pub fn use_calendar_months(policy: &mut Policy) {
         let old = rule.algorithm;
         if old.window_ns() == Some(OverrideUnit::Month.window_ns()) {
             let sliding = old.sliding().unwrap_or_default();
+            // `CALENDAR_MONTH_NS` is a marker, not a length. It is the bucket too, since a calendar
+            // month is always a fixed window.
             rule.algorithm =
                 Algorithm::window(old.limit(), CALENDAR_MONTH_NS, CALENDAR_MONTH_NS, sliding);
         }

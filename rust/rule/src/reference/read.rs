@@ -55,7 +55,9 @@ const IN_LIMIT: &[&str] = &["unit", "requests_per_unit", "unlimited", "name", "r
 
 /// The state for reading one file.
 struct FileReader<'p, 'n> {
+    /// Collects the errors. Reading continues after one, so that all are reported together.
     problems: &'p Problems,
+    /// The positions of quoted scalars, which stay strings in `metadata`.
     quoted: &'p BTreeSet<Pos>,
     notices: &'n mut Vec<Notice>,
 }
@@ -126,6 +128,7 @@ impl FileReader<'_, '_> {
             None => BranchValue::Exact(value.to_owned()),
         };
         let limit = self.limit(&mut map, &key);
+        // With this flag all values that match a wildcard share one counter.
         let shared = flag(&mut map, "share_threshold");
         if shared && !is_wildcard {
             map.problem(
@@ -134,11 +137,14 @@ impl FileReader<'_, '_> {
                  or remove this key",
             );
         }
+        // A shadow limit never denies, and a quota denies only once all quotas of a request are
+        // used. The other two flags choose the values that appear in metrics.
         let shadow = flag(&mut map, "shadow_mode");
         let quota = flag(&mut map, "quota_mode");
         let detailed = flag(&mut map, "detailed_metric");
         let measured = flag(&mut map, "value_to_metric");
         let branches = self.branches(&mut map);
+        // `map.map` checks that it is a mapping. Its keys are free, so the node is converted whole.
         let metadata = map.map("metadata").and(node.get("metadata"));
         let metadata = metadata.map(|node| metadata::to_json(node, self.quoted));
         self.misplaced(&mut map, node, &key, BESIDE_KEY);
@@ -168,6 +174,7 @@ impl FileReader<'_, '_> {
         })
     }
 
+    /// Reads the `rate_limit` of the descriptor with this `key`. An unlimited one has no rate.
     fn limit(&mut self, map: &mut MapReader<'_, '_>, key: &str) -> Option<Limit> {
         let node = map.node("rate_limit")?;
         let mut map = map.map("rate_limit")?;
@@ -178,6 +185,7 @@ impl FileReader<'_, '_> {
         let replaces = replaces(&mut map, self.problems, name);
         self.misplaced(&mut map, node, key, IN_LIMIT);
         let rate = if unlimited {
+            // Only a valid unit is a conflict. Any other text is ignored here.
             if unit.is_some_and(|unit| {
                 UNITS
                     .iter()
@@ -279,12 +287,14 @@ fn flag(map: &mut MapReader<'_, '_>, key: &'static str) -> bool {
     value.unwrap_or(false)
 }
 
+/// The native suffix of the unit `text`. Reports a unit that is missing or unknown.
 fn unit_of(
     map: &mut MapReader<'_, '_>,
     problems: &Problems,
     text: Option<&str>,
 ) -> Option<&'static str> {
     let Some(text) = text else {
+        // A `unit` that is present but not text has been reported already.
         if map.node("unit").is_none() {
             map.problem("unit", "this key is required, such as unit: second");
         }
@@ -301,6 +311,7 @@ fn unit_of(
     found.map(|(_, letters)| *letters)
 }
 
+/// Reads the names of the limits that are skipped for a request that this limit matches.
 fn replaces(
     map: &mut MapReader<'_, '_>,
     problems: &Problems,

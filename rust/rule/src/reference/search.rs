@@ -26,18 +26,21 @@ pub(crate) struct Forest {
 
 #[derive(Debug, Default)]
 struct Node {
+    /// The rule for a descriptor that ends here. `None` if the node only leads to others.
     rule: Option<RuleIdx>,
-    /// Sorted by length, then by name.
+    /// The name and node number of every child, wildcards included. Sorted by length and then by
+    /// name, so that most comparisons need only the lengths.
     children: Vec<(Box<[u8]>, usize)>,
     /// Grouped by the length of the prefix; each group is sorted by prefix, then as written.
     wildcards: BTreeMap<usize, Vec<Wildcard>>,
 }
 
+/// A child whose name has a star. The order of the fields is the sort order within a group.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Wildcard {
     /// The text before the first star.
     prefix: Box<[u8]>,
-    /// Nodes are numbered in the order written.
+    /// The child. Nodes are numbered in the order written, so the lowest number wins.
     node: usize,
     /// The text after the first star.
     rest: Box<[u8]>,
@@ -132,6 +135,7 @@ impl Forest {
     /// Indexes the enabled rules that have the `reference` option; `None` if there are none.
     pub(crate) fn new(rules: &[Rule], extensions: &[Extensions]) -> Option<Self> {
         let mut nodes = vec![Node::default()];
+        // The number of each node so far, by its parent and its name.
         let mut known = BTreeMap::new();
         for ((rule, extensions), index) in rules.iter().zip(extensions).zip(0..=RuleIdx::MAX) {
             let Some(entry) = extensions.reference else {
@@ -140,6 +144,8 @@ impl Forest {
             if rule.mode == Mode::Disabled {
                 continue;
             }
+            // Descend by the domain and then by each level's name, adding the nodes that are
+            // missing.
             let mut current = 0;
             for name in std::iter::once(rule.domain.clone().into_bytes()).chain(entry.path(rule)) {
                 current = *known
@@ -151,6 +157,7 @@ impl Forest {
                         child
                     });
             }
+            // If two rules have the same path, the first wins.
             nodes[current].rule.get_or_insert(index);
         }
         for node in &mut nodes {
@@ -182,6 +189,9 @@ impl Forest {
 
 /// The counter key of entries that led to `rule`. Their keys can differ from the rule's, because
 /// the search joins keys and values: the entry `a=b_c` finds the descriptor `a_b=c`.
+///
+/// `identity` is the hash of what the rule counts, and the function `key` hashes an identity and
+/// the values of entries into a counter key.
 #[inline(never)]
 pub(crate) fn counter_key<'e>(
     rule: &'e Rule,
@@ -205,6 +215,7 @@ pub(crate) fn counter_key<'e>(
             _ => {
                 // Keys are normally covered by the identity. This key is not the rule's, so it is
                 // mixed into the identity to give it counters of its own.
+                // A counter key has 12 bytes, which replace the first 12 of the identity's 16.
                 let mixed = KeyHasher::new([0; 16]).key(&identity, &[(b"", key)], 0);
                 identity.0[..12].copy_from_slice(&mixed.to_bytes());
             }

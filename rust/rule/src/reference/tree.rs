@@ -53,10 +53,11 @@ pub(super) struct Branch {
     pub(super) path: String,
 }
 
-/// A descriptor's `value`. The variants are in the order in which a level's branches are tried.
+/// A descriptor's `value`, classified by its last character. `Priority` gives the order in which
+/// branches are tried.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BranchValue {
-    /// A text that does not end in a star.
+    /// A text that does not end in a star. A star elsewhere in it is still a wildcard.
     Exact(String),
     /// This text, followed by a star.
     Wildcard(String),
@@ -77,7 +78,9 @@ pub(super) enum Priority {
 pub(super) struct Limit {
     /// Requests per unit, and the unit's native suffix. `None` is unlimited.
     pub(super) rate: Option<(u32, &'static str)>,
+    /// The name by which other limits can replace this one.
     pub(super) name: Option<String>,
+    /// The names of the limits that are skipped for a request that this limit matches.
     pub(super) replaces: Vec<String>,
 }
 
@@ -91,6 +94,8 @@ impl Branch {
         }
     }
 
+    /// How the branch matches. The service looks for a star anywhere in the composite key, so a
+    /// star in the key or inside the value makes a wildcard too.
     pub(super) fn priority(&self) -> Priority {
         match &self.value {
             _ if self.key.contains('*') => Priority::Wildcard,
@@ -102,6 +107,8 @@ impl Branch {
 }
 
 /// Adds one file's domain. A repeated domain is merged if the options allow it, or else an error.
+///
+/// `positions` has the index in `domains` of each name.
 pub(super) fn add(
     domains: &mut Vec<Domain>,
     positions: &mut BTreeMap<String, usize>,

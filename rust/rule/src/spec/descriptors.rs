@@ -67,9 +67,13 @@ impl Validator<'_> {
             });
         }
         match &pattern.value {
+            // With `match: request` an empty value is an error instead, which is reported
+            // elsewhere.
             ValuePattern::Exact(exact) if exact.is_empty() && matching != Matching::Request => {
                 self.notice(NoticeKind::EmptyValue { key });
             }
+            // Only a trailing star is a wildcard, so a star before the last byte is matched
+            // literally.
             ValuePattern::Exact(inner) | ValuePattern::Prefix(inner)
                 if inner
                     .split_last()
@@ -114,6 +118,7 @@ impl Validator<'_> {
             });
         }
         let mut known = given.known.clone();
+        // Requests find their value by a binary search.
         known.sort();
         known.dedup();
         Fallback {

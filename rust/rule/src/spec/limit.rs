@@ -3,6 +3,10 @@
 //! A rule with `burst` is a token bucket. Any other rule counts hits in a *window*, which is
 //! divided into *buckets* of time that expire one by one. The window `calendar_month` follows the
 //! months of UTC instead of having one length.
+//!
+//! The methods record errors in the `Validator`, and return `None` if they cannot continue. A
+//! *notice* is a warning that does not reject the rule. `CALENDAR_MONTH_NS` and `IN_FLIGHT_NS` are
+//! not real lengths: they mark a calendar month and a `concurrency` rule.
 
 use super::Validator;
 use crate::duration::{DurationText, parse_duration_ns, shorten};
@@ -114,6 +118,7 @@ impl Validator<'_> {
         let window = self.duration("window", spec.window.as_deref());
         let bucket = self.duration("bucket", spec.bucket.as_deref());
         let (rate, period_ns) = rate?;
+        // `duration` gives `None` for an invalid length too, which must not get the default.
         if self.errors.len() > before {
             return None;
         }
@@ -134,8 +139,10 @@ impl Validator<'_> {
             return None;
         }
         self.keep(check_calendar(window_ns, bucket_ns, sliding))?;
-        // All tiers share the rule's counters, so the largest limit chooses their unit. An entry
-        // with an empty value holds `limit_from`, and not a rate.
+        // Counters have 32 bits, so a larger limit is counted in a *unit* of several hits. All
+        // tiers (the rule's other limits, selected by an attribute) share its counters, so the
+        // largest limit chooses the unit. An entry with an empty value holds `limit_from`, and not
+        // a rate. An invalid rate is skipped, since the check of the tiers reports it.
         let tier_rates = spec
             .tiers
             .iter()

@@ -1,6 +1,18 @@
 //! Validates a rule's conditions, tiers, log fields and deferred charges.
 //!
-//! It enforces their size limits, and rejects references to attributes that the rule can never see.
+//! This is one part of building a rule. It enforces the size limits of these options, and rejects
+//! references to attributes that the rule can never see. Errors are collected in the `Validator`.
+//!
+//! An *attribute* is a named value of a request. A rule with `match: request` can read any
+//! attribute, whereas other rules see only the keys of their *descriptor* (`parts` below). The
+//! options are:
+//!
+//! - The conditions `only_if` and `except_if`. Each is a list of *alternatives*, and an alternative
+//!   holds if all its *clauses* do.
+//! - `tiers`, which selects a limit by the value of the attribute `by`, and `limit_from`, which
+//!   names an attribute whose value is itself the limit.
+//! - `charge`, which defers the counting of a request until its response.
+//! - `switch`, a flag that turns the rule on, possibly only for some values of an attribute.
 
 use std::collections::BTreeSet;
 
@@ -30,6 +42,7 @@ impl TiersSpec {
         Self::written(tiers, false)
     }
 
+    /// As `of`, but the limits of a `concurrency` rule are written as plain numbers.
     pub(super) fn written(tiers: &Tiers, is_concurrency: bool) -> Self {
         let mut rates: Vec<_> = tiers
             .all()
@@ -100,7 +113,8 @@ impl Validator<'_> {
         }
         if let Some(tiers) = &spec.tiers {
             let from = tiers.limit_from();
-            // A missing `by` has its own error.
+            // A missing `by` has its own error, and a `by` that is also `limit_from` is checked
+            // only once.
             if !tiers.by.is_empty() && from.as_ref() != Some(&tiers.by) {
                 self.check_visible("tiers", [&*tiers.by], matching, parts);
             }
@@ -227,6 +241,8 @@ impl Validator<'_> {
     pub(super) fn tiers(&mut self, own: Option<(Rate, Algorithm)>) -> Option<Tiers> {
         let given = self.spec.tiers.as_ref()?;
         let setting = "tiers";
+        // What converts a tier's rate to a limit. It is `None` if the rule's own rate is invalid.
+        // `has_shares` only caps the limits that come from `limit_from`, so it is unused here.
         let basis = own.map(|(rate, algorithm)| Basis {
             rate,
             period_ns: self.period_ns,
@@ -234,7 +250,9 @@ impl Validator<'_> {
             unit: self.unit,
             has_shares: false,
         });
-        // A token bucket with tiers counts in parts, which must be able to express its own rate.
+        // A token bucket with tiers counts in *parts*, fixed fractions of a full bucket, and a hit
+        // takes fewer parts under a higher rate. The rule's own rate must be expressible in parts
+        // too.
         if let Some(basis) = basis.filter(|basis| basis.algorithm.burst().is_some()) {
             self.keep(basis.limit(basis.rate));
         }
@@ -271,6 +289,8 @@ impl Validator<'_> {
     }
 }
 
+/// Builds one tier from its text. Its limit is in the units of the rule's window, or is the burst
+/// of a token bucket.
 fn tier(basis: &Basis, value: &[u8], text: &str) -> Result<Tier, RuleError> {
     let rate = basis.parse(text)?;
     let limit = match basis.limit(rate)? {
