@@ -39,6 +39,7 @@ impl Target {
     /// written, so the text is normalised only if it must be.
     pub fn new(url: Url, written: &str) -> Result<Target, String> {
         let uri = match written.parse::<Uri>() {
+            // The text is used as written if it is absolute, and has the URL's scheme and host.
             Ok(uri) if uri.scheme_str() == Some(url.scheme()) && uri.host() == url.host_str() => {
                 uri
             }
@@ -84,6 +85,7 @@ fn read_bearer(path: &Path) -> Result<HeaderValue, String> {
     let bytes = files::read(path, files::SECRET_BYTES).map_err(|error| error.to_string())?;
     let mut lines = bytes.trim_ascii().split(|byte| *byte == b'\n');
     let token = lines.next().unwrap_or_default().trim_ascii();
+    // The file may hold the token alone, or the whole value of the header.
     let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
     let mut value = match HeaderValue::from_bytes(&[b"Bearer ", token].concat()) {
         Ok(value) if !token.is_empty() => value,
@@ -112,7 +114,8 @@ pub fn text(response: &Response<Incoming>, name: HeaderName) -> Option<&str> {
     std::str::from_utf8(response.headers().get(name)?.as_bytes()).ok()
 }
 
-/// An I/O error skips the error that it wraps when it is asked for its source.
+/// The next cause of an error. The `source` of an `io::Error` skips the error that it wraps, so
+/// that case is unwrapped here.
 fn cause<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
     match error
         .downcast_ref::<io::Error>()

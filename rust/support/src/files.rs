@@ -65,6 +65,8 @@ pub fn text(path: &str, max_bytes: u64) -> Result<String, String> {
 ///
 /// # Errors
 /// The file cannot be read or is malformed.
+///
+/// Gossip is the traffic between the members of a cluster.
 pub fn key_ring(path: &str) -> Result<KeyRing, String> {
     KeyRing::parse(&text(path, SECRET_BYTES)?).map_err(|error| error.to_string())
 }
@@ -76,6 +78,7 @@ pub fn key_ring(path: &str) -> Result<KeyRing, String> {
 pub fn key_secret(path: &str) -> Result<[u8; 16], String> {
     let text = text(path, SECRET_BYTES)?;
     let digits = text.trim();
+    // `from_str_radix` alone would also accept fewer digits, and a leading `+`.
     let is_hex = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
     match u128::from_str_radix(digits, 16) {
         Ok(secret) if is_hex => Ok(secret.to_be_bytes()),

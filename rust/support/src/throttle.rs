@@ -49,6 +49,7 @@ pub const DENIALS_TARGET: &str = "gabion::denials";
 pub struct Gate {
     /// The second (upper 48 bits) and the lines in it (lower 16).
     window: AtomicU64,
+    /// The lines that were suppressed since the last one that passed.
     suppressed: AtomicU64,
 }
 

@@ -36,6 +36,7 @@ pub struct Watch {
     paths: Vec<PathBuf>,
     loaded: Vec<Fingerprint>,
     last: Vec<Fingerprint>,
+    /// The polls spent waiting for an emptied or removed file to be rewritten.
     empty_polls: u32,
     /// The polls since the files last differed from the last load.
     quiet_polls: u32,
@@ -140,6 +141,7 @@ fn poll(paths: &[PathBuf]) -> Vec<Fingerprint> {
         }
         if let Ok(entries) = std::fs::read_dir(path) {
             let mut files = Vec::from_iter(entries.flatten().map(|entry| entry.path()));
+            // Polls are compared as lists, and `read_dir` has no fixed order.
             files.sort();
             for file in files {
                 let metadata = std::fs::metadata(&file).ok();
@@ -164,6 +166,7 @@ pub fn fingerprint(metadata: &Metadata) -> [u64; 6] {
         metadata.size(),
         metadata.mtime().unsigned_abs(),
         metadata.mtime_nsec().unsigned_abs(),
+        // The two parts of the time of change share a word, with the seconds in its upper half.
         metadata.ctime_nsec().unsigned_abs() ^ metadata.ctime().unsigned_abs().rotate_left(32),
     ]
 }
