@@ -8,6 +8,19 @@
 //! current epoch and local count. A token bucket's head holds its theoretical arrival time (TAT),
 //! at which it is full again. A token bucket is either *replayed* from the times of its hits (see
 //! `bucket`), or replicates totals per epoch (see `legacy`).
+//!
+//! Other terms:
+//!
+//! - A `Plan` is a rule's algorithm with its limit. An *epoch* is one time bucket, and a window's
+//!   `closed` is the number of earlier epochs that still count: 0 for a fixed window.
+//! - A row's *generation* rises each time the row is reused. Words of another generation read as
+//!   empty.
+//! - *Local* counts are this member's hits, and *remote totals* are the sums over the other
+//!   members. The *driver* is the thread that replicates them.
+//! - Under `paced` and `strict`, a member admits only its *share* of the limit. A `strict` share is
+//!   fixed. A `paced` share is a part of the remaining quota for each short *slice* of time.
+//! - A token bucket has a *lineage* if and only if it is replayed. That is an id of its counters
+//!   which stays the same when its rate or burst changes.
 
 use std::ops::RangeInclusive;
 
@@ -34,6 +47,8 @@ use gabion_admit::{GcraPlan, Pacing, Plan, Verdict};
 use gabion_rule::RuleIdx;
 
 /// The result of adjusting one row to a backward clock step.
+///
+/// Clocks step back when they are corrected, which leaves heads that seem to be in the future.
 pub(crate) enum Rewound {
     Unaffected,
     /// The row was moved back or freed, and should be restored from replicated counts.
@@ -46,6 +61,7 @@ pub(crate) enum Rewound {
 struct RowShape {
     ring: usize,
     remote: usize,
+    /// All words, including the two key words and the head.
     total: usize,
 }
 
@@ -58,7 +74,8 @@ fn row_shape(plan: &Plan) -> RowShape {
         // replayed bucket uses those three words as `bucket.rs` describes.
         Plan::Gcra(_) => (2, 3),
     };
-    // A last word holds the slice of `paced`, or the hits that do not make a whole unit yet.
+    // One more word holds a `paced` row's count at the start of its slice. If a window counts in
+    // units of several hits, that word holds the hits that do not make a whole unit yet.
     let has_units = plan.as_window().is_some_and(|w| w.unit() > 1);
     let last = usize::from(plan.pacing() == Pacing::Paced || has_units);
     RowShape {
@@ -68,7 +85,8 @@ fn row_shape(plan: &Plan) -> RowShape {
     }
 }
 
-/// The rows that each key of a rule's `cardinality` takes.
+/// The rows that each key of a rule's `cardinality` takes. A token bucket with tiers needs more
+/// than one, since a further row records the key's tier.
 pub(crate) fn rows_per_key(plan: &Plan) -> u64 {
     plan.as_bucket().map_or(1, GcraPlan::rows_per_key)
 }
@@ -76,8 +94,9 @@ pub(crate) fn rows_per_key(plan: &Plan) -> u64 {
 /// How far ahead of now a head still counts, in epochs for a window and in ticks for a token
 /// bucket. A head further ahead was written before the clock stepped back. spec: adm-23
 ///
-/// A *tick* is the unit of a token bucket's clock. The TAT has 46 bits, and the allowance is capped
-/// at 2^44 ticks, a quarter of that range.
+/// A *tick* is the unit of a token bucket's clock. Its TAT may be ahead by the largest debt, plus
+/// `HEAD_AHEAD_NS` for a caller that stalled. The second term is capped at 2^44 ticks, a quarter of
+/// the TAT's 46-bit range.
 fn ahead_max(plan: &Plan) -> i64 {
     let max = match plan {
         Plan::Window(w) => HEAD_AHEAD_NS
@@ -89,13 +108,19 @@ fn ahead_max(plan: &Plan) -> i64 {
 }
 
 impl Sub {
-    /// Describes the rows of a rule. The layout fills in its pool and its sets afterwards.
+    /// Describes the rows of a rule.
+    ///
+    /// Some fields get placeholders here. The layout later sets those that place the rows in the
+    /// table: `pool`, `sets`, `first_set`, `front`, `large` and `from_top`. It also sets `twin`, a
+    /// hidden rule that counts a token bucket as release 0.1 does. A migration sets
+    /// `inherits_from`.
     pub(crate) fn new(rule: RuleIdx, spec: &SubSpec) -> Sub {
         let RowShape {
             ring,
             remote,
             total: words,
         } = row_shape(&spec.plan);
+        // A high limit needs a head with 32 bits for the count instead of 24.
         let wide = matches!(spec.plan, Plan::Window(w) if w.limit >= NARROW_LIMIT);
         Sub {
             rule,
@@ -104,6 +129,7 @@ impl Sub {
             pool: Pool::default(),
             plan: spec.plan,
             format: if wide { WIDE } else { NARROW },
+            // The fastest path handles only a fixed window of constant length, without shares.
             fast: match spec.plan {
                 Plan::Window(w) if w.closed == 0 && !w.pacing.shares() && !w.is_calendar() => {
                     Some(w)
@@ -123,6 +149,8 @@ impl Sub {
             cap: spec
                 .cardinality
                 .map(|keys| rows_for(keys) * rows_per_key(&spec.plan)),
+            // All rules share the table, so the top byte of each key word has half of the rule
+            // index.
             key_marks: rule.to_le_bytes().map(|byte| u64::from(byte) << 56),
             key_gen_mask: COMMON_GEN_MASK,
             ahead_max: ahead_max(&spec.plan),
@@ -130,6 +158,7 @@ impl Sub {
             remote_at: RING + ring,
             remote,
             inherits_from: None,
+            // A long enough fixed window keeps its previous epoch, or *period*, for usage exports.
             has_periods: Periods::of(&spec.plan).is_some(),
             priority: Priority::of(&spec.plan),
         }
@@ -147,7 +176,9 @@ impl Sub {
         self.plan.lineage().is_some()
     }
 
-    /// Passes to `add` the numbers that define the unit of a row's head, for the layout digest.
+    /// Passes to `add` the numbers that define the unit of a row's head. They go into the layout
+    /// digest, on which two processes must agree to share a table. A TAT depends on the bucket's
+    /// rate, whereas a window's head holds a plain count.
     pub(crate) fn digest_units(&self, add: impl FnMut(u64)) {
         match &self.plan {
             Plan::Window(_) => {}
@@ -165,6 +196,8 @@ impl Sub {
             (Plan::Window(a), Plan::Window(b)) => {
                 (a.bucket_ns, a.closed) == (b.bucket_ns, b.closed)
             }
+            // Totals are numbered by epoch, so its length must stay. A replayed bucket needs only
+            // its debt, and the copy skips its other words if their settings differ.
             (Plan::Gcra(a), Plan::Gcra(b)) => self.is_replayed() || a.epoch_ns() == b.epoch_ns(),
             _ => false,
         };
@@ -196,15 +229,19 @@ impl Sub {
         match &self.plan {
             Plan::Window(w) => {
                 let (now_epoch, _) = w.split(now_ns);
+                // The old head's count is also copied to the ring. That keeps the count if the old
+                // row moves to a new epoch before its head is copied.
                 let (epoch, word) = ancestor?.head_as_word(now_epoch, generation);
-                // The only ring word of a fixed window then holds its previous period.
+                // A fixed window has one ring word. If the old head is already in the current
+                // epoch, that word holds the previous period, which the copy must not overwrite.
                 if self.has_periods && epoch >= now_epoch {
                     return None;
                 }
                 Some((self.offset(RING + ring_index(self, epoch)), word))
             }
-            // A local count of 0 records the epoch in which the row was created. An inherited row
-            // has that word already. spec: adm-15
+            // A local count of 0 records the epoch in which the row was created. That decides how
+            // much of a remote total is charged, since an evicted row of the key may have been
+            // charged part of it. An inherited row has that word already. spec: adm-15
             Plan::Gcra(g) if ancestor.is_none() => {
                 let (epoch, _) = g.split(now_ns);
                 Some((RING + (epoch & 1) as usize, tagged(generation, epoch, 0)))
@@ -223,6 +260,7 @@ impl Sub {
         match (&self.plan, ancestor) {
             (Plan::Window(w), None) => self.format.with(fresh, w.split(now_ns).0, 0),
             (Plan::Window(_), Some(old)) => old.window_head(self, fresh),
+            // A TAT of now is a full bucket.
             (Plan::Gcra(g), None) => with_tat(fresh, g.ticks(now_ns)),
             (Plan::Gcra(g), Some(old)) => with_tat(fresh, old.tat_for(g, now_ns)),
         }
@@ -258,9 +296,11 @@ impl<M: Mem> Table<M> {
             hits, limit, act, ..
         } = op;
         match (&sub.plan, limit) {
+            // An operation ignores the shares if the member that owns the key grants its quota.
             (Plan::Window(plan), _) if sub.shares && !op.ignores_shares => {
                 self.charge_shared(sub, plan, fmt, spot, op, now_ns)
             }
+            // `Open` adds no check besides the window's limit.
             (Plan::Window(plan), None) => {
                 self.charge_window(sub, plan, fmt, spot, hits, act, now_ns, Open)
             }
@@ -289,10 +329,14 @@ impl<M: Mem> Table<M> {
         match &sub.plan {
             Plan::Window(plan) => {
                 let age = epoch_ahead(&self.mem, now, fmt.epoch(spot.head));
-                // The driver still exports a count for one epoch after it has stopped counting.
+                // The driver still exports a count for one epoch after it has stopped counting. An
+                // expired head with a negative age is from before a clock step, and is not kept.
                 age < 0 || age > i64::from(plan.closed) + 1
             }
-            // Recent words show the row's age, and which remote totals were already charged.
+            // A bucket is kept while any of its words is within two epochs of now. Remote totals,
+            // which are accepted within one epoch, show what was already charged. A local count can
+            // be two epochs ahead and still be exported, and one from two epochs ago shows that the
+            // row is older than the oldest total.
             Plan::Gcra(_) => !(RING..sub.remote_at + sub.remote).any(|i| {
                 let word = self.mem.load(sub.row(spot.slot) + i);
                 let age = epoch_ahead(&self.mem, now, tagged_epoch(word));
@@ -331,6 +375,7 @@ impl<M: Mem> Table<M> {
             }
             // A `paced` or `strict` row must keep its local count, which is what limits its share.
             Plan::Window(w) if !sub.shares => {
+                // A row whose head is now in the future is freed, and the driver rebuilds it.
                 let (now_epoch, _) = w.split(now_ns);
                 if epoch_ahead(&self.mem, sub.format.epoch(spot.head), now_epoch) <= 0 {
                     Rewound::Unaffected
@@ -340,6 +385,8 @@ impl<M: Mem> Table<M> {
                     Rewound::Contended
                 }
             }
+            // A token bucket that is not replayed is left to `charge_bucket`, which clamps its debt
+            // and replaces a TAT that is too far ahead.
             _ => Rewound::Unaffected,
         }
     }

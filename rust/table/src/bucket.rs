@@ -17,6 +17,11 @@
 //! the bucket is full again, in the plan's *ticks*, so the debt is the TAT minus now. One hit is
 //! `1 << tick_shift` ticks. A `Sub` describes a rule's rows, and a `Spot` is a row with its head as
 //! last read. Beware that `Spot::slot` is the row's position in the table, not an interval of time.
+//!
+//! A row's *generation* rises each time the row is reused, and a word of another generation reads
+//! as empty. `still_alive` and `same_owner` check that the row still serves the same key. The
+//! plan's *epoch* is the length of a slot, its *depth* is its burst in ticks, and `NARROW` is the
+//! format of every token bucket's head.
 
 mod plans;
 
@@ -59,6 +64,7 @@ impl<M: Mem> Table<M> {
         debt_ticks: u64,
         now_ns: u64,
     ) -> Option<Level> {
+        // Every refund counts as announced, so none is subtracted.
         self.merge_net_level(rule, key, debt_ticks, &|_, _| u32::MAX, now_ns)
     }
 
@@ -77,9 +83,11 @@ impl<M: Mem> Table<M> {
         let sub = self.sub(rule).filter(|sub| sub.is_replayed())?;
         let plan = sub.gcra()?;
         let lookup = Lookup::of(sub, key);
+        // The ceiling word can describe at most `u32::MAX` hits.
         let debt_ticks = debt_ticks.min(u64::from(u32::MAX) << plan.tick_shift());
-        // Only a debt above an eighth of the burst, or above one slot's refill, may evict a row.
-        // The latter is the smaller where callers lower the burst.
+        // `Claimant::Remote` may evict a row, and `Claimant::Spare` takes only spare capacity. Only
+        // a debt above an eighth of the burst, or above one slot's refill, may evict. The latter is
+        // the smaller where callers lower the burst.
         let who = if debt_ticks > (plan.depth_ticks() / 8).min(plan.ticks(plan.epoch_ns())) {
             Claimant::Remote
         } else {
@@ -92,6 +100,7 @@ impl<M: Mem> Table<M> {
         };
         let now = plan.ticks(now_ns);
         let (slot, _) = plan.split(now_ns);
+        // The loop repeats if a worker changes the head, until the row owes enough.
         while debt_ticks > owed_ticks(spot, now) {
             // Read after the head: a worker records its refund before it lowers the TAT.
             let refunded = self.unannounced_ticks(sub, plan, key.refunds(), announced, now_ns);
@@ -167,6 +176,7 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     pub(crate) fn debt(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, ahead: i64) -> u64 {
         let debt = plan.debt(ahead);
+        // Only a replayed bucket has a `lineage`, and so a ceiling word.
         if debt < plan.debt_max_ticks() || plan.lineage().is_none() {
             return debt;
         }
@@ -207,6 +217,7 @@ impl<M: Mem> Table<M> {
             let (slot, hits) = self.read_word(sub, spot, RING + i, now).unwrap_or((now, 0));
             let parts = match self.read_word(sub, spot, FIRST_HIT + i, now) {
                 Some((hit_slot, parts)) if hit_slot == slot => u64::from(parts),
+                // The time was not recorded for this slot, so the hits count from its start.
                 _ => 0,
             };
             let into_ns = parts * (plan.epoch_ns() / SLOT_PARTS);
@@ -215,7 +226,9 @@ impl<M: Mem> Table<M> {
         })
     }
 
-    /// The slot and value in word `i`, if it is of the row's generation.
+    /// The slot and value in word `i`, if it is of the row's generation. A word has only the low
+    /// bits of its slot's number, so this returns the matching slot that is nearest to the slot
+    /// `now`.
     fn read_word(&self, sub: &Sub, spot: Spot, i: usize, now: u64) -> Option<(u64, u32)> {
         // SeqCst: after the driver's swap of the dirty word; pairs with the worker's CAS.
         let word = self.mem.load_seq(sub.row(spot.slot) + i);
@@ -224,8 +237,9 @@ impl<M: Mem> Table<M> {
             .then_some((slot, tagged_count(word)))
     }
 
-    /// Writes word `i` unless the row was reused. `value` receives how many slots ahead the old
-    /// word is, and returns `None` to keep it. spec: adm-24
+    /// Writes word `i` for `slot`, unless the row was reused. `value` receives by how many slots
+    /// the old word is ahead of `slot`, or `None` if that word is of another generation. It returns
+    /// the new value, or `None` to keep the old word. spec: adm-24
     #[inline(always)]
     fn write_word(
         &self,

@@ -17,6 +17,12 @@
 //!
 //! No hit is lost or counted twice, provided that the old table is no longer charged. Hits charged
 //! there after a row was copied, as by an nginx worker of the previous configuration, are lost.
+//!
+//! A `Sub` describes the rows of one rule, and a `Spot` is a row with its head as last read. An
+//! *epoch* is one time bucket, and a row's *ring* has its counts of earlier epochs. A token
+//! bucket's head has its *TAT*, the time in *ticks* at which it is full again. A fixed window also
+//! keeps its *previous period*, the count of its last epoch, for usage exports. A row's `Worth` is
+//! `dead` if nothing in it counts any more, and *spent* if it has no previous period either.
 // defines: adm-31
 
 use std::collections::BTreeMap;
@@ -43,7 +49,8 @@ use gabion_rule::{CounterIdentity, Key, RuleIdx};
 #[derive(Debug)]
 pub(crate) struct Predecessor<M: Mem> {
     old: Weak<Table<M>>,
-    /// Every row has been copied. One that is freed later must not get the old counts again.
+    /// Whether every row has been copied. A key whose new row is freed after that must not get the
+    /// old counts again.
     is_complete: AtomicBool,
 }
 
@@ -96,6 +103,7 @@ impl<M: Mem> Table<M> {
         );
         let ancestors = old.layout.all().map(|sub| (sub.identity, sub));
         let ancestors: BTreeMap<CounterIdentity, &Sub> = ancestors.collect();
+        // Twins are hidden rules that count token buckets as release 0.1 does.
         for sub in self.layout.subs.iter_mut().chain(&mut self.layout.twins) {
             // Equal identities imply equal shapes, but rows are copied word by word, so check.
             let ancestor = ancestors
@@ -107,6 +115,10 @@ impl<M: Mem> Table<M> {
             old: Arc::downgrade(old),
             is_complete: AtomicBool::new(false),
         });
+        // The header's state outlives the table. In order: the start of counting and the membership
+        // that shares depend on, whether release 0.1 is in the cluster, the identity under which
+        // counts are replicated, the epochs with lost counts, the number of the last rebuild after
+        // a reset, and the rules that have had refunds.
         self.inherit_shares(old);
         self.set_legacy_peers(old.has_legacy_peers());
         self.set_renewal(old.renewal());
@@ -184,11 +196,14 @@ impl<M: Mem> Table<M> {
             return;
         }
         let inherited = self.inherit_row(sub, key, now_ns);
+        // Record each epoch whose count found no row, so that a usage export can say that it is
+        // incomplete. `Loss::Here` means that peers may still have the count.
         if worth.previous > 0 && matches!(inherited, Some(Err(_))) {
             let epoch = sub.plan.epoch_of(now_ns).saturating_sub(1);
             self.note_loss_in(sub, Loss::Here, epoch, now_ns);
         }
         match inherited {
+            // A row with only a previous period is left out of the result.
             _ if worth.dead => {}
             Some(Ok(spot)) => {
                 carried.rows += 1;
@@ -221,7 +236,9 @@ impl<M: Mem> Table<M> {
             return None;
         }
         // An expired row holds only the count of its previous period. That may evict another row
-        // only if the rule is a quota, whose usage exports need it.
+        // (`Remote`) only if the rule is a quota, whose usage exports need it. Otherwise it takes
+        // only spare capacity (`Spare`). A *quota* is a limit over more than a day, or a window
+        // with a limit for each key.
         let who = if worth.dead && !sub.priority.is_quota() {
             Claimant::Spare
         } else {
@@ -277,6 +294,7 @@ impl<M: Mem> OldRow<M> {
 
     fn sub(&self) -> &Sub {
         let layout = &self.old.layout;
+        // `find` has checked that the rule exists, so the fallback is never used.
         layout.any(self.rule).unwrap_or(&layout.subs[0])
     }
 
@@ -294,6 +312,7 @@ impl<M: Mem> OldRow<M> {
         if successor.is_replayed() && slot_settings(successor) != slot_settings(sub) {
             return None;
         }
+        // The new row can have one more word, as when its rule has become `paced`.
         if i >= sub.words {
             return None;
         }
@@ -334,6 +353,7 @@ impl<M: Mem> OldRow<M> {
             return tat;
         };
         let debt = from.debt(tat_ahead(tat, from.ticks(now_ns)));
+        // One hit is `1 << tick_shift` ticks, so this converts to hits and then to the new ticks.
         let owed = (u128::from(debt) << to.tick_shift()).div_ceil(1u128 << from.tick_shift());
         let owed = u64::try_from(owed).unwrap_or(u64::MAX);
         to.ticks(now_ns).wrapping_add(owed.min(to.debt_max_ticks()))

@@ -10,6 +10,17 @@
 //! (`same_owner`). If so, the charge starts again from that head. If not, the function returns
 //! `None`, and the caller looks the key up again.
 //!
+//! Other terms:
+//!
+//! - An *epoch* is one time bucket. A window's `closed` is the number of earlier epochs that still
+//!   count, and the row's *ring* holds their counts.
+//! - A row's *generation* rises each time it is reused. A `Sub` describes the rows of one rule.
+//! - A `View` is a window's row as read: the epoch to count in, the hits that count, and the head's
+//!   age in epochs. A head is *void* if it is implausibly far ahead, because the clock stepped
+//!   back.
+//! - A token bucket's *debt* is its TAT minus now, in *ticks*. It has a `lineage` if it is
+//!   *replayed*, which means that members replicate the times of their hits and not totals.
+//!
 //! `planted` is true only when the model checker injects a bug.
 
 use crate::Table;
@@ -32,7 +43,8 @@ pub(crate) enum Act {
     Peek,
     /// Charge when it fits.
     Enforce,
-    /// Charge even past the limit, until the count saturates. The verdict is that of `Enforce`.
+    /// Charge even past the limit, until the count saturates. The verdict is that of `Enforce`. Dry
+    /// runs use this, and so do costs that are already spent.
     Saturate,
 }
 
@@ -59,7 +71,8 @@ impl RowOp {
     }
 }
 
-/// A further check on hits that fit in the window.
+/// A further check on hits that fit in the window. Rules with `pace: paced` or `strict` use it to
+/// keep this member within its share.
 pub(crate) trait Gate<M: Mem> {
     /// The nanoseconds that `hits`, at least 1, must wait; `None` to admit them.
     fn wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64>;
@@ -95,6 +108,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Applies `act` to a window's row. `None` if the row was freed or reused meanwhile.
+    ///
+    /// A path that writes nothing has no CAS to notice such a reuse, so it asks `still_alive`.
     #[allow(clippy::too_many_arguments)]
     #[inline(always)]
     pub(crate) fn charge_window(
@@ -131,7 +146,7 @@ impl<M: Mem> Table<M> {
                 return self.still_alive(sub, fmt, spot).then_some(verdict);
             }
             if view.epoch != now_epoch || view.head_age != 0 || view.void {
-                // Rare: once per row and epoch.
+                // The head is not in the current epoch, so its count may have to be saved first.
                 if let Err(head) = self.close(sub, plan, fmt, spot, &view) {
                     if !fmt.same_owner(head, spot.head) {
                         return None;
@@ -189,12 +204,14 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
     ) -> Option<Verdict> {
         let now @ (now_epoch, _) = plan.split(now_ns);
+        // A read has no hits of its own, so its wait is until one hit fits.
         let next = if act == Act::Read { 1 } else { hits };
         let wait = self.window_wait_ns(sub, plan, fmt, spot, now, next);
         if !self.still_alive(sub, fmt, spot) {
             return None;
         }
         if act != Act::Read {
+            // The mark is stored outside the row, and protects it from eviction.
             self.mark_denied(sub, spot.slot, now_epoch);
         }
         let mut reading = window_reading(plan, now, view, view.used);
@@ -281,6 +298,10 @@ impl<M: Mem> Table<M> {
     }
 
     /// Applies `act` to a token bucket's row. `None` if the row was freed or reused meanwhile.
+    ///
+    /// If `Saturate` can add nothing, as when a dry run has emptied the bucket, the TAT stays as it
+    /// is. `with_tat` takes only the TAT's bits from its second argument, so passing the head keeps
+    /// it. A replayed bucket replicates only the hits that have added debt here.
     #[allow(clippy::too_many_arguments)]
     #[inline]
     pub(crate) fn charge_bucket(

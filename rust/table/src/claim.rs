@@ -21,6 +21,11 @@
 //! generation, and any worker that claims the same key then finishes it. A pending row whose
 //! timestamp is 2 s off may be taken over under a new generation.
 //!
+//! A `Sub` describes the rows of one rule, a `Spot` is a row with its head as last read, and a
+//! `Lookup` has a key's sets and fingerprint. A `Claimant` says on whose behalf a row is claimed,
+//! which limits what it may evict. After a reload, a key's *ancestor* is its row in the previous
+//! table, whose counts the new row inherits.
+//!
 //! `planted` is true only when the model checker injects a bug.
 // spec: adm-25
 
@@ -74,6 +79,8 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
         who: Claimant,
     ) -> Result<Spot, FailOpen> {
+        // A key that had no quota left in the previous table may evict at once, so that a reload
+        // does not unblock it.
         let who = self.inherited_claimant(sub, key, now_ns).unwrap_or(who);
         // Even a successful claim goes round again, so that the lookup returns whichever row won.
         for _ in 0..CLAIM_ATTEMPTS_MAX {
@@ -84,11 +91,14 @@ impl<M: Mem> Table<M> {
             let victim = match choice {
                 Choice::Ours(spot) if fmt.is_live(spot.head) => return Ok(spot),
                 Choice::Ours(spot) => {
+                    // Another worker has written this key's row but not made it live, and may be
+                    // dead.
                     if !self.mem.planted(Fault::LostTakeover) {
                         self.settle(sub, fmt, lookup, key, spot, now_ns);
                     }
                     continue;
                 }
+                // Another worker changed the row that was to be evicted.
                 Choice::Again => continue,
                 Choice::Row(victim) => victim,
             };
@@ -116,14 +126,17 @@ impl<M: Mem> Table<M> {
         let base = sub.row(spot.slot);
         let generation = fmt.generation(spot.head);
         let ancestor = self.ancestor(sub, key);
+        // The mark of a recent denial protects a row from eviction, and belongs to the slot's last
+        // key.
         self.clear_denial(sub, spot.slot);
         let mut cleared = true;
         for i in RING..sub.words {
             let inherited = ancestor.as_ref().and_then(|a| a.word(sub, i, generation));
             cleared = self.put(base, spot, base + sub.offset(i), |old| match inherited {
                 Some(word) => word,
-                // Only a word whose short generation has wrapped could be mistaken for a current
-                // one.
+                // A count word has only the low bits of its generation, and reads as empty in any
+                // other. It needs clearing only if those bits have wrapped round to this
+                // generation.
                 None if tagged_is_of(old, generation) => 0,
                 // A key word left in a tail line could match a later claim of that line.
                 None if sub.offset(i) % LINE < HEAD => 0,
@@ -133,6 +146,8 @@ impl<M: Mem> Table<M> {
                 break;
             }
         }
+        // Some algorithms need one more word. Like every `put`, this writes nothing if the claim
+        // was lost.
         let initialised = match sub.first_word(ancestor.as_ref(), generation, now_ns) {
             Some((at, word)) => self.put(base, spot, base + at, |_| word),
             None => true,
@@ -161,6 +176,7 @@ impl<M: Mem> Table<M> {
         self.put_tag(sub, spot, 0, lookup.fp())
     }
 
+    /// Writes the fingerprint `fp` as the tag of one line of a pending row. A word holds two tags.
     fn put_tag(&self, sub: &Sub, spot: Spot, line: usize, fp: u64) -> bool {
         let (set, way) = sub.pool.set_and_way(spot.slot + line);
         let at = sub.pool.tags + set * TAG_LINE + way / 2;
@@ -217,7 +233,8 @@ impl<M: Mem> Table<M> {
         let ancestor = self.ancestor(sub, key);
         let live = sub.first_head(ancestor.as_ref(), fresh, now_ns);
         if self.mem.cas(base + HEAD, spot.head, live).is_ok() {
-            // The driver may not have sent the counts that came from the predecessor table.
+            // The driver (the gossip thread) may not have sent the counts that came from the
+            // previous table, so the row is marked for replication.
             if ancestor.is_some() {
                 self.mark_dirty(sub, spot.slot);
             }
@@ -253,6 +270,8 @@ impl<M: Mem> Table<M> {
 
     /// Whether the claim in this pending head is old enough to count as abandoned.
     pub(crate) fn is_stale_claim(&self, head: u64, now_ns: u64) -> bool {
+        // A pending head has its timestamp in the 46 bits that a token bucket uses for its time
+        // (TAT).
         let age = sign_extend(stamp(now_ns).wrapping_sub(head & TAT_MASK), TAT_BITS);
         // A claim from the future, after a backward clock step, is abandoned too.
         age.unsigned_abs() > CLAIM_STALE_NS >> STAMP_SHIFT && !self.mem.planted(Fault::LostTakeover)

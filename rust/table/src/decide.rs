@@ -18,6 +18,18 @@
 //!
 //! Common requests take the paths in `fast`, and `decide_many` handles all the rest. A [`Sub`]
 //! describes the rows of one rule, and a [`Spot`] is a row with its head word as last read.
+//!
+//! The table is a set-associative cache, and a key *claims* a row on its first hit. A lookup first
+//! compares *tags*, the fingerprints of the keys in a set. The *front* is a small group of sets
+//! that keys fill first. A *dirty* row has hits to replicate. To *fail open* is to admit a charge
+//! uncounted.
+//!
+//! Three fields of a `Charge` matter below:
+//!
+//! - `merged` has the hits to reserve, including those of later charges to the same counter. It is
+//!   `None` once the charge needs no more work.
+//! - `peek` has hits that must fit but are not charged, for a rule that charges after the response.
+//! - `tag` is the caller's id for the charge, by which a decision names it.
 // defines: adm-11, adm-18, adm-19, adm-20, adm-21
 
 use std::cmp::Reverse;
@@ -74,6 +86,7 @@ impl<M: Mem> Table<M> {
             return keep(self.decide_one(only, now_ns));
         }
         if is_plausible(now_ns) {
+            // `Err` is a denial by a lost race. `None` means that the fast path charged nothing.
             match self.decide_few(charges, now_ns) {
                 Some(Ok(())) => return keep(allowed(charges)),
                 Some(Err(denial)) => return keep(denial),
@@ -128,6 +141,8 @@ impl<M: Mem> Table<M> {
                 });
             }
         };
+        // `fast` is set for a plain fixed window. Both calls give `None` if they charged nothing
+        // and left the decision to the slower path.
         let outcome = if sub.fast.is_some() && charge.limit.is_none() {
             self.decide_fast(sub, charge, now_ns)
         } else {
@@ -143,7 +158,8 @@ impl<M: Mem> Table<M> {
     /// Decides an enforced charge that no fast path took.
     #[inline(never)]
     fn decide_own(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Decision {
-        // These must not claim a row, so they need the read phase first.
+        // A peek, or a cost that can never fit, must not claim a row. Both need the read phase
+        // first.
         if charge.peek > 0 || charge.hits > charge.limit_in(sub) {
             return self.decide_many(slice::from_mut(charge), now_ns);
         }
@@ -196,10 +212,12 @@ impl<M: Mem> Table<M> {
         match why {
             FailOpen::UnknownRule => self.note(Stat::UnknownRules, 1),
             FailOpen::BadClock => self.note(Stat::BadClock, 1),
+            // `uncounted` counts these.
             FailOpen::TableFull | FailOpen::Doorkeeper => {}
         }
     }
 
+    /// Starts to load the tags for all charges, so that their cache misses overlap.
     fn prefetch(&self, charges: &[Charge]) {
         for charge in charges {
             if let Some(sub) = self.sub(charge.rule) {
@@ -224,6 +242,7 @@ impl<M: Mem> Table<M> {
                 charge.merged = None;
             }
             Mode::DenyAll => {
+                // No wait would help, so the rest of the current epoch (time bucket) is reported.
                 let reset_ns = sub.plan.epoch_rest_ns(now_ns);
                 let reading = Reading {
                     limit: 0,
@@ -264,6 +283,7 @@ impl<M: Mem> Table<M> {
     fn peek(&self, sub: &Sub, key: Key, op: RowOp, now_ns: u64) -> (Verdict, Option<Spot>) {
         let fmt = sub.format;
         let lookup = Lookup::of(sub, key);
+        // Repeats if the row is reused for another key while it is read.
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             let Some(spot) = self.find_or_inherit(sub, fmt, &lookup, key, now_ns) else {
                 break;
@@ -304,11 +324,13 @@ impl<M: Mem> Table<M> {
             };
             // A dry run's peek that does not fit has nothing to record, and keeps its verdict.
             let is_refused_peek = hits == 0 && charge.verdict.outcome == Outcome::Denied;
+            // An overdraft was recorded in the first phase.
             if charge.overdraft.is_some() || is_refused_peek {
                 continue;
             }
             let act = match charge.mode {
                 Mode::Enforce => Act::Enforce,
+                // A dry run counts even past its limit.
                 _ => Act::Saturate,
             };
             let op = charge.op(hits, act);
@@ -319,6 +341,7 @@ impl<M: Mem> Table<M> {
                 denied = Some(charge.tag);
                 break;
             }
+            // These hits become phantom hits only if a later charge is denied.
             if fail_open.is_none() {
                 phantom_hits += u64::from(hits);
             }
@@ -350,7 +373,8 @@ impl<M: Mem> Table<M> {
         spot: Option<Spot>,
         now_ns: u64,
     ) -> (Verdict, Option<FailOpen>) {
-        // A constant format makes the shifts constants on the common path.
+        // `NARROW` is the usual format of a head. Passing it as a constant makes the shifts
+        // constants on the common path.
         if sub.format == NARROW {
             self.charge_as(sub, NARROW, key, op, spot, now_ns)
         } else {
@@ -370,6 +394,7 @@ impl<M: Mem> Table<M> {
     ) -> (Verdict, Option<FailOpen>) {
         // Computed lazily, since it is rarely needed when the row is known.
         let mut lookup = None;
+        // Repeats if the row is reused for another key meanwhile. Only the first round uses `spot`.
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             let found = match spot.take() {
                 None => {
@@ -407,6 +432,7 @@ impl<M: Mem> Table<M> {
     #[cold]
     fn uncounted(&self, sub: &Sub, op: RowOp, why: FailOpen) -> (Verdict, Option<FailOpen>) {
         let stat = match why {
+            // The doorkeeper lets a new key evict a row only on its second request.
             FailOpen::Doorkeeper => Stat::DoorkeeperHits,
             _ => Stat::FullAdmits,
         };
@@ -493,6 +519,7 @@ fn copy_verdicts(charges: &mut [Charge]) {
 fn longest_wait(charges: &[Charge]) -> Option<u8> {
     charges
         .iter()
+        // This keeps `Mode::DenyAll` as well as `Mode::Enforce`.
         .filter(|charge| charge.merged.is_some() && charge.mode != Mode::DryRun)
         .filter(|charge| charge.verdict.outcome == Outcome::Denied)
         // The first of equals.

@@ -11,6 +11,10 @@
 //! row has a *tag*, a hash of its scope and key. A writer claims a row by a compare-and-swap of the
 //! tag. spec: ban-7
 //!
+//! A ban is one `Dated` word, with its start and its length, and strikes have the same form.
+//! `credible` ignores such a word if it starts implausibly far in the future. The *driver*, which
+//! is the gossip thread, sends the rows that are marked in two bitmaps to peers.
+//!
 //! ```text
 //! header   8 words
 //! totals   a name and a number for each statistic of bans and queues
@@ -75,10 +79,14 @@ const AT_ROWS: usize = AT_TAGS + ROWS;
 
 // The words of a row. `BAN` and the strikes are stored XOR the tag, so that a compare-and-swap
 // fails if the row has gone to another key since it was read.
+/// The latest ban, or the reset that ended it.
 const BAN: usize = 0;
+/// The strikes at this member. `REMOTE_STRIKES` has those at all peers.
 const STRIKES: usize = 1;
 const REMOTE_STRIKES: usize = 2;
+/// The time of the latest denial at any member; 0 if there was none.
 const LAST_MS: usize = 3;
+/// The denials at this member. `REMOTE_COUNT` has those at all peers.
 const COUNT: usize = 4;
 const REMOTE_COUNT: usize = 5;
 /// The limit in the lower half, and the length of the rule's ban in the upper.
@@ -160,6 +168,8 @@ impl DeniedKeys {
     fn find_tag(&self, subject: Subject, tag: u64) -> Option<Row> {
         sets_of(subject).into_iter().find_map(|first| {
             let at = AT_TAGS + first;
+            // `match8` gives a bit for each of 8 words that equals the tag, so this has one for
+            // each way.
             let ways = self.0.match8(at, tag) | self.0.match8(at + 8, tag) << 8;
             (ways != 0).then(|| Row {
                 number: first + ways.trailing_zeros() as usize,
@@ -212,6 +222,7 @@ impl DeniedKeys {
         } else {
             0..PLAIN_WAYS
         };
+        // The first `SPINS` attempts may be spent waiting, and the rest allow for lost races.
         for attempt in 0..SPINS + WAYS {
             if let Some(row) = self.find(subject) {
                 return Some(row);
@@ -250,10 +261,13 @@ impl DeniedKeys {
                 continue;
             }
             let ban = self.dated(row, BAN);
+            // `None` means that the row has just gone to another key.
             if ban.is_none_or(|ban| ban.credible(now_ms).until_ms() > now_ms) {
                 continue;
             }
             let last_ms = self.0.load(row.word(LAST_MS));
+            // Strikes count for the length of a ban, which can exceed the time that a key is
+            // listed.
             if last_ms != 0 && last_ms + RECENT_MS < now_ms && !self.has_strikes(row, now_ms) {
                 return Some(row);
             }
@@ -317,6 +331,7 @@ impl DeniedKeys {
         }
     }
 
+    /// Resets the denial counts. If this member had any, the row is marked so that peers are told.
     fn forget_denials(&self, row: Row) {
         self.0.swap(row.word(REMOTE_COUNT), 0);
         if self.0.swap(row.word(COUNT), 0) > 0 {
@@ -369,6 +384,7 @@ impl DeniedKeys {
         self.0.load(row.word(word))
     }
 
+    /// A copy of a row. `None` if it is unused, is being written, or goes to another key meanwhile.
     fn read(&self, number: usize) -> Option<Entry> {
         let row = self.row_at(number);
         if row.tag == 0 || row.tag & PENDING != 0 {
@@ -408,7 +424,8 @@ impl DeniedKeys {
         }
     }
 
-    /// The keys that a rule has banned, or that were denied recently.
+    /// The keys that a rule has banned, or that were denied recently. An operator's manual bans and
+    /// exemptions have rows too, but are left out.
     pub fn entries(&self, now_ms: u64) -> impl Iterator<Item = Entry> + '_ {
         let all = self.rows().filter_map(|row| self.read(row));
         all.filter(move |entry| entry.is_listed(now_ms) && manual::manual_of(entry).is_none())

@@ -12,6 +12,11 @@
 //!
 //! Level 0 is set before level 1, and cleared after it. A worker that is killed in between leaves a
 //! row that level 1 does not show, so each drain also scans 64 words of level 0.
+//!
+//! A row is at a *slot* of a `Pool`, and a `Sub` describes the rows of one rule. A row's *head*
+//! word has its local count for the latest *epoch* (time bucket), and its *ring* has the counts of
+//! closed buckets. Its *generation* rises with each reuse, and words of another generation read as
+//! empty.
 // defines: adm-29
 
 use crate::Table;
@@ -47,6 +52,7 @@ impl<M: Mem> Table<M> {
     /// levels. Each call checks the next level-1 word.
     fn sweep(&self) {
         let words = self.layout.dirty1_words;
+        // The cursor is in the table's header, as is the drain's (`AT_DRAIN`).
         let high = index(self.mem.load(AT_SWEEP)) % words;
         let lows = high * 64..((high + 1) * 64).min(self.layout.dirty0_words);
         for low in lows {
@@ -85,6 +91,7 @@ impl<M: Mem> Table<M> {
         self.sweep();
         let start = index(self.mem.load(AT_DRAIN)) % words;
         let mut left = budget;
+        // Such a table exceeds the CPU caches.
         if self.layout.slots >= LARGE_FROM_ROWS {
             self.prefetch_dirty(start, budget);
         }
@@ -117,6 +124,7 @@ impl<M: Mem> Table<M> {
             let mut lows = self.mem.load(self.layout.dirty1 + high);
             while lows != 0 && budget > 0 {
                 let low = high * 64 + lows.trailing_zeros() as usize;
+                // A word that is 0 by now has 64 trailing zeros, and `% 64` keeps that in range.
                 let first = self.mem.load(self.layout.dirty0 + low).trailing_zeros() % 64;
                 let (pool, slot) = self.layout.locate(low * 64 + first as usize);
                 self.mem.prefetch(pool.row(slot));
@@ -153,6 +161,7 @@ impl<M: Mem> Table<M> {
         let mut rows = self.mem.swap(at, 0);
         while rows != 0 {
             if *left == 0 {
+                // Restore the marks of the rows that were not drained.
                 self.mem.fetch_or(at, rows);
                 return false;
             }
@@ -226,7 +235,9 @@ impl<M: Mem> Table<M> {
         let base = sub.row(spot.slot);
         let now = plan.split(now_ns).0;
         let ahead = epoch_ahead(&self.mem, fmt.epoch(spot.head), now);
+        // The head has only the low bits of its epoch, and this restores the full number.
         let epoch = now.wrapping_add_signed(ahead);
+        // With very short buckets, a row can close several between two drains.
         let lookback = EXPORT_LOOKBACK_NS
             .div_ceil(plan.bucket_ns)
             .clamp(1, u64::from(plan.closed) + 1);
@@ -262,6 +273,7 @@ impl<M: Mem> Table<M> {
     }
 }
 
+/// A `DirtyRow` that has no counts yet.
 fn blank(rule: RuleIdx, key: Key, slot: usize, generation: u64) -> DirtyRow {
     DirtyRow {
         rule,

@@ -11,6 +11,11 @@
 //! there. Up to half of the pool, it takes any row from such a rule that has more than half. spec:
 //! use-4
 //!
+//! A *quota* is a limit over more than a day, or a window whose keys have limits of their own. A
+//! row is *hardly used* (`is_slight`) if it is not exhausted, and has at most two local hits or
+//! less than an eighth of its limit. A `Sub` describes the rows of one rule, and `Worth` what one
+//! row holds.
+//!
 //! In the code, `taker` is the rule of the new key and `owner` the rule of the row that it might
 //! evict. `owned` is the lines that `owner` holds, and `wanted` the lines that `taker` would hold.
 // defines: adm-35
@@ -54,7 +59,8 @@ fn yields(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> bool {
 /// has over 82% of the pool, it loses an exhausted row only to a rule that would hold up to 62.
 fn weight_by_size(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> Option<u64> {
     if worth.exhausted && !is_hoard(owned, owner) {
-        // The reduced weight makes other rules' rows that are not exhausted go first.
+        // The weight is an eighth of the usual one, so that rows of other rules that are not
+        // exhausted tend to go first.
         return (owned > wanted * STARVED_RATIO).then_some(owned * 2 / STARVED_RATIO);
     }
     // The margin keeps two rules of one size from evicting each other in turn.
@@ -62,6 +68,7 @@ fn weight_by_size(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> Option
 }
 
 impl<M: Mem> Table<M> {
+    /// The lines that a rule holds: its rows, including expired ones, times the lines of one row.
     fn lines_of(&self, sub: &Sub) -> u64 {
         self.held(sub) * sub.lines as u64
     }
@@ -81,12 +88,17 @@ impl<M: Mem> Table<M> {
         } else {
             weight_by_size(owner, owned, wanted, worth)?
         };
-        // Rows of the lowest priority go first, whatever the sizes of the rules.
+        // Rows of the lowest priority go first, whatever the sizes of the rules. `LongPlans` is the
+        // highest priority, and so gets rank 0.
         let rank = Priority::LongPlans as u64 - owner.priority as u64;
         Some(rank << PRIORITY_SHIFT | weight)
     }
 
     /// Whether `owner` leaves too little to a rule of lower priority, alone or with others.
+    ///
+    /// That is so if `owner` has over 82% of the pool. It is also so if `owner` has over 16 times
+    /// what `taker` would hold, and all rules of higher priority than `taker` have over 82%
+    /// together.
     fn crowds_out(&self, owner: &Sub, taker: &Sub, wanted: u64) -> bool {
         let owned = self.lines_of(owner);
         if is_hoard(owned, owner) {

@@ -24,6 +24,12 @@
 //! only if it has no space for half of those. At the cap, a new key first evicts the lowest-ranked
 //! of up to 96 sampled rows of its rule, subject to the doorkeeper. Concurrent claims can exceed
 //! the cap by one row each.
+//!
+//! A slot is one 64-byte *line*, and a *way* is a slot's position within its set. A *claim* is a
+//! worker's unfinished attempt to take a row. A `Spot` is a slot with its head word as last read,
+//! and a `Lookup` has a key's sets and fingerprint. An *epoch* is one time bucket. A fixed window
+//! also keeps its *previous period*, the count of its last epoch, for usage exports. A *quota* is a
+//! limit over more than a day, or a window whose keys have limits of their own.
 // defines: adm-28, adm-36
 
 use std::cmp::Reverse;
@@ -59,10 +65,12 @@ pub(crate) enum Claimant {
 /// What is lost by taking a slot, least first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cost {
+    /// A free slot, or an expired row with nothing left to replicate or export.
     Nothing,
     /// A row that has just stopped counting, or an abandoned claim.
     Expired,
-    /// A row of a larger rule: that rule's weight, and the row's rank.
+    /// A row of another rule that has to yield. The rule with the greatest weight loses a row
+    /// first, and among its rows the one of lowest rank.
     Foreign(Reverse<u64>, u64),
     /// A row of the same rule that holds only the previous period of a quota, of less than a day.
     Previous,
@@ -83,6 +91,7 @@ pub(crate) enum Evictee<'t> {
 /// A slot that may be taken, as it was seen.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Victim<'t> {
+    /// The slot itself. If it is a later line of a long row, the evictee starts elsewhere.
     pub(crate) line: Spot,
     pub(crate) evictee: Evictee<'t>,
     pub(crate) cost: Cost,
@@ -151,7 +160,9 @@ impl<M: Mem> Table<M> {
                 Err(ours) => return Ok(Choice::Ours(ours)),
             }
         }
-        // A set with fewer rows than this is taken at once, which saves reading the other set.
+        // A set with fewer rows than this is taken at once, which saves reading the other set. The
+        // bound is lower if rows differ in length (`mixed`) or the rule is capped, since both cases
+        // need evenly filled sets.
         let fill_ways = if sub.pool.mixed || sub.cap.is_some() {
             FIRST_SET_FILL_WAYS_MIXED
         } else {
@@ -162,6 +173,7 @@ impl<M: Mem> Table<M> {
         }
         let mut best: Option<SetScan<'_>> = None;
         let sets = lookup.distinct().iter().copied();
+        // One key in four also tries the front last, which is enough to fill the front.
         for set in sets.chain(lookup.front_as_last_choice(sub)) {
             let found = match self.survey(sub, set, lookup, key, now_ns) {
                 Ok(found) => found,
@@ -190,6 +202,7 @@ impl<M: Mem> Table<M> {
     fn looks_crowded(&self, sub: &Sub, lookup: &Lookup, now_ns: u64) -> bool {
         let pool = &sub.pool;
         // "Mostly full" means that over two thirds of the slots have a row.
+        // The sample is used only for a pool that exceeds the CPU caches, with rows of one length.
         let is_full = sub.large
             && !pool.mixed
             && pool.ways == WAYS
@@ -261,6 +274,7 @@ impl<M: Mem> Table<M> {
         let mut occupied = usize::from(cheapest.cost > Cost::Expired);
         for n in 1..pool.ways {
             let way = sub.nth_way(n);
+            // A free slot is known already, and reading an unused one would make its page resident.
             if cheapest.cost == Cost::Nothing && !self.was_used(pool, set, way) {
                 continue;
             }
@@ -268,6 +282,7 @@ impl<M: Mem> Table<M> {
             let victim = self.appraise_for(sub, slot, key, now_ns)?;
             let taken = victim.cost > Cost::Expired;
             occupied += usize::from(taken);
+            // Among occupied slots of equal cost the last wins, and among free slots the first.
             let wins_tie = taken || former == Some(slot);
             if victim.cost < cheapest.cost || wins_tie && victim.cost == cheapest.cost {
                 cheapest = victim;
@@ -297,6 +312,7 @@ impl<M: Mem> Table<M> {
     fn appraise_row(&self, sub: &Sub, slot: usize, now_ns: u64) -> Victim<'_> {
         let mut first = self.appraise(sub, self.spot(&sub.pool, slot), now_ns);
         let mut last = first;
+        // Visit each further occupant of the lines that the new row would cover.
         while first.cost != Cost::Forbidden {
             let next = match last.evictee {
                 Evictee::Row(row, _) => row.spot.slot + row.sub.lines,
@@ -337,6 +353,8 @@ impl<M: Mem> Table<M> {
     fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Evictee<'t>, Cost) {
         let worth = self.worth(row.sub, row.sub.format, row.spot, now_ns);
         let slot = row.spot.slot;
+        // A `dead` row has no hits that still count. It is *spent* if it has no previous period
+        // either.
         let cost = if worth.dead && !has_previous_quota(row.sub, &worth) {
             if worth.is_spent() && self.can_free(row.sub, row.spot, now_ns) {
                 Cost::Nothing
@@ -363,6 +381,7 @@ impl<M: Mem> Table<M> {
         key: Key,
         now_ns: u64,
     ) -> Option<Victim<'t>> {
+        // A capped rule has about 3 rows in each of its sets, so 32 sets give a sample of 96.
         let looks = sub.sets.min(CAPPED_SAMPLE_ROWS / CAPPED_ROWS_PER_SET);
         // A stride that depends on the key keeps the sets without expired rows from forming runs.
         let stride = 1 + (lookup.fp() >> 1) % (sub.sets / looks);

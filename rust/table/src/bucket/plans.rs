@@ -15,6 +15,10 @@
 //!
 //! A row *owes* its debt, the tokens that are spent and not yet refilled. The *driver* is the
 //! gossip thread, which replicates only the hits that a row has recorded, not its debt.
+//!
+//! The table is a set-associative cache, in which a `Sub` describes one rule's rows. A lookup
+//! compares a key's fingerprint with the *tags* of the rows in its sets. A row stores its debt in
+//! *ticks*, and one part is `1 << tick_shift` ticks.
 
 use gabion_rule::own_limits::buckets::{KeyPlan, SEED_HITS, family, seed_of};
 use gabion_rule::{Key, RuleIdx};
@@ -43,6 +47,7 @@ impl<M: Mem> Table<M> {
         visit: &mut dyn FnMut(KeyPlan, u64),
     ) {
         let Some(sub) = self.sub(rule) else { return };
+        // During a reload, a marker may still be only in the table that this one replaces.
         if let (Some(old), Some(from)) = (self.unfinished_predecessor(), sub.inherits_from)
             && let Some(old_sub) = old.sub(from)
         {
@@ -51,8 +56,8 @@ impl<M: Mem> Table<M> {
         self.each_marker(sub, key, now_ns, visit);
     }
 
-    /// Visits the markers of a key in this table alone: every row with the fingerprint of their
-    /// family.
+    /// Visits the markers of a key in this table alone. They all have the fingerprint of one key,
+    /// their *family*, so every row with that fingerprint is a candidate.
     fn each_marker(&self, sub: &Sub, key: Key, now_ns: u64, visit: &mut dyn FnMut(KeyPlan, u64)) {
         let Some(bucket) = sub.gcra() else { return };
         let lookup = Lookup::of(sub, family(key));
@@ -72,6 +77,7 @@ impl<M: Mem> Table<M> {
                         continue;
                     };
                     let parts = owed_ticks(spot, bucket.ticks(now_ns)) >> bucket.tick_shift();
+                    // A fingerprint can match by chance, and a marker without debt has lapsed.
                     if let Some(plan) = KeyPlan::of_marker(key, marker)
                         && parts > 0
                     {
@@ -87,6 +93,8 @@ impl<M: Mem> Table<M> {
     /// Unstable.
     #[doc(hidden)]
     pub fn seed_plan(&self, rule: RuleIdx, row: Key, parts: u64, now_ns: u64) {
+        // `SEED_HITS` is not a real count: by it the driver recognises a written seed. The plan's
+        // own row records no hits, since the seed already replicates this debt.
         self.raise_and_record(rule, seed_of(row), parts, SEED_HITS, now_ns);
         self.raise_and_record(rule, row, parts, 0, now_ns);
     }
@@ -137,6 +145,7 @@ impl<M: Mem> Table<M> {
         let Some(sub) = self.sub(rule) else { return 0 };
         let before = self.read(rule, row, now_ns);
         let parts = u32::try_from(parts).unwrap_or(u32::MAX);
+        // `Saturate` charges without refusing, even if a concurrent request has taken the rest.
         let op = RowOp::of(parts.min(before.remaining), None, Act::Saturate);
         if op.hits == 0 {
             return before.used;

@@ -43,17 +43,24 @@ impl DeniedKeys {
     }
 
     /// Counts a strike, and bans the key for `seconds` if that makes `needed` in the cluster.
+    ///
+    /// The `true` passed to `claim`, here and below, selects the rows that are set aside for rules
+    /// with `ban`. `update` changes one word by compare-and-swap, and returns the new value if it
+    /// did.
     pub fn strike(&self, subject: Subject, (seconds, needed): (u32, u32), now_ms: u64) -> Struck {
         let Some(row) = self.claim(subject, true, now_ms) else {
             self.count_dropped();
             return Struck::Full;
         };
+        // The settings word has the limit in its lower half, which is kept, and the length of a ban
+        // in its upper half. `touch` stores both, with the time of this denial.
         let limit = u32::try_from(self.load(row, SETTINGS) & u64::from(u32::MAX));
         self.touch(row, limit.unwrap_or(0), seconds, now_ms, now_ms);
         let before = self.ban_in(row, now_ms);
         // Later than the previous ban even within one millisecond, so that it wins the merge.
         let at_ms = now_ms.max(before.at_ms() + 1);
         let own = self.update(row, STRIKES, &|old| {
+            // Strikes start again from 1 once the first is too old, or precedes the last ban.
             if old.counts(before, seconds, now_ms) {
                 Some(Dated::new(old.at_ms(), old.value() + 1))
             } else {
@@ -69,6 +76,7 @@ impl DeniedKeys {
             let is_free = old.credible(now_ms) == before && before.until_ms() <= now_ms;
             (is_free && strikes >= needed).then(|| Dated::new(at_ms, seconds))
         });
+        // Peers need every strike, since the strikes of all members add up.
         self.mark_urgent(row);
         match (begun, self.ban_in(row, now_ms).until_ms()) {
             (Some(ban), _) => Struck::Began(ban.until_ms()),
@@ -77,6 +85,7 @@ impl DeniedKeys {
         }
     }
 
+    /// The latest ban or reset in a row; empty if the row has gone to another key.
     fn ban_in(&self, row: Row, now_ms: u64) -> Dated {
         self.dated(row, BAN).unwrap_or_default().credible(now_ms)
     }
@@ -148,7 +157,8 @@ impl DeniedKeys {
         self.raise(AT_ANY_URGENT, 1);
     }
 
-    /// Counts a ban that this member has started under the rule with this name.
+    /// Counts a ban that this member has started, for the statistics. `name` is a hash that stands
+    /// for the rule.
     pub fn count_ban(&self, name: u64) {
         self.add_to_total(name, 1);
     }

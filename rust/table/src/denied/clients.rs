@@ -56,10 +56,12 @@ const COUNT_MASK: u64 = (1 << COUNT_BITS) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hold {
     /// Whether it is banned or exempt.
+    ///
+    /// If an exemption lies inside a banned network, the more specific of the two decides.
     pub kind: Kind,
-    /// The length of the network that says so.
+    /// The prefix length of the network that is banned or exempt.
     pub length: u8,
-    /// Until when.
+    /// When the ban or exemption ends, in milliseconds.
     pub until_ms: u64,
 }
 
@@ -166,6 +168,7 @@ impl DeniedKeys {
     pub fn client(&self, address: IpAddr, now_ms: u64) -> Option<Hold> {
         match address {
             // The search is compiled again for the common family.
+            // `u8::MAX` says that all bits of the address are known.
             IpAddr::V4(_) => self.around(address, u8::MAX, now_ms),
             IpAddr::V6(_) => self.client_in(address.into(), now_ms),
         }
@@ -214,6 +217,7 @@ impl DeniedKeys {
     ) -> Option<Hold> {
         let buffer = published.buffer();
         let (high, low) = halves(address);
+        // The networks of the address's family have the numbers `before + 1` to `last`.
         let (before, last) = match address {
             IpAddr::V4(_) => (0, published.ipv4()),
             IpAddr::V6(_) => (published.ipv4(), published.all()),
@@ -227,6 +231,8 @@ impl DeniedKeys {
                 (upper.load(Acquire), lower.load(Acquire)) <= (high, low)
             }),
         };
+        // The last network that starts at or before the address. From there the search walks
+        // outwards.
         let mut number = before + begun;
         while number > before {
             let [network_high, network_low, detail] = self.0.load3(entry_at(buffer, number));
@@ -244,10 +250,12 @@ impl DeniedKeys {
         None
     }
 
+    /// Whether any network's row has ever been written.
     pub(super) fn has_had_clients(&self) -> bool {
         self.has_room_for_clients() && self.0.load(AT_CHANGES) != 0
     }
 
+    /// Records that a network's row has changed, so that `refresh_clients` rebuilds the buffer.
     pub(super) fn note_client_change(&self) {
         if self.has_room_for_clients() {
             self.0.fetch_add(AT_CHANGES, 1);
@@ -274,6 +282,7 @@ impl DeniedKeys {
             let changes = self.0.load_seq(AT_CHANGES);
             self.publish(&self.sorted_clients(now_ms));
             self.0.swap(AT_BUILT, changes);
+            // This counter tells other code that a manual ban or exemption has changed.
             self.0.fetch_add(AT_MANUAL_CHANGES, 1);
             if self.0.cas(AT_LOCK, now_ms, 0).is_err() {
                 // This writer stalled and lost the lock. It may have overwritten the work of its
@@ -312,6 +321,7 @@ impl DeniedKeys {
         let mut enclosing: Vec<(usize, Network)> = Vec::new();
         let mut end_ms = 0;
         for (number, (network, manual)) in (1..).zip(sorted) {
+            // What remains are the networks around this one, with the innermost last.
             enclosing.retain(|(_, outer)| outer.contains(network.first()));
             let parent = enclosing.last().map_or(0, |(parent, _)| *parent);
             let (high, low) = halves(network.first());

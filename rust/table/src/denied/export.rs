@@ -4,6 +4,10 @@
 //! *urgent*, because peers must act on it. A plain denial only marks its row as *changed*, since
 //! peers just list it. The driver takes a bounded number of rows at a time, and a cursor that wraps
 //! gives every row its turn.
+//!
+//! The *driver* is the gossip thread. A word of a bitmap has the marks of 64 rows, and a cursor is
+//! the number of such a word. `AT_ANY_URGENT` is a flag that spares the scan while no row is
+//! urgent.
 
 use gabion_rule::denied::{Dated, Denials};
 
@@ -17,6 +21,7 @@ impl DeniedKeys {
     /// Takes up to `most` rows from a bitmap. It starts at `cursor`, which is advanced and wraps.
     fn take(&self, bitmap: usize, cursor: &mut usize, most: usize) -> Vec<Entry> {
         let mut taken = Vec::new();
+        // At most one lap. `rows` is empty while the table is unused.
         for _ in 0..self.rows().len() / 64 {
             let word = *cursor;
             let at = bitmap + word;
@@ -43,6 +48,7 @@ impl DeniedKeys {
         if self.0.load_seq(AT_ANY_URGENT) == 0 {
             return Vec::new();
         }
+        // Cleared before the scan, so that a row that is marked meanwhile sets the flag again.
         self.0.swap(AT_ANY_URGENT, 0);
         let taken = self.take(AT_URGENT, cursor, most);
         if taken.len() == most {
@@ -57,7 +63,8 @@ impl DeniedKeys {
         self.take(AT_CHANGED, cursor, most)
     }
 
-    /// Makes a new driver take every key again.
+    /// Marks every key that is banned, or was recently denied here, so that a new driver takes it
+    /// again.
     pub fn mark_all(&self, now_ms: u64) {
         for number in self.rows() {
             let Some(entry) = self.read(number) else {
@@ -75,7 +82,10 @@ impl DeniedKeys {
     /// Stores one peer's `latest` denials, with the `count` and the `strikes` of all peers.
     pub fn set_remote(&self, latest: &Denials, (count, strikes): (u64, Dated), now_ms: u64) {
         let subject = (latest.scope, latest.key);
+        // The peer's clock may be ahead.
         let at_ms = latest.last_ms.min(now_ms);
+        // Rules with `ban` have rows set aside for them. The *scope* names the rule's counters, and
+        // `sealed` is the key's encrypted text.
         if let Some(row) = self.claim(subject, latest.ban_seconds > 0, now_ms) {
             self.touch(row, latest.limit, latest.ban_seconds, at_ms, now_ms);
             self.0.swap(row.word(REMOTE_COUNT), count);

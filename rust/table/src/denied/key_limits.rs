@@ -34,6 +34,7 @@ impl DeniedKeys {
     #[inline]
     pub fn note_limit(&self, key: Key, limit: u32) {
         let (at, tag) = place_of(key);
+        // An unchanged limit is not written again, so that workers do not contend for the word.
         if self.0.len() >= END && self.0.load(at) != tag | u64::from(limit) {
             self.0.swap(at, tag | u64::from(limit));
             self.raise(AT_ANY_LIMIT, 1);
@@ -47,6 +48,7 @@ impl DeniedKeys {
     #[inline]
     pub fn limit_of(&self, key: Key) -> Option<u32> {
         let (at, tag) = place_of(key);
+        // The flag is set by the first entry, so an unused cache is never read.
         let has_any = self.0.load(AT_ANY_LIMIT) != 0 && self.0.len() >= END;
         if !has_any {
             return None;
@@ -59,6 +61,8 @@ impl DeniedKeys {
     /// Records whether the cluster has a member of release 0.2 or earlier. Such a member hashes an
     /// override's limit into the counter's key, so workers must use that key to share its counts.
     /// spec: rule-37
+    ///
+    /// An *override* is a limit that the caller sends with its request.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -8,6 +8,11 @@
 //! names its counters), the row has a fixed scope for its topic and kind. That scope is marked as
 //! local, so an earlier release neither applies nor sends the row. The row's ban word holds the
 //! term, and its settings word holds the scope of the rule.
+//!
+//! To *claim* is to find or take a row. A key may use 16 rows, or *ways*, in each of two sets, of
+//! which 12 are set aside for rules with `ban`. A `Dated` word packs a term, and its `value` is the
+//! length in seconds. `credible` ignores a term that starts implausibly far in the future. A
+//! *sealed* text is encrypted.
 
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Scope};
@@ -29,6 +34,7 @@ fn scope_of(topic: Topic, kind: Kind) -> Scope {
         (Topic::Reason, Kind::Ban) => b"\0why ban",
         (Topic::Reason, Kind::Exemption) => b"\0why exm",
     };
+    // Not a dry run, and not shared, which is what marks the scope as local.
     Scope(u64::from_le_bytes(*name)).with(false, false)
 }
 
@@ -102,6 +108,8 @@ impl DeniedKeys {
         Some(row)
     }
 
+    /// Signals a changed row. For a network, the change is counted once the sorted copy that
+    /// requests search has been rebuilt.
     fn note_change(&self, topic: Topic) {
         match topic {
             Topic::Key => {
@@ -138,7 +146,7 @@ impl DeniedKeys {
         self.0.load(AT_MANUAL) & bit_of(key) != 0 && self.has_manual_row(key)
     }
 
-    /// The end of a key's ban or exemption, if it is active.
+    /// The term of a key's ban or exemption, if it is active.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -169,6 +177,7 @@ impl DeniedKeys {
     #[doc(hidden)]
     pub fn reason_of(&self, manual: &Manual) -> Option<Vec<u8>> {
         let entry = self.get((scope_of(Topic::Reason, manual.kind), manual.key))?;
+        // A reason belongs only to the command that has the same term.
         (entry.ban == manual.term).then_some(entry.own.sealed)
     }
 
@@ -204,10 +213,14 @@ impl DeniedKeys {
             why.term = manual.term;
             why.sealed = sealed;
         }
+        // The reason is stored first, so that the command does not take effect if its reason finds
+        // no row.
         let needs_reason = had_reason || !why.sealed.is_empty();
         (!needs_reason || self.store_given(&why, now_ms)) && self.store_given(&manual, now_ms)
     }
 
+    /// Stores an entry that was given at this member, and has the gossip thread send it at once.
+    /// The term is written unconditionally, since `give` has chosen its start.
     fn store_given(&self, manual: &Manual, now_ms: u64) -> bool {
         let Some(row) = self.manual_row(manual, now_ms) else {
             return false;
@@ -227,6 +240,7 @@ impl DeniedKeys {
     pub fn merge_manual(&self, manual: &Manual, now_ms: u64) {
         let term = manual.term.credible(now_ms);
         let is_active = term.until_ms() > now_ms;
+        // A lifting or an expired term is not worth a new row.
         let row = if is_active {
             self.manual_row(manual, now_ms)
         } else {
