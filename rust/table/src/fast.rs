@@ -1,11 +1,11 @@
-//! Fast paths for the common case: an enforced charge on an unpaced fixed window whose row is in
-//! the current epoch, or on a replayed token bucket that has a row. They take the same steps as
-//! `charge`, without the rare cases. Anything else falls back to the general path, with nothing
-//! charged.
+//! Fast paths for the common case: an enforced charge on a fixed window whose row is in the current
+//! epoch, or on a replayed token bucket that has a row. They take the same steps as `charge`,
+//! without the rare cases. Anything else falls back to the general path, with nothing charged.
 //!
 //! `decide` tries these paths first. A window's *epoch* is its current time bucket. A *replayed*
 //! bucket is replicated by the times of its hits. *Layout 2* is the table format since release 0.2,
-//! in which all rules share the rows.
+//! in which all rules share the rows. Windows that divide their limit among the members (`paced`
+//! and `strict`) always take the general path.
 //!
 //! A [`Sub`] describes the rows of one rule. A [`Spot`] is a row with its *head* as last read: the
 //! word that holds the row's generation, and a window's epoch and local count or a token bucket's
@@ -15,6 +15,12 @@
 //!
 //! A head is [`NARROW`], with a 24-bit count, or [`WIDE`], with 8 more bits of the count elsewhere
 //! in the word. `planted` is true only when the model checker injects a bug.
+//!
+//! A *local* count is this member's, and a *remote* one is the sum over its peers. The words after
+//! the head start at `RING`, and each carries the row's generation and its own epoch. The
+//! generation rises whenever the row is given to another key, so a word of another generation reads
+//! as 0. After a charge, `mark_reserved` flags the row for the gossip thread. After a denial,
+//! `mark_denied` protects the row from eviction.
 
 use std::hint::cold_path;
 
@@ -37,9 +43,11 @@ use gabion_rule::{Key, Mode, RuleIdx};
 /// The most charges that [`Table::decide_few`] takes.
 pub(crate) const FEW: usize = 8;
 
-/// The row of a fixed window in the current epoch.
+/// What `read_window` found in the row of a fixed window.
 struct Probe {
+    /// The current epoch.
     epoch: u64,
+    /// The time since that epoch began.
     into_ns: u64,
     /// Local and remote hits before this charge.
     before: u64,
@@ -76,7 +84,9 @@ fn insert_sorted(ranks: &mut [u64], mut rank: u64) {
 #[inline(always)]
 fn fit_bucket(plan: &GcraPlan, spot: Spot, charge: &Charge, now_ns: u64) -> Option<(Reading, u64)> {
     let now = plan.ticks(now_ns);
+    // A charge's own limit can only lower the burst, so `u32::MAX` leaves the plan as it is.
     let view = plan.with_burst(charge.limit.unwrap_or(u32::MAX));
+    // The debt is the time until the bucket is full again, in the plan's unit of time (ticks).
     let debt = tat_ahead(spot.head & TAT_MASK, now).max(0).unsigned_abs();
     let after = view.admit(debt, charge.hits).ok()?;
     let head = with_tat(spot.head, now.wrapping_add(after));
@@ -84,7 +94,8 @@ fn fit_bucket(plan: &GcraPlan, spot: Spot, charge: &Charge, now_ns: u64) -> Opti
 }
 
 impl<M: Mem> Table<M> {
-    /// Decides an enforced charge on a fixed window, or charges nothing and returns `None`.
+    /// Decides an enforced charge on a fixed window, or charges nothing and returns `None`. The
+    /// caller has checked that the charge has no limit of its own.
     #[inline(always)]
     pub(crate) fn decide_fast(
         &self,
@@ -101,6 +112,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// `decide_fast` for one head format. The general path takes a charge of 0 hits, which only
+    /// reads, and retries after a lost compare-and-swap.
     #[inline(always)]
     fn decide_fixed(
         &self,
@@ -152,7 +165,12 @@ impl<M: Mem> Table<M> {
     }
 
     /// Decides a few enforced charges of different rules if the hits fit in all. Otherwise it
-    /// charges nothing and returns `None`. `Err` is a denial by a lost race. spec: adm-19
+    /// charges nothing and returns `None`.
+    ///
+    /// All rows are read before any is charged, so a concurrent request can still use up one of
+    /// them. `Err` is that denial, and reports the hits that were already charged, which stay
+    /// counted. Rows are charged in order of least remaining quota, so that such a denial most
+    /// likely comes first. spec: adm-19
     // `inline(never)` would let the nginx module share a copy that is optimised for size.
     pub(crate) fn decide_few(
         &self,
@@ -164,7 +182,9 @@ impl<M: Mem> Table<M> {
         }
         let mut fits = [None; FEW];
         let mut ranks = [u64::MAX; FEW];
-        // A bit for each rule so far. Rules that share a bit only take the general path.
+        // A bit for each rule so far. Two charges of one rule may be to the same row, and only the
+        // general path merges them. Rules that merely share a bit go there too. So do dry runs and
+        // overdrafts (costs already spent), which are charged even if they do not fit.
         let mut rules = 0u64;
         for (i, charge) in charges.iter_mut().enumerate() {
             let bit = 1 << (charge.rule % 64);
@@ -173,6 +193,7 @@ impl<M: Mem> Table<M> {
             }
             rules |= bit;
             fits[i] = Some(self.fit(self.sub(charge.rule)?, charge, now_ns)?);
+            // Nothing is merged here, so each charge stands for its own hits.
             charge.merged = Some(charge.hits);
             // Least remaining quota first: charge 2 with 5 remaining has the rank 0x0502.
             let remaining = u64::from(charge.verdict.reading.remaining) + u64::from(charge.hits);
@@ -192,6 +213,7 @@ impl<M: Mem> Table<M> {
                 if self.retry(fit.sub, charge, now_ns) == Outcome::Denied {
                     return Some(Err(self.lost_race(charge.tag, reserved)));
                 }
+                // The charge got no row and was admitted uncounted, so it reserved nothing.
                 if charge.fail_open.is_some() {
                     continue;
                 }
@@ -208,7 +230,8 @@ impl<M: Mem> Table<M> {
         self.commit(fit, charge.hits, now_ns)
     }
 
-    /// Gives a charge its verdict if it fits, without charging it.
+    /// Gives a charge its verdict if it fits, without charging it. A charge that only reads (0
+    /// hits) or only checks hits (a peek) is left to the general path.
     #[inline(always)]
     fn fit<'t>(&self, sub: &'t Sub, charge: &mut Charge, now_ns: u64) -> Option<Fit<'t>> {
         // `probe_live` does not handle tables of release 0.1, in which each rule owns a pool.
@@ -227,7 +250,7 @@ impl<M: Mem> Table<M> {
         Some(Fit { sub, spot, head })
     }
 
-    /// Charges what has fitted. `None` if another worker has changed the head.
+    /// Installs the head that `fit` computed. `None` if another worker has changed the head.
     #[inline(always)]
     fn commit(&self, fit: Fit<'_>, hits: u32, now_ns: u64) -> Option<()> {
         let Fit { sub, spot, head } = fit;
@@ -283,8 +306,9 @@ impl<M: Mem> Table<M> {
     /// Admits one hit on a replayed token bucket that has a row, under a burst of at most `limit`.
     ///
     /// It charges nothing and returns `None` if the hit does not fit, or if the decision needs more
-    /// than this row: the rule has refunds or keys of release 0.1, or the key has a manual ban or
-    /// exemption.
+    /// than this row: the rule has had refunds, which are counted in a second row; the rule is also
+    /// counted in the way of release 0.1, for a rolling upgrade; or an operator may have banned or
+    /// exempted the key.
     #[doc(hidden)]
     pub fn admit_hit(
         &self,
@@ -309,6 +333,12 @@ impl<M: Mem> Table<M> {
     }
 
     /// Charges a replayed token bucket, and adds the hits to the count that is replicated.
+    ///
+    /// The row groups its local hits by *time slot*, a short interval. It has a count and the time
+    /// of the first hit for each of the last two slots, chosen by the slot's parity. The local
+    /// `slot` is such an interval, whereas `spot.slot` is the row's position in the table. The time
+    /// is recorded before the head changes, so that the gossip thread never sees a debt without its
+    /// slot.
     #[inline(always)]
     fn commit_bucket(&self, fit: Fit<'_>, plan: &GcraPlan, hits: u32, now_ns: u64) -> Option<()> {
         let Fit { sub, spot, head } = fit;
@@ -323,7 +353,8 @@ impl<M: Mem> Table<M> {
         let current = tagged(NARROW.generation(spot.head), slot, 0) >> 32;
         let own = self.mem.load(base + RING + parity);
         let added = own.wrapping_add(hits.into());
-        // If this time slot already has hits, the time of its first one is recorded too.
+        // If this time slot already has hits, the time of its first one is already recorded, and
+        // the count only needs an addition. `add_local` handles every other case.
         let continues = own >> 32 == current && added >> 32 == current && tagged_count(own) > 0;
         if !continues {
             self.note_first_hit(sub, plan, spot, now_ns);
@@ -336,7 +367,7 @@ impl<M: Mem> Table<M> {
         Some(())
     }
 
-    /// Whether its rows are too many for the CPU's caches, so that prefetching them pays.
+    /// Whether the table's rows are too many for the CPU's caches, so that prefetching them pays.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -351,7 +382,12 @@ impl<M: Mem> Table<M> {
         sub.large && self.has_many_rows()
     }
 
-    /// The live row of `key` in layout 2. It is nearly always the first with its fingerprint.
+    /// The live row of `key` in layout 2.
+    ///
+    /// A key hashes (`Mix`) to two *sets* of 16 rows, and each set has a line of *tags*, the
+    /// fingerprints of its keys. A table that one process owns adds a third set in its *front*, a
+    /// small region that keys fill first. The row is nearly always the first with the key's
+    /// fingerprint in the likeliest set, so only that row is checked inline.
     #[inline(always)]
     fn probe_live(&self, sub: &Sub, key: Key) -> Option<Spot> {
         let mix = Mix::of(sub, key);
@@ -365,6 +401,8 @@ impl<M: Mem> Table<M> {
         }
         let set = mix.likeliest(sub, has_many_rows);
         let mut tagged = self.first_tagged(sub, set, mix.fp_twice());
+        // The likeliest set was in the front. A key that found the front crowded is usually in its
+        // first set.
         if tagged.is_none() && !has_many_rows && sub.has_front() {
             cold_path();
             tagged = self.first_tagged(sub, mix.first(sub), mix.fp_twice());

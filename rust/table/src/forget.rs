@@ -3,7 +3,8 @@
 //! Replicated counts only grow, so an operator's reset of a key cannot be applied by subtraction in
 //! the table. The driver instead exports the key's local counts, frees its row, and rebuilds the
 //! row from the replicated counts that remain. It does the same when the member takes a new
-//! incarnation (the identity under which it replicates).
+//! incarnation (the identity under which it replicates). *Local* counts are this member's, and
+//! *remote* counts are its peers'. A `Sub` describes the rows of one rule.
 //!
 //! A key's *row* has a *head* word with its state and a *generation*, which rises with each reuse.
 //! The row's other words count only under that generation, so one write to the head frees the whole
@@ -22,8 +23,8 @@ impl<M: Mem> Table<M> {
     /// Frees a key's row, by emptying its head with one compare-and-swap that keeps the generation.
     /// A concurrent charge is either forgotten too, or starts a new row from 0.
     ///
-    /// This affects only the table. Remote counts return with their next update, unless a key reset
-    /// has forgiven them.
+    /// This affects only the table. Remote counts return with their next update, unless a
+    /// replicated reset of the key has cancelled them.
     // defines: adm-32
     pub fn forget(&self, rule: RuleIdx, key: Key) -> Forget {
         self.sub(rule)
@@ -42,14 +43,17 @@ impl<M: Mem> Table<M> {
         let sub = self.sub(rule)?;
         let lookup = Lookup::of(sub, key);
         let live = self.find_live(sub, &lookup, key, now_ns);
+        // A row that is still being claimed (taken for this key) is not live, but is the key's row.
         let spot = live.or_else(|| self.find(sub, sub.format, &lookup, key))?;
         self.export(&sub.pool, spot.slot, now_ns, f);
         Some(self.read(rule, key, now_ns).used)
     }
 
-    /// The rising number that the driver gave its last rebuild of reset keys. The state file stores
-    /// what each rebuild left under the same number, so a new driver can ignore the rebuilds that
-    /// this table has not seen. A successor table copies the number before any row, so it is never
+    /// The rising number that the driver gave its last rebuild of reset keys.
+    ///
+    /// The state file, which saves counts across restarts, stores the result of each rebuild under
+    /// the same number. A new driver can thus ignore the rebuilds that this table has not seen. A
+    /// table that replaces this one at a reload copies the number before any row, so it is never
     /// ahead of the rows. spec: pmp-16
     pub fn rebuilds(&self) -> u64 {
         self.mem.load(AT_REBUILDS)
@@ -60,6 +64,8 @@ impl<M: Mem> Table<M> {
         self.mem.swap(AT_REBUILDS, rebuilds);
     }
 
+    /// `forget` for the rows of `sub`. Each concurrent charge changes the head and makes one
+    /// attempt fail, so a busy key can use up all attempts.
     pub(crate) fn forget_in(&self, sub: &Sub, key: Key) -> Forget {
         let fmt = sub.format;
         let lookup = Lookup::of(sub, key);
@@ -71,8 +77,9 @@ impl<M: Mem> Table<M> {
             if !fmt.is_live(spot.head) {
                 continue;
             }
-            // Empties the head and keeps its generation, like the scrub. A worker's CAS from the
-            // old head then fails, and the next claim's generation invalidates the remaining words.
+            // Empties the head and keeps its generation, as the periodic scan does with expired
+            // rows. A worker's CAS from the old head then fails, and the next claim's generation
+            // invalidates the remaining words.
             if self.release(sub, spot) {
                 return Forget::Forgotten;
             }

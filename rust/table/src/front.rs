@@ -21,16 +21,18 @@ use crate::mem::Mem;
 use crate::probe::Lookup;
 use crate::stats::Stat;
 
-/// One in this many sets is in the front. A larger front would overflow later, but few keys would
-/// touch more pages. Since it is a fixed share, a sample of evenly spread sets gives the front its
-/// due weight.
+/// One in this many sets is in the front. A larger front would overflow later, but a table with few
+/// keys would then touch more pages. The front is a fixed share of the sets, so estimates that
+/// sample evenly spread sets give it its due weight.
 const FRONT_SHARE: u64 = 16;
 
-/// A range of a rule's sets.
+/// The range of a rule's sets that is its front. The *pool* is all sets of the table, which the
+/// rules share.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Front {
     /// The pool's number for the first set.
     pub(crate) first_set: usize,
+    /// The number of sets in the front.
     pub(crate) sets: u64,
     /// A key's first and second set are among this many of the rule's sets, from the start.
     pub(crate) other_sets: u64,
@@ -71,6 +73,7 @@ impl Layout {
     pub(crate) fn with_front(mut self) -> Layout {
         let capped = self.all().filter(|sub| sub.cap.is_some());
         let capped_end = capped.map(|sub| sub.set(sub.sets)).max().unwrap_or(0);
+        // Twins are hidden rules that count a token bucket's hits for members of release 0.1.
         for sub in self.subs.iter_mut().chain(&mut self.twins) {
             let front = Front::last_of(sub);
             if sub.cap.is_none() && front.other_sets > 0 && front.first_set >= capped_end {
@@ -83,8 +86,9 @@ impl Layout {
 }
 
 impl Lookup {
-    /// The front set, for the keys that may take it once the table is fuller. One key in four is
-    /// enough to fill the front, and a flood would otherwise read half as many rows again.
+    /// The front set as a third choice for a new key, once `fills_front` no longer holds. Only one
+    /// key in four gets that choice. That is enough to keep the front full, and it spares most keys
+    /// of a flood the reading of three sets instead of two.
     pub(crate) fn front_as_last_choice(&self, sub: &Sub) -> Option<usize> {
         // The lowest bit of a fingerprint is always 1, so the next two bits pick one key in four.
         let is_drawn = (self.fp() >> 1) % 4 == 0;

@@ -6,10 +6,11 @@
 //! It is independent of the rules, so it outlives reloads. A *row* has the id of a key, the name of
 //! its rule, and a head with flags, a generation and a weight. The weight is either this member's
 //! or the sum of its peers'. An id can have several rows, in three sets of eight, and they are
-//! added up. A row without weight keeps its id until another id takes it.
+//! added up. A row without weight keeps its id until another id takes it. The generation rises at
+//! each such reuse, so that a compare-and-swap (CAS) from a head that was read earlier fails.
 //!
 //! An id's first set is one of a few *front* sets, which stay in the cache. Its two *back* sets are
-//! used when that is full, and are read only while some back set may be in use.
+//! used when the front set is full, and are read only while some back set may be in use.
 //!
 //! ```text
 //! header    8 words: the number of members, whether any set is urgent, whether the back is used
@@ -28,16 +29,19 @@ use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
 use crate::word::index;
 
+/// The position in the header of the cluster's size, which the driver writes.
 const AT_MEMBERS: usize = 0;
+/// Not 0 if the urgent bitmap may have a bit set, so that an idle driver reads only one word.
 const AT_ANY_URGENT: usize = 1;
 /// 0 while no back set is in use. Writers set it to [`BACK_USED`].
 const AT_BACK: usize = 2;
 const BACK_USED: u64 = 1;
 /// The driver is checking whether the back is empty.
 const BACK_CHECKED: u64 = 2;
-/// A whole number of bitmap words.
+/// The number of front sets. It is a multiple of 64, so the back sets start at a new bitmap word.
 const FRONT_SETS: usize = 128;
 const HEADER_WORDS: usize = 8;
+/// Rows in a set. Their ids fill one cache line.
 const WAYS: usize = 8;
 /// The distances from a row's id to its head and to its name.
 const HEAD: usize = WAYS;
@@ -77,13 +81,13 @@ pub struct InUse {
 /// A request for a slot.
 #[derive(Clone, Copy, Debug)]
 pub struct Want {
-    /// [`gabion_rule::Key::slot_id`].
+    /// A 64-bit hash of the key; see [`gabion_rule::Key::slot_id`].
     pub id: u64,
-    /// The name of the rule.
+    /// A hash that names the rule. It serves only to report weights by rule.
     pub name: u64,
     /// The slot's weight.
     pub weight: u32,
-    /// The most weight that the key may have.
+    /// The most weight that the key may have in the whole cluster.
     pub room: u64,
     /// Whether the slot is refused if this member's weight would exceed `room`.
     pub is_enforced: bool,
@@ -116,7 +120,8 @@ pub struct Slot {
 pub enum Refusal {
     /// The key has too much weight.
     NoRoom(InUse),
-    /// There is no memory for it.
+    /// The id's sets have no free row. Rarely, it means that every attempt lost a race, or that the
+    /// weight would not fit in 32 bits.
     Full,
 }
 
@@ -139,10 +144,12 @@ pub trait Slots {
 #[derive(Debug)]
 pub struct SlotTable<M: Mem = RawMem> {
     mem: M,
+    /// The number of sets, front and back together.
     sets: usize,
     /// The length of each bitmap.
     bitmap_words: usize,
-    /// The next part. See [`overflow`].
+    /// A further table, or *part*, that a reload appended for more capacity. A key's weight is the
+    /// sum over all parts. See [`overflow`].
     overflow: Option<Box<Self>>,
 }
 
@@ -160,7 +167,8 @@ fn flag_if(is_set: bool, flag: u64) -> u64 {
     flag * u64::from(is_set)
 }
 
-/// Whether another id may take the row with this head.
+/// Whether another id may take the row with this head. A row without weight is still needed while
+/// the driver has to report that to peers or to waiting requests.
 fn is_free(head: u64) -> bool {
     head & (WEIGHT | PENDING | PUBLISHED | WATCHED) == 0
 }
@@ -175,8 +183,10 @@ impl<M: Mem> SlotTable<M> {
     /// Opens zeroed memory, or that of another table. `None` if it is too small.
     pub fn open(mem: M) -> Option<Self> {
         let words = mem.len().checked_sub(HEADER_WORDS)?;
+        // Each bitmap is rounded up to a cache line, so that the sets start at one.
         let bitmap_words = (words / SET_WORDS).div_ceil(64).next_multiple_of(WAYS);
         let sets = words.checked_sub(2 * bitmap_words)? / SET_WORDS;
+        // An id needs two different back sets.
         (sets >= FRONT_SETS + 2).then_some(SlotTable {
             mem,
             sets,
@@ -190,10 +200,12 @@ impl<M: Mem> SlotTable<M> {
         self.parts().map(|part| (part.sets * WAYS) as u64).sum()
     }
 
+    /// The positions of the words of the `occupied` bitmap.
     fn occupied(&self) -> Range<usize> {
         HEADER_WORDS..HEADER_WORDS + self.bitmap_words
     }
 
+    /// The positions of the words of the `urgent` bitmap.
     fn urgent(&self) -> Range<usize> {
         self.occupied().end..self.occupied().end + self.bitmap_words
     }
@@ -259,7 +271,8 @@ impl<M: Mem> SlotTable<M> {
         }
     }
 
-    /// The weight of an id, and its first row of a `kind`: 0 or [`REMOTE`].
+    /// The weight of an id in this part, and its first row of a `kind`: 0 for this member's own
+    /// weight, or [`REMOTE`].
     #[inline(always)]
     fn find(&self, id: u64, kind: u64) -> (InUse, Option<Row>) {
         let mut in_use = InUse::default();
@@ -297,6 +310,7 @@ impl<M: Mem> SlotTable<M> {
         let Row { at, head: old } = row.ok_or(Refusal::Full)?;
         // The next generation, which wraps within its bits, and no weight.
         let head = (old & GENERATION).wrapping_add(1 << 32) & GENERATION | flags;
+        // `PENDING` hides the row from readers and other writers while its id and name change.
         if self.mem.cas(at + HEAD, old, head | PENDING).is_err() {
             return Ok(None);
         }
@@ -322,14 +336,16 @@ impl<M: Mem> SlotTable<M> {
         }
     }
 
-    /// Replaces a row's head after a change of weight. False if another writer was first.
+    /// Replaces a row's head after a change of weight, and flags its set for the driver unless the
+    /// row has become free. False if another writer was first.
     #[inline]
     fn change(&self, Row { at, head: old }: Row, new: u64) -> bool {
         let is_done = self.mem.cas(at + HEAD, old, new | CHANGED).is_ok();
         if is_done && !is_free(new) {
             self.mark(self.occupied(), at);
-            // After the mark, so that the driver sees one or the other. Until this, the row can be
-            // missed, so `take` reads all rows again.
+            // Tell readers that the back is in use. This follows the mark, so a driver that is
+            // checking the back sees either the mark or this write. Until then, other requests can
+            // miss the row, which is why `take_from` reads all rows again at its end.
             if at >= self.rows(FRONT_SETS).start && self.mem.load_seq(AT_BACK) != BACK_USED {
                 self.mem.swap(AT_BACK, BACK_USED);
             }
@@ -343,10 +359,10 @@ impl<M: Mem> SlotTable<M> {
 
     /// Takes a slot in `part`, which is this table or one that was appended to it.
     ///
-    /// That takes one compare-and-swap, unless this member's own weight would exceed the limit. The
-    /// peers' weight may be out of date, so it is only returned for the caller to judge. A request
-    /// takes its slots before it charges its other rules, and releases them if it is denied. If
-    /// there is no memory, the request is admitted without a slot.
+    /// It takes the slot with one compare-and-swap, or refuses if this member's own weight would
+    /// exceed `room`. The peers' weight may be out of date, so it is only returned for the caller
+    /// to judge. A request takes its slots before it charges its other rules, and releases them if
+    /// it is denied. If there is no memory, the request is admitted without a slot.
     // defines: slt-3
     #[inline(always)]
     fn take_from(&self, part: &Self, want: &Want) -> Result<(Slot, InUse), Refusal> {

@@ -2,7 +2,14 @@
 //! interleavings of workers. Production code does not call it.
 //!
 //! [`Table::inspect`] shows each slot as a [`RowView`], and [`Table::describe`] names a word by its
-//! position, so that a trace can say which word a step touched. The fields are explained in `word`.
+//! position, so that a trace can say which word a step touched.
+//!
+//! A *slot* is one position in a *pool*, the memory that holds rows, and a `Sub` describes the rows
+//! of one rule. A key's *row* has two key words, a *head* with its state and current count, a
+//! *ring* of this member's earlier counts, and the *remote* totals of its peers. Each count is for
+//! one *epoch* (time bucket). To *claim* a row is to take it for a new key, which raises the row's
+//! *generation*. The other words carry the generation under which they were written, and count only
+//! if it is the head's. A reused row therefore needs no clearing.
 
 use std::ops::Range;
 
@@ -46,13 +53,13 @@ pub struct RowView {
     pub epoch: u64,
     /// Head count (windows).
     pub count: u64,
-    /// TAT (token buckets).
+    /// The theoretical arrival time, at which a token bucket is full again.
     pub tat: u64,
     /// Closed buckets, or a token bucket's local counts, of this generation: (epoch, count).
     pub ring: Vec<(u64, u32)>,
     /// Remote totals of this generation.
     pub remote: Vec<(u64, u32)>,
-    /// Marked for the driver.
+    /// It has local hits that the gossip thread has not collected yet.
     pub dirty: bool,
 }
 
@@ -72,8 +79,13 @@ impl<M: Mem> Table<M> {
         let spot = self.spot(pool, slot);
         let head = spot.head;
         let row = self.identify(pool, spot);
+        // `identify` fails if the key words are not of the head's generation, as in an unused or
+        // half-claimed slot. Decoding the head still needs some rule's format. In the layout of
+        // release 0.1 each pool has an owner. Otherwise rule 0 serves, since all formats of a
+        // shared pool keep the state in the same bits, and the view's `rule` then means nothing.
         let unowned = &self.layout.subs[usize::from(pool.owner.unwrap_or(0))];
         let sub = row.map_or(unowned, |row| row.sub);
+        // Whether both key words are written. Only then is the shape of the row known.
         let whole = row.is_some();
         let generation = sub.format.generation(head);
         let key = Key::new(self.mem.load(base + KEY_A), self.mem.load(base + KEY_B));
@@ -88,6 +100,7 @@ impl<M: Mem> Table<M> {
             row: u32::try_from(slot).unwrap_or(u32::MAX),
             generation,
             state: match sub.format.state(head) {
+                // A tail is a later slot of a row that takes several.
                 State::Empty | State::Tail => RowState::Free,
                 State::Pending if whole => RowState::Pending,
                 State::Pending => RowState::Claiming,
@@ -113,7 +126,14 @@ impl<M: Mem> Table<M> {
             .collect()
     }
 
-    /// A name for word `i`, such as `row1.head`.
+    /// A name for word `i`, such as `row1.head`. The less obvious names are:
+    ///
+    /// - `dirty`: the two levels of the bitmap that flags changed rows for the gossip thread;
+    /// - `header.drain`: the position at which that thread resumes its scan of the bitmap;
+    /// - `held`: the number of rows that a rule has;
+    /// - `tag`: the fingerprints of the keys in a *set* of slots, which a lookup searches first;
+    /// - `refs`: when each row last denied a request, which protects it from eviction;
+    /// - `recent`: the new keys that a set has seen lately, which may evict a row if they return.
     #[doc(hidden)]
     pub fn describe(&self, i: usize) -> String {
         let layout = &self.layout;
@@ -139,7 +159,8 @@ impl<M: Mem> Table<M> {
         found.unwrap_or_else(|| format!("padding[{i}]"))
     }
 
-    /// Sets a free row's generation, for tests near the wrap. The table must not be in use.
+    /// Sets a free row's generation, for tests of what happens when generations wrap around. The
+    /// table must not be in use.
     #[doc(hidden)]
     pub fn set_generation(&self, rule: RuleIdx, row: u32, generation: u64) {
         if let Some(sub) = self.sub(rule) {
@@ -149,8 +170,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// (generation, state bits, epoch22, count) of a head word; token buckets: epoch and count
-    /// together are the TAT.
+    /// Splits a head word into its generation, state bits, 22-bit epoch and count. For a token
+    /// bucket, the epoch and the count are the high and low bits of its theoretical arrival time.
     #[doc(hidden)]
     pub fn decode_head(&self, rule: RuleIdx, word: u64) -> Option<(u64, u64, u64, u64)> {
         let fmt = self.sub(rule)?.format;

@@ -20,6 +20,13 @@
 //! derives the same one. The header holds only a digest, by which a process checks that. The `AT_`
 //! constants are word positions in the header. Layout 2 is that of shared tables, layout 3 adds the
 //! front, and layout 1 is that of release 0.1 (see `legacy`). spec: adm-37
+//!
+//! A key's *row* has two key words, a *head* with its current count, a *ring* of earlier local
+//! counts, and the *remote totals* of the other members, one word per *epoch* (time bucket). Each
+//! further line of a long row is a *tail*, with a head of its own. The row's *generation* rises
+//! when it is given to another key. A *tag* is a fingerprint of a row's key, and the *doorkeeper*
+//! lets a new key evict a row only on its second request. A row is *dirty* while it has hits that
+//! the *driver* (the gossip thread) has not collected, which it does in a *drain*.
 
 use crate::algorithm::rows_per_key;
 use crate::front::Front;
@@ -45,6 +52,7 @@ pub(crate) const HEADER_WORDS: usize = 64;
 pub(crate) const AT_MAGIC: usize = 0;
 pub(crate) const AT_VERSION: usize = 1;
 pub(crate) const AT_DIGEST: usize = 2;
+/// The number of rules. It is written, but this release never reads it.
 pub(crate) const AT_RULES: usize = 3;
 /// A bit for each rule that has had a refund, chosen by its name. spec: bud-6
 pub(crate) const AT_REFUNDS: usize = 4;
@@ -54,15 +62,18 @@ pub(crate) const AT_DRAIN: usize = 8;
 pub(crate) const AT_SWEEP: usize = 9;
 /// The cluster time from which the counters are complete, in ns; 0 until it is set. spec: pace-7
 pub(crate) const AT_COMPLETE_SINCE: usize = 10;
-/// A [`gabion_admit::Crowd`]. spec: pace-3
+/// The number of live members and this member's rank, as a [`gabion_admit::Crowd`]. spec: pace-3
 pub(crate) const AT_MEMBERSHIP: usize = 11;
 /// Not 0 while members of release 0.1 are in the cluster. spec: bkt-9
 pub(crate) const AT_LEGACY: usize = 12;
-/// The incarnation that replaced the configured one, and when; 0 for none. spec: rep-25
+/// The incarnation (the identity under which this member replicates) that replaced the configured
+/// one; 0 for none. spec: rep-25
 pub(crate) const AT_INCARNATION: usize = 13;
+/// When that replacement happened.
 pub(crate) const AT_RENEWED: usize = 14;
 /// How often the driver has rebuilt rows of reset keys. spec: pmp-16
 pub(crate) const AT_REBUILDS: usize = 15;
+/// The first of 16 statistics.
 pub(crate) const AT_STATS: usize = 16;
 /// From here to the end of the header, the rules that have lost counts. spec: use-6
 pub(crate) const AT_LOSSES: usize = 32;
@@ -82,7 +93,8 @@ pub(crate) const RING: usize = 3;
 /// Rows whose last-denial marks share a word.
 pub(crate) const REFS_A_WORD: usize = 16;
 
-/// Limits from here on need the wide head. The narrow one counts to 2^24, twice this limit.
+/// Limits from here on need the wide head. The narrow one counts to 2^24, twice this limit, and the
+/// wide one to 2^32.
 pub(crate) const NARROW_LIMIT: u32 = 1 << 23;
 
 /// Sizes chosen by a test instead of the memory's size.
@@ -102,13 +114,14 @@ pub(crate) struct Pool {
     pub(crate) owner: Option<RuleIdx>,
     pub(crate) sets: usize,
     pub(crate) ways: usize,
-    /// Tag words in use of a line.
+    /// How many words of a set's tag line are in use. Each has the tags of two ways.
     pub(crate) tag_words: usize,
     /// Its rows differ in length.
     pub(crate) mixed: bool,
     /// Distance in slots between neighbouring sets, and between neighbouring ways.
     pub(crate) set_stride: usize,
     pub(crate) way_stride: usize,
+    /// Words in a slot: one line, or in layout 1 a whole row.
     pub(crate) slot_words: usize,
     /// The first word of each area.
     pub(crate) tags: usize,
@@ -166,20 +179,25 @@ impl Pool {
 #[derive(Clone, Debug)]
 pub(crate) struct Sub {
     pub(crate) rule: RuleIdx,
-    /// Matches the rule with its counterpart in a predecessor table.
+    /// Matches the rule with its counterpart in the *predecessor*, the table that this one replaces
+    /// at a reload.
     pub(crate) identity: CounterIdentity,
-    /// For a replayed token bucket, its *twin*: the hidden rule that counts the same hits as
-    /// release 0.1 does. For a twin, the bucket that it belongs to. spec: bkt-9
+    /// For a *replayed* token bucket, which replicates the times of its hits, its *twin*: the
+    /// hidden rule that counts the same hits as release 0.1 does. For a twin, the bucket that it
+    /// belongs to. spec: bkt-9
     pub(crate) twin: Option<RuleIdx>,
     pub(crate) pool: Pool,
+    /// The rule's algorithm and limit.
     pub(crate) plan: Plan,
+    /// The positions of the fields in its rows' heads.
     pub(crate) format: HeadFormat,
     /// The plan, if `fast.rs` can decide it as a fixed window: not with shares, calendar months or
     /// layout 1.
     pub(crate) fast: Option<WindowPlan>,
-    /// Whether decisions check this member's share of the limit, as under `paced` and `strict`.
+    /// Whether each member may admit only a *share* of the limit, as under `paced` and `strict`.
     pub(crate) shares: bool,
-    /// For a `paced` rule, the word that holds the row's count at the start of the time slice.
+    /// A `paced` rule has a share for each short *slice* of time. This is the word that holds the
+    /// row's count at the start of the slice.
     pub(crate) slice_at: Option<usize>,
     /// The pool exceeds the CPU caches, so tag lines are prefetched.
     pub(crate) large: bool,
@@ -194,14 +212,16 @@ pub(crate) struct Sub {
     pub(crate) words: usize,
     /// Its rows fill a set from the last way, away from the pool's shortest rows.
     pub(crate) from_top: bool,
-    /// The most rows that its cardinality allows.
+    /// The most rows that its `cardinality`, the declared number of keys, allows. A rule that has
+    /// one is *capped*.
     pub(crate) cap: Option<u64>,
     /// The two bytes of the rule index, placed as the key words hold them.
     pub(crate) key_marks: [u64; 2],
     /// The bits of the generation that the key words hold.
     pub(crate) key_gen_mask: u64,
-    /// How far a head may be ahead of now before it is void: in epochs for a window, in ticks for a
-    /// token bucket.
+    /// How far a head may be ahead of now before it is taken for a leftover of a clock step, and
+    /// ignored. The unit is epochs for a window, and ticks (the unit of its clock) for a token
+    /// bucket.
     pub(crate) ahead_max: i64,
     /// The number of words for closed buckets (windows) or local counts (token buckets).
     pub(crate) ring: usize,
@@ -219,6 +239,7 @@ pub(crate) struct Sub {
 /// The layout of a whole table.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
+    /// The rules, by index.
     pub(crate) subs: Box<[Sub]>,
     /// The twins of replayed token buckets, numbered on from `subs`.
     pub(crate) twins: Box<[Sub]>,
@@ -232,7 +253,9 @@ pub(crate) struct Layout {
     pub(crate) dirty0_words: usize,
     pub(crate) dirty1: usize,
     pub(crate) dirty1_words: usize,
+    /// The number of the layout: 1, 2 or 3.
     pub(crate) version: u64,
+    /// A hash of the layout, which the header stores.
     pub(crate) digest: u64,
     pub(crate) words: usize,
 }
@@ -316,6 +339,7 @@ impl Layout {
         };
         let shortest = lines.min().unwrap_or(1);
         let mut end = HEADER_WORDS;
+        // The `held` words, which directly follow the header.
         take(&mut end, subs.len());
         let pool = Pool {
             mixed: subs.iter().any(|sub| sub.lines != shortest),
@@ -332,6 +356,7 @@ impl Layout {
                 // Capped rules get consecutive ranges of sets, so that they overlap little.
                 sub.sets = sub.sets.min(cap.div_ceil(CAPPED_ROWS_PER_SET));
                 sub.first_set = next_set.next_multiple_of(sub.lines);
+                // A range that would pass the end of the pool starts again at its beginning.
                 if sub.set(sub.sets) > sets {
                     sub.first_set = 0;
                 }
@@ -348,6 +373,7 @@ impl Layout {
         geometry: Option<Geometry>,
     ) -> Result<Layout, TableError> {
         if mem.len() < HEADER_WORDS || mem.load(AT_MAGIC) != MAGIC {
+            // If the rules could not have a table here at all, that is the more specific error.
             Layout::plan(mem.len(), rules, geometry)?;
             return Err(TableError::NotATable);
         }
@@ -389,6 +415,7 @@ impl Layout {
             sub.front = Front::all_of(sub);
         }
         let shortest = subs.iter().map(|sub| sub.lines).min().unwrap_or(1);
+        // Twins, which follow the rules in `subs`, are not counted.
         let capacities: u64 = subs[..rules.len()].iter().map(Sub::capacity).sum();
         Ok(Layout {
             rows: capacities.min((slots / shortest) as u64),
@@ -426,15 +453,19 @@ impl Layout {
         (pool, bit - pool.first_bit)
     }
 
-    /// A format that reads the state of any head in `pool`.
+    /// A format that reads the state of any head in `pool`. In a shared pool, the narrow and the
+    /// wide format keep the state in the same bits.
     pub(crate) fn format_in(&self, pool: &Pool) -> HeadFormat {
         pool.owner
             .map_or(NARROW, |rule| self.subs[usize::from(rule)].format)
     }
 }
 
-/// Describes each rule, followed by the twins. A replayed token bucket is identified by its
-/// lineage, which does not depend on its rate or burst, and counts in time slots instead of epochs.
+/// Describes each rule, followed by the twins.
+///
+/// A replayed token bucket is identified by its *lineage*, a hash that does not depend on its rate
+/// or burst, so its rows survive a change of either. It also counts in short time slots instead of
+/// epochs. Its twin is made from the unchanged specification.
 pub(crate) fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
     if rules.is_empty() {
         return Err(TableError::NoRules);
@@ -493,8 +524,9 @@ fn sets_in(words: usize, subs: &[Sub], rules: usize) -> Result<usize, TableError
     if need > words {
         return Err(too_small(words, need, rules));
     }
-    // Caps may add up to more than the pool, but one that is out of reach alone is a mistake. Only
-    // one row of each key is required, since tables have been sized for that.
+    // Caps may add up to more than the pool, but a single cap that exceeds it is a mistake. A token
+    // bucket with tiers has a cap of two rows per key. Only one is required here, because existing
+    // configurations have been sized for that.
     let needs = subs.iter().filter_map(|sub| {
         let rows = sub.cap? / rows_per_key(&sub.plan);
         Some(words_for(fixed, rows / WAYS as u64, sub.words))
@@ -529,7 +561,7 @@ fn too_small(have: usize, need: usize, rules: usize) -> TableError {
 
 /// A hash of the layout and of the meaning of its rows. Two processes may share memory only if
 /// theirs agree. It omits window limits, which a reload may change as long as the head format stays
-/// the same, but includes a token bucket's rate, which is the unit of its TAT.
+/// the same, but includes a token bucket's rate, which sets the unit of the time in its heads.
 fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
     let mut hash = Fnv(0xcbf2_9ce4_8422_2325);
     hash.eat(version);
@@ -542,6 +574,7 @@ fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
         hash.eat(sub.pool.ways as u64);
         hash.eat((sub.lines * sub.pool.slot_words) as u64);
         hash.eat(u64::from(sub.format != NARROW));
+        // Layout 1 has no first set, and its digest must stay that of release 0.1.
         if version != VERSION_1 {
             hash.eat(sub.first_set as u64);
         }

@@ -3,14 +3,19 @@
 //! Today a token bucket is *replayed*: members replicate the times of their hits, and compute from
 //! them the bucket's *debt*, the tokens that are spent and not yet refilled.
 //!
-//! Members of that release hash a bucket's keys differently and replicate totals per epoch. To
-//! share a bucket with them during a rolling upgrade, each replayed bucket has a hidden *twin* rule
-//! that counts their way, under their keys. spec: bkt-9
+//! Members of release 0.1 hash a bucket's keys differently and replicate totals per epoch. To share
+//! a bucket with them during a rolling upgrade, each replayed bucket has a hidden *twin* rule that
+//! counts their way, under their keys. spec: bkt-9
 //!
 //! While such a member is in the cluster, the caller brackets each decision.
 //! [`Table::import_legacy`] first raises the bucket's debt to that of the twin, which has the old
 //! members' hits. [`Table::export_legacy`] then charges the twin too, so that the old members learn
 //! of this member's hits.
+//!
+//! `legacy_key` is the hash of a request's key as release 0.1 computes it. A `Sub` describes the
+//! rows of one rule, and the *driver* is the gossip thread. Debts are in *ticks*, the unit of a
+//! bucket's clock: a row stores the time at which it is full again (TAT), and owes the ticks until
+//! then.
 
 mod layout;
 mod totals;
@@ -28,6 +33,7 @@ impl Sub {
     /// Appends the twin of the replayed bucket `rule`; `None` when no rule index is left.
     pub(crate) fn push_twin(subs: &mut Vec<Sub>, rule: RuleIdx, spec: &SubSpec) -> Option<RuleIdx> {
         let index = RuleIdx::try_from(subs.len()).ok()?;
+        // The same bucket, but not replayed. The caller links the bucket to its twin in return.
         let mut twin = Sub::new(index, &spec.clone().replayed(None));
         twin.twin = Some(rule);
         subs.push(twin);
@@ -42,6 +48,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Whether a decision on `rule` needs [`Table::import_legacy`] and [`Table::export_legacy`].
+    /// That lasts beyond the departure of the last old member, while the twin's rows may still have
+    /// debt.
     #[inline(always)]
     pub fn needs_legacy_key(&self, rule: RuleIdx) -> bool {
         let has_twin = self.sub(rule).is_some_and(|sub| sub.twin.is_some());
@@ -55,6 +63,8 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     pub fn has_legacy_rows(&self, rule: RuleIdx) -> bool {
         let at = self.sub(rule).and_then(|sub| sub.held_at_of(sub.twin?));
+        // The word counts the twin's rows. It can briefly fall below 0, when a row is freed before
+        // its creation was counted.
         at.is_some_and(|at| self.mem.load(at).cast_signed() > 0)
     }
 
@@ -73,10 +83,12 @@ impl<M: Mem> Table<M> {
     /// refunds, which that release does not count.
     pub fn import_legacy(&self, rule: RuleIdx, key: Key, legacy_key: Key, now_ns: u64) {
         if let Some(debt) = self.legacy_debt(rule, legacy_key, now_ns) {
-            // Merging a debt of 0 only reads the row, here that of the refunds.
+            // A key's refunds are recorded in a row of their own, under `key.refunds()`.
+            // `merge_level` raises a row's debt to at least the given one, so with 0 it only reads.
             let replayed = self.merge_level(rule, key.refunds(), 0, now_ns);
             let debt = debt.saturating_sub(replayed.map_or(0, |level| level.debt_ticks));
-            // Only the driver knows which local refunds it has replayed, so assume none.
+            // This subtracts the local refunds that the driver has not replayed yet. Only the
+            // driver knows which those are, so the closure says that it has replayed none.
             self.merge_net_level(rule, key, debt, &|_, _| 0, now_ns);
         }
     }
@@ -96,7 +108,9 @@ impl<M: Mem> Table<M> {
         let Some(twin) = self.sub(rule).and_then(|sub| self.twin(sub)) else {
             return;
         };
+        // Without old members, nobody needs these hits, and the twin's rows are left to expire.
         if self.has_legacy_peers() {
+            // The hits are already admitted, so they are charged even past the twin's limit.
             let op = RowOp::of(hits, None, Act::Saturate);
             self.charge(twin, legacy_key, op, None, now_ns);
         }

@@ -11,10 +11,10 @@
 //! to add them to the head.
 //!
 //! While the table has capacity, enforced charges never take a window's local count past the limit;
-//! dry runs and overdrafts can. A row never serves two keys at once, and a key never has two live
-//! rows. A denied request charges nothing, apart from overdrafts and hits reserved before it lost a
-//! race ([`Decision::phantom_hits`]). A decision takes no lock, makes no system call and does not
-//! allocate, and a process killed at any step blocks no other.
+//! dry runs and *overdrafts* (costs that are already spent) can. A row never serves two keys at
+//! once, and a key never has two live rows. A denied request charges nothing, apart from overdrafts
+//! and hits reserved before it lost a race ([`Decision::phantom_hits`]). A decision takes no lock,
+//! makes no system call and does not allocate, and a process killed at any step blocks no other.
 //!
 //! *Local* hits are those that this member admitted, and *remote* hits are the sum over all other
 //! members. Inside the crate, a `Sub` (sub-table) describes the rows of one rule, and a `Spot` is a
@@ -99,13 +99,16 @@ pub struct TableSpec<'a> {
 pub struct Table<M: Mem> {
     mem: M,
     layout: Layout,
-    /// The table whose counters this one inherits.
+    /// The table that this one replaces at a reload, and whose counters it inherits.
     predecessor: Option<Predecessor<M>>,
+    /// The member's list of denied and banned keys. It is kept in other memory, so that it outlives
+    /// a change of rules.
     denied: OnceLock<Arc<DeniedKeys>>,
 }
 
 impl Table<RawMem> {
-    /// A table in zeroed private memory of at most `bytes`.
+    /// A table in zeroed private memory of at most `bytes`. Its layout has a *front*, a small
+    /// region that keys fill first, so that few keys make few pages resident.
     ///
     /// # Errors
     /// When `bytes` is too small for the rules, or cannot be allocated.
@@ -219,6 +222,7 @@ impl<M: Mem> Table<M> {
     /// Words that a table of this geometry needs.
     #[doc(hidden)]
     pub fn words_needed(rules: &[SubSpec], geometry: Geometry) -> usize {
+        // With a geometry, the size is only an upper bound, so any huge one serves.
         Layout::plan(usize::MAX / 64, rules, Some(geometry)).map_or(0, |l| l.words)
     }
 
@@ -246,13 +250,14 @@ impl<M: Mem> Table<M> {
         self.denied.get()
     }
 
-    /// A rule's plan.
+    /// A rule's plan: its algorithm and limit, as the table applies them.
     #[doc(hidden)]
     pub fn plan(&self, rule: RuleIdx) -> Option<&gabion_admit::Plan> {
         Some(&self.sub(rule)?.plan)
     }
 
-    /// The slots that one pass of [`Table::scrub`] visits. A long row takes several.
+    /// The slots that one pass of [`Table::scrub`] visits. A *slot* is 64 bytes of the table, and a
+    /// long row takes several.
     pub fn slots(&self) -> u64 {
         self.layout.slots as u64
     }

@@ -2,7 +2,10 @@
 //!
 //! The table is a set-associative cache: its *pool* is divided into *sets* of 16 *ways*, each a
 //! slot of one 64-byte line. A key's *row* takes one or more lines, and its *head* word holds the
-//! current count. An *epoch* is one time bucket of a window.
+//! current count. An *epoch* is one time bucket of a window, and is *closed* once it has ended. A
+//! key may use two sets. A rule is *capped* if it declares a `cardinality`, the number of its keys.
+//! A *remote total* is the other members' count for one epoch. A *private* table belongs to one
+//! process.
 
 /// Private tables of at least this many bytes request huge pages. A table of the default size
 /// does not, so that it becomes resident only as it fills.
@@ -30,7 +33,8 @@ pub const FIRST_SET_FILL_WAYS: usize = 12;
 /// The same for capped rules, and where rows differ in length: both need evenly filled sets.
 pub(crate) const FIRST_SET_FILL_WAYS_MIXED: usize = 3;
 
-/// Lines of the longest row: a paced window of 64 closed buckets.
+/// Lines of the longest row: that of a window with 64 closed buckets and `pace: paced`, which needs
+/// one more word.
 pub(crate) const ROW_LINES_MAX: usize = 20;
 
 /// A rule with a cardinality uses one set for every this many rows: few enough to leave the sets
@@ -48,19 +52,19 @@ pub(crate) const STARVED_RATIO: u64 = 16;
 /// past the pool's rated load of 80 %.
 pub(crate) const HOARDING_PERCENT: u64 = 82;
 
-/// A window with this limit is *open*: each charge carries its own limit, and rows are ranked
-/// without one. spec: adm-30
+/// A window with this limit is *open*: each charge carries its own limit, and eviction ranks its
+/// rows without knowing their limits. spec: adm-30
 pub const OPEN_LIMIT: u32 = u32::MAX;
 
 /// A claim, the taking of a row for a new key, that is older than this was abandoned by a killed or
 /// stopped worker.
 pub const CLAIM_STALE_NS: u64 = 2_000_000_000;
 
-/// Nanoseconds per unit of a claim's stamp, as a shift (about a millisecond).
+/// A claim records its start time in the row's head, in units of 2^20 ns (about a millisecond).
 pub const STAMP_SHIFT: u32 = 20;
 
 /// Attempts to get a row before the hits are admitted uncounted. An attempt fails only when another
-/// worker makes progress.
+/// worker makes progress. It also bounds the table's other retries after a lost race.
 pub const CLAIM_ATTEMPTS_MAX: usize = 64;
 
 /// A head that is ahead of now by at most this many epochs still counts, even if that is longer
@@ -71,7 +75,8 @@ pub const HEAD_AHEAD_EPOCHS_MIN: u64 = 2;
 /// was stalled, or by a faster clock. A head beyond both bounds is *void*, and reads as empty.
 pub const HEAD_AHEAD_NS: u64 = 2_000_000_000;
 
-/// A window accepts remote totals up to this many epochs ahead of now.
+/// A window accepts remote totals up to this many epochs ahead of now, from peers whose clocks are
+/// ahead.
 pub const REMOTE_AHEAD_EPOCHS_MAX: i64 = 2;
 
 /// The same for token buckets, whose epochs last at least a second.
@@ -84,11 +89,12 @@ pub const REMOTE_GRACE_EPOCHS: i64 = 1;
 /// request of at least limit / this many hits does so at once.
 pub const DOORKEEPER_SHARE: u32 = 8;
 
-/// A dirty row also exports the closed buckets of this much time before its head, and at least one.
+/// When the gossip thread collects a changed row's count, it also gets the closed buckets of this
+/// much time before the head's epoch, and at least one. Those may have closed since it last looked.
 pub const EXPORT_LOOKBACK_NS: u64 = 25_000_000;
 
-/// Allowance for clock skew: a strict rule admits only in windows that begin at least this long
-/// after its counters were created.
+/// Allowance for clock skew: a rule with `pace: strict` admits only in windows that begin at least
+/// this long after its counters were created. The member's hits in earlier windows are unknown.
 pub const CLOCK_SLACK_NS: u64 = 250_000_000;
 
 /// The most charges in one decision. Further ones are admitted, and counted as unknown rules.
@@ -97,9 +103,11 @@ pub const CHARGES_MAX: usize = 255;
 /// Later times (after the year 2262) are treated as a broken clock.
 pub const NOW_MAX_NS: u64 = 1 << 63;
 
-/// A word further than this many epochs from now is cleared by the scrub: a quarter of the period
-/// of the 22-bit epoch.
+/// A word further than this many epochs from now is cleared by the *scrub*, the periodic scan of
+/// the table. Words store 22 bits of their epoch, and an old word would look current again once
+/// those wrap. This is a quarter of that period.
 pub const SCRUB_AGE_EPOCHS: i64 = 1 << 20;
 
-/// Rows that a migration visits between two pauses.
+/// Rows that a migration, which copies the counts to a new table at a reload, visits between two
+/// pauses.
 pub const CARRY_ROWS_PER_PAUSE: usize = 256;

@@ -12,7 +12,8 @@
 //! ```
 //!
 //! `epoch` is the latest with such a loss, and `before` is set if the one before had one too. The
-//! last word serves all rules that find no other, and holds the time of their latest loss.
+//! numbers are widths in bits. The last word serves all rules that find no free record, and holds
+//! the time of their latest loss. A *period* is the window that an export reports.
 
 use gabion_admit::period::{self, Periods};
 use gabion_rule::RuleIdx;
@@ -30,7 +31,7 @@ const NAME_SHIFT: u32 = 46;
 /// Why a table lacks counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// It had no space for them. Peers may have them.
+    /// This table had no space for them. Peers may have them.
     Here = 1,
     /// Some member had no space for its own hits, so that no other has them either.
     Everywhere = 2,
@@ -48,7 +49,7 @@ fn name_of(rule: RuleIdx, loss: Loss) -> u64 {
     u64::from(rule) << 2 | loss as u64
 }
 
-/// The epochs in a word.
+/// The one or two epochs in which a record shows a loss.
 fn epochs_in(word: u64) -> impl Iterator<Item = u64> {
     let latest = word & EPOCH_MASK;
     let first = latest.saturating_sub(u64::from(word & BEFORE != 0));
@@ -82,12 +83,14 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// The same for the epoch of `now_ns`.
+    /// Records a loss in the epoch of `now_ns`.
     #[cold]
     pub(crate) fn note_loss_now(&self, sub: &Sub, loss: Loss, now_ns: u64) {
         self.note_loss_in(sub, loss, sub.plan.epoch_of(now_ns), now_ns);
     }
 
+    /// Updates the record of this rule and kind, or takes the first free one. Records are never
+    /// freed, so they have no gaps, and two workers cannot create the same record twice.
     pub(crate) fn note_loss_in(&self, sub: &Sub, loss: Loss, epoch: u64, now_ns: u64) {
         let is_twin = usize::from(sub.rule) >= self.layout.subs.len();
         // Nobody exports these counts: a twin is the hidden copy of a token bucket for release 0.1,
@@ -140,6 +143,8 @@ impl<M: Mem> Table<M> {
             return Vec::new();
         };
         let last = plan.epoch_of(at_ns);
+        // A fixed window counts from the start of its period. A sliding window or a token bucket is
+        // affected by losses up to its whole length before `at_ns`.
         let since_ns = match Periods::of(plan) {
             Some(periods) => periods.span_ns(last).start,
             None => at_ns.saturating_sub(period::length_ns(plan)),
@@ -151,6 +156,8 @@ impl<M: Mem> Table<M> {
                 found.push(loss);
             }
         });
+        // The last word names neither rule nor kind, so its loss may be any rule's. Its time can be
+        // up to 2 s earlier than the latest loss.
         let other_ns = self.mem.load(AT_OTHERS);
         if found.is_empty() && other_ns > 0 && other_ns + period::SHORTEST_NS >= since_ns {
             found.push(Loss::Here);
@@ -158,7 +165,8 @@ impl<M: Mem> Table<M> {
         found
     }
 
-    /// Copies the records of the rules that this table inherits.
+    /// Copies the records from `old`, the table that this one replaces at a reload, for the rules
+    /// that it inherits. Their indexes may differ in the two tables.
     pub(crate) fn inherit_losses(&self, old: &Table<M>) {
         let other_ns = old.mem.load(AT_OTHERS);
         old.each_loss(&mut |rule, loss, epoch| {

@@ -7,8 +7,15 @@
 //! `Fault`.
 //!
 //! Each key has a *row* of words, whose *head* word holds a count and a *generation* that rises
-//! with each reuse. To *claim* a row is to take it for a key. A *tag* is a 32-bit fingerprint of a
-//! row's key.
+//! with each reuse. To *claim* a row is to take it for a key. A *tag* is 32 bits with a fingerprint
+//! of a row's key, by which lookups find the row.
+//!
+//! The faults use a few more terms. A claim publishes its key, *rescans* for a rival claim of the
+//! same key, and then makes the row *live*. A *stale* claim was abandoned by a killed worker. To
+//! *reserve* is to add hits to a head, after which the row is marked *dirty* for the *driver*, the
+//! gossip thread. An *epoch* is one time bucket, and the count of a closing bucket is *published*
+//! by copying it from the head to another word. A *remote total* is the other members' count, and a
+//! *tail* is a further line of a long row.
 
 use crate::word::tag_hits;
 
@@ -43,7 +50,7 @@ pub trait Mem: Sync {
     /// SeqCst fence.
     fn fence(&self);
 
-    /// A hint; does nothing by default.
+    /// Hints that a word will soon be read. Does nothing by default.
     #[inline(always)]
     fn prefetch(&self, _i: usize) {}
 
@@ -185,7 +192,7 @@ pub enum Fault {
     /// A denial is not rechecked against reuse of the row, and ignores the generations of the words
     /// that it sums.
     RejectSkipsRecheck,
-    /// Epochs are compared as plain numbers.
+    /// Epochs are compared as plain numbers, although they wrap.
     PlainEpochCompare,
     /// A closing bucket is dropped instead of published.
     RingNotPublished,
@@ -197,7 +204,7 @@ pub enum Fault {
     MarkBeforeReserve,
     /// The driver reads the row before it clears the bit.
     DrainClearsAfterRead,
-    /// Several rules are reserved in the order given.
+    /// Several rules are reserved in the order given, instead of least remaining quota first.
     FixedOrderReserve,
     /// A tail line is taken without ending its row.
     TailLooksFree,

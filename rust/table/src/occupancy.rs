@@ -4,6 +4,10 @@
 //! A large table is too slow to scan, so each function looks at evenly spread sets (groups of 16
 //! slots) and extrapolates. Keys are hashed over the sets, which makes that a fair sample. Expired
 //! rows stay in the table until they are reused, so a rule's row count alone would be too high.
+//!
+//! A `Sub` describes the rows of one rule. All rules normally share one pool of sets, and the table
+//! keeps a count of each rule's rows, `held`. In a table of release 0.1, each rule has a pool of
+//! its own and no such count, so `held_at` is `None`.
 
 use gabion_rule::{Key, RuleIdx};
 
@@ -32,6 +36,7 @@ impl<M: Mem> Table<M> {
     pub fn live_keys(&self, rule: RuleIdx, now_ns: u64, rows_max: u64) -> u64 {
         let Some(sub) = self.sub(rule) else { return 0 };
         let (found, rows) = self.sample(sub, now_ns, rows_max);
+        // A sample of everything is exact already.
         if found.looked_at == sub.capacity() || sub.held_at().is_none() {
             return found.estimate(sub.capacity());
         }
@@ -58,6 +63,7 @@ impl<M: Mem> Table<M> {
         let mut rows = 0;
         let looked_at = self.each_row(sub, rows_max, |row| {
             rows += 1;
+            // `worth` appraises a row for eviction, and `dead` says that it has expired.
             live += u64::from(!self.worth(sub, sub.format, row.spot, now_ns).dead);
         });
         (Occupancy { live, looked_at }, rows)

@@ -8,6 +8,10 @@
 //!
 //! Another worker can reuse a row while it is read, so the key words are trusted only if they carry
 //! the generation of the head. spec: adm-34
+//!
+//! A `Sub` describes the rows of one rule, and a `Spot` is a slot with its head as last read. Slots
+//! are grouped into *sets* of 16 *ways*. In *layout 1*, that of release 0.1, each rule is the
+//! `owner` of a pool, and the key words name no rule.
 
 use crate::Table;
 use crate::layout::{HEAD, KEY_A, KEY_B, Pool, Sub, TAG_LINE};
@@ -16,7 +20,7 @@ use crate::stats::Stat;
 use crate::word::{COMMON_GEN_MASK, Spot, State, TAT_MASK, index, tag_half};
 use gabion_rule::Key;
 
-/// A row with its rule and key.
+/// A row with its rule and key, as `identify` found them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row<'t> {
     pub(crate) sub: &'t Sub,
@@ -26,9 +30,11 @@ pub(crate) struct Row<'t> {
 
 /// What a slot belongs to. For a tail line, the spot is that of the row's first line.
 pub(crate) enum Occupant<'t> {
+    /// The slot is free.
     Nobody,
     /// A worker is taking the row for a key, and has not finished.
     Claim(Spot),
+    /// A row that counts for a key.
     Live(Row<'t>),
     /// The row was reused while it was read.
     Changed,
@@ -48,6 +54,7 @@ impl<M: Mem> Table<M> {
         let marked = u16::from_le_bytes([a, b].map(|word| word.to_be_bytes()[0]));
         let sub = self.layout.any(pool.owner.unwrap_or(marked))?;
         let key = Key::new(a, b);
+        // The key words are whole if encoding this rule, key and generation gives them again.
         let whole = sub.key_words(sub.format.generation(spot.head), key) == [a, b];
         // Key words of two generations could name a rule whose rows do not fit here.
         (whole && spot.slot + sub.lines <= pool.slots()).then_some(Row { sub, key, spot })
@@ -85,8 +92,10 @@ impl<M: Mem> Table<M> {
         let fmt = self.layout.format_in(pool);
         let mut first = line;
         if fmt.state(line.head) == State::Tail {
-            // A first line is claimed before its tail, so another generation there means that the
-            // row has ended.
+            // A tail's head has its distance from the first line in the bits of `TAT_MASK`. A first
+            // line is claimed before its tail, so another generation there means that the row has
+            // ended. Only the 8 bits of a generation that all head formats have are compared.
+            // `planted` is true only when the model checker injects a bug.
             first = self.spot(pool, line.slot.saturating_sub(index(line.head & TAT_MASK)));
             let differs = fmt.generation(first.head ^ line.head) & COMMON_GEN_MASK != 0;
             if differs || self.mem.planted(Fault::TailLooksFree) {

@@ -4,6 +4,11 @@
 //! for it after it has ended. The row needs no extra word for that. The local count stays in the
 //! row's head until the key's next hit, which moves it to the ring of closed buckets. The remote
 //! total has its own word per epoch. Such a row is only kept for longer. spec: use-1
+//!
+//! A *local* count is this member's, and a *remote total* is the sum over its peers. The *head* is
+//! the word with the latest local count. Every later word is *tagged* with its epoch and with the
+//! row's *generation*, which rises when the row is given to another key. A `Sub` describes the rows
+//! of one rule, and a `Spot` is a row with its head as last read.
 
 use gabion_rule::{Key, RuleIdx};
 
@@ -16,7 +21,7 @@ use crate::word::{Spot, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of};
 
 impl<M: Mem> Table<M> {
     /// A key's local and remote count in the period before that of `now_ns`. It is 0 unless the
-    /// rule has periods.
+    /// rule has periods, which only fixed windows of at least 2 s do.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -28,6 +33,7 @@ impl<M: Mem> Table<M> {
             return 0;
         };
         let count = self.previous_of(sub, spot, sub.plan.epoch_of(now_ns));
+        // If the row was freed or reused while it was read, the key has no counts here any more.
         if self.still_alive(sub, sub.format, spot) {
             count
         } else {
@@ -75,7 +81,8 @@ impl<M: Mem> Table<M> {
         result
     }
 
-    /// Gives a key whose row was freed its previous period again, stored as a remote total.
+    /// Gives a key whose row was freed its previous period again, stored as a remote total. That
+    /// serves for the local part too, because exports read only the sum.
     pub(crate) fn restore_previous(&self, rule: RuleIdx, key: Key, count: u64, now_ns: u64) {
         if let Some(plan) = self.plan(rule)
             && count > 0

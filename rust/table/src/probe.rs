@@ -6,7 +6,12 @@
 //! fingerprints collide and a freed row keeps its tag, so the row's key words decide. A [`Sub`]
 //! describes the rows of one rule, and a [`Spot`] is a row with its head word as last read. A
 //! lookup writes nothing, except that during a migration a miss copies the key's row from the
-//! predecessor table.
+//! *predecessor*, the table that this one replaces at a reload.
+//!
+//! To *claim* a row is to take it for a new key. The row is *pending* until that is complete, and
+//! then *live*. Each claim raises the row's *generation*, which is in its head and in both key
+//! words. The front is a small group of sets that keys fill first, so that few keys touch few
+//! pages. The first and second set are among the others, of which there are `front.other_sets`.
 
 use crate::Table;
 use crate::evict::Claimant;
@@ -19,6 +24,7 @@ use gabion_rule::{Key, RuleIdx};
 /// A key's candidate sets and its fingerprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lookup {
+    /// Its first and second set.
     pub(crate) sets: [usize; 2],
     /// Its set in the front, or without a front, its first set.
     pub(crate) front: usize,
@@ -31,6 +37,8 @@ pub(crate) struct Lookup {
 /// a keyed hash already; the mixing is for callers, mostly tests, whose keys are not.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mix {
+    /// The key after one round of mixing. The high half picks the first set and the front set, and
+    /// the low bits are the fingerprint.
     once: u64,
 }
 
@@ -49,6 +57,8 @@ impl Mix {
         sub.set(scale(self.once, sub.front.other_sets))
     }
 
+    /// The key's set in the front. A row of several `lines` spans as many sets, so a rule's sets
+    /// are that far apart.
     #[inline(always)]
     pub(crate) fn front(self, sub: &Sub) -> usize {
         sub.front.first_set + index(scale(self.once, sub.front.sets)) * sub.lines
@@ -91,6 +101,7 @@ impl Mix {
         })
     }
 
+    /// The fingerprint in both halves of a word, so that one operation compares it with two tags.
     #[inline(always)]
     pub(crate) fn fp_twice(self) -> u64 {
         // Never 0, so that a tag that was never set does not match. A hash that ends in 0xabcdee
@@ -168,6 +179,7 @@ impl<M: Mem> Table<M> {
     ) -> Option<Spot> {
         let found = self.find(sub, fmt, lookup, key);
         match (&found, &self.predecessor) {
+            // A copy that finds no space counts as a miss.
             (None, Some(_)) => self.inherit_row(sub, key, now_ns).and_then(Result::ok),
             _ => found,
         }
@@ -197,7 +209,8 @@ impl<M: Mem> Table<M> {
         found.filter(|spot| sub.format.is_live(spot.head))
     }
 
-    /// The live row of a key, which is claimed if there is none.
+    /// The live row of a key, which is claimed if there is none. It claims as for a peer's count:
+    /// it may evict a row at once, but not a row of its rule whose key has no quota left.
     pub(crate) fn live_or_claimed(
         &self,
         sub: &Sub,
@@ -212,7 +225,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Starts to load the rows of up to 64 keys, or those that they would claim. Each step is taken
-    /// for all keys before the next, so that the cache misses overlap.
+    /// for all keys before the next, so that the cache misses overlap. It does nothing for a table
+    /// that fits the CPU's caches, or for one of release 0.1, whose pools each have an `owner`.
     #[doc(hidden)]
     pub fn prefetch_rows(&self, rule: RuleIdx, keys: &[Key]) {
         let Some(sub) = self.sub(rule).filter(|s| s.large && s.pool.owner.is_none()) else {
@@ -244,6 +258,7 @@ impl<M: Mem> Table<M> {
             let unused = || self.first_tagged(sub, mix.likeliest(sub, has_many_rows), 0);
             if let Some(slot) = tagged.or_else(unused) {
                 self.mem.prefetch(pool.row(slot));
+                // The word that records the row's last denial.
                 self.mem.prefetch(pool.refs + slot / REFS_A_WORD);
             }
         }
@@ -257,7 +272,8 @@ impl<M: Mem> Table<M> {
         Some(sub.pool.slot(set, way))
     }
 
-    /// The first row of `key` in one set, other than `except`.
+    /// The first row of `key` in one set, other than the slot `except`. With `usize::MAX`, no slot
+    /// is left out.
     #[inline(always)]
     pub(crate) fn find_in(
         &self,

@@ -96,7 +96,7 @@ impl Mem for RawMem {
     fn first_tag(&self, i: usize, words: usize, fp_twice: u64) -> Option<usize> {
         // A private table packs its first keys into a few *front* sets, where comparing all 16 tags
         // (fingerprints) at once pays. A shared table has no front, so most of its keys are in the
-        // first word of their set.
+        // first word of their set. Memory that this value owns is that of a private table.
         if self.owned.is_none() {
             return crate::mem::first_tag_by_word(self, i, words, fp_twice);
         }
@@ -115,12 +115,13 @@ impl Mem for RawMem {
     }
     #[inline(always)]
     fn fetch_or(&self, i: usize, bits: u64) -> u64 {
-        // SeqCst: one order with `swap` and `load_seq` of the dirty words.
+        // SeqCst: one order with `swap` and `load_seq` of the dirty words, the bitmap in which
+        // workers flag changed rows for the gossip thread.
         self.words()[i].fetch_or(bits, Ordering::SeqCst)
     }
     #[inline(always)]
     fn swap(&self, i: usize, v: u64) -> u64 {
-        // SeqCst: one order with `cas` of a head and `load_seq` of a dirty word.
+        // SeqCst: one order with `cas` of a row's head (its count) and `load_seq` of a dirty word.
         self.words()[i].swap(v, Ordering::SeqCst)
     }
     #[inline(always)]
@@ -130,7 +131,8 @@ impl Mem for RawMem {
     }
     #[inline(always)]
     fn fence(&self) {
-        // SeqCst: pairs with the fences of other claimers (store, fence, look).
+        // SeqCst: pairs with the fences of other workers that take a row for the same key. Each
+        // writes its row, fences and looks for a rival, so at least one sees the other.
         fence(Ordering::SeqCst);
     }
     #[inline(always)]

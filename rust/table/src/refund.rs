@@ -13,6 +13,11 @@
 //! The *driver* is the gossip thread. A token bucket's *debt* is the tokens that are spent and not
 //! yet refilled, in *ticks*, of which one hit has `1 << tick_shift`. An *epoch* is one time bucket
 //! of a window.
+//!
+//! A `Sub` describes the rows of one rule. A row's *head* word holds a window's local count, or the
+//! time at which a token bucket is full again (TAT). A *replayed* bucket also records its local
+//! hits by *slot*, a short interval of time, for the driver to collect. A charge with
+//! `Act::Saturate` is recorded whatever the limit, and one with `Act::Enforce` only if it fits.
 
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{GcraPlan, Outcome, Verdict, WindowPlan};
@@ -26,10 +31,11 @@ use crate::row::ByAge;
 use crate::word::{NARROW, TAT_MASK, tat_ahead, with_tat};
 use crate::{Charge, Table};
 
-/// How many hits of a key's row, in the slot of the given time, the driver's history includes.
+/// Tells how many local hits of a key the driver has collected, in the slot of the given time.
 pub type Announced<'a> = &'a dyn Fn(Key, u64) -> u32;
 
-/// A rule's bit in [`AT_REFUNDS`], chosen by a hash that identifies its counters across reloads. If
+/// A rule's bit in [`AT_REFUNDS`], chosen by a hash that identifies its counters across reloads.
+/// For a replayed bucket that is its *lineage*, which also survives a change of rate or burst. If
 /// two rules share a bit, the only effect is that both take the slower path.
 fn bit(sub: &Sub) -> u64 {
     1 << (sub.plan.lineage().unwrap_or(sub.identity.short()) % 64)
@@ -44,7 +50,8 @@ impl<M: Mem> Table<M> {
         bits != 0 && self.sub(rule).is_some_and(|sub| bits & bit(sub) != 0)
     }
 
-    /// Makes [`Table::has_refunds`] true for the life of the counters.
+    /// Makes [`Table::has_refunds`] true for the life of the counters. It reads first, so that
+    /// repeated calls do not write to a word that all workers read.
     pub fn expect_refunds(&self, rule: RuleIdx) {
         let Some(sub) = self.sub(rule) else {
             return;
@@ -86,8 +93,9 @@ impl<M: Mem> Table<M> {
         Some(plan.wait_ns(&net, into_ns, hits))
     }
 
-    /// The verdict on (hits, limit) after refunds, without charging and without the shares of
-    /// `paced`. `None` if it would fail open.
+    /// The verdict on (hits, limit) after refunds, without charging. The part of the limit that a
+    /// `paced` rule allots to this member is not checked. `None` if the hits would be admitted
+    /// uncounted, as under a broken clock.
     pub fn net_verdict(
         &self,
         rule: RuleIdx,
@@ -103,6 +111,7 @@ impl<M: Mem> Table<M> {
         let mut charges = [charge.peeking().ignoring_shares(true)];
         let denied = self.denies(&mut charges, now_ns);
         let mut verdict = charges[0].verdict;
+        // Report the real limit, and the usage and the wait after refunds.
         if refunded > 0 {
             verdict.reading.limit = limit;
             verdict.reading.used = verdict.reading.used.saturating_sub(refunded);
@@ -115,8 +124,8 @@ impl<M: Mem> Table<M> {
         charges[0].fail_open.is_none().then_some(verdict)
     }
 
-    /// Refunds up to `hits` of a key's usage under `limit`, and returns how many. A rule that
-    /// members divide into shares refunds none.
+    /// Refunds up to `hits` of a key's usage under `limit`, and returns how many. A rule whose
+    /// limit members divide into shares (`paced` or `strict`) refunds none.
     pub fn refund(&self, rule: RuleIdx, key: Key, (hits, limit): (u32, u32), now_ns: u64) -> u32 {
         let Some(sub) = self.sub(rule).filter(|sub| !sub.shares) else {
             return 0;
@@ -130,8 +139,9 @@ impl<M: Mem> Table<M> {
         refunded.unwrap_or(0)
     }
 
-    /// Lowers a token bucket's debt to at most `ticks`, corrected by the local hits and refunds
-    /// that are not `announced`.
+    /// Lowers a token bucket's debt to the `ticks` that the driver has replayed, if it is higher.
+    /// The replay lacks the local hits and refunds that are not `announced`, so those hits are
+    /// added to `ticks` and those refunds subtracted.
     pub fn lower_level(
         &self,
         rule: RuleIdx,
@@ -149,7 +159,8 @@ impl<M: Mem> Table<M> {
         });
     }
 
-    /// The local hits in a key's row beyond those `announced`, in ticks; 0 without refunds.
+    /// The local hits in a key's row beyond those `announced`, in ticks; 0 if the rule has had no
+    /// refund.
     pub(crate) fn unannounced_ticks(
         &self,
         sub: &Sub,
@@ -171,6 +182,7 @@ impl<M: Mem> Table<M> {
         missing << plan.tick_shift()
     }
 
+    /// The rule and its plan, if it is a window.
     pub(crate) fn window(&self, rule: RuleIdx) -> Option<(&Sub, &WindowPlan)> {
         self.sub(rule)
             .and_then(|sub| Some((sub, sub.plan.as_window()?)))
@@ -225,12 +237,14 @@ impl<M: Mem> Table<M> {
             if hits == 0 {
                 return Some(0);
             }
+            // Tell the other members that this rule has refunds.
             let mark = RowOp::of(1, None, Act::Saturate);
             let spot = self.live_or_claimed(sub, Key::REFUND_MARK, now_ns).ok();
             self.charge(sub, Key::REFUND_MARK, mark, spot, now_ns);
             let op = RowOp::of(hits, most.try_into().ok(), Act::Enforce);
             let spot = self.live_or_claimed(sub, key.refunds(), now_ns).ok();
             let (verdict, fail_open) = self.charge(sub, key.refunds(), op, spot, now_ns);
+            // There was no row for the refund, so nothing was refunded.
             if fail_open.is_some() {
                 return Some(0);
             }
@@ -241,12 +255,12 @@ impl<M: Mem> Table<M> {
         None
     }
 
-    /// Empties a narrow (24-bit) head before it can saturate.
+    /// Empties a narrow (24-bit) head before it can saturate, once its count has reached 2^23.
     ///
-    /// Refunds let a count pass the limit many times over. The key therefore moves to a new row
-    /// whose remote totals, which have 32 bits, hold all its hits. The driver handles that as an
-    /// eviction. Those totals are finite too, so once a key's refunds in one window, plus its
-    /// limit, reach 2^32 units, further refunds are refused.
+    /// Refunds let a count pass the limit many times over. The key therefore moves to a new row,
+    /// which holds all its hits as *remote totals*: the words for the peers' counts, which have 32
+    /// bits. The driver handles that as an eviction. Those totals are finite too, so once a key's
+    /// refunds in one window, plus its limit, reach 2^32 units, further refunds are refused.
     // defines: bud-8
     pub(crate) fn spill(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) {
         let Some(spot) = self.live(sub, key, now_ns) else {
@@ -263,6 +277,7 @@ impl<M: Mem> Table<M> {
             for (epoch, total) in epochs.zip(by_age).filter(|(_, total)| *total > 0) {
                 self.publish_remote_or_claim(sub.rule, key, epoch, total, now_ns);
             }
+            // A fixed window also keeps its previous period, for usage exports.
             self.restore_previous(sub.rule, key, previous, now_ns);
         }
     }
@@ -279,6 +294,7 @@ impl<M: Mem> Table<M> {
         let spot = self.live(sub, key, now_ns)?;
         let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now_ns));
         let ticks = (u64::from(hits) << plan.tick_shift()).min(self.debt(sub, plan, spot, ahead));
+        // No more than the debt is refunded. A hit that has partly refilled counts as a whole one.
         let hits = u32::try_from(ticks.div_ceil(1 << plan.tick_shift())).ok()?;
         // Recorded first, so that a driver that sees the lower debt does not raise it again.
         let mut slots = [None; 2];
@@ -289,13 +305,15 @@ impl<M: Mem> Table<M> {
             ];
         }
         self.lower(sub, plan, key, now_ns, &|debt| debt.saturating_sub(ticks));
+        // Flag the two rows for the driver, now that the debt has been lowered.
         for slot in slots.into_iter().flatten() {
             self.mark_reserved(sub, slot);
         }
         Some(hits)
     }
 
-    /// Adds hits for replication to a replayed bucket's row, without debt. Returns its slot.
+    /// Adds hits for replication to a replayed bucket's row, without debt. Returns the row's
+    /// position in the table, which the caller must flag for the driver.
     pub(crate) fn record_local(
         &self,
         sub: &Sub,
@@ -310,7 +328,8 @@ impl<M: Mem> Table<M> {
         Some(spot.slot)
     }
 
-    /// Replaces a token bucket's debt by a lower one.
+    /// Replaces a token bucket's debt by what `new` makes of it, which must not be higher. It
+    /// starts again if a worker changes the head, and gives up if the row is freed or reused.
     fn lower(&self, sub: &Sub, plan: &GcraPlan, key: Key, now_ns: u64, new: &dyn Fn(u64) -> u64) {
         let Some(mut spot) = self.live(sub, key, now_ns) else {
             return;

@@ -5,8 +5,10 @@
 //! rows. An *epoch* is one time bucket. A row's *generation* rises each time that it is reused for
 //! another key.
 //!
-//! A replayed token bucket gets its debt from [`Table::merge_level`] instead. Totals for it come
-//! from members of release 0.1, and go to its twin (see `legacy`).
+//! A token bucket's *debt* is the tokens that are spent and not yet refilled. A *replayed* bucket
+//! replicates the times of its hits, and gets its debt from [`Table::merge_level`] instead. Totals
+//! for it come from members of release 0.1, and go to its *twin*, a hidden rule that counts as that
+//! release does (see `legacy`).
 //!
 //! A row has one word per accepted epoch, which carries the row's generation and that epoch. Totals
 //! are absolute, and a total only raises its word, so updates may be repeated or reordered. A total
@@ -37,8 +39,8 @@ pub(crate) enum Age {
 
 impl<M: Mem> Table<M> {
     /// Stores `total`, the cumulative hits in `epoch` that are not in the row's local count: those
-    /// of other origins, and local ones from an evicted row. It only raises the stored value, and
-    /// claims no row. A token bucket is charged the increase.
+    /// of other members and of this member's earlier runs, and local ones from an evicted row. It
+    /// only raises the stored value, and claims no row. A token bucket is charged the increase.
     pub fn publish_remote(
         &self,
         rule: RuleIdx,
@@ -50,6 +52,7 @@ impl<M: Mem> Table<M> {
         self.find_and_raise(rule, key, epoch, total, now_ns, Age::Recent)
     }
 
+    /// Raises the total in the key's row, if it has one.
     pub(crate) fn find_and_raise(
         &self,
         rule: RuleIdx,
@@ -68,8 +71,9 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// As [`Table::publish_remote`], but claims a row for a key that has none. Returns
-    /// [`Publish::Absent`] rather than evict an exhausted row of the rule.
+    /// As [`Table::publish_remote`], but claims (takes) a row for a key that has none. Returns
+    /// [`Publish::Absent`] rather than evict a row of the rule that has no quota left, which would
+    /// unblock that row's key.
     pub fn publish_remote_or_claim(
         &self,
         rule: RuleIdx,
@@ -94,6 +98,8 @@ impl<M: Mem> Table<M> {
         self.claim_and_raise(rule, key, epoch, total, now_ns, Claimant::Spare)
     }
 
+    /// Raises the total in the key's row, which it claims if need be. `who` says what the claim may
+    /// evict.
     fn claim_and_raise(
         &self,
         rule: RuleIdx,
@@ -110,6 +116,7 @@ impl<M: Mem> Table<M> {
         match self.claim(sub, sub.format, &lookup, key, now_ns, who) {
             Ok(spot) => self.raise(sub, spot, epoch, total, now_ns, Age::Recent),
             Err(_) => {
+                // Usage exports must know that this table lacks counts of the epoch.
                 self.note_loss_in(sub, Loss::Here, epoch, now_ns);
                 Publish::Absent
             }
@@ -129,6 +136,10 @@ impl<M: Mem> Table<M> {
     }
 
     /// Raises the row's remote total for `epoch`, unless the row was reused since it was found.
+    ///
+    /// Epochs that are `sub.remote` apart share a word. The word is overwritten if it is of another
+    /// generation, of an earlier epoch, or further ahead than the next epoch that shares it, as
+    /// after a backward clock step. `planted` is true only when the model checker injects a bug.
     fn raise(
         &self,
         sub: &Sub,
@@ -176,8 +187,9 @@ impl<M: Mem> Table<M> {
             }
         };
         if let Some(plan) = sub.gcra() {
-            // Recent hits are charged in full. Others may have been charged before or have
-            // refilled, so they are dated to the start of their epoch. spec: adm-15
+            // Recent hits are charged in full. Others may have been charged to an evicted row or
+            // have refilled, so they are dated to the start of their epoch. `fold` adds the result,
+            // in the ticks of the bucket's clock, to the debt. spec: adm-15
             let is_recent = age == Age::Recent && (before.is_some() || predates);
             let before = before.unwrap_or(0);
             let ticks = if is_recent {

@@ -9,6 +9,12 @@
 //! Throughout, `now` is the clock's epoch and the nanoseconds since it began, and an *age* is a
 //! number of epochs before the current one. `planted` is true only when the model checker injects a
 //! bug.
+//!
+//! *Local* counts are this member's, and *remote totals* are the sums over its peers. A `Sub`
+//! describes the rows of one rule, and a `Spot` is a row with its head as last read. A window
+//! counts the current bucket and `plan.closed` earlier ones, so a fixed window has `closed == 0`. A
+//! *weighted* sliding window counts only the part of its oldest bucket that is still inside the
+//! window, which `oldest_share` computes.
 
 use std::cmp::Ordering;
 
@@ -107,6 +113,7 @@ impl<M: Mem> Table<M> {
         let time = self.head_time(sub, fmt, spot.head, now);
         let count = if time.void { 0 } else { fmt.count(spot.head) };
         let current = if time.head_age == 0 { count } else { 0 };
+        // A fixed window has only one remote word to add to the head.
         let (used, oldest_age) = if plan.closed == 0 {
             let at = sub.row(spot.slot) + sub.remote_at + remote_index(sub, time.epoch);
             let word = self.mem.load(at);
@@ -208,7 +215,8 @@ impl<M: Mem> Table<M> {
     ) -> u64 {
         let time = self.head_time(sub, fmt, spot.head, now);
         if plan.closed == 0 {
-            // Nothing of a fixed window outlives its end.
+            // Nothing of a fixed window outlives its end, so the real count does not matter, and
+            // any count that is too high gives the same wait.
             let full = [u64::MAX];
             return plan.wait_ns(&full, time.into_ns, hits) + lag_ns(plan, now, time.epoch);
         }
@@ -222,6 +230,7 @@ impl<M: Mem> Table<M> {
         self.by_age_at(sub, plan, sub.format, spot, time)
     }
 
+    /// `by_age` for a head whose time is known.
     fn by_age_at(
         &self,
         sub: &Sub,
@@ -240,9 +249,9 @@ impl<M: Mem> Table<M> {
         by_age
     }
 
-    /// A row's reading. The reset time of a sliding window is the time until `remaining` rises with
-    /// no other traffic. On a denial, the caller replaces it with the wait until the denied hits
-    /// fit.
+    /// A row's reading: its limit, usage, remaining quota and reset time. The reset time of a
+    /// sliding window is the time until `remaining` rises with no other traffic. On a denial, the
+    /// caller replaces it with the wait until the denied hits fit.
     // defines: adm-39
     #[inline(always)]
     pub(crate) fn reading(
@@ -270,7 +279,8 @@ impl<M: Mem> Table<M> {
         reading
     }
 
-    /// The local hits that count in a window: those of the head and of closed buckets.
+    /// The local hits that count in a window: those of the head and of closed buckets. A rule that
+    /// gives each member a fixed part of the limit checks this number against that part.
     pub(crate) fn local_used(
         &self,
         sub: &Sub,
@@ -328,13 +338,14 @@ pub(crate) fn window_reading(
 ) -> Reading {
     let mut reading = plan.reading(used, view.into_ns);
     let (now_epoch, _) = now;
+    // The head is in an epoch that has not begun by this clock, so the reset is that much later.
     if view.epoch != now_epoch && reading.reset_ns != 0 {
         reading.reset_ns += lag_ns(plan, now, view.epoch);
     }
     reading
 }
 
-/// ns from now to the beginning of `epoch`, when it has not begun here.
+/// The time from now until `epoch` begins; 0 if it has begun.
 fn lag_ns(plan: &WindowPlan, (now_epoch, into_ns): (u64, u64), epoch: u64) -> u64 {
     if epoch <= now_epoch {
         return 0;
@@ -344,7 +355,8 @@ fn lag_ns(plan: &WindowPlan, (now_epoch, into_ns): (u64, u64), epoch: u64) -> u6
         .saturating_sub(into_ns)
 }
 
-/// Which remote word an epoch uses. Of the epochs that are accepted at one time no two share one.
+/// Which remote word an epoch uses. A row has as many such words as there are epochs for which
+/// totals are accepted at one time, so no two of those share a word.
 #[inline(always)]
 pub(crate) fn remote_index(sub: &Sub, epoch: u64) -> usize {
     let n = sub.remote as u64;

@@ -12,6 +12,10 @@
 //!
 //! The scrub reads no slot that was never used, and only the header of a table without claims, so
 //! unused memory does not become resident.
+//!
+//! Slots are grouped into *sets* of 16 *ways*, and a slot has a *tag* (a key's fingerprint) once it
+//! has been used. To *claim* a row is to take it for a new key, and the row's *head* word is
+//! *pending* meanwhile. A `Sub` describes the rows of one rule.
 // defines: adm-22
 
 use crate::Table;
@@ -33,6 +37,7 @@ impl<M: Mem> Table<M> {
     pub fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
         let total = self.layout.slots;
         if self.is_unused() {
+            // Nothing needs to be read, but the cursor advances as if the slots had been visited.
             *cursor = (*cursor % total as u64 + rows.min(total) as u64) % total as u64;
             return;
         }
@@ -43,7 +48,8 @@ impl<M: Mem> Table<M> {
             let (pool, offset) = self.layout.locate(position);
             let (set, first_way) = (offset / pool.ways, offset % pool.ways);
             let count = left.min(pool.ways - first_way);
-            // Once per 64 slots, check one word of the dirty bitmap for a half-set mark.
+            // The dirty bitmap flags changed rows for the driver, in two levels. A worker that is
+            // killed can leave only one level set, so repair one word of it per 64 slots.
             if position.next_multiple_of(64) < position + count {
                 self.repair_mark(position.div_ceil(64));
             }
@@ -66,12 +72,13 @@ impl<M: Mem> Table<M> {
 
     /// Adjusts the rows in `slots` to a clock that stepped back `by_ns` to `now_ns`. The driver
     /// runs this over the whole table at full speed when cluster time steps back by more than 50
-    /// ms, and suspends the checkpoints of token buckets until the scan ends.
+    /// ms, and meanwhile makes no *checkpoints*, the replicated records of a token bucket's debt.
     ///
-    /// A replayed token bucket's debt moves back with the clock, and an unpaced window whose head
-    /// is now in the future is freed. `f` is called for each of these, so that the caller replays
-    /// or rebuilds the key from the replicated counts. The step thus creates no debt, and later
-    /// hits count in the same epoch as on other members.
+    /// A *replayed* token bucket, whose debt the driver computes from the times of all members'
+    /// hits, moves back with the clock. A window whose head is now in the future is freed, unless
+    /// it is `paced` or `strict`, which must keep their local counts. `f` is called for each of
+    /// these, so that the caller replays or rebuilds the key from the replicated counts. The step
+    /// thus creates no debt, and later hits count in the same epoch as on other members.
     // defines: pmp-14
     pub fn rewind(
         &self,
@@ -114,8 +121,10 @@ impl<M: Mem> Table<M> {
         let head = self.mem.load(at);
         let empty = fmt.emptied(head);
         match fmt.state(head) {
+            // A tail is a later slot of a long row, which is scrubbed from its first slot.
             State::Empty | State::Tail => {}
             State::Pending => {
+                // A claim that has lasted over 2 s was abandoned by a killed or stopped worker.
                 if !self.is_stale_claim(head, now_ns) {
                     return;
                 }
@@ -124,18 +133,21 @@ impl<M: Mem> Table<M> {
                 }
             }
             State::Live => {
+                // This fails if the row has been given to another key since its head was read.
                 let Some(Row { sub, spot, .. }) = self.identify(pool, Spot { slot, head }) else {
                     return;
                 };
                 let worth = self.worth(sub, sub.format, spot, now_ns);
+                // Free the row once no decision or usage export reads it, and replication no longer
+                // needs it.
                 if worth.is_spent() && self.can_free(sub, spot, now_ns) {
                     if self.release(sub, spot) {
                         self.note(Stat::Scrubbed, 1);
                     }
                     return;
                 }
-                // The mark of a denial has only three bits of its epoch, and would look recent
-                // again.
+                // A recent denial protects a row from eviction. Its mark has only three bits of its
+                // epoch, so an old mark would look recent again.
                 if !self.denied_recently(sub, slot, now_ns) {
                     self.clear_denial(sub, slot);
                 }

@@ -11,6 +11,10 @@
 //! claim frees its first line and the caller starts again. This module also records what the
 //! evicted rows held, for the statistics and for usage exports. `planted` is true only when the
 //! model checker injects a bug.
+//!
+//! A `Sub` describes the rows of one rule, and a `Spot` is a line with its head as last read. To
+//! *appraise* a line is to find its occupant (the `Evictee`) and the `Cost` of evicting that. Costs
+//! rise from `Nothing`, through `Expired` and the kinds of live row, to `Forbidden`.
 
 use crate::Table;
 use crate::claim::stamp;
@@ -34,6 +38,7 @@ impl<M: Mem> Table<M> {
         for (n, line) in lines.iter_mut().enumerate().skip(1) {
             *line = self.spot(&sub.pool, slot + n);
         }
+        // The injectable bug that would keep the old generation, for this kind of victim.
         let keeps = match fmt.state(victim.line.head) {
             State::Pending => Fault::TakeoverKeepsGeneration,
             _ => Fault::ClaimKeepsGeneration,
@@ -45,6 +50,8 @@ impl<M: Mem> Table<M> {
         } else {
             generation_after(fmt, lines)
         };
+        // The head holds the claim's time, so that others can take the row over if this worker
+        // dies.
         let head = fmt.make(generation, State::Pending, stamp(now_ns));
         if !self.take(sub, victim, head, now_ns) {
             return None;
@@ -52,11 +59,14 @@ impl<M: Mem> Table<M> {
         for (distance, &line) in (1..).zip(&lines[1..]) {
             let tail = self.appraise(sub, line, now_ns);
             // A tail may take an unused or expired line. It may evict a live row only if the chosen
-            // victim needed an eviction too. Evictions change the rules' weights, so only the kind
-            // of cost can be compared.
+            // victim needed an eviction too. The cost of another rule's row depends on how much
+            // that rule holds, which each eviction changes, so only the kind of cost can be
+            // compared.
             let affordable = tail.cost <= Cost::Expired
                 || victim.cost > Cost::Expired && tail.cost != Cost::Forbidden;
             let marked = fmt.make(generation, State::Tail, distance);
+            // The new generation was chosen from the head in `line`, so that must still be the
+            // head.
             let is_taken = if affordable && tail.line == line {
                 self.take(sub, tail, marked, now_ns)
             } else {
@@ -110,6 +120,8 @@ impl<M: Mem> Table<M> {
             Evictee::Claim(_) => self.note(Stat::Takeovers, 1),
             Evictee::Row(row, worth) => {
                 self.count_rows(row.sub, -1);
+                // An expired row loses nothing, and peers can supply remote counts again. A row
+                // without quota left is always counted, since its eviction unblocks the key.
                 if !worth.dead && (worth.local_hits > 0 || worth.exhausted) {
                     self.note(Stat::EvictedRows, 1);
                     self.note(Stat::EvictedHits, worth.local_hits);
@@ -123,12 +135,15 @@ impl<M: Mem> Table<M> {
     /// Records in which epochs an evicted row had counts, and whether peers can still have them.
     fn note_eviction(&self, row: Row<'_>, worth: &Worth, now_ns: u64) {
         let sub = row.sub;
+        // The row of a fixed window also kept the count of the previous window.
         if worth.previous > 0 {
             let epoch = sub.plan.epoch_of(now_ns).saturating_sub(1);
             self.note_loss_in(sub, Loss::Here, epoch, now_ns);
         }
         if worth.is_used {
-            // Only the hits that the driver has collected can have reached a peer.
+            // Only the hits that the gossip thread has collected can have reached a peer, and a
+            // dirty row has others. That is told apart only for quotas: limits over more than a
+            // day, or windows with a limit per key.
             let is_announced = !sub.priority.is_quota() || !self.is_dirty(sub, row.spot.slot);
             let loss = if is_announced {
                 Loss::Here

@@ -9,8 +9,13 @@
 //! each short time *slice* must stay within a part of the remaining quota, so a paced row also
 //! stores its count at the start of the current slice.
 //!
-//! Two header words support this: the membership, which the driver writes, and the time from which
-//! the counters are complete.
+//! Two header words support this: the membership, which the *driver* (the gossip thread) writes,
+//! and the time from which the counters are complete.
+//!
+//! A `Sub` describes the rows of one rule, and a `Spot` is a row with its *head* word as last read.
+//! A `View` is what was read from the row: `current` is the local count of the current bucket, and
+//! `used` is all hits in the window, peers' included. Of the kinds of `Act`, only `Enforce` and
+//! `Saturate` charge hits, so only they write here. `Read` and `Peek` just ask.
 
 use crate::Table;
 use crate::charge::{Act, Gate, RowOp};
@@ -34,6 +39,7 @@ struct Shares<'t, M: Mem> {
 impl<M: Mem> Gate<M> for Shares<'_, M> {
     fn wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
         match self.plan.pacing {
+            // The default pace has no shares.
             Pacing::Fast => None,
             Pacing::Paced => self.paced_wait_ns(spot, view, hits, act),
             Pacing::Strict { .. } => self.strict_wait_ns(spot, view, hits, act),
@@ -47,8 +53,9 @@ impl<M: Mem> Shares<'_, M> {
     fn strict_wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
         if view.void {
             if matches!(act, Act::Enforce | Act::Saturate) {
-                // The clock stepped back, so the head's count is lost. Record that, then restart
-                // the head. If the CAS fails, another worker has restarted it.
+                // The head is far in the future (void), because the clock stepped back, so its
+                // count is lost. Record that, then restart the head. If the CAS fails, another
+                // worker has restarted it.
                 self.table.forget_before(self.now_ns);
                 let head = self.sub.row(spot.slot) + HEAD;
                 let restarted = self.fmt.with(spot.head, view.epoch, 0);
@@ -88,6 +95,10 @@ impl<M: Mem> Shares<'_, M> {
     }
 
     /// The bucket's local count when this slice began. The slice's first charge records it.
+    ///
+    /// The word at `slice_at` holds that count, tagged with the slice's number in place of an
+    /// epoch, and with the row's generation, which tells it from a word that an earlier key left in
+    /// the row.
     fn count_at_slice_start(&self, spot: Spot, view: &View, slice: u64, act: Act) -> u64 {
         let Some(offset) = self.sub.slice_at else {
             return 0;
@@ -115,7 +126,8 @@ impl<M: Mem> Shares<'_, M> {
 }
 
 impl<M: Mem> Table<M> {
-    /// [`Table::charge_window`] for rules with shares.
+    /// [`Table::charge_window`] for rules with shares. `None` if the row was freed or reused
+    /// meanwhile, so that the caller looks the key up again.
     #[inline(never)]
     pub(crate) fn charge_shared(
         &self,
@@ -151,7 +163,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Denies by this member's share, although the limit is not reached. `remaining` is 0. A check
-    /// of 0 hits gets the same reading, but is allowed. spec: pace-8
+    /// of 0 hits gets the same reading, but is allowed. `None` if the row was reused since it was
+    /// read. spec: pace-8
     #[cold]
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn deny_share(
@@ -169,6 +182,7 @@ impl<M: Mem> Table<M> {
         if !self.still_alive(sub, fmt, spot) {
             return None;
         }
+        // A recent denial protects the row from eviction.
         if act != Act::Read && hits > 0 {
             self.mark_denied(sub, spot.slot, plan.split(now_ns).0);
         }
@@ -209,21 +223,23 @@ impl<M: Mem> Table<M> {
     /// Records when this member started, unless the table has or inherited such a time. Without
     /// this call, the first decision counts as the start.
     ///
-    /// After a start or in new memory, the hits that this member's ordinal admitted earlier are
-    /// unknown, and a `strict` rule could hand out its share twice. Such a rule therefore admits
-    /// only if its oldest counted epoch began at least 250 ms after the start, which allows for
-    /// clock skew. After a restart, nothing passes until the next window, or until all of a sliding
-    /// window's buckets are new.
+    /// After a start or in new memory, the hits that were admitted earlier under this member's
+    /// *ordinal* (the configured number to which a strict share belongs) are unknown, and a
+    /// `strict` rule could hand out its share twice. Such a rule therefore admits only if its
+    /// oldest counted epoch began at least 250 ms after the start, which allows for clock skew.
+    /// After a restart, nothing passes until the next window, or until all of a sliding window's
+    /// buckets are new.
     ///
     /// A reload that keeps or inherits the counters keeps the time. It is reset when a row shows
     /// that the clock stepped back, or when the driver sees cluster time jump by over 200 ms
-    /// against monotonic time between two of its turns.
+    /// against monotonic time between two passes of its loop.
     // defines: pace-7
     pub fn mark_started(&self, started_ns: u64) {
         self.complete_since(started_ns);
     }
 
-    /// The time from which the counters are complete. New counters derive it from `started_ns`.
+    /// The time from which the counters are complete. New counters derive it from `started_ns`. The
+    /// stored time is at least 1, because 0 means that it is not set.
     #[inline]
     fn complete_since(&self, started_ns: u64) -> u64 {
         match self.mem.load(AT_COMPLETE_SINCE) {
@@ -244,7 +260,7 @@ impl<M: Mem> Table<M> {
         plan.unknown_ns(self.complete_since(now_ns), now_ns)
     }
 
-    /// Copies the start time and the membership from the predecessor.
+    /// Copies the start time and the membership from the table that this one replaces at a reload.
     pub(crate) fn inherit_shares(&self, old: &Table<M>) {
         self.mem
             .swap(AT_COMPLETE_SINCE, old.mem.load(AT_COMPLETE_SINCE));

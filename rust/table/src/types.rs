@@ -8,6 +8,10 @@
 //! *hit* is a unit of cost, and an *epoch* is one time bucket of a window. A local count is
 //! *announced* once the driver has collected it for the other members, whose sum is the *remote
 //! total*.
+//!
+//! A *worker* is a thread or process that decides requests. A rule with *tiers* has a limit that
+//! depends on the key. A row's *head* is the word with its current count, and the *scrub* is the
+//! periodic scan that frees expired rows.
 
 use crate::limits::OPEN_LIMIT;
 use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};
@@ -39,9 +43,11 @@ impl SubSpec {
     /// The specification for replication. A rule with tiers gets its smallest limit, which sets
     /// when an update is urgent unless the key's own limit is known.
     pub fn least(rule: &Rule) -> SubSpec {
+        // Counts have 32 bits, so a window with a larger limit counts in units of many hits.
         let mut plan = Plan::new(&counted_algorithm(rule)).map_window(|w| w.with_unit(rule.unit()));
         if rule.tiers.is_some() {
             plan = plan.map_window(|w| w.with_limit(rule.limit_min()));
+            // Each key gets a further row, a marker, which records the tier of its debt.
             plan = plan.map_bucket(GcraPlan::with_markers);
         }
         SubSpec {
@@ -52,6 +58,9 @@ impl SubSpec {
     }
 
     /// The same counters with the rule's further options. Call it before [`SubSpec::replayed`].
+    ///
+    /// Under `overdraft` or `reserve`, a cost is recorded after it is spent, so a token bucket must
+    /// be able to owe more than its capacity.
     pub fn extended(mut self, extensions: &gabion_rule::Extensions) -> SubSpec {
         if extensions.overdraft != gabion_rule::Overdraft::Off || extensions.reserve {
             self.plan = self.plan.map_bucket(GcraPlan::with_overdraft);
@@ -94,9 +103,10 @@ pub struct Charge {
     pub(crate) overdraft: Option<Overdraft>,
     /// See [`Charge::ignoring_shares`].
     pub(crate) ignores_shares: bool,
-    /// Where the row was when it was read.
+    /// Where the row was when the decision read it, which spares a second lookup to charge it.
     pub(crate) spot: Option<crate::word::Spot>,
-    /// Hits to reserve after equal keys were merged; `None` when merged into another charge.
+    /// The hits to charge, once a request's charges to the same counter are added up in one of
+    /// them. `None` for the others, and for a charge that is not counted.
     pub(crate) merged: Option<u32>,
 }
 
@@ -145,17 +155,18 @@ impl Charge {
     /// A limit of 0 admits nothing. Limit overrides and tiers use this.
     ///
     /// The rule should be a window of [`OPEN_LIMIT`]. Its rows store no limit, so eviction treats
-    /// them as exhausted if they denied in this epoch or the last, and otherwise ranks them by the
-    /// bit length of their count. A row at its limit therefore gets no protection until its first
-    /// denial.
+    /// them as having no quota left, and protects them, if they denied in this epoch or the last,
+    /// and otherwise ranks them by the bit length of their count. A row at its limit therefore gets
+    /// no protection until its first denial.
     // defines: adm-30
     pub fn with_limit(self, limit: u32) -> Charge {
         let limit = Some(limit);
         Charge { limit, ..self }
     }
 
-    /// The same charge, without the check of this member's share that a `paced` rule makes. It is
-    /// for a request whose quota the key's owner grants instead. spec: exa-1
+    /// The same charge, without the check of this member's *share*, the part of the limit that a
+    /// `paced` rule lets it admit alone. It is for a request whose quota is granted instead by the
+    /// key's *owner*, the one member that decides for that key. spec: exa-1
     #[doc(hidden)]
     #[inline(always)]
     pub fn ignoring_shares(self, ignores_shares: bool) -> Charge {
@@ -209,8 +220,8 @@ pub struct Decision {
     /// [`Charge::tag`] of the charge that denied it, or, when allowed, of the enforcing one nearest
     /// to denying; `None` when nothing was enforced.
     pub decider: Option<u8>,
-    /// Hits reserved before the request lost a race and was denied. They stay counted. Overdrafts
-    /// are not included. spec: adm-19
+    /// Hits that the request had charged to some counters before a concurrent request used up
+    /// another, which denied it. They stay counted. Overdrafts are not included. spec: adm-19
     pub phantom_hits: u64,
 }
 
@@ -223,7 +234,8 @@ pub struct DirtyRow {
     pub key: Key,
     /// Index of the row in the table: below [`crate::Table::slots`].
     pub row: u32,
-    /// Raised each time the row is given to another key (modulo 2^16, or 2^8 for wide rules).
+    /// Raised each time the row is given to another key (modulo 2^16, or 2^8 for windows with a
+    /// limit of 2^23 or more).
     pub generation: u16,
     /// (full epoch, local hits), newest first. The hits are the row's running total for the epoch,
     /// not an increase. Within a generation and epoch they never decrease, unless the clock steps
@@ -234,7 +246,8 @@ pub struct DirtyRow {
 }
 
 impl DirtyRow {
-    /// Marks an epoch of `counts` as the time of the first hit in a slot.
+    /// Marks an epoch of `counts` as the time of the first hit in a *slot*, one of the short
+    /// intervals by which a replayed token bucket groups its hits.
     pub(crate) const TIMED: u64 = 1 << 63;
 
     /// Whether it is the row of a replayed token bucket, whose counts are [`DirtyRow::slots`].
@@ -263,7 +276,8 @@ pub enum Publish {
     /// The key has no row, or its row was freed or reused during the call.
     Absent,
     /// The epoch has expired or is too far ahead, or the rule is unknown or takes no totals (a
-    /// replayed token bucket without a twin). The total was not stored.
+    /// replayed token bucket without a twin, the hidden rule that takes the totals of release 0.1).
+    /// The total was not stored.
     Stale,
 }
 
@@ -303,7 +317,8 @@ pub struct TableStats {
     /// Denials by a member's share, although the limit was not reached. Those found while only
     /// reading, as in the first phase of a request with several charges, are left out.
     pub share_denials: u64,
-    /// Dirty marks that were found half set, as a killed process leaves them, and were repaired.
+    /// Marks of changed rows that were found half set, and were repaired. A mark has two bits, and
+    /// a killed process can leave one unset.
     pub remarked: u64,
 }
 

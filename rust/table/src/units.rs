@@ -5,6 +5,11 @@
 //! last word of the key's row, and verdicts include it, so one member is exact to the hit. It is
 //! not replicated, saved or kept beyond its bucket, so each member can lose less than one unit per
 //! bucket.
+//!
+//! An *epoch* is one time bucket. A `Sub` describes the rows of one rule, and a `Spot` is a row
+//! with its *head* word as last read. The remainder's word carries its epoch and the row's
+//! *generation*, which rises when the row is given to another key. It thus needs no clearing when
+//! either changes.
 // defines: bud-2
 
 mod tallies;
@@ -48,8 +53,10 @@ impl<M: Mem> Table<M> {
         };
         let word = Remainder::in_word(sub, spot, sub.words - 1, sub.plan.epoch_of(now_ns));
         let Some(units) = self.add_with_carry(sub, spot, word, hits, unit_of(sub)) else {
+            // The row was evicted or freed since it was found.
             return Some(FailOpen::TableFull);
         };
+        // The hits are already admitted, so the unit is charged even past the limit.
         let op = RowOp::of(units, None, Act::Saturate);
         if op.hits == 0 {
             return None;
@@ -58,9 +65,9 @@ impl<M: Mem> Table<M> {
         fail_open
     }
 
-    /// Adds `amount` to the count in a row's remainder, and keeps the sum modulo `unit`.
-    /// Returns the whole units that were carried out, or
-    /// `None` if the row was reused. With a unit of 100, adding 30 to 80 keeps 10 and returns 1.
+    /// Adds `amount` to the count in a row's remainder, and keeps the sum modulo `unit`. Returns
+    /// the whole units that were carried out, or `None` if the row was reused. With a unit of 100,
+    /// adding 30 to 80 keeps 10 and returns 1.
     #[inline(always)]
     fn add_with_carry(
         &self,

@@ -23,6 +23,12 @@
 //! A live row (state 2) of generation 5, with 7 hits in epoch 3, has the head
 //! `5 << 48 | 2 << 46 | 3 << 24 | 7`, or 0x0005_8000_0300_0007. In the second form, a count of
 //! 0x0100_0007 gives 0x0105_8000_0300_0007. As a tagged word, the 7 hits are 0x0140_0003_0000_0007.
+//!
+//! An *epoch* is the number of a time bucket. The head has this member's (*local*) count of its
+//! latest epoch, and a *remote total* is the other members' count. To *claim* a row is to take it
+//! for a new key, and `stamp` is the time at which that began. A long row takes several 64-byte
+//! *lines*, and `distance` leads back to the first. Tags are stored apart from the rows, one for
+//! each *way* (position) of a set of 16, so that a lookup finds a key without reading each row.
 
 use crate::mem::{Fault, Mem};
 
@@ -31,6 +37,7 @@ pub(crate) const EPOCH_MASK: u64 = (1 << EPOCH_BITS) - 1;
 pub(crate) const KEY_MASK: u64 = (1 << 48) - 1;
 pub(crate) const TAT_BITS: u32 = 46;
 pub(crate) const TAT_MASK: u64 = (1 << TAT_BITS) - 1;
+/// The bits of a generation that a tagged word keeps. A tag is a different thing, and keeps 8.
 pub(crate) const TAG_GEN_MASK: u64 = 0x3ff;
 pub(crate) const FP_MASK: u64 = 0x00ff_ffff;
 
@@ -65,6 +72,7 @@ pub(crate) struct Spot {
 /// The positions of a head's fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeadFormat {
+    /// The width of the count at the low end of the word.
     count_bits: u32,
     /// Mask of the bits above the generation that extend the count.
     count_high: u64,
@@ -81,7 +89,7 @@ pub(crate) const WIDE: HeadFormat = HeadFormat {
     count_bits: 24,
     count_high: 0xff << 56,
 };
-/// Any limit, in layout 1: `gen8 | state2 | epoch22 | count32`.
+/// Any limit, in the table layout of release 0.1: `gen8 | state2 | epoch22 | count32`.
 pub(crate) const WIDE_V1: HeadFormat = HeadFormat {
     count_bits: 32,
     count_high: 0,
@@ -97,6 +105,7 @@ impl HeadFormat {
     }
     #[inline(always)]
     pub(crate) fn generation(self, head: u64) -> u64 {
+        // The 24 bits between the count and the generation are the epoch and the state.
         (head & !self.count_high) >> (self.count_bits + 24)
     }
     /// The head that frees a row and keeps its generation.
@@ -166,13 +175,14 @@ impl HeadFormat {
     }
 }
 
-/// A live token bucket head of the same generation.
+/// A token bucket's head with another `tat`. Its generation and state stay.
 #[inline(always)]
 pub(crate) fn with_tat(head: u64, tat: u64) -> u64 {
     head & !TAT_MASK | tat & TAT_MASK
 }
 
-/// `a - b` of 46-bit tick clocks. Tick 1 is 2 ahead of tick 2^46 - 1.
+/// `a - b` of two times in *ticks*, the unit of a token bucket's clock, which wraps at 46 bits.
+/// Tick 1 is 2 ahead of tick 2^46 - 1.
 #[inline(always)]
 pub(crate) fn tat_ahead(a: u64, b: u64) -> i64 {
     sign_extend(a.wrapping_sub(b), TAT_BITS)
@@ -188,6 +198,7 @@ pub(crate) fn sign_extend(value: u64, bits: u32) -> i64 {
 /// apart. spec: adm-22
 #[inline(always)]
 pub(crate) fn epoch_ahead<M: Mem>(mem: &M, a: u64, b: u64) -> i64 {
+    // True only when the model checker injects this bug.
     if mem.planted(Fault::PlainEpochCompare) {
         return (a & EPOCH_MASK) as i64 - (b & EPOCH_MASK) as i64;
     }

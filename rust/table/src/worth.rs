@@ -12,6 +12,11 @@
 //!
 //! A denial does not write to its row, so the epoch of each row's last denial is kept in four bits
 //! outside it.
+//!
+//! A `Sub` describes the rows of one rule, and a `Spot` is a row with its head as last read.
+//! *Local* hits are this member's. Ring words count only if they carry the head's *generation*,
+//! which rises when the row is given to another key. A fixed window also keeps the count of its
+//! previous *period* (window), for usage exports.
 
 use crate::Table;
 use crate::layout::{REFS_A_WORD, RING, Sub};
@@ -29,7 +34,9 @@ pub(crate) struct Worth {
     pub(crate) dead: bool,
     /// Whether any hit in it counts. A row that was claimed for the previous period has none.
     pub(crate) is_used: bool,
+    /// Whether it has no quota left.
     pub(crate) exhausted: bool,
+    /// This member's hits among those that count.
     pub(crate) local_hits: u64,
     /// Its count in the previous period, if its rule has periods.
     pub(crate) previous: u64,
@@ -45,7 +52,8 @@ impl Worth {
         self.dead && self.previous == 0
     }
 
-    /// Whether its key has hardly been used, like those of a flood.
+    /// Whether its key has hardly been used, like those of a flood. A rule gives up such rows more
+    /// readily to a rule of higher priority.
     pub(crate) fn is_slight(&self) -> bool {
         !self.exhausted && (self.share < SLIGHT_SHARE || self.local_hits <= SLIGHT_HITS)
     }
@@ -57,12 +65,15 @@ const SLIGHT_SHARE: u64 = 128;
 const SLIGHT_HITS: u64 = 2;
 /// Ranks from here on are of exhausted rows.
 pub(crate) const RANK_EXHAUSTED: u64 = 1 << 32;
+/// What a recent denial adds to the rank of an exhausted row.
 const RANK_DENIED: u64 = 1 << 33;
 /// What a count that peers lack adds to the share, in 1024ths. Evicting such a row would lose those
 /// hits for the whole cluster.
 const DIRTY_SHARE: u64 = 32;
 
 impl<M: Mem> Table<M> {
+    /// The rank of the row at `slot`. A *dirty* row has hits that the gossip thread has not
+    /// collected.
     pub(crate) fn rank(&self, sub: &Sub, worth: &Worth, slot: usize, now_ns: u64) -> u64 {
         let dirty = if self.is_dirty(sub, slot) {
             DIRTY_SHARE
@@ -80,6 +91,7 @@ impl<M: Mem> Table<M> {
         rank
     }
 
+    /// Reads the row of a window, which counts its current epoch and `closed` earlier ones.
     pub(crate) fn window_worth(
         &self,
         sub: &Sub,
@@ -90,7 +102,8 @@ impl<M: Mem> Table<M> {
     ) -> Worth {
         let view = self.view(sub, plan, fmt, spot, plan.split(now_ns));
         let closed = u64::from(plan.closed);
-        // Whether the count in the head is still inside the window.
+        // Whether the count in the head is still inside the window. A void head is far in the
+        // future, after a clock step, and reads as empty.
         let counts = view.head_age <= closed && !view.void;
         let mut local_hits = if counts { fmt.count(spot.head) } else { 0 };
         if closed > 0 {
@@ -104,29 +117,32 @@ impl<M: Mem> Table<M> {
             }
         }
         let previous = self.previous_of(sub, spot, view.epoch);
-        // An invoice depends on the previous period of a quota.
+        // An invoice depends on the previous period of a quota (a limit over more than a day, or a
+        // window with a limit per key), so the larger of the two counts sets the rank.
         let hits = if sub.priority.is_quota() {
             view.used.max(previous)
         } else {
             view.used
         };
         let (exhausted, share) = if plan.limit == OPEN_LIMIT {
-            // The row does not store its limit, so it counts as exhausted if it denied recently,
-            // and ranks by the bit length of its count. spec: adm-30
+            // Each key has its own limit, which the row does not store. So the row counts as
+            // exhausted if it denied recently, and ranks by the bit length of its count.
+            // spec: adm-30
             let denied = view.used > 0 && self.denied_recently(sub, spot.slot, now_ns);
             // 31 per bit spreads the 33 lengths of a 32-bit count over the shares from 0 to 1023.
             let bits = u64::from(u64::BITS - hits.leading_zeros());
             (denied, (bits * 31).min(1023))
         } else {
             let share = (hits.saturating_mul(1024) / u64::from(plan.limit)).min(1023);
-            // A strict member's row is also exhausted once its share is used up.
+            // Under `pace: strict` a member may admit only a fixed part of the limit, so the row is
+            // also exhausted once that is used up. Under other paces, the part is the whole limit.
             let part = u64::from(plan.pacing.part_of(plan.limit));
             let spent = sub.shares && local_hits >= part;
             (spent || !plan.fits(view.used, 1), share)
         };
         Worth {
-            // A newly claimed row has no hits either, but its head is current, so it is not
-            // expired.
+            // A row that was just created has no hits either, but its head is current, so it is not
+            // expired. The exception is a row that holds only the previous period.
             dead: view.used == 0 && (!counts || previous > 0),
             is_used: view.used > 0,
             exhausted,
@@ -137,6 +153,8 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// Reads the row of a token bucket. `ahead` is the time until it is full again, in the ticks of
+    /// its clock, and is negative once it is full.
     pub(crate) fn gcra_worth(
         &self,
         sub: &Sub,
@@ -155,11 +173,12 @@ impl<M: Mem> Table<M> {
             .map(|word| u64::from(tagged_count(word)))
             .sum();
         Worth {
-            // A newly claimed row has no debt either, so a row expires only after the slack for
+            // A row that was just created is full too, so a row expires only after the slack for
             // late remote totals.
             dead: ahead < 0 && ahead.unsigned_abs() > plan.slack_ticks(),
             is_used: reading.used > 0,
             exhausted: reading.remaining == 0,
+            // Some of the recorded hits may have refilled already.
             local_hits: own.min(reading.used),
             previous: 0,
             share: (reading.used.saturating_mul(1024) / u64::from(reading.limit)).min(1023),

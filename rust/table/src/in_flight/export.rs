@@ -16,7 +16,13 @@
 //! Flags in a row's *head* word record all this. `CHANGED` means that the weight changed after it
 //! was last sent, `PUBLISHED` that peers have a weight for it, and `SEEN` that it has had weight
 //! since the previous round. A `REMOTE` row has the peers' weight, and a `PRIVATE` row is never
-//! sent.
+//! sent. `NEAR` marks a key near its limit, `WATCHED` a watched one, and `PENDING` a row that is
+//! being given to a new id.
+//!
+//! Rows are grouped into *sets* of eight, and two bitmaps spare the driver a scan of them all.
+//! `occupied` has a bit for each set that may be in use, and `urgent` for each set with a change
+//! that cannot wait for a round. An id uses its *back* sets only if its *front* set is full, and
+//! the header word `AT_BACK` says whether requests need to read back sets at all.
 // defines: slt-4
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +49,8 @@ impl<M: Mem> SlotTable<M> {
         }
     }
 
-    /// Calls `f` with the rows in use in the sets of a bitmap. With `clear`, it takes the bits.
+    /// Calls `f` with the rows in use in the sets of a bitmap. With `clear`, it also clears the
+    /// bitmap, before it reads the rows, so that a later change sets its bit again.
     fn each_marked(&self, bitmap: Range<usize>, clear: bool, f: &mut dyn FnMut(Row)) {
         for (word, at) in bitmap.enumerate() {
             let mut bits = self.mem.load_seq(at);
@@ -62,7 +69,8 @@ impl<M: Mem> SlotTable<M> {
         }
     }
 
-    /// The ids that changed near their limit, or while they were watched.
+    /// The ids that changed near their limit, or while they were watched. Each change is reported
+    /// once, and reporting an id ends its watch.
     pub fn urgent_ids(&self) -> Vec<u64> {
         let mut ids = Vec::new();
         if self.mem.load_seq(AT_ANY_URGENT) != 0 {
@@ -91,7 +99,9 @@ impl<M: Mem> SlotTable<M> {
             if !is_shared(head) || head & CHANGED == 0 {
                 return;
             }
-            // A row that peers do not know must first last from one round to the next.
+            // A row that peers do not know must first last from one round to the next. If the
+            // compare-and-swap fails, a request has changed the row, and the next round tries
+            // again.
             if head & (SEEN | PUBLISHED) != 0 {
                 ids.push(self.mem.load(at));
             } else {
@@ -123,7 +133,8 @@ impl<M: Mem> SlotTable<M> {
             }
             let cleared = self.empty_sets(word, bits);
             if cleared != 0 && self.mem.cas(at, bits, bits & !cleared).is_ok() {
-                // A request may have come in between, and found the bit still set.
+                // A request may have taken a row since the check, and left the bit alone because it
+                // was still set. So check those sets again, and restore their bits.
                 self.mem
                     .fetch_or(at, cleared & !self.empty_sets(word, cleared));
             }
@@ -161,6 +172,7 @@ impl<M: Mem> SlotTable<M> {
         let mut has_changed = false;
         self.each_row(id, |Row { at, mut head }| {
             while is_shared(head) && self.mem.load(at) == id {
+                // Once peers are sent 0 they forget the key, and the row may be reused.
                 let published = flag_if(head & WEIGHT > 0, PUBLISHED);
                 let sent = head & !(CHANGED | PUBLISHED) | published;
                 if let Err(newer) = self.mem.cas(at + HEAD, head, sent) {
@@ -168,6 +180,7 @@ impl<M: Mem> SlotTable<M> {
                     continue;
                 }
                 total += head & WEIGHT;
+                // A free row has no weight and peers have none for it, so there is nothing to send.
                 has_changed |= head & CHANGED != 0 && !is_free(head);
                 break;
             }
@@ -210,7 +223,8 @@ impl<M: Mem> SlotTable<M> {
 
     /// Stores the peers' weight of an id. False if there is no memory for it.
     pub fn set_remote(&self, id: u64, weight: u64) -> bool {
-        // The first part with space stores the weight, and the later parts store 0.
+        // The first part with space stores the weight. The later parts store 0, which removes a
+        // weight that one of them got while the earlier parts were full.
         let mut left = weight;
         for part in self.parts() {
             if part.store_remote(id, left) {
@@ -220,11 +234,13 @@ impl<M: Mem> SlotTable<M> {
         left == 0
     }
 
+    /// Replaces the peers' weight of an id in this part. False if no row was found for it.
     fn store_remote(&self, id: u64, weight: u64) -> bool {
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             let (_, found) = self.find(id, REMOTE);
             let row = match found {
                 None if weight == 0 => return true,
+                // Peers send no rule, so the row's name is 0.
                 None => self.claim(id, 0, REMOTE).ok().flatten(),
                 found => found,
             };
@@ -238,7 +254,7 @@ impl<M: Mem> SlotTable<M> {
         false
     }
 
-    /// This member's weight, by the name of the rule.
+    /// This member's weight, by the *name* of the rule, a hash that each row stores.
     pub fn totals(&self) -> BTreeMap<u64, u64> {
         let mut totals = match &self.overflow {
             Some(overflow) => overflow.totals(),
@@ -252,7 +268,8 @@ impl<M: Mem> SlotTable<M> {
         totals
     }
 
-    /// The ids for which this member holds slots of the rule `name`. Peers send no rule.
+    /// The ids for which this member holds slots of the rule `name`. Peers' weights are left out,
+    /// because they come without a rule.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -279,6 +296,8 @@ impl<M: Mem> SlotTable<M> {
         self.each_row(id, |found| {
             let mut next = Some(found);
             while let Some(Row { at, head }) = next {
+                // Only a row with slots of this member can be released here. `NEAR` outlasts the
+                // watch, until the key's next request decides that flag again.
                 let is_held = head & REMOTE == 0 && head & WEIGHT > 0;
                 if !is_held || self.mem.cas(at + HEAD, head, head | NEAR | WATCHED).is_ok() {
                     return;

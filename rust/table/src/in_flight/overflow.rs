@@ -2,9 +2,12 @@
 //! adding *parts* in other memory.
 //!
 //! An nginx reload cannot replace the table, because the old workers still hold slots in it. It
-//! appends a part instead, which is used when the earlier ones are full. A key's weight is the sum
-//! over all parts. A slot must be released in the part that it was taken in, because a process that
-//! has only the earlier parts releases its own slots there.
+//! appends a part instead, which is used when the earlier ones are full. A *slot* is the weight
+//! that one request holds on a key, and a key's weight is the sum over all parts.
+//!
+//! A slot must be released in the part that it was taken in. Slots of one key are only a sum in
+//! each part, and an old worker knows only the earlier parts. If a new worker took its weight from
+//! those, the old worker would find none left to release.
 
 use super::{InUse, Refusal, Slot, SlotTable, Slots as _, Want};
 use crate::mem::Mem;
@@ -21,7 +24,8 @@ impl<M: Mem> SlotTable<M> {
         }
     }
 
-    /// As [`super::Slots::take`], in the part at this position.
+    /// As [`super::Slots::take`], in the part at this position, where 0 is this table. The limit is
+    /// checked against the weight in all parts.
     ///
     /// # Errors
     /// Nothing was taken.
@@ -56,6 +60,7 @@ impl<M: Mem> SlotTable<M> {
     pub(super) fn read_parts(&self, id: u64) -> InUse {
         let mut sum = InUse::default();
         for part in self.parts() {
+            // The second argument selects only the row that is returned, which is not needed here.
             let (in_use, _) = part.find(id, 0);
             sum.own += in_use.own;
             sum.remote += in_use.remote;

@@ -35,13 +35,16 @@ impl Layout {
                 )
             };
             first_bit += sub.pool.slots();
-            // This layout has no tail lines, caps or fast path, and its key words hold no rule
-            // index, since the pool identifies the rule.
+            // A row takes one slot, however long, and the size of the pool already enforces the
+            // cap. The fast path cannot read this layout. The pool identifies the rule, so the key
+            // words hold no rule index (`key_marks`), and have space for the whole generation (the
+            // count of a row's reuses).
             sub.lines = 1;
             sub.cap = None;
             sub.fast = None;
             sub.key_marks = [0; 2];
             sub.key_gen_mask = u64::MAX;
+            // Release 0.1 kept a 32-bit count in one piece, whereas `WIDE` splits it in two.
             if sub.format == WIDE {
                 sub.format = WIDE_V1;
             }

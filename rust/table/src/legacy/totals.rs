@@ -1,5 +1,6 @@
 //! Token buckets that replicate totals per epoch, as release 0.1 does. This applies to buckets that
-//! are not replayed, and to the hidden twins through which replayed ones meet that release.
+//! are not replayed, and to *twins*, the hidden copies of replayed buckets that count in this way
+//! for members of release 0.1.
 //!
 //! A bucket's *debt* is the tokens that are spent and not yet refilled, and an *epoch* is a fixed
 //! interval of time. Each member sends its total of hits in each epoch, and a *remote total* is the
@@ -18,6 +19,11 @@
 //!
 //! To tell the cases apart, a new row gets a local count of 0 for the epoch in which it was
 //! created. An increase that comes by catching up may be old, and is charged as in the second case.
+//!
+//! A row's *head* word holds the time at which the bucket is full again (TAT), in the *ticks* of
+//! its clock. The local counts start at word `RING`. Each is *tagged* with its epoch and with the
+//! row's *generation*, which rises when the row is given to another key, so a word of another
+//! generation is ignored. A `Spot` is a row with its head as last read.
 // defines: adm-15
 
 use crate::Table;
@@ -49,7 +55,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Preserves the evidence that the row predates `epoch`. This epoch's count has overwritten the
-    /// word that showed it, so the other word gets a count of 0 for the previous epoch.
+    /// word that showed it, so the other word gets a count of 0 for the previous epoch. That word
+    /// is left alone if it already has the previous epoch or a later one.
     #[cold]
     pub(crate) fn keep_creation_epoch(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, epoch: u64) {
         let base = sub.row(spot.slot);
@@ -61,19 +68,24 @@ impl<M: Mem> Table<M> {
         if tagged_is_of(old, generation) && newer {
             return;
         }
+        // The head is checked between the load and the CAS, so that a word of the row's next key is
+        // never overwritten.
         if fmt.same_owner(self.mem.load(base + HEAD), spot.head) {
             // If the CAS fails, another worker wrote a newer word, which serves as well.
             let _ = self.mem.cas(at, old, tagged(generation, before, 0));
         }
     }
 
-    /// Passes the local counts of the epochs around `now` to `out`, newest first.
+    /// Passes the local counts to `out` for replication, newest first. `now` is the current epoch.
+    /// Counts from the previous epoch up to two epochs ahead are passed. A count is ahead if its
+    /// worker read a later time than the caller.
     pub(crate) fn export_bucket(&self, sub: &Sub, spot: Spot, now: u64, out: &mut Counts<'_>) {
         let generation = sub.format.generation(spot.head);
         let base = sub.row(spot.slot);
         let mut found = [(0u64, 0u32); 2];
         for (i, entry) in found.iter_mut().enumerate() {
-            // SeqCst: after the swap; pairs with the worker's CAS of this word.
+            // SeqCst: after the swap that cleared the row's dirty bit; pairs with the worker's CAS
+            // of this word.
             let word = self.mem.load_seq(base + RING + i);
             let ahead = epoch_ahead(&self.mem, tagged_epoch(word), now);
             if tagged_is_of(word, generation) && (-1..=2).contains(&ahead) {
@@ -118,6 +130,7 @@ impl<M: Mem> Table<M> {
             }
             let debt = plan.debt(tat_ahead(head & TAT_MASK, now));
             let after = plan.fold_ticks(debt, ticks);
+            // The increase is 0, or the debt is already at the most that the plan allows.
             if after == debt {
                 return Publish::Published;
             }

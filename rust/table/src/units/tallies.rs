@@ -29,7 +29,8 @@ use crate::row::remote_index;
 use crate::types::FailOpen;
 use crate::word::NARROW;
 
-/// The rows of one rule as they are now.
+/// The rows of one rule at one time. The arithmetic that adds up a key's rows is in `gabion_rule`,
+/// and reads the table through this.
 struct RowsAt<'t, M: Mem> {
     table: &'t Table<M>,
     rule: RuleIdx,
@@ -66,6 +67,10 @@ impl<M: Mem> Table<M> {
 
     /// The key itself and the others under which it is counted, without those of their refunds.
     ///
+    /// A window has the rows in the module comment. A token bucket with tiers instead has a row for
+    /// each *plan* (the rate of a tier) that the key has had lately, and the first plan uses the
+    /// key itself.
+    ///
     /// Unstable.
     #[doc(hidden)]
     pub fn keys_of(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Vec<Key> {
@@ -86,7 +91,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Chooses the row for `hits` of a key whose usage may pass what its ordinary row holds. It
-    /// also empties the ordinary row's head if that is about to saturate.
+    /// also empties the ordinary row's *head*, the word with its local count, if that is about to
+    /// saturate.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -99,8 +105,11 @@ impl<M: Mem> Table<M> {
         let coarse = Tally::Coarse.key(key);
         // Once the window counts anything in the coarse row, all later charges go there too.
         let has_begun = self.has_refunds(rule) && self.read(rule, coarse, now_ns).used > 0;
+        // A narrow head has 24 bits, and `spill` has left it below 2^23, so it can take as much
+        // again.
         let fits_head = sub.format != NARROW || units < NARROW_LIMIT.into();
         let count = self.read(rule, key, now_ns).used;
+        // `WHOLE_MAX` is 2^31, which leaves the upper half of the ordinary row for remainders.
         if has_begun || !fits_head || count.saturating_add(units) > WHOLE_MAX {
             Tally::Coarse
         } else {
@@ -119,9 +128,12 @@ impl<M: Mem> Table<M> {
             return;
         };
         self.expect_refunds(rule);
+        // One hit in the current epoch (time bucket), by any member, is enough to replicate the
+        // mark.
         if self.history(sub, plan, Key::REFUND_MARK, now_ns)[0] == 0 {
             self.add_units(sub, Key::REFUND_MARK, 1, now_ns);
         }
+        // The list of denied keys also has the memory in which such limits are recorded.
         if let Some(keys) = self.denied_keys() {
             keys.note_limit(row, limit);
         }
@@ -129,6 +141,10 @@ impl<M: Mem> Table<M> {
 
     /// Charges the `hits` that make no coarse unit. Returns why they were not counted, if they were
     /// not.
+    ///
+    /// Whole units of the rule go to the ordinary row until that holds `REMAINDERS_MAX` (3 * 2^30),
+    /// and then to the loose row. What is left of a unit stays in the ordinary row's remainder
+    /// word.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -182,6 +198,7 @@ impl<M: Mem> Table<M> {
         Some(plan.wait_ns(&by_age, into_ns, hits))
     }
 
+    /// Charges a row whatever the limit. Returns why the units were not counted, if they were not.
     fn add_units(&self, sub: &Sub, row: Key, units: u32, now_ns: u64) -> Option<FailOpen> {
         let spot = self.live_or_claimed(sub, row, now_ns).ok();
         let op = RowOp::of(units, None, Act::Saturate);
@@ -189,8 +206,9 @@ impl<M: Mem> Table<M> {
         fail_open
     }
 
-    /// Adds to the loose row, and charges the coarse unit that this may complete. The count is kept
-    /// as a remote total, which no peer writes and which is not replicated, so it can fall.
+    /// Adds to the loose row, and charges the coarse unit that this may complete. The count must
+    /// fall when a unit is carried out, but replicated counts only grow. So it is kept in the row's
+    /// word for the peers' total, which is never replicated and which no peer writes for this key.
     fn add_loose(&self, sub: &Sub, key: Key, units: u32, now_ns: u64) -> Option<FailOpen> {
         let spot = match self.live_or_claimed(sub, loose_key(key), now_ns) {
             Ok(spot) => spot,
