@@ -7,6 +7,9 @@
 //!
 //! The HMAC also covers the intended `Receiver`. A first handshake frame, or *introduction*, cannot
 //! know its receiver yet, and is signed for `Receiver::UNKNOWN`.
+//!
+//! A *key* in this module is a signing secret, not a rate limit's key. A *node id* identifies a
+//! member, and is never 0.
 
 use std::fmt;
 
@@ -144,6 +147,7 @@ impl KeyRing {
     /// [`KeyFileError`] with the line; it never quotes the line.
     pub fn parse(text: &str) -> Result<KeyRing, KeyFileError> {
         let mut keys: Vec<SigningKey> = Vec::new();
+        // `lines` does not split at a lone carriage return, which also ends a line here.
         for (i, raw) in text.lines().flat_map(|line| line.split('\r')).enumerate() {
             let line = i + 1;
             let text = raw.trim();
@@ -218,6 +222,7 @@ impl KeyRing {
             .iter()
             .find(|key| key.id == id)
             .ok_or(WireError::UnknownKey)?;
+        // The flag is signed too, so setting it on an ordinary frame makes the check fail.
         let intro = header.flags & FLAG_INTRODUCTION != 0;
         let receiver = if intro { &Receiver::UNKNOWN } else { me };
         key.hmac(receiver, signed)

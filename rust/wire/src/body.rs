@@ -6,6 +6,10 @@
 //! *epoch* (a time bucket), a key and an [`Origin`]. Members send counts as [`Rows`] and confirm
 //! frames with an [`Ack`]. To repair losses they compare a [`Digest`], and ask for the differing
 //! part with a [`DigestRequest`].
+//!
+//! A *frame* is one UDP datagram, made of a header and *sections*. `SHORT` is the error for a body
+//! that is cut off. A writer checks the same bounds as its reader, so that a member never sends
+//! what its peers would reject.
 
 use gabion_rule::Key;
 
@@ -20,7 +24,7 @@ use crate::varint::{Cursor, Sink};
 pub struct Origin {
     /// Node id; never 0.
     pub node: u64,
-    /// Incarnation of that node.
+    /// Tells the runs of that node apart. It lasts as long as the memory that holds the counters.
     pub incarnation: u64,
 }
 
@@ -32,8 +36,8 @@ pub struct Scope {
     /// Full epoch number, at most [`MAX_EPOCH`].
     pub epoch: u64,
     /// The origin of the counts. `None` means the frame's sender, except in [`DigestRequest`] and
-    /// [`NotKept`], where it means the receiver, and in whole digests and whole requests, where it
-    /// means all origins.
+    /// [`NotKept`], where it means the receiver. In *whole* digests and requests, which are
+    /// separate kinds of section, it means all origins.
     pub origin: Option<Origin>,
 }
 
@@ -71,14 +75,15 @@ pub struct Rows<'a> {
     pub rows: RowsIter<'a>,
 }
 
-/// A handshake message. A session is verified once it has echoed the other side's nonce.
+/// A handshake message. A *session*, one run of a member's gossip, is verified once it has echoed
+/// the other side's nonce, which a recorded frame cannot do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// A random number for the receiver to echo.
     pub nonce: u64,
     /// The receiver's nonce, if the sender has seen it.
     pub echo: Option<u64>,
-    /// The sender requests the digests of all live epochs, for example after a start.
+    /// The sender requests the digests of all epochs that still count, for example after a start.
     pub wants_digests: bool,
 }
 
@@ -94,15 +99,16 @@ pub struct Digest {
     pub hash: u64,
 }
 
-/// A repair request. It carries the sender's digest of a scope, split by [`crate::partition_of`],
-/// and the receiver replies with its rows in the partitions whose sums differ.
+/// A repair request. It carries the sender's digest of a scope, as one sum for each *partition*
+/// (range) of the keys, by [`crate::partition_of`], and the receiver replies with its rows in the
+/// partitions whose sums differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DigestRequest<'a> {
     /// The rows requested; `origin: None` means the receiver's own counts.
     pub scope: Scope,
     /// Log2 of the number of partitions, from 0 to [`MAX_PARTITIONS_LOG2`].
     pub parts_log2: u8,
-    /// Partition of the first sum.
+    /// Partition of the first sum. A request need not cover all partitions.
     pub first: u32,
     /// Low 32 bits of one digest per partition, from `first` on; at least one.
     pub sums: SumIter<'a>,
@@ -132,10 +138,11 @@ pub struct Heard<'a> {
 pub struct LimitEntry {
     /// `CounterIdentity::short()`.
     pub limiter: u64,
-    /// `LimitDigest`: differs when count, burst, budget, pace or mode differ.
+    /// A hash of the limiter's settings. It differs when count, burst, budget, pace or mode differ.
     pub digest: u64,
 }
 
+/// The bits of the flags byte that starts a scope or a hello. A reader rejects any other bit.
 const SCOPE_HAS_ORIGIN: u8 = 0x01;
 const HELLO_HAS_ECHO: u8 = 0x01;
 const HELLO_WANTS_DIGESTS: u8 = 0x02;
@@ -414,14 +421,15 @@ fixed_iter!(
     }
 );
 fixed_iter!(
-    /// An iterator over reset generations.
+    /// An iterator over reset generations (*eras*), which rise when an operator resets a limiter.
     EraIter, EraEntry, EraEntry::BYTES, EraEntry::read
 );
 fixed_iter!(
-    /// An iterator over flag settings.
+    /// An iterator over the settings of flags, by which operators switch rules on and off.
     FlagIter, FlagEntry, FlagEntry::BYTES, FlagEntry::read
 );
 
+/// Reads a list of peers, and rejects the invalid node id 0.
 pub(crate) fn read_heard<'a>(c: &mut Cursor<'a>) -> Result<Heard<'a>, WireError> {
     let silent = c.bool()?;
     let ids = IdIter::read(c)?;
@@ -432,6 +440,8 @@ pub(crate) fn read_heard<'a>(c: &mut Cursor<'a>) -> Result<Heard<'a>, WireError>
     Ok(Heard { silent, ids })
 }
 
+/// Reads a member's *ordinal*, the configured number that gives it a fixed share of each limit with
+/// `pace: strict`.
 pub(crate) fn read_place(c: &mut Cursor<'_>) -> Result<u32, WireError> {
     match c.varint_u32(WireError::BadSection)? {
         place @ 0..=MAX_PLACE => Ok(place),
@@ -439,7 +449,8 @@ pub(crate) fn read_place(c: &mut Cursor<'_>) -> Result<u32, WireError> {
     }
 }
 
-/// Reads the whole body of a section of reset generations.
+/// Reads the whole body of a section of reset generations. `EraIter::read` checks only the length,
+/// so each entry is validated here.
 pub(crate) fn read_eras<'a>(c: &mut Cursor<'a>) -> Result<EraIter<'a>, WireError> {
     let eras = EraIter::read(c)?;
     let mut all = Cursor::new(eras.rest);
@@ -452,7 +463,7 @@ pub(crate) fn read_eras<'a>(c: &mut Cursor<'a>) -> Result<EraIter<'a>, WireError
     }
 }
 
-/// Reads the whole body of a flags section.
+/// Reads the whole body of a flags section, and likewise validates each entry.
 pub(crate) fn read_flags<'a>(c: &mut Cursor<'a>) -> Result<FlagIter<'a>, WireError> {
     let flags = FlagIter::read(c)?;
     let mut all = Cursor::new(flags.rest);

@@ -25,7 +25,9 @@ use crate::varint::Cursor;
 pub struct Frame<'a> {
     /// The header.
     pub header: Header,
+    /// The validated bytes between the header and the trailer.
     sections: &'a [u8],
+    /// How many of those sections have no variant in `Section`.
     unknown: usize,
 }
 
@@ -37,13 +39,14 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// The sender's status, if the frame holds a readable one. spec: wire-90
+    /// The sender's status (its clock, features and progress in catching up), if the frame holds a
+    /// readable one. spec: wire-90
     pub fn status(&self) -> Option<Status> {
         Status::read(self.extension(STATUS_KIND)?).ok()
     }
 
-    /// The frame's tombstones, which record key resets and retired origins, if it holds a readable
-    /// section of them. spec: wire-91
+    /// The frame's tombstones, which say that counts no longer apply after a key's reset or a
+    /// member's departure, if it holds a readable section of them. spec: wire-91
     pub fn tombstones(&self) -> Option<Vec<Tombstone>> {
         Tombstone::decode_all(self.extension(TOMBSTONES_KIND)?).ok()
     }
@@ -64,6 +67,7 @@ impl<'a> Frame<'a> {
     /// The body of the first section of a kind that [`Section`] has no variant for.
     pub(crate) fn extension(&self, wanted: u8) -> Option<&'a [u8]> {
         let mut cursor = Cursor::new(self.sections);
+        // Any such section was counted as unknown, so most frames need no scan.
         if self.unknown == 0 {
             return None;
         }
@@ -106,6 +110,7 @@ fn next_section<'a>(c: &mut Cursor<'a>) -> Result<Section<'a>, WireError> {
     read_section(kind, body)
 }
 
+/// Splits off the next section's kind and body, without parsing the body.
 fn next_body<'a>(c: &mut Cursor<'a>) -> Result<(u8, &'a [u8]), WireError> {
     let kind = c.u8(WireError::SectionOverrun)?;
     let len = usize::try_from(c.varint()?).map_err(|_| WireError::SectionOverrun)?;
@@ -138,7 +143,8 @@ pub fn decode(bytes: &[u8]) -> Result<Frame<'_>, WireError> {
             Section::Unknown { .. } => unknown += 1,
             Section::Hello(_) => {}
             // An introduction is a first handshake frame. Its signature is not bound to a receiver,
-            // so it could be replayed, and may hold only a hello. spec: wire-53
+            // so it could be replayed, and may hold only a hello. Sections of unknown kinds are
+            // tolerated, as in any frame. spec: wire-53
             _ if header.is_introduction() => {
                 return Err(WireError::NotIntroduced);
             }

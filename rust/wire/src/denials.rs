@@ -15,13 +15,15 @@ use crate::varint::{Cursor, varint_len};
 use crate::writer::FrameWriter;
 
 pub(crate) const DENIALS_KIND: u8 = 19;
-/// A [`Dated`] packs a time in milliseconds into 42 bits, above a 22-bit number. A later time would
-/// not fit, and is rejected.
+/// A [`Dated`] packs a time in milliseconds into 42 bits, above a 22-bit number. This bound rejects
+/// a time of the last denial that would not fit there.
 const TIME_END_MS: u64 = 1 << 42;
 const BAD: WireError = WireError::BadSection;
 
-/// The numbers of an entry, in wire order. `strikes` packs the time of the first strike with their
-/// number. The text has at most 127 bytes, so its length is a varint of one byte.
+/// The numbers of an entry, in wire order: the time of the last denial, the number of denials, the
+/// limit that applied, the length of the rule's ban, the strikes and the text's length. `strikes`
+/// packs the time of the first strike with their number. The text has at most 127 bytes, so its
+/// length is a varint of one byte.
 fn varints(of: &Denials) -> [u64; 6] {
     [
         of.last_ms,

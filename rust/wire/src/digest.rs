@@ -22,6 +22,7 @@ const HALF_MASK: u64 = (1 << 48) - 1;
 ///
 /// The hash key is public. Digests detect loss; the MAC detects forgery.
 pub fn row_digest(key: Key, count: u32) -> u64 {
+    // The hash key is "gabion.digest.v1" in ASCII.
     let mut h = SipHasher13::new_with_keys(0x6761_6269_6f6e_2e64, 0x6967_6573_742e_7631);
     // The key's 12 bytes and then the count's 4, as whole words, which need no buffering.
     // With a = 0x0605_0403_0201, b = 0x0c0b_0a09_0807 and a count of 0x0d, the words are
@@ -39,6 +40,7 @@ pub fn row_digest(key: Key, count: u32) -> u64 {
 /// A whole digest is the sum of those products. Without the weights, the sum would stay the same if
 /// two origins exchanged their counts.
 pub fn origin_weight(origin: Origin) -> u64 {
+    // The hash key is "gabion.origin.v1" in ASCII.
     let mut h = SipHasher13::new_with_keys(0x6761_6269_6f6e_2e6f, 0x7269_6769_6e2e_7631);
     h.write(&origin.node.to_le_bytes());
     h.write(&origin.incarnation.to_le_bytes());

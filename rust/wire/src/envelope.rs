@@ -11,6 +11,7 @@ use crate::varint::{Cursor, Sink};
 pub(crate) const ENVELOPE_TAG: u8 = 13;
 const BAD: WireError = WireError::BadSection;
 
+/// The bits of an envelope's flags byte.
 const IS_FORWARDED: u8 = 1;
 const FIRST_HALF: u8 = 1 << 1;
 const SECOND_HALF: u8 = 1 << 2;
@@ -32,11 +33,12 @@ pub enum Piece {
 pub struct Envelope {
     /// The node id of the frame's receiver, or of its sender once it is forwarded; 0 if unknown.
     pub node: u64,
-    /// A hash of that member's address.
+    /// A hash of that member's address, which identifies the member when its node id is unknown.
     pub address_hash: u64,
     /// Whether it comes from the relay.
     pub is_forwarded: bool,
-    /// For how long the frame's sender wants its receiver to send copies through a relay too.
+    /// For how long the frame's receiver should also send copies of its own frames through a relay.
+    /// The sender asks for that when it suspects that the direct link has failed in that direction.
     pub copies_for_ms: u16,
     /// What `bytes` is.
     pub piece: Piece,

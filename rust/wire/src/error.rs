@@ -33,7 +33,7 @@ pub enum WireError {
     /// The source address is not a known peer.
     #[error("frame comes from an address that is not a peer; check discovery")]
     UnknownSource,
-    /// The frame carries this member's own node id and incarnation.
+    /// The frame carries this member's own node id and incarnation (the number of its current run).
     #[error("frame was sent by this member itself; remove its own address from the peer list")]
     OwnNode,
     /// This member requires signatures and the frame has none.
@@ -51,8 +51,9 @@ pub enum WireError {
     /// A handshake frame carries a known section other than a hello.
     #[error("handshake frame contains sections other than a hello")]
     NotIntroduced,
-    /// The frame does not belong to the replay window's session. The node tests the session before
-    /// it consults the window, and counts such frames as `drop_unproven` instead.
+    /// The frame is of another session than the *replay window*, the record of sequence numbers
+    /// that were received. In practice `gabion-node` tests the session before it consults the
+    /// window, and counts such frames under its own counter `drop_unproven` instead.
     #[error("frame belongs to an unverified session; the next handshake resolves this")]
     OtherSession,
     /// This sequence number was already accepted.

@@ -1,12 +1,13 @@
 //! The section of keys that have left a lookup. Older members skip it. spec: wire-101
 //!
-//! A *lookup* is a list that maps keys to values, such as API keys to customers. The table stores
-//! only hashes, so a usage export could not name a customer who has since been removed from the
-//! list. Members therefore replicate each such departure, with the key and its last value
+//! A *lookup* is a list that maps keys to values, such as API keys to customers. The counter table
+//! stores only hashes, so a usage export could not name a customer who has since been removed from
+//! the list. Members therefore replicate each such departure, with the key and its last value
 //! encrypted, for as long as its usage can be exported.
 //!
-//! Release 0.4 relies on departures. Later releases replicate names instead (see `names`), and also
-//! read and write departures for the members of that release.
+//! Release 0.4 relies on departures. Later releases instead replicate each customer's name when
+//! they count the customer (see `names`), and also read and write departures for the members of
+//! that release.
 
 use gabion_rule::Key;
 
@@ -35,7 +36,7 @@ pub struct FormerKey {
 impl FormerKey {
     /// The most bytes in `sealed`.
     pub const SEALED_BYTES_MAX: usize = u8::MAX as usize;
-    /// The longest encoding.
+    /// The longest encoding: the lookup, the id, two varints, and the text with its length.
     pub const MAX_BYTES: usize = 8 + 12 + 2 * 10 + 1 + Self::SEALED_BYTES_MAX;
 
     /// Appends the encoding to `bytes`. A text that is too long is withheld.

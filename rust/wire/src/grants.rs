@@ -10,8 +10,9 @@
 //! acknowledges the stream in the other direction. A message is a tag byte and its fields. spec:
 //! wire-94
 //!
-//! The section is sent only to members whose status announces it. [`crate::Frame::sections`] yields
-//! it as an unknown section, and [`crate::Frame::grants`] reads it.
+//! The section is sent only to members whose status says that they have exact rules or slots.
+//! [`crate::Frame::sections`] yields it as an unknown section, and [`crate::Frame::grants`] reads
+//! it.
 
 use gabion_rule::Key;
 
@@ -50,7 +51,8 @@ mod tag {
 /// A part of the ordered stream of messages from one member to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Segment {
-    /// Rises each time that the sender starts the stream again.
+    /// Rises each time that the sender starts the stream again. The receiver then forgets what the
+    /// earlier stream told it.
     pub generation: u64,
     /// The generation of the receiver's own stream, to which `received` refers; 0 if the sender
     /// does not know it.
@@ -70,22 +72,26 @@ pub struct Segment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(missing_docs)] // the fields are specified in wire-94
 pub enum Message {
-    /// Only needs an acknowledgement.
+    /// Only needs an acknowledgement, which shows that the receiver is alive.
     Ping,
-    /// The sender treats this limiter as exact.
+    /// The sender treats the limiter with this name as exact.
     Rule(u64),
-    /// Ends the sender's greeting: it has sent a `Rule` for each exact limiter, and an `Added` for
-    /// itself if it is an owner.
+    /// Ends the sender's *greeting*, the start of its stream: it has sent a `Rule` for each exact
+    /// limiter, and an `Added` for itself if it is an owner.
     Greeted,
-    /// The sender now counts this member among the owners.
+    /// The sender now counts the member with this id among the owners, the members among which keys
+    /// are divided.
     Added(u64),
-    /// The sender no longer counts this member among the owners.
+    /// The sender no longer counts the member with this id among the owners.
     Removed(u64),
     /// The sender has named all owners that it knows, and may start to ask.
     Synced,
-    /// Asks for hits, or with `held` registers hits that were granted earlier. `until` is 0 for a
-    /// grant that ends with the decision, 1 with any member's report, 2 with the response, and 3
-    /// once the request has a slot.
+    /// Asks the owner for `hits` under the request's `limit`. With `held`, it instead tells a new
+    /// owner of hits that the previous owner granted.
+    ///
+    /// `until` says when the grant ends: 0 once the request is decided, 1 once any member reports
+    /// its response (a *shared* grant), 2 once the asking member sees the response, and 3 once the
+    /// request has taken a slot.
     Ask {
         id: u64,
         counter: (u64, Key),
@@ -94,7 +100,8 @@ pub enum Message {
         held: bool,
         until: u8,
     },
-    /// Grants an ask, or denies it if `wait_ns` is not 0.
+    /// Grants an ask, or denies it if `wait_ns`, the time until it would fit, is not 0. `used` and
+    /// `reset_ns` are the key's usage and the time until its reset.
     Answer {
         id: u64,
         used: u64,
@@ -104,8 +111,12 @@ pub enum Message {
     /// The ask with this id must wait, because grants to other requests take up the rest of the
     /// limit.
     Full(u64),
-    /// Ends an ask, or with id 0 the oldest shared grant. `counts` are the sender's in the epoch of
-    /// `at_ns` and the next. `cost` replaces the granted hits, unless it is 0.
+    /// Ends an ask, or with id 0 the key's oldest shared grant. `charged` says whether the request
+    /// used the hits.
+    ///
+    /// `counts` are the sender's totals for the key, in the epoch (time bucket) of `at_ns` and the
+    /// next, so the owner learns of the hits as the grant ends. `cost` is the request's real cost,
+    /// and replaces the granted hits unless it is 0.
     Release {
         id: u64,
         counter: (u64, Key),
@@ -117,21 +128,24 @@ pub enum Message {
     /// Another member has ended this *shared* grant. In gabiond, any member may learn of a
     /// request's response, and so end its grant.
     Ended(u64),
-    /// The weight of the sender's slots for a key.
+    /// The weight of the sender's slots for a key. Here `id` is a hash of the key, not an ask's id.
     Gauge { id: u64, weight: u32 },
-    /// Asks for a key's gauge if it has changed, and then for the same message as a reply.
+    /// Asks the receiver to send its gauge of a key if that has changed, and then to return this
+    /// message with `is_reply`. The stream is ordered, so the reply shows that the gauge is up to
+    /// date. `token` matches the reply with its request.
     Confirm {
         counter: (u64, Key),
         token: u64,
         is_reply: bool,
     },
-    /// Asks the receiver to end one of its leases.
+    /// Asks the receiver to end one of its leases, with the request's real `cost` if that is known.
+    /// `id` is repeated in the reply.
     Settle {
         id: u64,
         lease: u64,
         cost: Option<u64>,
     },
-    /// The reply to [`Message::Settle`].
+    /// The reply to [`Message::Settle`]. `was_known` says whether the sender had the lease.
     Settled { id: u64, was_known: bool },
 }
 
@@ -162,6 +176,7 @@ impl Segment {
 impl Message {
     /// The length of the encoding.
     pub fn bytes(&self) -> usize {
+        // The longest message, a release, has 56 bytes.
         let mut buf = [0; 64];
         let mut out = Sink::new(&mut buf);
         self.write(&mut out);

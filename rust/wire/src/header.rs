@@ -20,14 +20,16 @@ use crate::varint::{Cursor, Sink};
 /// Layout 1 (high nibble), revision 0 (low nibble). A reader accepts any revision of its own
 /// layout. spec: wire-10
 pub const VERSION: u8 = 0x10;
-/// Revision 1 of the same layout: the sender exchanges [`crate::Status`]. spec: wire-90
+/// Revision 1 of the same layout: the sender exchanges [`crate::Status`] sections. Release 0.1
+/// sends revision 0. spec: wire-90
 pub const VERSION_WITH_STATUS: u8 = 0x11;
 
 /// Flag: a trailer (key id and MAC) ends the frame.
 pub const FLAG_SIGNED: u8 = 0x01;
 
-/// Flag: the sender does not know the receiver yet, and the frame may hold only a `Hello`. Its MAC
-/// is not bound to a receiver, so it proves only that the sender has the key. spec: wire-53
+/// Flag: the sender does not know the receiver yet, and the frame may hold only a `Hello`, the
+/// handshake message. Its MAC is not bound to a receiver, so it proves only that the sender has the
+/// key. spec: wire-53
 pub const FLAG_INTRODUCTION: u8 = 0x02;
 
 /// Flag: the sender requests an ack. May be ignored. spec: wire-33
@@ -53,19 +55,20 @@ pub struct Header {
     /// [`FLAG_INTRODUCTION`] follows from the receiver in a signed frame, and is otherwise the
     /// caller's.
     pub flags: u8,
-    /// A 32-bit tag of the cluster id.
+    /// A 32-bit hash of the cluster id.
     pub cluster: u32,
     /// Sender's node id; never 0.
     pub node: u64,
-    /// Sender's incarnation, which lasts as long as the memory that holds its counters.
+    /// Sender's incarnation, which tells the runs of one node id apart. It lasts as long as the
+    /// memory that holds the sender's counters.
     pub incarnation: u64,
     /// Increases whenever the sender's gossip restarts within one incarnation, as after a reload.
     pub session: u32,
-    /// Sequence number of the frame on this link and session; starts at 1; at most
-    /// [`crate::limits::MAX_SEQ`].
+    /// Sequence number of the frame among those to this receiver in this session; starts at 1; at
+    /// most [`crate::limits::MAX_SEQ`].
     pub seq: u64,
-    /// Sender's cluster clock when it wrote the frame, microseconds of Unix time; at most
-    /// [`crate::limits::MAX_SENT_AT_US`].
+    /// Sender's cluster clock (the time that members keep in step) when it wrote the frame,
+    /// microseconds of Unix time; at most [`crate::limits::MAX_SENT_AT_US`].
     pub sent_at_us: u64,
 }
 

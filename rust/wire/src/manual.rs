@@ -4,8 +4,9 @@
 //! An entry has a kind (ban or exemption) and a topic: a key, a client network, or the reason for
 //! either. It carries its whole state, and the later *term* (start and length) wins, so entries may
 //! be repeated or reordered. It is encoded as a tag byte for topic and kind, the key (12 bytes),
-//! the rule's scope (8), varints for the term and for how long it is kept, and a text with its
-//! length.
+//! the *scope* (8), which is a hash that names the rule's counters, varints for the term and for
+//! how long the entry is kept, and a text with its length. That text, `sealed`, is the encrypted
+//! key or reason, or a network in the clear.
 
 use gabion_rule::denied::{Dated, SEALED_BYTES_MAX, Scope};
 use gabion_rule::manual::{Kind, Manual, Topic};
@@ -15,8 +16,10 @@ use crate::error::{WireError, WriteError};
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
+/// The kind of the section with the entries about keys.
 const KEYS_KIND: u8 = 21;
-/// Release 0.3 drops a whole section that has an unknown tag, so later topics have their own.
+/// The kind of the section with networks and reasons. Release 0.3 drops a whole section that has an
+/// unknown tag, so these later topics need a section of their own.
 const LATER_KIND: u8 = 24;
 /// The tag of an entry is its position here, from 1.
 const TAGS: [(Topic, Kind); 6] = [
@@ -76,7 +79,8 @@ pub struct ManualEntry {
 }
 
 impl ManualEntry {
-    /// The longest encoding.
+    /// The longest encoding: the tag, the key, the scope, two varints, and the text with its
+    /// length.
     pub const MAX_BYTES: usize = 1 + 12 + 8 + 2 * 10 + 1 + SEALED_BYTES_MAX;
 
     /// Appends the encoding to `bytes`.
@@ -115,6 +119,7 @@ impl ManualEntry {
             let term = Dated(input.varint()?);
             let until_ms = input.varint()?;
             let sealed = input.sealed()?;
+            // All entries have the same fields, so one with an unknown tag has been read in full.
             let Some(&(topic, kind)) = TAGS.get(tag.wrapping_sub(1)) else {
                 continue;
             };
@@ -126,6 +131,7 @@ impl ManualEntry {
                 term,
                 sealed,
             };
+            // A network's text must parse, and its key must be the hash of that network.
             if topic != Topic::Client || manual.network().is_some() {
                 all.push(ManualEntry { manual, until_ms });
             }

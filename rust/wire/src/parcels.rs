@@ -5,11 +5,12 @@
 //! to any member, which passes it to the member that has the lease. A member that stops *offers*
 //! its leases to a peer, and *entrusts* a peer with the releases that it has not delivered.
 //!
-//! Parcels are neither ordered nor sent again by the link. Their sender repeats them until it has
-//! an answer, so they do not depend on a session or a channel.
+//! The gossip layer neither orders parcels nor sends them again. A sender that needs an answer
+//! repeats its parcel, so a parcel depends on no connection state and survives a restart of either
+//! side's gossip.
 //!
 //! Every parcel starts with a tag byte and 8 bytes of id. The id is the lease, or else a survey's
-//! token, an envelope's node id or the limiter of a cost.
+//! token, an envelope's node id or the id of a cost. An *envelope* wraps a frame for a relay.
 
 use gabion_rule::Key;
 use gabion_rule::in_flight::{Part, Report, Transfer};
@@ -31,13 +32,16 @@ const OFFER_TAG: u8 = 3;
 /// An answer's tag is the first of these plus its discriminant, so [`Answer::Leaving`] has 6.
 const FIRST_ANSWER_TAG: u8 = 4;
 const LAST_ANSWER_TAG: u8 = 9;
-/// Follows a release, and has the cost of one rule.
+/// An entry that follows a release, and has its cost under one rule. Tags 10 to 15 are those of
+/// surveys and envelopes.
 const COST_TAG: u8 = 16;
-/// The first software release, as numbered in a status, that reads [`COST_TAG`].
+/// The first software release that reads [`COST_TAG`], as members number it in their status: 2 is
+/// release 0.4.
 const RELEASE_WITH_COSTS: u8 = 2;
 const BAD: WireError = WireError::BadSection;
-/// In an offer, an entry with this name has the plan of the rule before it in place of hits.
-/// Release 0.3 takes it for a rule that it lacks, and so can read offers and saved leases.
+/// The name of a pseudo-entry in an offer. Its `hits` field holds the *plan* (the tier's rate) of
+/// the entry before it. Release 0.3 has no field for a plan, but takes this for a rule that it
+/// lacks, and so can still read offers and saved leases.
 const PLAN_NAME: u64 = 0;
 
 /// A caller's request to end a lease.
@@ -47,14 +51,15 @@ pub struct Release {
     pub issuer: u64,
     /// The lease.
     pub lease: u64,
-    /// Is the same in each repetition of a parcel, which tells a repetition from a second release
-    /// of the same lease.
+    /// A number that is the same in each repetition of a parcel, which tells a repetition from a
+    /// second release of the same lease.
     pub token: u64,
     /// How the request ended.
     pub report: Report,
 }
 
-/// The reply to a parcel.
+/// The reply to a parcel. The first three answer a release, `Entrusted` answers an entrusted
+/// release, and the last two answer an offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The release has ended the lease.
@@ -102,6 +107,7 @@ pub enum Parcel {
     Envelope(Envelope),
 }
 
+/// Writes a byte of 0 for `None`, or a byte of 1 and a varint.
 fn write_option(value: Option<u64>, out: &mut Sink<'_>) {
     out.u8(value.is_some().into());
     if let Some(value) = value {
@@ -124,6 +130,7 @@ impl Release {
         out.u64(self.token);
         write_option(self.report.cost, out);
         write_option(self.report.status.map(u64::from), out);
+        // Whether the request ended before any upstream received it.
         out.u8(self.report.is_unserved.into());
         for (name, amount) in &self.report.costs {
             let (Amount::Exactly(hits) | Amount::AtLeast(hits)) = *amount;
@@ -134,6 +141,8 @@ impl Release {
         }
     }
 
+    /// Reads the rest of a `COST_TAG` entry: the hits, and whether they are only a lower bound. A
+    /// release may have at most `PARTS_MAX` of them.
     fn read_cost(&mut self, name: u64, input: &mut Cursor<'_>) -> Result<(), WireError> {
         let hits = input.varint()?;
         let amount = match input.u8(BAD)? {
@@ -162,7 +171,8 @@ impl Release {
 }
 
 /// The entries of an offer. A *part* is what a lease holds under one rule, and its *plan* is the
-/// rate of its tier. Each part is followed by an entry for its plan, while there is space.
+/// rate of its tier. A part that has a plan is followed by an entry for it. Readers accept at most
+/// `PARTS_MAX` entries, so plans that would exceed that are left out.
 fn entries_of(parts: &[Part]) -> Vec<Part> {
     let mut space = Transfer::PARTS_MAX.saturating_sub(parts.len());
     let mut entries = Vec::new();
@@ -185,6 +195,7 @@ fn entries_of(parts: &[Part]) -> Vec<Part> {
     entries
 }
 
+/// Writes an offer: the lease, when it expires, and its entries.
 fn write_transfer(transfer: &Transfer, out: &mut Sink<'_>) {
     let entries = entries_of(&transfer.parts);
     out.u64(transfer.lease);
@@ -198,6 +209,8 @@ fn write_transfer(transfer: &Transfer, out: &mut Sink<'_>) {
     }
 }
 
+/// Reads an offer, and folds each plan's entry into the part before it. A plan that follows no part
+/// with its key is ignored.
 fn read_transfer(lease: u64, input: &mut Cursor<'_>) -> Result<Transfer, WireError> {
     let expiry_ns = input.varint()?;
     let count = input.varint()?;
@@ -230,7 +243,8 @@ impl Parcel {
     /// The length of a section's header, at most.
     pub const HEAD_BYTES: usize = 3;
 
-    /// The encoding. Several of them in a row are a section's body.
+    /// The encoding, which is empty if it would exceed a frame. Several of them in a row are a
+    /// section's body.
     pub fn encode(&self) -> Vec<u8> {
         let mut buffer = [0; MAX_FRAME_BYTES];
         let mut out = Sink::new(&mut buffer);

@@ -17,7 +17,7 @@ const AS_DECLARED: u8 = 0xff;
 /// The reset generation of one limiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EraEntry {
-    /// `gabion_rule::limiter_name`.
+    /// A hash of the limiter's domain and name, from `gabion_rule::limiter_name`.
     pub limiter: u64,
     /// The generation, at least 1; the highest wins.
     pub era: u32,
@@ -26,17 +26,18 @@ pub struct EraEntry {
 /// The setting of one flag. The highest (version, node, percent) wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlagEntry {
-    /// `gabion_rule::flag_name`.
+    /// A hash of the flag's name, from `gabion_rule::flag_name`.
     pub flag: u64,
-    /// 1 to [`MAX_FLAG_VERSION`].
+    /// Rises with each change of the flag, from 1 to [`MAX_FLAG_VERSION`].
     pub version: u64,
-    /// Node id of the member where it was set; never 0.
+    /// Node id of the member where it was set; never 0. It breaks a tie between equal versions.
     pub node: u64,
     /// The percentage of keys for which it is on, 0 to 100; `None` for the declared default.
     pub percent: Option<u8>,
 }
 
 impl EraEntry {
+    /// The limiter (8) and the generation (4).
     pub(crate) const BYTES: usize = 12;
 
     pub(crate) fn check(&self) -> Result<(), WriteError> {
@@ -61,6 +62,7 @@ impl EraEntry {
 }
 
 impl FlagEntry {
+    /// The flag, the version and the node (8 each), and the percentage (1).
     pub(crate) const BYTES: usize = 25;
 
     pub(crate) fn check(&self) -> Result<(), WriteError> {

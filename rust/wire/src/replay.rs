@@ -142,7 +142,9 @@ impl ReplayWindow {
         self.window.accept(header.seq)
     }
 
-    /// The ack for the frames accepted so far; `None` before the first frame.
+    /// The ack for the frames accepted so far; `None` before the first frame. `delay_us` is the
+    /// time since the frame with the largest number arrived, which the peer takes off its round
+    /// trip.
     pub fn ack(&self, delay_us: u32) -> Option<Ack> {
         let largest = self.window.largest();
         if largest == 0 {

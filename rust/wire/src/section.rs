@@ -84,25 +84,28 @@ pub enum Section<'a> {
     Rows(Rows<'a>),
     /// A step of the handshake.
     Hello(Hello),
-    /// One hash over the rows of a scope.
+    /// One hash over the *rows* (keys with their counts) of a scope, by which the receiver finds
+    /// out that it has missed some.
     Digest(Digest),
     /// A repair request: the sender's sums per key partition. The reply is the rows of the
     /// partitions that differ.
     DigestRequest(DigestRequest<'a>),
-    /// The sender does not keep these rows.
+    /// The reply to a repair request, if the sender does not keep those rows.
     NotKept(NotKept),
-    /// The peers that the sender can, or cannot, reach.
+    /// The peers that the sender can, or cannot, reach, so that others can relay around a broken
+    /// link.
     Heard(Heard<'a>),
     /// Digests of the sender's limits, so that the receiver can report differences.
     Limits(LimitsIter<'a>),
     /// The sender is about to stop; its counts stay valid.
     Leave,
-    /// Reset generations of limiters.
+    /// Reset generations of limiters, which rise each time that an operator resets one.
     Eras(EraIter<'a>),
     /// Settings of the flags that operators use to switch rules on and off.
     Flags(FlagIter<'a>),
-    /// The sender's ordinal for strict pacing, at most [`crate::limits::MAX_PLACE`].
-    /// spec: pace-6
+    /// The sender's *ordinal*, the configured number that gives it a fixed share of each limit with
+    /// `pace: strict`. Peers report two members with the same one. It is at most
+    /// [`crate::limits::MAX_PLACE`]. spec: pace-6
     Place(u32),
     /// Counts of many origins, to be forwarded.
     Spread(Spread<'a>),
@@ -110,8 +113,9 @@ pub enum Section<'a> {
     WholeDigest(WholeDigest),
     /// [`Section::DigestRequest`] over all origins.
     WholeRequest(DigestRequest<'a>),
-    /// A kind without a variant here. [`crate::Frame`] reads statuses and tombstones separately;
-    /// other kinds come from a later release, and are skipped and counted.
+    /// A kind without a variant here. This release reads several such kinds separately, such as the
+    /// status through [`crate::Frame`]. The rest come from a later release, and are skipped and
+    /// counted.
     Unknown {
         /// Its kind.
         kind: u8,

@@ -12,6 +12,9 @@
 //! limiter 8, epoch v, number of origins v, then for each: node 8, incarnation 8
 //! for each key: key 12, number of counts v, then for each: origin index v, count v
 //! ```
+//!
+//! An *epoch* is the number of a time bucket, and a *row* is one origin's count of a key. A
+//! *digest* is a hash over rows, which members compare to find counts that gossip has lost.
 
 use gabion_rule::Key;
 
@@ -117,6 +120,7 @@ impl<'a> Spread<'a> {
                 return Err(WireError::EmptySection);
             }
             for _ in 0..counts {
+                // Index 0 is the frame's sender, so the listed origins have 1 to `n`.
                 if c.varint()? > n as u64 {
                     return Err(WireError::BadOrigin);
                 }
@@ -139,6 +143,7 @@ pub struct SpreadKeys<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct SpreadCounts<'a> {
     rest: &'a [u8],
+    /// The counts still to come. `rest` continues past them, into the next key.
     left: u64,
 }
 
@@ -153,6 +158,7 @@ impl<'a> Iterator for SpreadKeys<'a> {
             rest: c.rest(),
             left,
         };
+        // Skip this key's counts, to reach the next key.
         for _ in 0..left {
             c.varint().ok()?;
             c.varint().ok()?;
@@ -257,6 +263,7 @@ pub fn encode_spread(
     let mut sink = Sink::new(&mut buf);
     body.write(&mut sink);
     let len = sink.finish().ok_or(WriteError::Full)?;
+    // The kind and the length go before the body, but the length is known only now.
     let mut head = [0u8; 4];
     let mut sink = Sink::new(&mut head);
     sink.u8(SectionKind::Spread as u8);
@@ -310,7 +317,9 @@ impl FrameWriter<'_> {
         })
     }
 
-    /// Writes a repair request that covers all origins. See [`FrameWriter::ack`] for errors.
+    /// Writes a repair request that covers all origins. The keys are split into 2^`parts_log2`
+    /// partitions, and `sums` has the sender's digest of each from `first` on. The receiver replies
+    /// with its rows in those that differ. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn whole_request(
         &mut self,

@@ -18,13 +18,18 @@ pub(crate) const STATUS_KIND: u8 = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// Identifies the secret that counter keys are hashed with; 0 when unknown.
+    /// Identifies the secret that counter keys are hashed with; 0 when unknown. Members with
+    /// different secrets hash one client to different keys, and so cannot share its count.
     pub key_fingerprint: u32,
-    /// The host's wall clock minus the sender's cluster clock, milliseconds.
+    /// The host's wall clock minus the sender's *cluster clock*, the time that members keep in
+    /// step, in milliseconds. Cluster time moves towards the hosts if most of them report an
+    /// offset.
     pub host_offset_ms: i64,
-    /// How long the sender's clock has run undisturbed, milliseconds.
+    /// How long the sender's clock has run undisturbed, milliseconds. Members compare this to tell
+    /// whose clock is the older.
     pub clock_age_ms: u64,
-    /// How many (limiter, epoch, key, origin) counts the sender offers as a snapshot.
+    /// How many counts the sender offers as a snapshot, by which a starting member chooses whom to
+    /// ask. There is one count for each rule, time bucket, key and member.
     pub counts: u64,
     /// The number of the snapshot (a transfer of all counts) that the sender wants from the
     /// receiver; 0 for none. The requester chooses the number.
@@ -36,12 +41,16 @@ pub struct Status {
     pub legacy_for_s: u32,
     /// The sender is handing its counts over, and will stop.
     pub leaving: bool,
-    /// The sender has rules with `pace: exact`, and takes grants sections.
+    /// The sender has rules with `pace: exact` or limits on requests in flight, and takes *grants*
+    /// sections, which carry the messages of those.
     pub exact: bool,
-    /// Sent only with `exact`.
+    /// What the sender does with leases. Without `exact`, it is sent as 0.
     lease_role: LeaseRole,
-    /// Changes when a reload changes the sender's limiters; 0 until the first.
+    /// Changes when a reload changes the sender's *limiters* (its rules' sets of counters), so that
+    /// peers send their lists of limiters again; 0 until the first such reload. It is unrelated to
+    /// the protocol's revision.
     revision: u8,
+    /// See the method of this name.
     release: u8,
     has_stopped: bool,
 }
@@ -49,12 +58,14 @@ pub struct Status {
 /// What this release sends as [`Status::release`]. Members compare a peer's number with the
 /// constants below before they use a feature with it.
 pub const RELEASE: u8 = 3;
-/// The first release that names its customers when it counts them.
+/// The first release that replicates a customer's name when it counts the customer, so that usage
+/// exports can show the name.
 pub const RELEASE_WITH_NAMES: u8 = 3;
 /// The first release that takes envelopes, which carry frames through a third member when a link
 /// has failed. spec: wire-100
 pub const RELEASE_WITH_DETOURS: u8 = 2;
-/// The first release in which the owner of a queue serves its tenants in turn. spec: que-13
+/// The first release in which the member that grants a queued key's quota serves the key's
+/// *tenants* (the values of `fair_by`) in turn. spec: que-13
 pub const RELEASE_WITH_TENANTS: u8 = 2;
 /// The first release that replicates the counts of a fixed window after its end, for usage exports.
 pub const RELEASE_WITH_PERIODS: u8 = 2;
@@ -114,7 +125,7 @@ impl Status {
         self.has_stopped = has_stopped;
     }
 
-    /// The sender's role.
+    /// What the sender does with leases.
     ///
     /// Unstable.
     #[doc(hidden)]

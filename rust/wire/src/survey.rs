@@ -27,7 +27,7 @@ pub(crate) const REPLY_TAG: u8 = 15;
 /// Which keys a survey is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Question {
-    /// The short form of one counter identity; `None` for all.
+    /// The 64-bit name of one rule's counters; `None` for all rules, which is sent as 0.
     pub counters: Option<u64>,
     /// The most keys of one rule.
     pub per_rule: u8,
@@ -38,15 +38,16 @@ pub struct Question {
 /// A key that has had many requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BusyKey {
-    /// The short form of its rule's counter identity.
+    /// The 64-bit name of its rule's counters.
     pub counters: u64,
-    /// The rule's reset generation.
+    /// The rule's reset generation, which rises each time that an operator resets the rule.
     pub generation: u32,
     /// The key.
     pub key: Key,
     /// Its recent hits, estimated from samples.
     pub hits: u64,
-    /// The most of `hits` that may belong to other keys.
+    /// How many of `hits` may belong to other keys, at most. The sampler tracks few keys, and a new
+    /// key takes over the count of the key that it replaces.
     pub hits_error: u64,
     /// The limit that applied to its last sample.
     pub limit: u32,
@@ -70,14 +71,15 @@ pub enum Surveying {
     },
     /// The answer of a member that does not sample keys.
     Untracked,
-    /// Asks for something that only the adapters can read.
+    /// Asks a question whose body only the programs that embed gossip, such as gabiond and the
+    /// nginx module, can read.
     Inquiry {
         /// About how many bytes the reply may have.
         room: u16,
         /// At most [`Surveying::BODY_BYTES_MAX`].
         body: Vec<u8>,
     },
-    /// One part of the reply.
+    /// One part of the reply to an inquiry.
     Reply {
         /// Its position, from 0.
         part: u8,
@@ -152,7 +154,8 @@ impl Surveying {
 
     /// The most bytes of an inquiry, and of one part of a reply.
     pub const BODY_BYTES_MAX: usize = PART_BYTES;
-    /// The first release that answers inquiries. spec: srv-5
+    /// The first software release that answers inquiries, as members number it: 2 is release 0.4.
+    /// spec: srv-5
     pub const RELEASE_WITH_INQUIRIES: u8 = 2;
 
     /// Splits a reply into parts that each fit a frame. One that is too long becomes empty.
@@ -166,7 +169,8 @@ impl Surveying {
         Vec::from_iter(numbered.map(|(part, body)| Surveying::Reply { part, parts, body }))
     }
 
-    /// Splits an answer into parts that each fit a frame.
+    /// Splits an answer into parts that each fit a frame. An answer without keys still has one
+    /// part, and parts beyond `PARTS_MAX` are dropped.
     pub fn parts(keys: Vec<BusyKey>) -> Vec<Surveying> {
         let mut all = vec![Vec::new()];
         let mut room = PART_BYTES;
@@ -217,6 +221,7 @@ impl Surveying {
         }
     }
 
+    /// Reads what follows the tag and the token, which the caller has read.
     pub(crate) fn read(tag: u8, input: &mut Cursor<'_>) -> Result<Surveying, WireError> {
         match tag {
             QUESTION_TAG => Ok(Surveying::Question(Question {

@@ -3,7 +3,11 @@
 //! Replicated counts merge by maximum, so a count that one member deleted would come back from any
 //! peer. A *tombstone* is replicated instead, and tells every member what no longer counts. It
 //! either forgives the hits of a key that an operator has reset, or retires an *origin* (one run of
-//! a member) whose counts were compacted.
+//! a member) whose counts were *compacted*: added to the *archive*, one count per key for all
+//! departed members, so that each no longer needs memory of its own.
+//!
+//! A *limiter* is a rule's set of counters, an *epoch* is the number of a time bucket, and *cluster
+//! time* is the clock that members keep in step.
 //!
 //! Older members skip the section. [`crate::Frame::sections`] yields it as an unknown section too,
 //! and [`crate::Frame::tombstones`] reads it.
@@ -37,9 +41,11 @@ pub struct KeyReset {
     pub until_ms: u64,
 }
 
-/// Records that a departed origin's counts have been merged into the archive, a single count per
-/// key. Two reserved node ids give the fields other meanings: a range of incarnations, or a
-/// removed limiter. spec: wire-92
+/// Records that a departed origin's counts have been merged into the archive.
+///
+/// Two reserved node ids reuse this record for other purposes, which this module does not
+/// interpret. One retires a whole range of origins, from the incarnation in `origin` up to `at_ms`.
+/// The other asks members to keep the counts of a removed limiter until `until_ms`. spec: wire-92
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Retirement {
     /// The origin.
@@ -50,7 +56,7 @@ pub struct Retirement {
     pub until_ms: u64,
 }
 
-/// A record that keeps counts from coming back through repair.
+/// A record that keeps counts from coming back when members compare and exchange their counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tombstone {
     /// A key was reset.
@@ -60,7 +66,7 @@ pub enum Tombstone {
 }
 
 impl Tombstone {
-    /// The longest encoding.
+    /// The longest encoding, that of a reset: the tag, the key, the limiter and four varints.
     pub const MAX_BYTES: usize = 1 + 12 + 8 + 4 * 10;
 
     /// Appends the encoding to `bytes`.

@@ -10,6 +10,11 @@
 //! byte in the rarer case that the length needs two. Nothing counts as written until then, which is
 //! what makes a failure harmless. Sections that older members skip add their own methods in their
 //! own modules.
+//!
+//! Most sections replicate counts. A *row* is a key with its count, and a *scope* names the rule,
+//! the time bucket and the member that the rows belong to. A *digest* is a hash over a scope's
+//! rows, and a member whose own digest differs sends a *repair request*. A signed frame ends in a
+//! *trailer* with its signature.
 
 use gabion_rule::Key;
 
@@ -53,8 +58,8 @@ pub struct FrameWriter<'b> {
 
 impl<'b> FrameWriter<'b> {
     /// Starts a frame, using at most [`MAX_FRAME_BYTES`] of the buffer. With `auth`, the frame will
-    /// be signed. One signed for [`crate::Receiver::UNKNOWN`] is an introduction, which may hold
-    /// only a hello; the writer does not enforce that.
+    /// be signed. One signed for [`crate::Receiver::UNKNOWN`] is an *introduction*, the first frame
+    /// of a handshake, which may hold only a hello; the writer does not enforce that.
     ///
     /// # Errors
     /// [`WriteError::OutOfBounds`] for an invalid header, and [`WriteError::Full`] if the buffer is
@@ -70,6 +75,8 @@ impl<'b> FrameWriter<'b> {
         let mut flags = header.flags & FLAGS_OF_CALLER;
         if let Some(auth) = &auth {
             flags |= FLAG_SIGNED;
+            // The flag tells the reader which receiver the signature covers, so it overrides the
+            // caller's choice.
             if auth.receiver.is_unknown() {
                 flags |= FLAG_INTRODUCTION;
             } else {
@@ -111,7 +118,7 @@ impl<'b> FrameWriter<'b> {
         self.section(SectionKind::Ack as u8, |out| ack.write(out))
     }
 
-    /// Writes a hello. See [`FrameWriter::ack`] for errors.
+    /// Writes a hello, a step of the handshake. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn hello(&mut self, hello: &Hello) -> Result<(), WriteError> {
         self.section(SectionKind::Hello as u8, |out| {
@@ -126,8 +133,8 @@ impl<'b> FrameWriter<'b> {
         self.section(SectionKind::Digest as u8, |out| digest.write(out))
     }
 
-    /// Writes a repair request with the sender's `sums` from partition `first` on. See
-    /// [`FrameWriter::ack`] for errors.
+    /// Writes a repair request. The keys are split into 2^`parts_log2` partitions, and `sums` has
+    /// the sender's digest of each from `first` on. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn digest_request(
         &mut self,
@@ -166,7 +173,8 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes a "not kept" reply. See [`FrameWriter::ack`] for errors.
+    /// Writes the reply to a repair request for rows that the sender does not keep. See
+    /// [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn not_kept(&mut self, not_kept: &NotKept) -> Result<(), WriteError> {
         self.section(SectionKind::NotKept as u8, |out| not_kept.write(out))
@@ -188,7 +196,8 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes limits. See [`FrameWriter::ack`] for errors.
+    /// Writes a hash of each rule's settings, so that peers can report differences. See
+    /// [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn limits(&mut self, limits: &[LimitEntry]) -> Result<(), WriteError> {
         if limits.is_empty() {
@@ -203,7 +212,8 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes reset generations. See [`FrameWriter::ack`] for errors.
+    /// Writes reset generations, which rise each time that an operator resets a rule. See
+    /// [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn eras(&mut self, eras: &[EraEntry]) -> Result<(), WriteError> {
         if eras.is_empty() {
@@ -218,7 +228,8 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes flags. See [`FrameWriter::ack`] for errors.
+    /// Writes the settings of flags, by which operators switch rules on and off. See
+    /// [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn flags(&mut self, flags: &[FlagEntry]) -> Result<(), WriteError> {
         if flags.is_empty() {
@@ -233,7 +244,8 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes the sender's ordinal for strict pacing. See [`FrameWriter::ack`] for errors.
+    /// Writes the sender's *ordinal*, the configured number that gives it a fixed share of each
+    /// limit with `pace: strict`. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn place(&mut self, place: u32) -> Result<(), WriteError> {
         if place > MAX_PLACE {
@@ -277,7 +289,8 @@ impl<'b> FrameWriter<'b> {
         Ok(rows)
     }
 
-    /// Re-encodes a decoded section, for tests and the simulator.
+    /// Re-encodes a decoded section, for tests and the simulator. Lists are gathered in arrays that
+    /// are large enough for any frame, whose initial values are only placeholders.
     ///
     /// # Errors
     /// [`WriteError`]; an unknown section cannot be copied ([`WriteError::OutOfBounds`]); rows that
