@@ -62,6 +62,10 @@ pub fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
             let question = keys::question(admin, request, console::BUSIEST_SHOWN.into());
             (question?, Inquiry::State)
         }
+        Route::ConsoleTraffic => {
+            let span = console::traffic::span(admin, request).ok()?;
+            (NO_KEYS, Inquiry::Traffic(span))
+        }
         Route::History => (NO_KEYS, history::inquiry(admin, request)?),
         _ => return None,
     };
@@ -115,6 +119,7 @@ fn page(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) 
         Route::ConsoleState => console::state::page(admin, request, survey, reader),
         Route::ConsoleSearch => console::search::page(admin, request, reader),
         Route::ConsoleShares => console::shares::page(admin, request),
+        Route::ConsoleTraffic => console::traffic::page(admin, request, survey),
         Route::Flags => Ok(flags(admin)),
         Route::Flag => flag(admin, request.name()),
         Route::SetFlag | Route::Reset | Route::Ban | Route::Exempt | Route::Reload => {

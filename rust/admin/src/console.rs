@@ -2,15 +2,17 @@
 //!
 //! The files in `page/` are compiled in and joined into one HTML document, so the console needs no
 //! build step and no further requests for assets. Its content security policy allows only that
-//! script and style, by their hashes. The page polls [`state`], and calls [`search`] and [`shares`]
-//! on demand. Their JSON is private to the page, and may change with it.
+//! script and style, by their hashes. The page polls [`state`] and [`traffic`], and calls [`search`]
+//! and [`shares`] on demand. Their JSON is private to the page, and may change with it.
 
 mod clients;
 pub(crate) mod health;
+mod label;
 mod lists;
 pub(crate) mod search;
 pub(crate) mod shares;
 pub(crate) mod state;
+pub(crate) mod traffic;
 
 use std::sync::LazyLock;
 
@@ -22,19 +24,27 @@ use crate::service::Response;
 pub(crate) use lists::BUSIEST_SHOWN;
 
 /// Each comes after those that it imports.
-const MODULES: [&str; 13] = [
+const MODULES: [&str; 21] = [
     include_str!("console/page/dom.js"),
+    include_str!("console/page/route.js"),
+    include_str!("console/page/table.js"),
     include_str!("console/page/api.js"),
     include_str!("console/page/actions.js"),
-    include_str!("console/page/members.js"),
     include_str!("console/page/health.js"),
+    include_str!("console/page/chart.js"),
+    include_str!("console/page/traffic.js"),
+    include_str!("console/page/members.js"),
     include_str!("console/page/rules.js"),
     include_str!("console/page/clients.js"),
-    include_str!("console/page/history.js"),
+    include_str!("console/page/keyname.js"),
+    include_str!("console/page/keyrow.js"),
     include_str!("console/page/keys.js"),
     include_str!("console/page/search.js"),
+    include_str!("console/page/history.js"),
+    include_str!("console/page/key.js"),
     include_str!("console/page/whatif.js"),
     include_str!("console/page/flags.js"),
+    include_str!("console/page/pages.js"),
     include_str!("console/page/main.js"),
 ];
 const STYLE: &str = include_str!("console/page/style.css");
@@ -88,7 +98,7 @@ mod tests {
 
     #[test]
     fn the_page_is_small_and_holds_its_script_whole() {
-        assert!(PAGE.html.len() < 100_000, "{}", PAGE.html.len());
+        assert!(PAGE.html.len() < 150_000, "{}", PAGE.html.len());
         assert_eq!(PAGE.html.matches("</script").count(), 1);
         assert!(!PAGE.html.contains("<!--") && !PAGE.html.contains(" from \"./"));
     }

@@ -63,6 +63,10 @@ impl Scrape {
     /// Reads a limiter, giving up to `rules_max` rules and `peers_max` peers their own series.
     /// Scans table rows, which can take some milliseconds.
     pub fn of<I: Instance>(instance: &I, rules_max: usize, peers_max: usize) -> Self {
+        if let Some(events) = instance.events() {
+            // This wakes the thread that fills the console's chart, if the member is busy again.
+            events.history().timeline.tick();
+        }
         let summary = instance.summary();
         let rows = summary.tables.iter().map(|(_, stats)| stats.rows).sum();
         let slots = instance.slots();

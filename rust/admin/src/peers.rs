@@ -1,10 +1,10 @@
 //! Asks the other members what only they know, on behalf of an operator.
 //!
 //! A *survey* asks every peer for its busiest keys (see [`crate::survey`]). It can also carry an
-//! [`Inquiry`]: for the peers' health, their busiest networks, their history, or their concerns
-//! about a command. Inquiry and reply are JSON, encrypted under the counter secret, and the driver
-//! passes them on unread. Members of different releases exchange them, so the names of variants and
-//! fields must not change.
+//! [`Inquiry`]: for the peers' health, their busiest networks, their history, their totals, or
+//! their concerns about a command. Inquiry and reply are JSON, encrypted under the counter secret,
+//! and the driver passes them on unread. Members of different releases exchange them, so the names
+//! of variants and fields must not change.
 //!
 //! [`Replies`] decodes the answers, and keeps the reason for each answer that is missing.
 //! [`crate::api::inquiry`] is the answering side. spec: srv-5
@@ -13,6 +13,7 @@ pub(crate) mod concerns;
 pub(crate) mod counterparts;
 pub(crate) mod networks;
 pub(crate) mod recall;
+pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -54,6 +55,8 @@ pub(crate) enum Inquiry {
     Concerns(Proposal),
     /// For [`concerns::Concerns`] about a command that names a rule.
     Counterpart(Subject),
+    /// For [`traffic::Traffic`]. Release 0.4 sends an empty reply.
+    Traffic(traffic::Span),
 }
 
 /// A peer's answer to [`Inquiry::State`] or [`Inquiry::Networks`].

@@ -59,6 +59,12 @@ pub trait Admin: Instance {
         gabion_observe::sampling::text::unescape(value)
     }
 
+    /// Unstable. What the console calls this kind of member, such as `nginx`.
+    #[doc(hidden)]
+    fn program(&self) -> &'static str {
+        "Gabion"
+    }
+
     /// Unstable. Whether a rule's only entry holds a credential, although its name does not say so.
     #[doc(hidden)]
     fn has_secret_key(&self, _rule: usize) -> bool {

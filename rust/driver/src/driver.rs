@@ -272,6 +272,14 @@ impl DriverHandle {
         self.shared.responder.store(Some(responder));
     }
 
+    /// Has the driver call `ticker` about once a second or more often, when it is awake anyway.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_ticker(&self, ticker: Box<dyn Fn() + Send + Sync>) {
+        self.shared.ticker.store(Some(Arc::new(ticker)));
+    }
+
     /// Has the driver name every key reset that it knows, and each later one.
     ///
     /// Unstable.

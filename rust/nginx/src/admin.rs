@@ -171,6 +171,9 @@ impl Site {
             if let Some(driver) = new {
                 known = Arc::downgrade(driver);
                 self.respond_through(driver);
+                if let Some(events) = crate::events::get() {
+                    driver.set_ticker(Box::new(|| events.history().timeline.tick()));
+                }
                 driver.set_deferrable(deferrable(&self.catalog.table));
             }
             let Some(mailbox) = self.mailbox() else {
@@ -226,6 +229,10 @@ impl Store for Site {
 }
 
 impl<M: Mem> Admin for Member<'_, M> {
+    fn program(&self) -> &'static str {
+        "nginx"
+    }
+
     fn scrape(&self) -> Scrape {
         prometheus::scrape(self)
     }

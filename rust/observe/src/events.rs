@@ -416,6 +416,7 @@ impl Events {
                 let _ = logger.join(); // a panic ended it: there is nothing more to end
             }
         }
+        self.shared.history.timeline.close();
         self.shared.outbox.close(&self.shared.memory);
     }
 }

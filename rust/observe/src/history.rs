@@ -1,8 +1,8 @@
-//! What a member remembers for operators: the last day's denials, delays and events, and its
-//! busiest networks.
+//! What a member remembers for operators: the last day's denials, delays, events and totals, and
+//! its busiest networks.
 //!
 //! Nothing here is replicated or saved. To answer for the cluster, a member asks its peers. The
-//! memory has a fixed size of 9 MiB, of which only the pages in use are resident. It consists of
+//! memory has a fixed size of 12 MiB, of which only the pages in use are resident. It consists of
 //! atomic words, so requests record without a lock or an allocation, and all workers of an nginx
 //! can share it. It outlives reloads, but not a restart or a binary upgrade.
 
@@ -15,6 +15,7 @@ mod tenants;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use gabion_pipeline::bans::BanState;
@@ -28,6 +29,7 @@ use gabion_table::{Mem as _, RawMem};
 use crate::masking::Name;
 use crate::sampling::Samples;
 use crate::sampling::text::{FNV_START, fnv1a};
+use crate::timeline::{TIMELINE_BYTES, Timeline};
 use crate::words;
 pub(crate) use journal::Journal;
 pub use ledger::{Deed, Kind, Ledger, PAUSE_S, Row};
@@ -39,12 +41,13 @@ pub const DAY_S: u64 = 86_400;
 pub(crate) const SECOND_NS: u64 = 1_000_000_000;
 
 /// The sizes of the blocks. Pages that are never touched cost nothing.
-pub const HISTORY_BYTES: [usize; 5] = [
+pub const HISTORY_BYTES: [usize; 6] = [
     addresses::HEADER_WORDS * 8,
     RuleNotes::BYTES,
     Ledger::BYTES,
     Journal::BYTES,
     Networks::BYTES,
+    TIMELINE_BYTES,
 ];
 /// The word of the first block with the time at which the memory was new, in nanoseconds.
 const STARTED_NS: usize = 0;
@@ -61,6 +64,8 @@ pub struct History {
     pub journal: Journal,
     /// The busiest networks of clients.
     pub networks: Networks,
+    /// The totals of the member and of each rule over time.
+    pub timeline: Arc<Timeline>,
 }
 
 /// One request of a key under a rule.
@@ -102,7 +107,7 @@ fn id_of_name(name: &str) -> u64 {
 
 impl History {
     /// Opens zeroed blocks of [`HISTORY_BYTES`].
-    pub fn new([header, rules, ledger, journal, networks]: [RawMem; 5]) -> Self {
+    pub fn new([header, rules, ledger, journal, networks, timeline]: [RawMem; 6]) -> Self {
         header.swap(STARTED_NS, wall_ns());
         Self {
             header,
@@ -110,6 +115,7 @@ impl History {
             ledger: Ledger(ledger),
             journal: Journal(journal),
             networks: Networks::new(networks),
+            timeline: Arc::new(Timeline::new(timeline)),
         }
     }
 

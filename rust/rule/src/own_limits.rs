@@ -424,6 +424,23 @@ pub fn of_request(
     Some(limit.unwrap_or_else(|| default_of(rule)))
 }
 
+/// The value by which a rule selects the tier of a request.
+///
+/// Unstable.
+#[doc(hidden)]
+pub fn tier_value<'v>(
+    table: &RuleTable,
+    index: RuleIdx,
+    values: &'v impl Values,
+) -> Option<&'v [u8]> {
+    let tiers = table.rule(index)?.tiers.as_ref()?;
+    let bindings = table.step(index)?.bindings.as_ref()?;
+    match values.value(tiers.by(), bindings.tier) {
+        Found::Value(value) => Some(value),
+        Found::Absent | Found::Failed => None,
+    }
+}
+
 /// Checks the values of one attribute against the rules that take their limit or tier from it.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {

@@ -11,6 +11,7 @@ use gabion_rule::KeyHasher;
 use crate::console::health;
 use crate::peers::concerns::Concerns;
 use crate::peers::recall::recall;
+use crate::peers::traffic::Traffic;
 use crate::peers::{Health, Inquiry, Report, json_len, networks, open, seal};
 use crate::service::Admin;
 
@@ -38,6 +39,11 @@ pub fn respond(
                 ..Concerns::default()
             };
             seal(hasher, &concerns)
+        }
+        Some(Inquiry::Traffic(span)) => {
+            let mut traffic = Traffic::of(admin, &span, private);
+            traffic.shorten(room);
+            seal(hasher, &traffic)
         }
         None => None,
     };

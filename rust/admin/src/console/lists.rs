@@ -4,10 +4,12 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use gabion_observe::key_id;
 use gabion_rule::Key;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::label::Label;
 use crate::keys::effect::{counts_while_exempt, why_ban_is_idle};
 use crate::keys::item;
 use crate::keys::known::{Known, Listed};
@@ -41,6 +43,10 @@ pub(super) struct Row {
     limiter: String,
     entry: Option<String>,
     is_masked: bool,
+    /// Names the key in the address of its page.
+    id: String,
+    #[serde(flatten)]
+    label: Label,
     has_few_samples: bool,
     /// Why a ban of the key would stop no request.
     pub(super) why_no_ban: Option<String>,
@@ -56,6 +62,7 @@ impl Row {
         limit: &Limit<'_, A::Mem>,
         known: &Known,
         listed: &Listed,
+        reader: Reader,
     ) -> Self {
         let mut item = item(admin, limit, known, listed.now_ms);
         item.hits = known.hits;
@@ -72,6 +79,8 @@ impl Row {
                 _ => Some(reference(admin, limit, known)),
             },
             is_masked: known.hidden_text.is_some(),
+            id: key_id::id(known.key),
+            label: Label::of(admin, limit, known, reader),
             has_few_samples: every > 1 && known.hits < SAMPLES_MIN * u64::from(every),
             why_no_ban: why_ban_is_idle(admin, limit, &Vec::new()),
             is_charged_late: limit.rule.is_some_and(|rule| rule.charge.is_some()),
@@ -201,7 +210,7 @@ pub(super) fn of<A: Admin>(
                 key: known.key,
             };
             rows.entry(name)
-                .or_insert_with(|| Row::of(admin, limit, &known, &listed).json());
+                .or_insert_with(|| Row::of(admin, limit, &known, &listed, reader).json());
         }
     }
     for (list, names) in &chosen {

@@ -92,7 +92,7 @@ impl<'a, A: Admin> Search<'a, A> {
             unlisted.hide_from(self.reader, self.admin, limit);
             unlisted
         });
-        let mut row = Row::of(self.admin, limit, &known, &self.listed);
+        let mut row = Row::of(self.admin, limit, &known, &self.listed, self.reader);
         let usage = self
             .meters
             .row(limit, *key, &borrowed(&found.counter.entries));

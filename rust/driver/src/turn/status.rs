@@ -116,6 +116,9 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         let rules = self.blueprint.names.len() as u64;
         let interval_ns = SNAPSHOT_EVERY_NS.max(SNAPSHOT_PER_RULE_NS * rules);
         self.review_due_ns = mono_ns.saturating_add(interval_ns);
+        if let Some(ticker) = &*self.shared.ticker.load() {
+            ticker();
+        }
         self.check_health(mono_ns);
         self.compare_with_peers(mono_ns);
         self.exchange_billing();

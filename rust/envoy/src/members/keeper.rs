@@ -82,6 +82,7 @@ fn run() {
             };
             follow(&name, &member, &accepted, &filters, reached);
             serve_admin(&name, &member, first.version.config.admin.as_ref());
+            member.tick();
             if member.is_warm() {
                 for entry in &filters[..reached] {
                     entry.gate.open();

@@ -176,6 +176,10 @@ impl Builder {
             Sender::Program,
         )?);
         inner.runtime.respond_for(&inner);
+        // Without gossip, no other thread fills the console's chart.
+        if inner.runtime.driver().is_none() && inner.reporter.samples.keys.is_some() {
+            inner.runtime.events().history().timeline.follow();
+        }
         if self.follows_file
             && let Some(watch) = self.watch
         {

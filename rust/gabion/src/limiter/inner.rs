@@ -283,6 +283,13 @@ impl Adapter for Inner {
     type Policy = Policy;
     const NAME: &'static str = "gabion";
 
+    fn program(&self) -> &'static str {
+        match self.reporter.sender {
+            Sender::Program => "Rust library",
+            Sender::Descriptors | Sender::Attributes => "Envoy",
+        }
+    }
+
     fn runtime(&self) -> &Runtime<Policy> {
         &self.runtime
     }

@@ -249,6 +249,11 @@ impl Member {
         }
     }
 
+    /// Lets the console's chart read the counters. Call it about once a second.
+    pub fn tick(&self) {
+        self.0.runtime.events().history().timeline.tick();
+    }
+
     /// How many members the cluster has, and how many of its peers are unreachable.
     pub fn members(&self) -> (u64, u64) {
         let Some(driver) = self.0.runtime.gossip() else {

@@ -18,11 +18,12 @@ use gabion_driver::DriverSnapshot;
 use gabion_driver::internal::Responder;
 use gabion_observe::events::Events;
 use gabion_observe::sampling::Samples;
+use gabion_observe::timeline::Readings;
 use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion_table::RawMem;
 use serde_json::{Value, json};
 
-use super::{Policy, Runtime};
+use super::{Engine, Policy, Ruleset, Runtime};
 use crate::pipeline::Rules as _;
 
 /// What an adapter adds to the admin API of its runtime.
@@ -31,6 +32,12 @@ pub trait Adapter: Sized + Send + Sync + 'static {
     type Policy: Policy;
     /// The heading of the index page.
     const NAME: &'static str;
+
+    /// Unstable. See [`Admin::program`].
+    #[doc(hidden)]
+    fn program(&self) -> &'static str {
+        Self::NAME
+    }
 
     /// Its runtime.
     fn runtime(&self) -> &Runtime<Self::Policy>;
@@ -82,6 +89,18 @@ impl<P: Policy> Runtime<P> {
         if let Some(driver) = self.driver() {
             driver.set_responder(responder);
         }
+    }
+}
+
+impl<P: Policy> Engine<P> {
+    /// The counters of the active policy, for the console's chart.
+    pub(super) fn readings(&self) -> Readings {
+        let policy = self.policy();
+        let Ruleset { events, rules, .. } = policy.ruleset();
+        Readings::new(events.history(), rules, &self.warnings.tally, |index| {
+            let last_match_s = policy.stats(index).and_then(|stats| stats.last_match_s());
+            (policy.counts(index), last_match_s)
+        })
     }
 }
 
@@ -217,6 +236,10 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
 }
 
 impl<A: Adapter> Admin for View<Arc<A>> {
+    fn program(&self) -> &'static str {
+        self.adapter.program()
+    }
+
     fn scrape(&self) -> Scrape {
         self.adapter.scrape(self)
     }

@@ -297,7 +297,11 @@ impl<P: Policy> Runtime<P> {
         // Dropping a large policy is slow, and must not fall to the gossip thread.
         let _before = self.engine.policy();
         let engine = Arc::clone(&self.engine);
-        let step = move || engine.replace(policy, handover);
+        let events = Arc::clone(&policy.ruleset().events);
+        let step = move || {
+            let timeline = &events.history().timeline;
+            timeline.switch_by(|| engine.replace(policy, handover));
+        };
         let (Some(link), Some(next)) = (&installed.link, next) else {
             step();
             return None;

@@ -179,6 +179,7 @@ impl<P: Policy> Runtime<P> {
             draining: false.into(),
         };
         runtime.allow_sweeps();
+        runtime.feed_timeline();
         let mut installed = lock(&runtime.installed);
         if let (Some(cluster), Some(counters)) = (setup.cluster, counters) {
             installed.link = Some(runtime.start_driver(cluster, &installed.specs, counters)?);
@@ -257,6 +258,13 @@ impl<P: Policy> Runtime<P> {
         self.events().names().set_sweeper(Some(sweeper));
     }
 
+    /// Lets the console's chart read the active counters.
+    fn feed_timeline(&self) {
+        let engine = Arc::downgrade(&self.engine);
+        let source = Box::new(move || Some(engine.upgrade()?.readings()));
+        self.events().history().timeline.read_from(0, Some(source));
+    }
+
     /// Lets the events read the active counters again, once the hits of peers have arrived.
     fn counter_reader(&self) -> Reader {
         let engine = Arc::downgrade(&self.engine);
@@ -293,6 +301,8 @@ impl<P: Policy> Runtime<P> {
             ..Hosting::default()
         });
         driver.set_reset_listener(self.events().reset_listener());
+        let timeline = Arc::clone(&self.events().history().timeline);
+        driver.set_ticker(Box::new(move || timeline.tick()));
         if !self.is_alone {
             let reader = Some(self.counter_reader());
             self.events().look_again(reader, tunables.heartbeat_ns);

@@ -358,6 +358,10 @@ fn a_console_below_a_prefix_lists_the_keys_of_a_peer() {
     };
     assert!(get("/ops/ui/").contains("<title>Gabion</title>"));
     wait_for("the key", || get("/ops/ui/state").contains("key=elsewhere"));
+    wait_for("the peer's totals", || {
+        let traffic = get("/ops/ui/traffic?range=1h");
+        traffic.contains("\"totals\":[64,0,0,0]") && traffic.contains("Rust library")
+    });
 }
 
 /// `Samples::record_denial` was released with `&Ruleset`, to which `&Arc<Ruleset>` coerces.

@@ -129,9 +129,11 @@ impl Reloader {
                 }
                 Err(mpsc::RecvTimeoutError::Disconnected) => return,
             }
-            if self.member.strong_count() == 0 {
+            let Some(member) = self.member.upgrade() else {
                 return;
-            }
+            };
+            // Without gossip, no other thread wakes to fill the console's chart.
+            member.runtime.events().history().timeline.tick();
         }
     }
 

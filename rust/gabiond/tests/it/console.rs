@@ -223,6 +223,99 @@ limits:
     assert_eq!(limits, json!([4, 2, 100, null]));
 }
 
+/// The chart of the last hour, once every peer has answered in time.
+fn traffic(member: &Member, query: &str) -> Value {
+    until("every answer", || {
+        let page = page(member, &format!("/ui/traffic?range=1h{query}"));
+        let missing = column(&page["members"], "missing");
+        missing.iter().all(|why| why.is_null()).then_some(page)
+    })
+}
+
+/// The allowed, delayed, denied and would-be denied requests of a whole chart.
+fn totals(traffic: &Value) -> [u64; 4] {
+    let steps = traffic["steps"].as_array().unwrap();
+    std::array::from_fn(|series| {
+        steps
+            .iter()
+            .map(|step| step[series].as_u64().unwrap())
+            .sum()
+    })
+}
+
+// spec: srv-9
+#[test]
+fn the_chart_has_the_requests_of_all_members_through_a_reload() {
+    avoid_midnight(120);
+    let [asked, other] = &cluster(RULES);
+    asked.hit_times("d user=ann", 45);
+    other.hit_times("d user=bob", 7);
+    other.hit_times("d t=cy", 5);
+    // The new limit gives the rule new counters.
+    other.reload(&other.config().replace("2r/d", "3r/h"));
+    other.hit_times("d t=dee", 1);
+    asked.post("/ban?rule=user&for=1h&entry=eve");
+    for member in [asked, other] {
+        let all = traffic(member, "");
+        assert_eq!(totals(&all), [53, 0, 5, 3]);
+        assert_eq!(column(&all["members"], "program"), ["gabiond"; 2]);
+        assert_eq!(all["rules"][0], json!(["d", "user", [47, 0, 5, 0]]));
+        assert_eq!(totals(&traffic(member, "&rule=user")), [47, 0, 5, 0]);
+        assert_eq!(totals(&traffic(member, "&rule=slots")), [0; 4]);
+    }
+    let has_mark = |query, kind: usize| {
+        let marks = traffic(other, query)["marks"].take();
+        marks
+            .as_object()
+            .unwrap()
+            .values()
+            .any(|mark| mark[kind] != 0)
+    };
+    wait_for("the marks", || has_mark("", 0) && has_mark("", 1));
+    assert!(has_mark("&rule=user", 0) && !has_mark("&rule=tried", 0));
+    asked.json("GET /ui/traffic?range=1y", 400);
+    asked.json("GET /ui/traffic?rule=other", 404);
+
+    other.freeze();
+    // Another range, since callers with the same question share a survey.
+    let alone = page(asked, "/ui/traffic?range=1d");
+    assert_eq!(totals(&alone), [40, 0, 5, 0]);
+    assert_eq!(alone["members"][1]["missing"], "no_answer");
+}
+
+#[test]
+fn a_masked_key_has_one_tag_under_all_rules_and_shows_only_a_plan_that_its_rule_names() {
+    let keys = ["Zx81Credential0000aaaa", "Zx81Credential0000bbbb"];
+    let plans = format!("{},pro\n{},a-private-note\n", keys[0], keys[1]);
+    let scratch = directory(&[("plans.csv", &plans)]);
+    let member = Member::start(&format!(
+        "observe: {{sample: 1}}
+attributes:
+  plan: {{lookup: {{from: api_key, file: {}}}}}
+limits:
+- {{name: calls, domain: d, match: request, rate: 4r/d, descriptors: [{{key: api_key}}],
+   tiers: {{by: plan, rates: {{pro: 100r/d}}}}}}
+- {{name: peaks, domain: d, match: request, rate: 50r/h, descriptors: [{{key: api_key}}]}}
+",
+        text(&scratch.path().join("plans.csv"))
+    ));
+    member.hit_times(&format!("d api_key={}", keys[0]), 3);
+    member.hit(&format!("d api_key={}", keys[1]));
+    let state = state(&member);
+    let shown = state.to_string();
+    assert!(!shown.contains("Credential") && !shown.contains("private-note"));
+    let rows = &state["keys"]["busiest"];
+    let tags = column(rows, "tag");
+    assert!(tags[0] == tags[1] && tags[1] != tags[2] && tags[2] == tags[3]);
+    let plans = column(rows, "plan").into_iter().filter_map(Value::as_str);
+    assert_eq!(Vec::from_iter(plans), ["pro"]);
+    // The address of a key's page has only an id, which finds the key under every rule.
+    let id = rows[0]["id"].as_str().unwrap();
+    let found = page(&member, &format!("/ui/search?key=***%23{id}"));
+    assert_eq!(column(&found["keys"], "used"), [3, 3]);
+    assert!(!found.to_string().contains("Credential"), "{found}");
+}
+
 #[test]
 fn what_keeps_limits_from_working_is_found() {
     avoid_midnight(120);

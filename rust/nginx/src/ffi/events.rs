@@ -24,7 +24,7 @@ use super::conf::Ready;
 use super::cycle::Process;
 use super::process::without_signals;
 use super::request::worker;
-use super::{log, mapping, upkeep};
+use super::{log, mapping, timeline, upkeep};
 use crate::events::{self, EVENTS};
 
 /// The master kills a worker that takes much longer to obey `nginx -s stop`.
@@ -49,8 +49,9 @@ fn open(rules: &RuleTable) -> io::Result<()> {
     RELAY.take();
     if EVENTS.get().is_none() {
         let [always, of_notify] = MEMORY_BYTES.map(mapping::words);
-        let [header, of_rules, ledger, journal, networks] = HISTORY_BYTES.map(mapping::words);
-        let history = History::new([header?, of_rules?, ledger?, journal?, networks?]);
+        let [header, of_rules, ledger, journal, networks, timeline] =
+            HISTORY_BYTES.map(mapping::words);
+        let history = History::new([header?, of_rules?, ledger?, journal?, networks?, timeline?]);
         let events = Events::of_processes([always?, of_notify?], history)?;
         EVENTS.get_or_init(|| events.into());
     }
@@ -76,6 +77,7 @@ pub(super) fn activated(old: Option<&Ready>, ready: Option<&Ready>) {
         if let Some(events) = events::get() {
             events.look_again(None, 0);
             events.names().set_sweeper(None);
+            events.history().timeline.read_from(0, None);
         }
         return;
     };
@@ -85,6 +87,7 @@ pub(super) fn activated(old: Option<&Ready>, ready: Option<&Ready>) {
         log::say(log::ERROR, &text, "events_unavailable");
     }
     let is_reload = ACTIVATED_NS.replace(monotonic_ns()) != 0;
+    timeline::switch(ACTIVATED_NS.get(), old, ready);
     if is_reload {
         let count = rules.rules().len();
         let changes = old.map(|old| changes(&old.catalog.table, rules));
@@ -144,6 +147,7 @@ pub(super) fn start(ready: &Ready) {
     }
     without_signals(|| {
         events.configure(&ready.catalog.table);
+        timeline::start(ACTIVATED_NS.get(), ready);
         if let Some(socket) = relayed {
             events.relay_from(socket);
         }

@@ -57,6 +57,7 @@ mod subject;
 mod syslog;
 mod tables;
 mod text;
+mod timeline;
 mod uninherited;
 mod upkeep;
 mod vars;

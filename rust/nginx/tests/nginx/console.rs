@@ -111,6 +111,14 @@ fn a_peer_learns_of_the_denials_of_all_workers_through_a_reload_but_of_no_local_
     wait_for("the reply", || spells(peer.admin, "/history") == both[1..]);
     let events = history(nginx.port, "/ops/gabion/history")["events"].take();
     assert_eq!(events[0]["type"], "reloaded");
+    // spec: srv-9
+    let own = history(nginx.port, "/ops/gabion/ui/traffic?range=1h");
+    assert_eq!(own["members"][0]["totals"], json!([1, 0, 40, 0]));
+    wait_for("the totals", || {
+        let traffic = history(peer.admin, "/ui/traffic?range=1h");
+        traffic["rules"] == json!([["edge", "user", [1, 0, 40, 0]]])
+            && traffic["members"][1]["program"] == "nginx"
+    });
 }
 
 // spec: his-1, srv-6

@@ -1,6 +1,6 @@
 // Carries out a change after a confirmation. The token stays in its field, and is never stored.
 
-import { asFailure, setToken, write } from './api.js';
+import { asFailure, hasToken, setToken, write } from './api.js';
 import { byId, make, sentence, setText, typed } from './dom.js';
 
 /**
@@ -12,6 +12,7 @@ import { byId, make, sentence, setText, typed } from './dom.js';
 const MESSAGE_MS = 10_000;
 
 const dialog = typed('confirm', HTMLDialogElement);
+const revealDialog = typed('reveal', HTMLDialogElement);
 const proceedButton = typed('proceed', HTMLButtonElement);
 const tokenInput = typed('token', HTMLInputElement);
 const reasonInput = typed('reason', HTMLInputElement);
@@ -101,7 +102,25 @@ async function send(action) {
   }
 }
 
-byId('reveal').addEventListener('submit', (event) => {
+/**
+ * Offers to enter the token while the page has something masked.
+ * @param {boolean} hasMasks
+ * @param {boolean} isForeignHost
+ */
+export function offerReveal(hasMasks, isForeignHost) {
+  byId('unmask').hidden = !hasMasks;
+  if (!hasMasks) return revealDialog.close();
+  const reason = isForeignHost
+    ? 'Under this host name, keys are listed by id'
+    : 'Keys that look like credentials are masked';
+  const refusal = hasToken() ? 'That token is wrong, or this member has none. ' : '';
+  const other = isForeignHost ? ' You can also open this page by an IP address.' : '';
+  setText(byId('reveal-reason'), `${refusal}${reason} without the right token.${other}`);
+}
+
+byId('unmask').addEventListener('click', () => revealDialog.showModal());
+byId('reveal-cancel').addEventListener('click', () => revealDialog.close());
+revealDialog.addEventListener('submit', (event) => {
   event.preventDefault();
   tokenInput.value = typed('reveal-token', HTMLInputElement).value;
   setToken(tokenInput.value.trim());

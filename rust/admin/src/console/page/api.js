@@ -1,17 +1,19 @@
 // Calls the admin API that served the page, below whatever prefix it has.
 
 /**
- * A key under one rule. `entry` names it in a command, and is null if the rule has no key.
+ * A key under one rule. `entry` names it in a command, and is null if the rule has no key. `tag`
+ * is the same under every rule.
  * @typedef {{key: string, entry: string | null, rule: string, domain: string | null,
  *   limiter: string, hits: number, hits_error: number, used: number | null, limit: number | null,
  *   over_limit: number, last_denied_s: number | null, banned_s: number | null,
  *   exempt_s: number | null, by_hand: boolean, dry_run: boolean, reset_s?: number | null,
  *   has_few_samples: boolean, is_masked: boolean, is_known?: boolean, slowed?: string,
  *   reason?: string | null, since_unix_s?: number, why_no_ban: string | null,
- *   is_charged_late: boolean, counts_while_exempt?: boolean}} KeyRow
+ *   is_charged_late: boolean, counts_while_exempt?: boolean, id: string, tag: string,
+ *   plan: string | null}} KeyRow
  * @typedef {{network: string, state: string, left_s: number, reason: string | null,
  *   since_unix_s?: number}} Held
- * @typedef {{client: string, held?: Held | null, requests?: number, share?: number,
+ * @typedef {{client: string, held?: Held | null, share?: number,
  *   is_rough?: boolean}} ClientRow
  * @typedef {{count: number, no_answer: string[], earlier_release: string[], no_samples: string[],
  *   other_secret: string[]}} Coverage
@@ -30,7 +32,16 @@
  *   estimated?: number[], waiting?: number}} Extras
  *   Each array has a count and its sum of milliseconds.
  * @typedef {{id: string, domain: string, name: string, label: string, limiter: string,
- *   rate: string, mode: string, counts: number[], extras: Extras}} Rule
+ *   rate: string, mode: string, extras: Extras}} Rule
+ * @typedef {{address: string | null, missing?: string, program?: string, version?: string,
+ *   started_unix_s?: number, totals?: number[], estimated_until_unix_s?: number | null,
+ *   is_cut?: boolean, lacks_room?: boolean}} MemberPart
+ *   The address of the member that answers is null.
+ * @typedef {{start_unix_s: number, now_unix_s: number, step_s: number, steps: number[][],
+ *   marks: Record<number, number[]>, rules: [string, string, number[]][], members: MemberPart[],
+ *   round_trips_ns: Record<string, number>,
+ *   departed: {address: string, unix_s: number} | null}} Traffic
+ *   Totals are the allowed, delayed, denied and would-be denied. A mark has bans and reloads.
  * @typedef {Record<string, string | null | undefined>} Parameters
  */
 
@@ -161,19 +172,26 @@ export async function write(route, parameters) {
 }
 
 /**
- * @param {Rule | undefined} rule The rule whose keys are listed; otherwise all.
+ * @param {string} domain
+ * @param {string} name
+ */
+export function ruleId(domain, name) {
+  return JSON.stringify([domain, name]);
+}
+
+/**
+ * @param {Parameters} selection The `rule` and `domain` whose keys are listed; otherwise all.
  * @returns {Promise<{state: State, rules: Rule[]}>}
  */
-export async function readState(rule) {
-  const answer = await read('ui/state', { rule: rule?.name, domain: rule?.domain });
+export async function readState(selection) {
+  const answer = await read('ui/state', selection);
   const [state, rows] =
     /** @type {[State, [string, string, string, string, string, number, number, number, Extras?][]]} */ (answer);
   const hasDomains = new Set(rows.map(([domain]) => domain)).size > 1;
-  const rules = rows.map(([domain, name, limiter, rate, mode, allowed, denied, would, extras]) => {
+  const rules = rows.map(([domain, name, limiter, rate, mode, , , , extras]) => {
     const label = hasDomains ? `${name} (${domain})` : name;
-    const id = JSON.stringify([domain, name]);
-    const counts = [allowed, denied, would];
-    return { id, domain, name, label, limiter, rate, mode, counts, extras: extras ?? {} };
+    const id = ruleId(domain, name);
+    return { id, domain, name, label, limiter, rate, mode, extras: extras ?? {} };
   });
   return { state, rules };
 }

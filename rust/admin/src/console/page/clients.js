@@ -1,14 +1,14 @@
 // Addresses and networks: the busiest ones, and their bans and exemptions.
 
 import { actionButton } from './actions.js';
-import { byId, dateAndTime, duration, liveList, make, setText, short } from './dom.js';
+import { dateAndTime, duration, listed, make, percent, setText } from './dom.js';
+import { addressOf } from './route.js';
+import { liveTable, meter, nameLink, setBadge } from './table.js';
 
 /**
  * @typedef {import('./api.js').ClientRow} ClientRow
  * @typedef {import('./actions.js').Action} Action
  */
-
-const FIRST_NETWORKS = 5;
 
 /**
  * When a ban or an exemption was given, and why.
@@ -23,7 +23,7 @@ export function originOf({ since_unix_s, reason }) {
  * @param {ClientRow} row
  * @returns {Action | undefined}
  */
-function clientAction({ client, held }) {
+export function clientAction({ client, held }) {
   // Under a foreign host name, only the token shows which network it is.
   if (client.startsWith('id=')) return undefined;
   if (held) {
@@ -51,46 +51,57 @@ function clientAction({ client, held }) {
   };
 }
 
-/** @returns {import('./dom.js').View<ClientRow>} */
-export function clientItem() {
-  const name = make('code', '');
-  const load = make('div', 'quiet');
-  const fill = make('div', 'allowed');
-  const bar = make('div', 'bar', fill);
-  const standing = make('strong', '');
-  const facts = make('div', 'quiet');
-  const button = actionButton();
-  const element = make(
-    'li',
-    '',
-    make('div', '', name, ' ', make('span', 'quiet', 'every rule')),
-    make('div', '', load, bar),
-    make('div', '', standing, facts),
-    make('div', 'buttons', button.element),
-  );
-  /** @param {ClientRow} row */
-  const update = (row) => {
-    const { client, held, share, requests = 0 } = row;
-    const as = held && held.network !== client ? ` as ${held.network}` : '';
-    const amount = row.is_rough ? 'at least' : 'about';
-    setText(name, client);
-    bar.hidden = share === undefined;
-    fill.style.width = `${100 * (share ?? 0)}%`;
-    setText(load, share === undefined ? '' : `${Math.round(100 * share)}% of requests`);
-    setText(standing, held ? `${held.state} by hand${as} for ${duration(held.left_s)}` : '');
-    standing.className = held?.state === 'banned' ? 'denied' : '';
-    const recent = share === undefined ? [] : [`${amount} ${short(requests)} recent requests`];
-    setText(facts, [...recent, ...(held ? originOf(held) : [])].join(' · '));
-    button.set(clientAction(row));
-  };
-  return { element, update };
+/**
+ * Has a badge show the ban or exemption that covers a client, if one does.
+ * @param {HTMLElement} badge
+ * @param {ClientRow} row
+ */
+export function setHeld(badge, { held }) {
+  const text = held ? `${held.state} for ${duration(held.left_s)}` : '';
+  setBadge(badge, text, held?.state === 'banned' ? 'error' : 'good');
 }
 
-const showNetworkList = liveList(
-  byId('networks'),
-  (/** @type {ClientRow} */ row) => row.client,
-  clientItem,
-);
+/** @param {ClientRow} row */
+export function factsOfClient({ client, held }) {
+  if (!held) return '';
+  const as = held.network === client ? [] : [`as part of ${held.network}`];
+  return [...as, ...originOf(held)].join(' · ');
+}
+
+/** @returns {import('./table.js').Cells<ClientRow>} */
+function clientCells() {
+  const link = nameLink();
+  const standing = make('span', '');
+  const facts = make('div', 'quiet');
+  const load = meter();
+  const button = actionButton();
+  /** @param {ClientRow} row */
+  const update = (row) => {
+    setText(link, row.client);
+    if (!row.client.startsWith('id=')) link.href = addressOf('client', row.client);
+    setHeld(standing, row);
+    setText(facts, factsOfClient(row));
+    const share = row.share ?? 0;
+    load.set(`${row.is_rough ? '≥ ' : ''}${percent(share)}`, share, 'allowed');
+    load.element.hidden = row.share === undefined;
+    button.set(clientAction(row));
+  };
+  const name = make('div', '', make('div', 'line', link, standing), facts);
+  return { cells: [name, load.element, button.element], update };
+}
+
+/** @param {string} id */
+export function clientTable(id) {
+  /** @type {import('./table.js').Column[]} */
+  const columns = [
+    ['Network', ''],
+    ['Requests', 'meter'],
+    ['Action', 'action'],
+  ];
+  /** @param {ClientRow} row */
+  const idOf = ({ client, held, share }) => (share === undefined ? client + held?.state : client);
+  return liveTable(id, columns, idOf, clientCells);
+}
 
 /**
  * Says whose clients a list lacks; empty if nobody's.
@@ -108,30 +119,27 @@ export function gapsOf(members, samplesHere, unsampled) {
   ];
   const gaps = reasons
     .filter(([peers]) => peers.length > 0)
-    .map(([peers, reason]) => {
-      const more = peers.length > 3 ? ` and ${peers.length - 3} more` : '';
-      return `${peers.slice(0, 3).join(', ')}${more} (${reason})`;
-    });
+    .map(([peers, reason]) => `${listed(peers)} (${reason})`);
   return gaps.join(', ');
 }
 
-/** @param {import('./api.js').State} state */
-export function showNetworks({ networks, held_networks }) {
-  const rows = networks.busiest.slice(0, FIRST_NETWORKS).map((busy) => {
+/**
+ * The busiest networks, and what to say if there are none.
+ * @param {import('./api.js').State} state
+ * @returns {[ClientRow[], string]}
+ */
+export function networksOf({ networks, held_networks }, most = Infinity) {
+  const rows = networks.busiest.slice(0, most).map((busy) => {
     const requests = busy.requests - busy.requests_error;
     return {
       client: busy.network,
       held: held_networks[busy.network],
-      requests,
       share: requests / Math.max(1, networks.requests),
       is_rough: requests < 0.9 * busy.requests,
     };
   });
-  showNetworkList(rows);
-  let text = 'Clients by /24, and by /48 in IPv6, under all rules. Each request counts once.';
-  if (networks.is_hidden) text = 'Under this host name, networks are shown only with the token.';
-  else if (rows.length === 0) text = 'No request with a client address has been sampled lately.';
-  const gaps = gapsOf(networks.members, networks.samples_here, 'addresses are not sampled');
-  setText(byId('networks-note'), gaps ? `${text} This leaves out ${gaps}.` : text);
-  byId('networks-note').classList.toggle('incomplete', gaps !== '');
+  const whenEmpty = networks.is_hidden
+    ? 'Under this host name, networks are shown only with the token.'
+    : 'No recent request had a client address.';
+  return [rows, whenEmpty];
 }

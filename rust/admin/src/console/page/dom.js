@@ -45,7 +45,7 @@ export function setText(element, text) {
  */
 
 /**
- * Returns a function that makes a list show these items. Focus stays where it is.
+ * Returns a function that makes a list show these items, each once. Focus stays where it is.
  * @template T
  * @param {HTMLElement} list
  * @param {(item: T) => string} idOf
@@ -59,6 +59,7 @@ export function liveList(list, idOf, create) {
     const earlier = views;
     views = new Map();
     for (const item of items) {
+      if (views.has(idOf(item))) continue;
       const view = earlier.get(idOf(item)) ?? create(item);
       view.update(item);
       views.set(idOf(item), view);
@@ -89,6 +90,7 @@ export function textList(list) {
 
 const WHOLE = new Intl.NumberFormat('en', { maximumFractionDigits: 0 });
 const SHORT = new Intl.NumberFormat('en', { notation: 'compact' });
+const LARGE = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });
 
 /** @param {number} number */
 export function whole(number) {
@@ -121,13 +123,49 @@ export function milliseconds(ms) {
   return ms < 1_000 ? `${Math.round(ms)} ms` : `${(ms / 1_000).toFixed(1)} s`;
 }
 
+/**
+ * A count in full, unless it would not fit a cell.
+ * @param {number} number
+ */
+export function figure(number) {
+  return number < 1e6 ? whole(number) : LARGE.format(number);
+}
+
+/**
+ * Rounds no part to none, and none to all.
+ * @param {number} share
+ */
+export function percent(share) {
+  if (share > 0 && share < 0.001) return '<0.1%';
+  if (share < 1 && share > 0.999) return '>99.9%';
+  return `${Number((100 * share).toFixed(1))}%`;
+}
+
+/** @param {string[]} names */
+export function listed(names) {
+  const more = names.length > 3 ? ` and ${names.length - 3} more` : '';
+  return names.slice(0, 3).join(', ') + more;
+}
+
 /** @param {number} unixS */
+export function clockTime(unixS, hasSeconds = false) {
+  const timeStyle = hasSeconds ? 'medium' : 'short';
+  return new Date(1_000 * unixS).toLocaleTimeString([], { timeStyle, hourCycle: 'h23' });
+}
+
+/**
+ * A time of today has no date.
+ * @param {number} unixS
+ */
 export function dateAndTime(unixS) {
-  return new Date(1_000 * unixS).toLocaleString([], { dateStyle: 'medium', timeStyle: 'medium' });
+  const date = new Date(1_000 * unixS);
+  const day = date.toLocaleDateString([], { month: 'short', day: 'numeric' });
+  const isToday = date.toDateString() === new Date().toDateString();
+  return isToday ? clockTime(unixS, true) : `${day}, ${clockTime(unixS)}`;
 }
 
 export function timeOfDay() {
-  return new Date().toLocaleTimeString();
+  return clockTime(Date.now() / 1_000, true);
 }
 
 /** @param {string} text */

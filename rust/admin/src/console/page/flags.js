@@ -1,13 +1,14 @@
 // The declared flags, each with a button to set it.
 
 import { actionButton } from './actions.js';
-import { byId, liveList, make, setText } from './dom.js';
+import { byId, make, setText } from './dom.js';
+import { liveTable } from './table.js';
 
 /** @typedef {import('./api.js').Flag} Flag */
 
-/** @returns {import('./dom.js').View<Flag>} */
-function flagItem() {
-  const name = make('code', '');
+/** @returns {import('./table.js').Cells<Flag>} */
+function flagCells() {
+  const name = make('span', 'name');
   const value = make('strong', '');
   const origin = make('span', 'quiet');
   const button = actionButton();
@@ -17,7 +18,7 @@ function flagItem() {
     setText(value, flag.value);
     setText(
       origin,
-      flag.set === null ? 'its default' : `set by hand; the default is ${flag.default}`,
+      flag.set === null ? 'Its default' : `Set manually; the default is ${flag.default}`,
     );
     button.set({
       verb: 'Set',
@@ -29,16 +30,23 @@ function flagItem() {
       value: flag.value === 'on' ? 'off' : 'on',
     });
   };
-  return {
-    element: make('li', '', name, value, origin, make('div', 'buttons', button.element)),
-    update,
-  };
+  return { cells: [name, value, origin, button.element], update };
 }
 
-const showFlagList = liveList(byId('flags'), (/** @type {Flag} */ flag) => flag.name, flagItem);
+const showFlagTable = liveTable(
+  'flags',
+  [
+    ['Flag', ''],
+    ['Value', 'label'],
+    ['Source', 'wide'],
+    ['Action', 'action'],
+  ],
+  (/** @type {Flag} */ flag) => flag.name,
+  flagCells,
+);
 
 /** @param {Flag[]} flags */
 export function showFlags(flags) {
   byId('flags-section').hidden = flags.length === 0;
-  showFlagList(flags);
+  showFlagTable(flags, '');
 }

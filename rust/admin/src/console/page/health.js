@@ -4,11 +4,19 @@ import { byId, counted, sentence, setText, textList, whole } from './dom.js';
 
 /** Something that was not counted stays a problem for this long. */
 const RECENT_MS = 60_000;
+/** A run that has not answered for this long, while others have, is forgotten. */
+const FORGET_MS = 120_000;
 
 const showFindings = textList(byId('findings'));
 const showNotes = textList(/** @type {HTMLElement} */ (byId('notes').lastElementChild));
 
 /** @typedef {Map<string, {total: number, roseAt: number}>} SeenEvents */
+
+/**
+ * By the run of the member that has answered, since a balancer can choose another each time.
+ * @type {Map<string, {events: SeenEvents, answeredAt: number}>}
+ */
+const seenByRun = new Map();
 
 /**
  * @param {string} level
@@ -27,14 +35,16 @@ export function showVerdict(level, text, findings = [], notes = []) {
 
 /**
  * The member sends totals, so the page learns by watching which of them still rise.
- * @param {Record<string, number>} events
- * @param {import('./members.js').Answerer} member
+ * @param {import('./api.js').State} state
  */
-function sortEvents(events, member) {
-  const earlier = member.events;
+function sortEvents({ events, run }) {
+  const earlier = seenByRun.get(run)?.events;
   /** @type {SeenEvents} A peer that misses one answer keeps its totals. */
   const seenEvents = new Map(earlier);
-  member.events = seenEvents;
+  seenByRun.set(run, { events: seenEvents, answeredAt: Date.now() });
+  for (const [other, { answeredAt }] of seenByRun) {
+    if (answeredAt + FORGET_MS < Date.now()) seenByRun.delete(other);
+  }
   const recent = [];
   const past = [];
   for (const [text, total] of Object.entries(events)) {
@@ -50,11 +60,10 @@ function sortEvents(events, member) {
 
 /**
  * @param {import('./api.js').State} state
- * @param {import('./members.js').Answerer} member
  * @param {number} ruleCount
  */
-export function showHealth(state, member, ruleCount) {
-  const { recent, past } = sortEvents(state.events, member);
+export function showHealth(state, ruleCount) {
+  const { recent, past } = sortEvents(state);
   const errors = [...state.findings.errors, ...recent];
   const [first, ...others] = [...errors, ...state.findings.warnings];
   const notes = [...past, ...state.findings.notes];

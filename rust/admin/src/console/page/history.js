@@ -1,8 +1,11 @@
 // The last day: what the rules have done to keys, the events, and what that record lacks.
 
 import { originOf } from './clients.js';
-import { byId, counted, dateAndTime, duration, make, milliseconds, setText } from './dom.js';
-import { whole } from './dom.js';
+import { byId, counted, dateAndTime, duration, listed, make, milliseconds } from './dom.js';
+import { sentence, setText, textList, whole } from './dom.js';
+import { keyName, looksMasked } from './keyname.js';
+import { openSearch } from './search.js';
+import { liveTable } from './table.js';
 
 /**
  * @typedef {{type: string, unix_s: number, message?: string, member?: string, rule?: string,
@@ -14,6 +17,8 @@ import { whole } from './dom.js';
  * @typedef {{member: string, reason: string, rule: string | null,
  *   whole_since_unix_s: number | null}} PastGap
  * @typedef {{members: number, keys: Spell[], events: PastEvent[], gaps: PastGap[]}} Past
+ * @typedef {{id: string, atS: number, when: string, key: string, of: string, what: string,
+ *   facts: string[]}} PastRow
  */
 
 /** @type {Record<string, string>} */
@@ -36,91 +41,119 @@ export function deedOf({ what, count, mean_ms }) {
 }
 
 /**
- * @param {number} atS
- * @param {string} when
- * @param {string} key
- * @param {string} of
- * @param {string} what
- * @param {string[]} facts
+ * @param {Spell} spell
+ * @returns {PastRow}
  */
-function pastItem(atS, when, key, of, what, facts) {
-  const element = make(
-    'li',
-    '',
-    make('div', '', make('code', '', key), ' ', make('span', 'quiet', of)),
-    make('div', 'quiet', when),
-    make('div', '', make('strong', '', what), make('div', 'quiet', facts.join(' · '))),
-  );
-  return { atS, element };
-}
-
-/** @param {Spell} spell */
-function spellItem(spell) {
+function rowOfSpell(spell) {
   const { first_unix_s, last_unix_s, ban, limit } = spell;
-  const until = last_unix_s > first_unix_s ? ` to ${dateAndTime(last_unix_s)}` : '';
   const facts = limit !== null && spell.what !== 'banned' ? [`limit ${whole(limit)}`] : [];
+  if (last_unix_s > first_unix_s) facts.unshift(`from ${dateAndTime(first_unix_s)}`);
   if (ban) {
-    const by = ban.type === 'banned' ? 'by its rule' : 'by hand';
-    const as = ban.client ? ` as ${ban.client}` : '';
-    facts.push(`banned ${by}${as}`, ...originOf({ since_unix_s: ban.unix_s, reason: ban.reason }));
+    const by = ban.type === 'banned' ? 'by its rule' : 'manually';
+    const as = ban.client ? ` as part of ${ban.client}` : '';
+    facts.push(`banned ${by}${as} at ${dateAndTime(ban.unix_s)}`, ...originOf({ reason: ban.reason }));
   } else if (spell.network) {
-    facts.push(`banned by hand as ${spell.network}`);
+    facts.push(`banned manually as part of ${spell.network}`);
   }
-  const when = dateAndTime(first_unix_s) + until;
-  const key = spell.key || '(all requests)';
-  return pastItem(last_unix_s, when, key, spell.rule, deedOf(spell), facts);
+  const when = dateAndTime(last_unix_s);
+  const id = JSON.stringify([spell.domain, spell.what, spell.network, first_unix_s]);
+  return { id, atS: last_unix_s, when, key: spell.key, of: spell.rule, what: deedOf(spell), facts };
 }
 
-/** @param {PastEvent} event */
-function eventItem(event) {
+/**
+ * @param {PastEvent} event
+ * @returns {PastRow}
+ */
+function rowOfEvent(event) {
   const { unix_s, seconds, reason } = event;
-  const of = event.rule ?? event.limiter ?? event.flag ?? event.lookup ?? '';
-  const facts = [`at ${event.member}`, ...(seconds ? [`for ${duration(seconds)}`] : [])];
-  const what = event.message ?? event.type;
-  const key = event.client ?? event.key ?? '';
-  return pastItem(unix_s, dateAndTime(unix_s), key, of, what, [...facts, ...originOf({ reason })]);
+  const term = seconds ? [`for ${duration(seconds)}`] : [];
+  return {
+    id: JSON.stringify(event),
+    atS: unix_s,
+    when: dateAndTime(unix_s),
+    key: event.client ?? event.key ?? '',
+    of: event.rule ?? event.limiter ?? event.flag ?? event.lookup ?? '',
+    what: event.message ?? event.type,
+    facts: [...term, `at ${event.member}`, ...originOf({ reason })],
+  };
 }
+
+/**
+ * @param {PastRow} row
+ * @returns {import('./table.js').Cells<PastRow>}
+ */
+function pastCells({ key, of }) {
+  const when = make('span', 'quiet');
+  const what = make('div', '');
+  const facts = make('div', 'quiet');
+  // The key has a column of its own, except on a phone.
+  /** @param {string} className */
+  const subject = (className) => {
+    const link = make('button', 'name', keyName(key, looksMasked(key)));
+    link.addEventListener('click', () => void openSearch(key));
+    return make('div', className, key && link, make('span', 'quiet', of));
+  };
+  /** @param {PastRow} row */
+  const update = (row) => {
+    setText(when, row.when);
+    setText(what, sentence(row.what).slice(0, -1));
+    setText(facts, row.facts.join(' · '));
+  };
+  const details = make('div', '', subject('line narrow'), what, facts);
+  return { cells: [when, subject('line'), details], update };
+}
+
+const showHistoryGaps = textList(byId('history-gaps'));
+const showPastTable = liveTable(
+  'history',
+  [
+    ['Time', 'when'],
+    ['Key and rule', 'subject wide'],
+    ['What happened', ''],
+  ],
+  (/** @type {PastRow} */ row) => JSON.stringify([row.key, row.of, row.id]),
+  pastCells,
+);
 
 /** @param {PastGap[]} gaps Those with one reason and rule. */
 function gapText(gaps) {
   const { reason, rule } = gaps[0];
-  const names = gaps.slice(0, 3).map((gap) => gap.member);
-  const members = names.join(', ') + (gaps.length > 3 ? ` and ${gaps.length - 3} more` : '');
+  const members = listed([...new Set(gaps.map((gap) => gap.member))]);
   const since = dateAndTime(Math.max(...gaps.map((gap) => gap.whole_since_unix_s ?? 0)));
+  const before = `Entries before ${since} can be missing, because`;
   /** @type {Record<string, string>} */
   const texts = {
-    no_answer: `There is no answer from ${members}.`,
-    earlier_release: `The earlier release at ${members} remembers nothing.`,
-    other_secret: `The counter secret differs at ${members}.`,
-    not_recorded: `Keys are not tracked at ${members}, so denials there are missing.`,
-    departed: `The record of ${members} has left with it: the rest is whole since ${since}.`,
-    started: `A start or restart of ${members} limits the record: it is whole since ${since}.`,
-    overflowed: `Too many keys were denied at ${members}: ${rule} is whole since ${since}.`,
-    events_overflowed: `There were too many events at ${members}: they are whole since ${since}.`,
-    reset: `A search misses the waits and long keys of ${rule} from before its reset.`,
-    hashed: 'Values are hashed, so a search finds only whole keys, and no events.',
+    no_answer: `The entries of ${members} are missing (no answer).`,
+    earlier_release: `The entries of ${members} are missing (earlier release).`,
+    other_secret: `The entries of ${members} are missing (different counter secret).`,
+    not_recorded: `The denials of ${members} are missing (keys are not tracked).`,
+    departed: `${before} ${members} left then.`,
+    started: `${before} ${members} started then.`,
+    overflowed: `${before} rule ${rule} denied too many keys at ${members}.`,
+    events_overflowed: `${before} ${members} had too many events.`,
+    reset: `Waits and long keys from before the reset of rule ${rule} cannot be found.`,
+    hashed: 'Values are hashed, so a search finds only complete keys, and no events.',
     unknown_rule: 'This member has no such rule or domain.',
-    cut_short:
-      `There is more at ${members} than is listed, so counts can be too low; search for one key.`,
+    cut_short: 'There are more entries than fit here, so counts can be too low. Search for one key.',
   };
-  return texts[reason] ?? `Something is missing from ${members} (${reason}).`;
+  return texts[reason] ?? `Some entries of ${members} are missing (${reason}).`;
 }
 
-/** @param {Past | undefined} past */
-export function showPast(past) {
-  byId('past').hidden = !past;
-  const items = [...(past?.keys.map(spellItem) ?? []), ...(past?.events.map(eventItem) ?? [])];
-  items.sort((a, b) => b.atS - a.atS);
-  byId('history').replaceChildren(...items.map((item) => item.element));
-  if (!past) return;
-  const found = items.length > 0 ? 'Latest first' : 'No denial, delay or event is known';
-  setText(byId('history-note'), `${found}, in a cluster of ${counted(past.members, 'member')}.`);
+/**
+ * @param {Past[]} answers They can overlap.
+ * @param {string} whenEmpty
+ */
+export function showPast(answers, whenEmpty) {
+  const rows = answers.flatMap((past) => [
+    ...past.keys.map(rowOfSpell),
+    ...past.events.map(rowOfEvent),
+  ]);
+  showPastTable(rows.sort((a, b) => b.atS - a.atS), whenEmpty);
   /** @type {Map<string, PastGap[]>} */
   const groups = new Map();
-  for (const gap of past.gaps) {
+  for (const gap of answers.flatMap((past) => past.gaps)) {
     const name = JSON.stringify([gap.reason, gap.rule]);
     groups.set(name, [...(groups.get(name) ?? []), gap]);
   }
-  const texts = [...groups.values()].map(gapText);
-  byId('history-gaps').replaceChildren(...texts.map((text) => make('li', '', text)));
+  showHistoryGaps([...groups.values()].map(gapText));
 }

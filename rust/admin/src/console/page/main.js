@@ -1,21 +1,20 @@
 // Refreshes the page while it is visible, and hides the figures whenever they are not current.
 
 import { changes } from './actions.js';
-import { asFailure, readState } from './api.js';
-import { byId, setText, timeOfDay, typed } from './dom.js';
-import { showFlags } from './flags.js';
+import { asFailure, readState, ruleId } from './api.js';
+import { byId, setText, timeOfDay } from './dom.js';
 import { showHealth, showVerdict } from './health.js';
-import { showKeys } from './keys.js';
-import { describeAnswerer, noteAnswer } from './members.js';
-import { ruleMenu, showRules } from './rules.js';
-import './search.js';
-import { refreshWhatIf, suggestRule } from './whatif.js';
+import { readDetails, selectionOf, showPage } from './pages.js';
+import { currentRoute, showRoute } from './route.js';
 
 const REFRESH_MS = 2_000;
+/** The details cost the peers another survey, so every other refresh keeps them. */
+const DETAILS_MS = 3_500;
 
-const whoMenu = typed('who-rule', HTMLSelectElement);
-const whoRule = ruleMenu(whoMenu, 'All rules');
-
+/** @type {{details: import('./pages.js').Details, until: number} | undefined} */
+let kept;
+/** The page that is shown, without its time range. */
+let shownPath = '';
 let timer = 0;
 /** Only the latest refresh may show its answer. */
 let latestRefresh = 0;
@@ -37,40 +36,57 @@ function showOutage({ status, message }) {
   byId('figures').hidden = true;
 }
 
-/** @param {Awaited<ReturnType<typeof readState>>} answer */
-function showState({ state, rules }) {
+/** Reads all that the page at this address shows. */
+async function readPage() {
+  const route = currentRoute();
+  let answer = await readState(selectionOf(route)).catch(asFailure);
+  // A reload can remove the rule of a page.
+  if (answer instanceof Error && answer.code === 'unknown_rule') answer = await readState({});
+  if (answer instanceof Error) throw answer;
+  const { state, rules } = answer;
+  const [domain = '', name = ''] = route.parts;
+  if (route.page === 'rule' && !rules.some(({ id }) => id === ruleId(domain, name))) {
+    route.page = 'missing';
+  }
+  if (kept && Date.now() < kept.until) return { route, state, rules, ...kept };
+  const details = await readDetails(route, state);
+  return { route, state, rules, details, until: Date.now() + DETAILS_MS };
+}
+
+/** @param {Awaited<ReturnType<typeof readPage>>} answer */
+function showAnswer({ route, state, rules, details, until }) {
+  kept = { details, until };
   answeredAt = timeOfDay();
-  const member = noteAnswer(state);
   const gossip = state.address ? ` · gossip ${state.address}` : '';
-  setText(byId('member'), `${state.version} at ${location.host}${gossip} · updated ${answeredAt}`);
-  setText(byId('rules-whose'), describeAnswerer(member));
-  showHealth(state, member, rules.length);
-  showRules(rules, member, state.uptime_ms);
-  whoRule();
-  showKeys(state);
-  showFlags(state.flags);
+  const member = `Gabion ${state.version} at ${location.host}${gossip}`;
+  setText(byId('member'), `${member} · updated ${answeredAt}`);
   byId('figures').hidden = rules.length === 0;
-  suggestRule(state.keys.busiest);
-  void refreshWhatIf();
+  showRoute(route);
+  showHealth(state, rules.length);
+  showPage(route, state, rules, details);
+  const path = JSON.stringify([route.page, route.page === 'keys' ? [] : route.parts]);
+  if (shownPath && path !== shownPath) {
+    // As after loading a document, the keyboard and a screen reader start at the top.
+    byId('title').focus();
+    scrollTo(0, 0);
+  }
+  shownPath = path;
 }
 
 async function refresh() {
   const own = ++latestRefresh;
   clearTimeout(timer);
-  const rule = whoRule();
-  const answer = await readState(rule).catch(asFailure);
+  const answer = await readPage().catch(asFailure);
   if (own !== latestRefresh) return;
-  if (!(answer instanceof Error)) {
-    showState(answer);
-  } else if (answer.code === 'unknown_rule' && rule) {
-    // A reload has removed the rule.
-    whoMenu.value = '';
-    return refresh();
-  } else {
-    showOutage(answer);
-  }
+  if (answer instanceof Error) showOutage(answer);
+  else showAnswer(answer);
   if (isPaused) showPause();
   else timer = setTimeout(refresh, REFRESH_MS);
+}
+
+function refreshAll() {
+  kept = undefined;
+  void refresh();
 }
 
 function stopRefreshing() {
@@ -96,6 +112,7 @@ document.addEventListener('visibilitychange', () => {
   stopRefreshing();
   showVerdict('', `Loading… The figures below are from ${answeredAt}.`);
 });
-whoMenu.addEventListener('change', () => void refresh());
-changes.addEventListener('change', () => void refresh());
+addEventListener('hashchange', refreshAll);
+changes.addEventListener('change', refreshAll);
+showRoute(currentRoute());
 void refresh();

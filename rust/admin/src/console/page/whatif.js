@@ -3,7 +3,6 @@
 import { asFailure, read } from './api.js';
 import { byId, counted, make, sentence, setText, short } from './dom.js';
 import { textList, timeOfDay, typed, whole } from './dom.js';
-import { ruleMenu } from './rules.js';
 
 /**
  * `shares` has pairs of a share of the limit, in thousandths, and its number of keys. `scanned` is
@@ -19,8 +18,6 @@ const BIN = 100;
 const SCAN_PAUSE = 250;
 
 const slider = typed('slider', HTMLInputElement);
-const whatIfMenu = typed('whatif-rule', HTMLSelectElement);
-const whatIfRule = ruleMenu(whatIfMenu);
 const showCaveats = textList(byId('caveats'));
 
 /** @type {Census | undefined} */
@@ -28,7 +25,6 @@ let census;
 /** The rule that it is of. */
 let censusOf = '';
 let nextScanAt = 0;
-let isChosen = false;
 
 /**
  * The keys with a share from `least` to just below `end`.
@@ -127,10 +123,12 @@ function caveatsOf(of) {
   return all;
 }
 
-/** Scans the chosen rule, unless that was done lately. */
-export async function refreshWhatIf() {
-  const rule = whatIfRule();
-  if (!rule || (rule.id === censusOf && Date.now() < nextScanAt)) return;
+/**
+ * Scans a rule, unless that was done lately.
+ * @param {import('./api.js').Rule} rule
+ */
+export async function refreshWhatIf(rule) {
+  if (rule.id === censusOf && Date.now() < nextScanAt) return;
   const isAnother = rule.id !== censusOf;
   const earlier = census;
   censusOf = rule.id;
@@ -162,22 +160,4 @@ export async function refreshWhatIf() {
   drawWhatIf();
 }
 
-/**
- * Starts with the rule that has the most of the busiest keys.
- * @param {import('./api.js').KeyRow[]} busiest
- */
-export function suggestRule(busiest) {
-  if (whatIfRule() === undefined || isChosen || busiest.length === 0) return;
-  const ids = busiest.map((row) => JSON.stringify([row.domain, row.rule]));
-  const count = (/** @type {string} */ id) => ids.filter((other) => other === id).length;
-  const options = [...whatIfMenu.options];
-  options.reduce((best, own) => (count(own.value) > count(best.value) ? own : best)).selected =
-    true;
-  isChosen = true;
-}
-
 slider.addEventListener('input', drawWhatIf);
-whatIfMenu.addEventListener('change', () => {
-  isChosen = true;
-  void refreshWhatIf();
-});

@@ -1,4 +1,4 @@
-// Members for the console's tests: nginx and gabiond with configurations of a test's own.
+// Members for the console's tests: nginx and Envoy with configurations of a test's own.
 
 import { spawn } from 'node:child_process';
 import { createSocket } from 'node:dgram';
@@ -6,7 +6,7 @@ import { once } from 'node:events';
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 
 /** A UDP port that the kernel has chosen. */
 export async function udpPort() {
@@ -66,11 +66,59 @@ export async function startNginx(t, http, limit, token) {
     if (child.kill()) await once(child, 'exit');
     rmSync(folder, { recursive: true });
   });
-  const get = async (headers) => {
-    const response = await fetch(`http://127.0.0.1:${port}/`, { headers });
-    await response.arrayBuffer();
-    return response.status;
-  };
+  const get = (headers) => statusOf(port, headers);
   const isUp = () => fetch(`http://127.0.0.1:${port}/admin/healthz`).then(Boolean, () => false);
-  return { get, isUp, address: `http://127.0.0.1:${port}/admin/ui/` };
+  const reload = () => child.kill('SIGHUP');
+  return { get, isUp, reload, address: `http://127.0.0.1:${port}/admin/ui/` };
+}
+
+/** Starts an Envoy whose module has this configuration, and that answers every request itself. */
+export async function startEnvoy(t, config) {
+  const { ENVOY_BINARY, GABION_MODULE } = process.env;
+  const [port, admin] = [await tcpPort(t), await tcpPort(t)];
+  const typed = (name, kind, fields) => ({
+    name,
+    typed_config: { '@type': `type.googleapis.com/envoy.extensions.filters.${kind}`, ...fields },
+  });
+  const module = typed('gabion', 'http.dynamic_modules.v3.DynamicModuleFilter', {
+    dynamic_module_config: { name: 'gabion_envoy' },
+    filter_name: 'gabion',
+    filter_config: {
+      '@type': 'type.googleapis.com/google.protobuf.StringValue',
+      value: `admin_bind: 127.0.0.1:${admin}\n${config}`,
+    },
+  });
+  const routes = [{ match: { prefix: '/' }, direct_response: { status: 200 } }];
+  const manager = typed('http', 'network.http_connection_manager.v3.HttpConnectionManager', {
+    stat_prefix: 'edge',
+    http_filters: [module, typed('router', 'http.router.v3.Router', {})],
+    route_config: { virtual_hosts: [{ name: 'all', domains: ['*'], routes }] },
+  });
+  const listener = {
+    address: { socket_address: { address: '127.0.0.1', port_value: port } },
+    filter_chains: [{ filters: [manager] }],
+  };
+  const bootstrap = JSON.stringify({ static_resources: { listeners: [listener] } });
+  const words = ['--concurrency', '2', '--disable-hot-restart', '--log-level', 'error'];
+  const env = { ...process.env, ENVOY_DYNAMIC_MODULES_SEARCH_PATH: dirname(GABION_MODULE) };
+  const options = { stdio: 'inherit', env };
+  const child = spawn(ENVOY_BINARY, ['--config-yaml', bootstrap, ...words], options);
+  t.after(async () => {
+    if (child.kill()) await once(child, 'exit');
+  });
+  // Any request to the listener could be counted, so only its port is tried.
+  const isUp = async () => {
+    const socket = connect(port, '127.0.0.1');
+    const isOpen = await once(socket, 'connect').then(Boolean, () => false);
+    socket.destroy();
+    return isOpen && fetch(`http://127.0.0.1:${admin}/readyz`).then(({ ok }) => ok, () => false);
+  };
+  const get = (headers) => statusOf(port, headers);
+  return { get, isUp, address: `http://127.0.0.1:${admin}/ui/` };
+}
+
+async function statusOf(port, headers) {
+  const response = await fetch(`http://127.0.0.1:${port}/`, { headers });
+  await response.arrayBuffer();
+  return response.status;
 }

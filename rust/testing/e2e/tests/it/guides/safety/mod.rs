@@ -24,7 +24,7 @@ const SECRET: &str = "5b4a39281706";
 const REQUESTS: usize = 110;
 const THREADS: usize = 4;
 
-const ADMIN_PAGES: [&str; 10] = [
+const ADMIN_PAGES: [&str; 11] = [
     "keys",
     "keys?scope=member",
     "denied",
@@ -35,6 +35,7 @@ const ADMIN_PAGES: [&str; 10] = [
     "metrics",
     "usage?lookup=plan",
     "ui/state",
+    "ui/traffic",
 ];
 
 /// Checks each configuration, and returns how many of them denied the credential.

@@ -1,0 +1,200 @@
+//! One member's part of the console's chart, and how it is made to fit a reply.
+//!
+//! The replies to a survey share a fixed room, so in a large cluster a member merges neighbouring
+//! steps. The asker spreads them out again, which blurs the chart but keeps its totals.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Not;
+
+use gabion_observe::history::History;
+use gabion_observe::timeline::{MEMBER, Range, Totals, add, id_of};
+use serde::{Deserialize, Serialize};
+
+use crate::peers::json_len;
+use crate::peers::recall::{text, time_s};
+use crate::service::Admin;
+
+/// The part of the chart that is asked for.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Span {
+    pub(crate) range: Range,
+    /// The start of the last step, so that pages which ask within one step share a survey.
+    pub(crate) end_s: u64,
+    /// A rule's id, or [`MEMBER`] for all requests.
+    pub(crate) id: u64,
+}
+
+/// The bans and the reloads in one step.
+pub(crate) type Marks = [u64; 2];
+
+/// What a member has counted in a [`Span`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Traffic {
+    pub(crate) program: String,
+    pub(crate) version: String,
+    pub(crate) started_s: u64,
+    /// Up to this time, it knows its totals but not their times.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) estimated_until_s: Option<u64>,
+    /// That of its span.
+    pub(crate) end_s: u64,
+    /// Each has the sum of `2^halvings` steps.
+    steps: Vec<Totals>,
+    halvings: u8,
+    /// By the index of their step.
+    pub(crate) marks: BTreeMap<usize, Marks>,
+    /// The sums of its rules by id, the busiest first.
+    pub(crate) rules: Vec<(u64, Totals)>,
+    /// Whether rules or marks are left out.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) is_cut: bool,
+    /// Whether the rule has found no free ring.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) lacks_room: bool,
+}
+
+fn marks(history: &History, span: &Span, private: &BTreeSet<String>) -> BTreeMap<usize, Marks> {
+    let mut all = BTreeMap::<usize, Marks>::new();
+    let start_s = span.range.start_s(span.end_s);
+    for event in history.journal.events(span.end_s) {
+        let rule = text(&event, "rule").or(text(&event, "limiter"));
+        let domain = text(&event, "domain").unwrap_or_default();
+        // The ban of a network has no rule, and holds under all.
+        let is_relevant = span.id == MEMBER
+            || rule.is_none_or(|rule| id_of(domain, rule) == span.id && !private.contains(rule));
+        let kind = match text(&event, "type") {
+            Some("banned" | "banned_by_hand") if is_relevant => 0,
+            Some("reloaded") => 1,
+            _ => continue,
+        };
+        if let Some(since_s) = time_s(&event).checked_sub(start_s)
+            && let Ok(step) = usize::try_from(since_s / span.range.step_s())
+        {
+            all.entry(step.min(span.range.steps() - 1)).or_default()[kind] += 1;
+        }
+    }
+    all
+}
+
+impl Traffic {
+    /// This member's part. `private` has the names of the rules that are left out.
+    pub(crate) fn of(admin: &impl Admin, span: &Span, private: &BTreeSet<String>) -> Self {
+        let program = admin.program().to_owned();
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        let Some(history) = admin.events().map(|events| events.history()) else {
+            return Self {
+                program,
+                version,
+                end_s: span.end_s,
+                ..Self::default()
+            };
+        };
+        let all = admin.rules().rules().iter();
+        let hidden = all.filter(|rule| private.contains(&rule.name));
+        let hidden = BTreeSet::from_iter(hidden.map(|rule| id_of(&rule.domain, &rule.name)));
+        let timeline = &history.timeline;
+        timeline.update();
+        let mut rules = timeline.sums(span.range, span.end_s);
+        rules.retain(|(id, sum)| *sum != Totals::default() && !hidden.contains(id));
+        rules.sort_by_key(|(_, [allowed, _, denied, _])| Reverse((*denied, *allowed)));
+        let mut steps = timeline.steps(span.id, span.range, span.end_s);
+        if hidden.contains(&span.id) {
+            steps.clear();
+        }
+        let estimated_until_s = timeline.estimated_until_s();
+        let has_estimates = estimated_until_s > span.range.start_s(span.end_s);
+        Self {
+            program,
+            version,
+            estimated_until_s: has_estimates.then_some(estimated_until_s),
+            started_s: history.started_ns() / 1_000_000_000,
+            end_s: span.end_s,
+            steps,
+            halvings: 0,
+            marks: marks(history, span, private),
+            rules,
+            is_cut: false,
+            lacks_room: timeline.lacks_room_for(span.id),
+        }
+    }
+
+    /// Halves its longest part until it has about `room` bytes.
+    pub(crate) fn shorten(&mut self, room: usize) {
+        while json_len(self) > room {
+            let of_steps = if self.steps.len() > 1 {
+                json_len(&self.steps)
+            } else {
+                0
+            };
+            let of_rules = json_len(&self.rules);
+            let of_marks = json_len(&self.marks);
+            if of_steps >= of_rules.max(of_marks) {
+                self.steps = self.steps.chunks(2).map(sum).collect();
+                self.halvings += 1;
+            } else if !self.rules.is_empty() && of_rules >= of_marks {
+                self.rules.truncate(self.rules.len() / 2);
+                self.is_cut = true;
+            } else if self.marks.pop_first().is_some() {
+                self.is_cut = true;
+            } else {
+                break;
+            }
+        }
+    }
+
+    /// Its totals over the whole span.
+    pub(crate) fn sum(&self) -> Totals {
+        sum(&self.steps)
+    }
+
+    /// Adds its steps to those of a chart, and spreads the merged ones evenly.
+    pub(crate) fn add_to(&self, chart: &mut [Totals]) {
+        let width = 1 << self.halvings.min(7);
+        for (steps, merged) in chart.chunks_mut(width).zip(&self.steps) {
+            let count = steps.len() as u64;
+            for (index, step) in (0..).zip(steps) {
+                let share = |total| total / count + u64::from(index < total % count);
+                add(step, merged.map(share));
+            }
+        }
+    }
+}
+
+fn sum(steps: &[Totals]) -> Totals {
+    let mut sum = Totals::default();
+    for step in steps {
+        add(&mut sum, *step);
+    }
+    sum
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_fits_any_room_and_keeps_its_totals() {
+        let steps = Vec::from_iter((0..96).map(|n| [1_000_003 * n, n % 5, 70_001, 0]));
+        for room in [200, 300, 1_000, 5_000, 30_000] {
+            let mut traffic = Traffic {
+                program: "gabiond".to_owned(),
+                version: "0.10.0".to_owned(),
+                started_s: 1_800_000_000,
+                end_s: 1_800_000_000,
+                steps: steps.clone(),
+                marks: (0..96).map(|step| (step, [12, 1])).collect(),
+                rules: (0..300).map(|n| (u64::MAX - n, [n, 0, n, 0])).collect(),
+                ..Traffic::default()
+            };
+            traffic.shorten(room);
+            assert!(json_len(&traffic) <= room, "{room}");
+            assert_eq!(traffic.is_cut, room < 30_000);
+            let mut chart = vec![Totals::default(); 96];
+            traffic.add_to(&mut chart);
+            assert_eq!(sum(&chart), sum(&steps));
+            assert!(room < 30_000 || chart == steps);
+        }
+    }
+}
