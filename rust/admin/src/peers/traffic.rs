@@ -1,7 +1,7 @@
 //! One member's part of the console's chart, and how it is made to fit a reply.
 //!
 //! The replies to a survey share a fixed room, so in a large cluster a member merges neighbouring
-//! steps. The asker spreads them out again, which blurs the chart but keeps its totals.
+//! steps. The asker spreads them out again, which blurs the chart but keeps its totals. spec: srv-9
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

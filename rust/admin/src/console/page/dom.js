@@ -110,6 +110,11 @@ export function counted(number, noun) {
   return `${whole(number)} ${noun}${Math.round(number) === 1 ? '' : 's'}`;
 }
 
+/** @param {number} count */
+export function times(count) {
+  return count === 1 ? 'once' : `${whole(count)} times`;
+}
+
 /** @param {number} seconds */
 export function duration(seconds) {
   if (seconds < 120) return `${seconds} s`;
@@ -143,8 +148,8 @@ export function percent(share) {
 
 /** @param {string[]} names */
 export function listed(names) {
-  const more = names.length > 3 ? ` and ${names.length - 3} more` : '';
-  return names.slice(0, 3).join(', ') + more;
+  const first = names.length > 4 ? [...names.slice(0, 3), `${names.length - 3} more`] : names;
+  return new Intl.ListFormat('en-GB').format(first);
 }
 
 /** @param {number} unixS */

@@ -1,8 +1,8 @@
 // The last day: what the rules have done to keys, the events, and what that record lacks.
 
 import { originOf } from './clients.js';
-import { byId, counted, dateAndTime, duration, listed, make, milliseconds } from './dom.js';
-import { sentence, setText, textList, whole } from './dom.js';
+import { byId, dateAndTime, duration, listed, make, milliseconds } from './dom.js';
+import { sentence, setText, textList, times, whole } from './dom.js';
 import { keyName, looksMasked } from './keyname.js';
 import { openSearch } from './search.js';
 import { liveTable } from './table.js';
@@ -37,7 +37,7 @@ const DEEDS = {
  */
 export function deedOf({ what, count, mean_ms }) {
   const each = mean_ms === null ? '' : `, ${milliseconds(mean_ms)} on average`;
-  return `${DEEDS[what] ?? what} ${counted(count, 'time')}${each}`;
+  return `${DEEDS[what] ?? what} ${times(count)}${each}`;
 }
 
 /**

@@ -4,9 +4,9 @@
 import { actionButton } from './actions.js';
 import { read } from './api.js';
 import { clientAction, factsOfClient, originOf, setHeld } from './clients.js';
-import { byId, counted, duration, liveList, make, sentence, setText } from './dom.js';
+import { byId, duration, liveList, make, sentence, setText, times } from './dom.js';
 import { deedOf, showPast } from './history.js';
-import { keyName, looksMasked } from './keyname.js';
+import { looksMasked, nameOfRow } from './keyname.js';
 import { actionsOf, setStanding, usageOf } from './keyrow.js';
 import { addressOf, showTitle } from './route.js';
 import { find } from './search.js';
@@ -30,8 +30,8 @@ function factsOfKey(row) {
   if (row.banned_s) facts.push(row.by_hand ? 'banned manually' : 'banned by its rule');
   if (row.over_limit > 0) {
     const denied = row.dry_run ? 'would have been denied' : 'denied';
-    const last = row.last_denied_s ? `${duration(row.last_denied_s)} ago` : 'just now';
-    facts.push(`${denied} ${counted(row.over_limit, 'time')}, most recently ${last}`);
+    const last = row.last_denied_s ? `, most recently ${duration(row.last_denied_s)} ago` : '';
+    facts.push(`${denied} ${times(row.over_limit)}${last}`);
   }
   if (row.slowed) facts.push(row.slowed);
   if (row.reset_s && row.used) facts.push(`resets in ${duration(row.reset_s)}`);
@@ -74,7 +74,7 @@ function usageItem() {
     if (row.domain !== null) rule.href = addressOf('rule', row.domain, row.rule);
     setText(rule, row.rule);
     setBadge(mode, row.dry_run ? 'dry run' : '', 'trial');
-    subject.replaceChildren(row.showsKey ? keyName(row.key, row.is_masked) : '');
+    subject.replaceChildren(row.showsKey ? nameOfRow(row) : '');
     const [amount, share, series] = usageOf(row);
     const how = row.is_charged_late ? ' counted after the response' : ' used';
     usage.set(series ? amount + how : amount, share, series);
@@ -149,7 +149,7 @@ export function showKey({ page, parts: [name = ''] }, report, problem) {
   } else if (own && isOneKey) {
     const plan = setBadge(make('span', ''), rows.find((row) => row.plan)?.plan ?? '');
     const note = own.is_masked ? `Logs show this key as ${own.key}` : '';
-    showTitle('Key', note, [keyName(own.key, own.is_masked), plan]);
+    showTitle('Key', note, [nameOfRow(own), plan]);
   } else {
     showTitle(own ? 'Matching keys' : 'Key', '');
   }

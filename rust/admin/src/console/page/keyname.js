@@ -29,17 +29,25 @@ export function looksMasked(text) {
  * A key's text with the name of its first entry dimmed. The short id of a masked key is the start
  * of the id that logs have.
  * @param {string} text
- * @param {boolean} isMasked
+ * @param {boolean} hasId
  */
-export function keyName(text, isMasked) {
-  const [, masked, id] = (isMasked && /^(.*)#([0-9a-f]{24})$/s.exec(text)) || [];
+export function keyName(text, hasId) {
+  const [, masked, id] = (hasId && /^(.*)#([0-9a-f]{24})$/s.exec(text)) || [];
   const shown = masked?.replaceAll('***', '•••') ?? text;
   const valueAt = shown.indexOf('=') + 1;
   const entry = make('span', 'entry', shown.slice(0, valueAt));
-  const element = make('span', 'key', entry, shown.slice(valueAt));
+  const element = make('span', 'key', entry, make('wbr', ''), shown.slice(valueAt));
   if (id) element.append(' ', make('code', '', shortId(id)));
   element.title = text;
   return element;
+}
+
+/**
+ * A listed key also ends in its id if its text is cut short, or is that of another key too.
+ * @param {import('./api.js').KeyRow} row
+ */
+export function nameOfRow({ key, id }) {
+  return keyName(key, key.endsWith(`#${id}`));
 }
 
 /**

@@ -1,12 +1,12 @@
 // The tables of the cluster's denied, busiest and banned keys. A table has each key once, with the
-// figures of the rule under which it ranks first.
+// figures of the rule that limits it most.
 
 import { actionButton } from './actions.js';
 import { clientTable, gapsOf, networksOf, originOf } from './clients.js';
 import { byId, counted, figure, make, setText, short, textList } from './dom.js';
-import { keyName, keyTexts, pageOfKey } from './keyname.js';
+import { keyTexts, nameOfRow, pageOfKey } from './keyname.js';
 import { actionsOf, setStanding, usageOf } from './keyrow.js';
-import { liveTable, meter, nameLink, setBadge } from './table.js';
+import { liveTable, meter, nameLink, setBadge, setDenials } from './table.js';
 
 /**
  * @typedef {import('./api.js').KeyRow} KeyRow
@@ -20,6 +20,19 @@ const NONE_DENIED = 'No key was denied in the last 10 minutes.';
 const NONE_BUSY = 'No recent requests. Keys appear here as soon as a rule counts them.';
 
 /**
+ * Whether a rule limits a key more than another rule does.
+ * @param {KeyRow} row
+ * @param {KeyRow} other
+ */
+function isTighter(row, other) {
+  if (row.dry_run !== other.dry_run) return other.dry_run;
+  if (row.over_limit !== other.over_limit) return row.over_limit > other.over_limit;
+  const [, share] = usageOf(row);
+  const [, otherShare] = usageOf(other);
+  return share > otherShare;
+}
+
+/**
  * @param {KeyRow[]} rows
  * @returns {Listing[]}
  */
@@ -29,6 +42,7 @@ function onceEach(rows) {
   for (const row of rows) {
     const listing = listings.get(row.tag) ?? { row, rules: new Set(), plan: null };
     listing.rules.add(row.dry_run ? `${row.rule} (dry run)` : row.rule);
+    if (isTighter(row, listing.row)) listing.row = row;
     listing.plan ??= row.plan;
     listings.set(row.tag, listing);
   }
@@ -71,17 +85,19 @@ function keyCells(figures) {
   const update = (listing) => {
     const { row } = listing;
     if (row.key !== shown?.key) {
-      link.replaceChildren(row.entry === null ? 'All requests' : keyName(row.key, row.is_masked));
+      link.replaceChildren(row.entry === null ? 'All requests' : nameOfRow(row));
     }
     shown = row;
     link.href = pageOfKey(row);
     setBadge(plan, listing.plan ?? '');
     setStanding(standing, row);
-    setText(rules, [...listing.rules].join(', '));
+    // The rule of the figures and of the action comes first.
+    const names = [...listing.rules].sort((a, b) => Number(b === row.rule) - Number(a === row.rule));
+    setText(rules, names.join(', '));
     setText(origin, row.reason ? originOf(row).join(' · ') : '');
     usage.set(...usageOf(row));
     setText(hits, hitsOf(row));
-    setText(denied, figure(row.over_limit));
+    setDenials(denied, figure(row.over_limit), row.dry_run && row.over_limit > 0);
     // A list offers only a ban, or the end of what holds. The key's page has the other actions.
     const [main] = actionsOf(row);
     button.set(main?.route === 'ban' || row.exempt_s ? main : undefined);
@@ -113,6 +129,7 @@ const showDenied = keyTable('denied', ['denied']);
 const showBusiest = keyTable('busiest', ['hits']);
 const showOfRule = keyTable('rule-keys', ['hits', 'denied']);
 const showKeyList = keyTable('keys', ['hits', 'denied']);
+const showBusyList = keyTable('busy-keys', ['denied', 'hits']);
 const showNetworks = clientTable('networks');
 const showClientList = clientTable('clients');
 const showCoverageGaps = textList(byId('coverage'));
@@ -171,7 +188,7 @@ export function showKeysPage(state, list) {
   if (list === 'busiest') {
     title = 'Busiest keys';
     note = 'Hits are estimated from samples, and halve every minute.';
-    showKeyList(onceEach(keys.busiest), NONE_BUSY);
+    showBusyList(onceEach(keys.busiest), NONE_BUSY);
   } else if (list === 'banned') {
     title = 'Banned and exempt';
     note = cutNote(keys.banned, keys.banned_total, 'key');
@@ -185,7 +202,8 @@ export function showKeysPage(state, list) {
   } else {
     showKeyList(onceEach(deniedRows(state)), NONE_DENIED);
   }
-  byId('key-list').hidden = list === 'networks';
+  byId('key-list').hidden = list === 'networks' || list === 'busiest';
+  byId('busy-list').hidden = list !== 'busiest';
   byId('client-list').hidden = list !== 'networks' && list !== 'banned';
   setText(byId('keys-title'), title);
   setText(byId('keys-note'), note);

@@ -78,6 +78,7 @@ async function refresh() {
   clearTimeout(timer);
   const answer = await readPage().catch(asFailure);
   if (own !== latestRefresh) return;
+  document.body.classList.remove('loading');
   if (answer instanceof Error) showOutage(answer);
   else showAnswer(answer);
   if (isPaused) showPause();
@@ -90,6 +91,7 @@ function refreshAll() {
 }
 
 function stopRefreshing() {
+  document.body.classList.remove('loading');
   latestRefresh += 1;
   clearTimeout(timer);
 }
@@ -112,7 +114,10 @@ document.addEventListener('visibilitychange', () => {
   stopRefreshing();
   showVerdict('', `Loading… The figures below are from ${answeredAt}.`);
 });
-addEventListener('hashchange', refreshAll);
+addEventListener('hashchange', () => {
+  document.body.classList.add('loading');
+  refreshAll();
+});
 changes.addEventListener('change', refreshAll);
 showRoute(currentRoute());
 void refresh();

@@ -1,7 +1,7 @@
 // The page of the members: what each one is, and its part of the requests.
 
 import { requestsOf } from './chart.js';
-import { duration, figure, make, percent, sentence, setText } from './dom.js';
+import { duration, figure, make, percent, setText } from './dom.js';
 import { liveTable, meter, setBadge } from './table.js';
 import { MISSING_REASONS, sumOfSteps } from './traffic.js';
 
@@ -24,12 +24,10 @@ function memberCells() {
     setText(name, row.name);
     setBadge(own, row.address === null && row.name !== 'This member' ? 'this member' : '');
     setText(program, missing ? '' : `${row.program} · Gabion ${row.version}`);
-    if (missing) {
-      const reason = sentence(MISSING_REASONS[missing]).slice(0, -1);
-      setBadge(status, reason, missing === 'earlier_release' ? 'warning' : 'error');
-    } else {
-      setBadge(status, row.hasProblem ? 'Has a problem' : 'Up', row.hasProblem ? 'warning' : 'good');
-    }
+    const level = missing === 'earlier_release' ? 'warning' : 'error';
+    if (missing) setBadge(status, MISSING_REASONS[missing], level);
+    else if (row.hasProblem) setBadge(status, 'reports a problem', 'warning');
+    else setBadge(status, 'up', 'good');
     setText(uptime, missing ? '–' : duration(row.uptimeS));
     setText(roundTrip, row.roundTripNs > 0 ? `${(row.roundTripNs / 1e6).toFixed(1)} ms` : '–');
     setText(requests, totals ? figure(requestsOf(totals)) : '–');

@@ -6,7 +6,7 @@ import { requestsOf, seriesOf } from './chart.js';
 import { byId, counted, figure, make, milliseconds, percent, setText, textList } from './dom.js';
 import { typed, whole } from './dom.js';
 import { addressOf, showTitle } from './route.js';
-import { liveTable, meter, nameLink, setBadge } from './table.js';
+import { liveTable, meter, nameLink, setBadge, setDenials } from './table.js';
 
 /**
  * @typedef {import('./api.js').Rule} Rule
@@ -59,8 +59,7 @@ function ruleCells() {
     setText(rate, rule.rate);
     setText(requests, totals ? figure(all) : '–');
     setText(delayed, totals ? figure(held) : '–');
-    setText(denied, totals ? figure(count) : '–');
-    denied.title = isTrial ? 'These would have been denied.' : '';
+    setDenials(denied, totals ? figure(count) : '–', isTrial);
     const part = Math.min(1, count / (all || 1));
     share.set(all > 0 ? percent(part) : '–', part, isTrial ? 'would' : 'denied');
   };

@@ -74,6 +74,18 @@ export function setBadge(element, text, level = '') {
   return element;
 }
 
+/**
+ * Shows a number of denials. Those of a dry run have its colour, since they have not happened.
+ * @param {HTMLElement} element
+ * @param {string} text
+ * @param {boolean} isDryRun
+ */
+export function setDenials(element, text, isDryRun) {
+  element.className = isDryRun ? 'trial' : '';
+  element.title = isDryRun ? 'These would have been denied.' : '';
+  setText(element, text);
+}
+
 /** A link that is the name of its row. */
 export function nameLink() {
   return /** @type {HTMLAnchorElement} */ (make('a', 'name'));

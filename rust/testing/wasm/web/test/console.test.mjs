@@ -1,6 +1,6 @@
 // The console in a real browser, against the demo's mixed cluster and against single members. Run
-// by `tools/suite browser`, which names the programs in GABIOND and GABION_MODULE. With
-// SCREENSHOTS, it also saves pictures in that folder.
+// by `tools/suite browser`, which names the programs in GABIOND, GABION_MODULE and ENVOY_BINARY.
+// With SCREENSHOTS, it also saves pictures in that folder.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -13,7 +13,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { gossip, startNginx, udpPort } from './console-cluster.mjs';
+import { gossip, startEnvoy, startNginx, udpPort } from './console-cluster.mjs';
 import { launch } from './lib.mjs';
 
 const AXE = readFileSync(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
@@ -37,7 +37,7 @@ let demo;
 async function until(what, condition) {
   const end = Date.now() + DEADLINE_MS;
   while (!(await condition())) {
-    assert.ok(Date.now() < end, `timed out waiting for ${what}`);
+    assert.ok(Date.now() < end, `timed out waiting for ${what.call ? what() : what}`);
     await sleep(50);
   }
 }
@@ -92,7 +92,7 @@ async function serve(handler) {
 
 /** Errors, and requests to other origins, are kept in `page.problems`. */
 async function open(t, address, options = {}) {
-  const page = await browser.newPage({ viewport: { width: 1180, height: 900 }, ...options });
+  const page = await browser.newPage({ viewport: { width: 1440, height: 900 }, ...options });
   t.after(() => page.close());
   page.setDefaultTimeout(DEADLINE_MS);
   page.problems = [];
@@ -111,6 +111,28 @@ function shown(page, selector, hasText) {
 
 function buttonOf(page, list, name) {
   return page.locator(list).getByRole('button', { name });
+}
+
+/** Goes to a page as a click on a link would. */
+function visit(page, path) {
+  return page.evaluate((hash) => (location.hash = hash), `#/${path}`);
+}
+
+async function search(page, text) {
+  await page.fill('#search-key', text);
+  await page.press('#search-key', 'Enter');
+}
+
+/** Waits until the totals above the chart are these: all, allowed, delayed and denied. */
+async function showsTotals(page, totals) {
+  let last;
+  await until(
+    () => `the totals ${totals}, but they are ${last}`,
+    async () => {
+      last = await page.locator('#totals strong:visible').allInnerTexts();
+      return String(last) === String(totals);
+    },
+  );
 }
 
 async function picture(page, name, options = { fullPage: true }) {
@@ -145,36 +167,69 @@ after(async () => {
 
 test('every kind of member lists a client that only nginx serves', async (t) => {
   for (const address of demo.consoles) {
-    const page = await open(t, address);
+    const page = await open(t, `${address}#/keys/busiest`);
+    await shown(page, '#busy-keys tr', `client=${SCRAPER}`);
+    await shown(page, '#subtitle', 'Across 4 members');
+    await page.getByRole('link', { name: 'Banned and exempt' }).click();
+    await shown(page, '#keys tr', /account=.*banned for/);
+    await page.getByRole('link', { name: 'Overview' }).click();
     await shown(page, '#verdict', /^Yes: .* 4 members share their counts/);
-    await shown(page, '#busiest li', `client=${SCRAPER}`);
-    await shown(page, '#coverage', 'From all 4 members');
-    await shown(page, '#banned li', /account=.*banned by its rule/);
     assert.deepEqual(page.problems, []);
     await page.close();
   }
 });
 
+test('the first screen says whether it works, how much is denied, and who is', async (t) => {
+  const page = await open(t, demo.consoles[0]);
+  await shown(page, '#verdict', /^Yes: /);
+  await shown(page, '#denied tr', 'account=');
+  await page.locator('#chart .series.denied').first().waitFor();
+  await page.locator('#chart .mark.ban').first().waitFor();
+  for (const part of ['#health', '#totals', '#chart']) {
+    const { y, height } = await page.locator(part).boundingBox();
+    assert.ok(y + height <= 900, `${part} ends at ${y + height}`);
+  }
+  // The list grows to five rows.
+  const row = await page.locator('#denied tbody tr').first().boundingBox();
+  assert.ok(row.y + 5 * row.height <= 900, JSON.stringify(row));
+  assert.ok((await page.locator('#chart').boundingBox()).width > 1_200);
+  // The picture of the README, once the chart is full.
+  if (process.env.SCREENSHOTS) await sleep(300_000);
+  await picture(page, 'console', {});
+});
+
 for (const [colorScheme, width] of [
-  ['light', 1180],
+  ['light', 1440],
   ['dark', 360],
 ]) {
-  test(`the page is accessible and fits, ${colorScheme} at ${width} px`, async (t) => {
+  test(`every page is accessible and fits, ${colorScheme} at ${width} px`, async (t) => {
     const page = await open(t, demo.consoles[2], { colorScheme, viewport: { width, height: 900 } });
-    await page.selectOption('#whatif-rule', 'search');
-    await shown(page, '#rules li', /search.*[1-9]\S* would be denied/);
-    await shown(page, '#reach', "Today's limit of 30");
+    for (const [path, selector, text] of [
+      ['', '#top-rules tr', 'shop'],
+      ['rules', '#flags tr', 'search_trial'],
+      ['rule/edge/search', '#reach', "Today's limit of 30"],
+      ['keys', '#keys tr', 'searcher='],
+      ['keys/networks', '#keys-title', 'Busiest networks'],
+      [`client/${SCRAPER}`, '#found li', /shop.* of 1,000 used/],
+      ['key/0', '#search-result', 'No rule of this member has counted this key'],
+      ['activity', '#history tr', 'account='],
+      ['members', '#members tr', 'Envoy'],
+      ['other', '#title', 'Not found'],
+      ['keys/busiest', '#busy-keys tr', SCRAPER],
+    ]) {
+      await visit(page, path);
+      await shown(page, selector, text);
+      await assertAccessible(page);
+      await picture(page, `${path.replaceAll('/', '-') || 'overview'}-${colorScheme}`);
+    }
+    assert.deepEqual(page.problems, []);
+    await shown(page, '#busy-keys tr', 'search (dry run)');
     assert.equal(await page.getByRole('button', { name: /^Ban .* under search/ }).count(), 0);
-    await page.fill('#slider', '15');
-    await assertAccessible(page);
-    if (process.env.SCREENSHOTS) await sleep(30_000);
-    await picture(page, colorScheme);
-    await picture(page, `${colorScheme}-top`, {});
-    await buttonOf(page, '#busiest', `Ban client=${SCRAPER}`).click();
+    await buttonOf(page, '#busy-keys', `Ban client=${SCRAPER}`).click();
     await page.click('#proceed');
     await shown(page, '#confirm-error', 'needs a token; set gabion_admin_token_file');
     await assertAccessible(page);
-    await picture(page, `${colorScheme}-dialog`, {});
+    await picture(page, `dialog-${colorScheme}`, {});
   });
 }
 
@@ -188,7 +243,7 @@ test('two clicks at gabiond ban that client, and nginx refuses it', async (t) =>
   await buttonOf(page, '#busiest', `Ban client=${SCRAPER}`).click();
   await page.click('#proceed');
   await shown(page, '#done', 'The key is banned for 1h');
-  await shown(page, '#busiest li', /203\.0\.113\.66.*banned by hand.*denied \d+ time/);
+  await shown(page, '#denied tr', /203\.0\.113\.66.*banned for/);
   assert.equal(await status(), 429);
   assert.deepEqual(page.problems, []);
 });
@@ -197,8 +252,10 @@ test('a key stays text, and its commands work by keyboard, with the right token'
   const member = await startMember(`admin_token_file: token\n${RULES}`);
   await member.hit(MARKUP, 11);
   const page = await open(t, member.address);
+  await page.locator('#denied a', { hasText: MARKUP }).press('Enter');
+  await shown(page, '#title', `user=${MARKUP}`);
   const start = async (verb) => {
-    await buttonOf(page, '#busiest', `${verb} user=${MARKUP}`).focus();
+    await buttonOf(page, '#found', `${verb} user=${MARKUP}`).focus();
     // Focus outlasts a refresh.
     await page.waitForResponse(/ui\/state/);
     await page.keyboard.press('Enter');
@@ -214,8 +271,8 @@ test('a key stays text, and its commands work by keyboard, with the right token'
   await shown(page, '#confirm-error', 'Nothing was changed: the token is missing or wrong');
   assert.equal(await member.hit(MARKUP), 429);
   await page.keyboard.type(`${TOKEN}\n`);
-  await shown(page, '#banned li', 'exempt for 60 min');
-  await shown(page, '#banned li', `reason: ${MARKUP}`);
+  await shown(page, '#found li', 'exempt for 60 min');
+  await shown(page, '#found li', `reason: ${MARKUP}`);
   assert.equal(await member.hit(MARKUP), 200);
   for (const [verb, done, status] of [
     ['End exemption', 'exemption was lifted', 429],
@@ -226,15 +283,16 @@ test('a key stays text, and its commands work by keyboard, with the right token'
     await shown(page, '#done', done);
     assert.equal(await member.hit(MARKUP), status);
   }
-  await page.fill('#search-key', MARKUP);
-  await page.keyboard.press('Enter');
+  await visit(page, 'activity');
+  await shown(page, '#title', 'Activity');
+  await shown(page, '#history tr', `reason: ${MARKUP}`);
+  await search(page, MARKUP);
   await shown(page, '#found li', /1 of 10 used.*within its limit/);
-  await shown(page, '#history li', /user=<\/code>.*denied \d times.*limit 10/);
-  await shown(page, '#history li', `reason: ${MARKUP}`);
-  await shown(page, '#history-gaps li', 'A start or restart of this member');
+  await shown(page, '#history tr', /user=<\/code>.*Denied \d times.*limit 10/);
+  await shown(page, '#history-gaps li', 'because this member started then');
   await assertAccessible(page);
   assert.equal(await page.locator('body script, img').count(), 0);
-  assert.equal(await page.title(), 'Gabion');
+  assert.equal(await page.title(), 'Key · Gabion');
   assert.deepEqual(
     page.problems.filter((line) => !line.includes('403')),
     [],
@@ -245,7 +303,7 @@ test('the slider counts the keys that another limit would reach', async (t) => {
   const member = await startMember(RULES);
   const usage = [1, 1, 1, 2, 3, 3, 7, 9, 10];
   for (const [at, hits] of usage.entries()) await member.hit(`user ${at}`, hits);
-  const page = await open(t, member.address);
+  const page = await open(t, `${member.address}#/rule/d/user`);
   await shown(page, '#reach', "Today's limit of 10 reaches 1 of 9 keys");
   for (let limit = 9; limit > 0; limit--) {
     await page.press('#slider', 'ArrowLeft');
@@ -266,10 +324,11 @@ test('it works below the prefix of a proxy, and sets a flag', async (t) => {
   });
   assert.equal(await member.hit('ann', 11), 429);
   const page = await open(t, `${proxy}/ops/limits/ui`);
+  await page.locator('#tabs').getByRole('link', { name: 'Rules' }).click();
   await buttonOf(page, '#flags', 'Set trial').click();
   await page.fill('#token', TOKEN);
   await page.click('#proceed');
-  await shown(page, '#flags li', /off.*set by hand/);
+  await shown(page, '#flags tr', /off.*Set manually/);
   assert.equal(await member.hit('ann'), 200);
   assert.deepEqual(page.problems, []);
 });
@@ -289,22 +348,25 @@ test('behind a password, it bans a masked key and shows it with the token', asyn
   assert.equal(await member.hit(secret), 200);
   const httpCredentials = { username: 'oncall', password: 'password' };
   const page = await open(t, `${proxy}/ui/`, { httpCredentials });
-  await shown(page, '#busiest li', 'user=***#');
+  await shown(page, '#busiest tr', /user=••• [0-9a-f]{8}/);
   await assertAccessible(page);
   await buttonOf(page, '#busiest', 'Ban').click();
   await page.fill('#token', TOKEN);
   await page.click('#proceed');
-  await shown(page, '#banned li', secret);
+  await shown(page, '#busiest tr', secret);
   assert.equal(await member.hit(secret), 429);
 
   await page.reload();
-  await shown(page, '#banned li', 'user=***#');
+  await shown(page, '#denied tr', 'user=•••');
+  await page.click('#unmask');
+  await assertAccessible(page);
   await page.fill('#reveal-token', 'wrong');
   await buttonOf(page, '#reveal', 'Show keys').click();
   await shown(page, '#reveal-reason', 'That token is wrong');
   await page.fill('#reveal-token', TOKEN);
   await buttonOf(page, '#reveal', 'Show keys').click();
-  await shown(page, '#banned li', secret);
+  await shown(page, '#denied tr', secret);
+  assert.ok(await page.isHidden('#reveal'));
   assert.deepEqual(page.problems, []);
 });
 
@@ -325,11 +387,8 @@ test('no URL has a credential, and an earlier release gets only other keys', asy
   await member.hit(secret, 3, 'org');
   await member.hit('ann', 2);
   const page = await open(t, `${proxy}/ui/`);
-  const search = async (key) => {
-    await page.fill('#search-key', key);
-    await page.press('#search-key', 'Enter');
-  };
-  await search(secret);
+  page.on('framenavigated', (frame) => urls.push(frame.url()));
+  await search(page, secret);
   await shown(page, '#found li', '3 of 9');
   await buttonOf(page, '#found', 'Exempt').click();
   await shown(page, '#confirm-effect', 'over its quota');
@@ -338,15 +397,62 @@ test('no URL has a credential, and an earlier release gets only other keys', asy
   await shown(page, '#done', 'over its quota');
 
   isEarlier = true;
-  await search('ann');
+  await search(page, 'ann');
   await shown(page, '#found li', '2 of 10');
   await buttonOf(page, '#found', 'Exempt').click();
   assert.equal(await page.textContent('#confirm-effect'), 'Rule user will not deny it.');
   await page.click('#proceed');
   await shown(page, '#found li', 'exempt for');
-  await search(secret);
+  await search(page, secret);
   await shown(page, '#search-result', 'a credential would be logged');
   assert.ok(!urls.join().includes(secret), urls.join());
+});
+
+test('pages have addresses that survive a reload, and the back button works', async (t) => {
+  const secret = 'example_live_9f8e7d6c5b4a39281706';
+  const plans = join(folder, 'plans.csv');
+  writeFileSync(plans, `${secret},pro\n`);
+  const member = await startMember(`observe: {sample: 1}
+attributes: {plan: {lookup: {from: api_key, file: ${plans}}}}
+limits:
+- {name: calls/v1, domain: d, match: request, rate: 2r/y, descriptors: [{key: api_key}],
+   tiers: {by: plan, rates: {pro: 5r/y}}}
+- {name: peaks, domain: d, match: request, rate: 1r/d, burst: 5, descriptors: [{key: api_key}]}
+`);
+  await member.hit(secret, 8, 'api_key');
+  const page = await open(t, member.address);
+  // Both rules have denied the key.
+  await shown(page, '#denied tr', /^api_key=••• [0-9a-f]{8}pro(?=.*calls)(?=.*peaks)/);
+  assert.equal(await page.locator('#denied tbody tr').count(), 1);
+  assert.equal(await page.locator('#denied button:visible').count(), 1);
+  assert.equal(await page.locator('#busiest tbody tr').count(), 0);
+  await page.click('#denied a');
+  await page.waitForURL(/#\/key\/[0-9a-f]{24}$/);
+  await page.reload();
+  for (const rule of ['calls/v1', 'peaks']) {
+    await shown(page, '#found li', new RegExp(`${rule}.*5 of 5 used.*at its limit`));
+    await shown(page, '#history tr', new RegExp(`${rule}.*Denied 3 times`));
+  }
+  assert.ok(!(await page.content()).includes(secret));
+  await page.locator('#found').getByRole('link', { name: 'calls/v1' }).click();
+  await page.locator('#ranges').getByRole('link', { name: '1 hour' }).click();
+  assert.equal(new URL(page.url()).hash, '#/rule/d/calls%2Fv1?range=1h');
+  await page.reload();
+  await shown(page, '#chart-unit', 'Requests per minute');
+  await showsTotals(page, [8, 5, 0, 3]);
+  await page.goBack();
+  await shown(page, '#chart-unit', 'Requests per 5 seconds');
+  await page.goBack();
+  await shown(page, '#title', 'api_key=•••');
+  await page.goBack();
+  await shown(page, '#title', 'Overview');
+  await visit(page, 'rule/d/calls%2Fv1');
+  await buttonOf(page, '#reset-all', 'Reset all keys').click();
+  await page.click('#proceed');
+  await shown(page, '#done', 'reset');
+  assert.deepEqual(page.problems, []);
+  await visit(page, 'rule/d/removed');
+  await shown(page, '#title', 'Not found');
 });
 
 test('another site can neither frame it nor write', async (t) => {
@@ -406,6 +512,84 @@ async function startMixed(t) {
   return { nginx, members, doors };
 }
 
+test('the chart has the known traffic of nginx, Envoy and gabiond', async (t) => {
+  const ports = [await udpPort(), await udpPort(), await udpPort()];
+  const rules = `limits:
+- {name: user, domain: d, rate: 1r/d, burst: 10, descriptors: [{key: user}]}
+- {name: other, domain: d, rate: 1r/d, burst: 10, descriptors: [{key: other}]}\n`;
+  const gabiond = await startMember(gossip(ports[0], ports) + rules);
+  const bind = 'bind: {user: {header: x-user}, other: off}\n';
+  const envoy = await startEnvoy(t, gossip(ports[1], ports) + bind + rules);
+  const nginx = await startNginx(
+    t,
+    `gabion_limit_zone zone=z:8m; gabion_gossip_cluster test;
+    gabion_gossip_bind 127.0.0.1:${ports[2]};
+    gabion_peers 127.0.0.1:${ports[0]} 127.0.0.1:${ports[1]};
+    gabion_limit_rule user user:$http_x_user rate=1r/d burst=10 domain=d;`,
+    'gabion_limit user',
+    TOKEN,
+  );
+  await until('nginx', nginx.isUp);
+  await until('Envoy', envoy.isUp);
+  // Each member has a user of its own, so no verdict depends on gossip.
+  for (let n = 0; n < 17; n++) await nginx.get({ 'x-user': 'ann' });
+  nginx.reload();
+  for (let n = 0; n < 40; n++) await envoy.get({ 'x-user': 'bob' });
+  await gabiond.hit('cy', 110);
+  await gabiond.hit('dee', 4, 'other');
+
+  for (const { address } of [nginx, envoy, gabiond]) {
+    const page = await open(t, `${address}#/?range=1d`);
+    await showsTotals(page, [171, 34, 0, 137]);
+    await shown(page, '#top-rules tr', /^user167137/);
+    await visit(page, 'rule/d/user?range=1h');
+    await showsTotals(page, [167, 30, 0, 137]);
+    await visit(page, 'members?range=1h');
+    for (const row of [/nginx.*177$/, /Envoy.*4030$/, /gabiond.*114100$/]) {
+      await shown(page, '#members tr', row);
+    }
+    assert.deepEqual(page.problems, []);
+    await page.close();
+  }
+
+  // The values of the bars add up too. The page is paused, so that they stay where they are.
+  const page = await open(t, `${gabiond.address}#/?range=1h`);
+  await page.locator('#chart .mark.reload').first().waitFor();
+  await showsTotals(page, [171, 34, 0, 137]);
+  await page.click('#pause');
+  const sums = [0, 0, 0];
+  await page.press('#chart', 'Home');
+  for (let step = 0; step < 60; step++) {
+    const values = await page.locator('#tooltip strong').allInnerTexts();
+    for (const [series, value] of values.entries()) sums[series] += Number(value);
+    await page.keyboard.press('ArrowRight');
+  }
+  assert.deepEqual(sums, [34, 0, 137]);
+  await page.hover('#chart', { position: { x: 100, y: 100 } });
+  await shown(page, '#tooltip', /^\d\d:\d\d to \d\d:\d\dAllowed 0Delayed 0Denied 0$/);
+
+  const other = await open(t, `${nginx.address}#/?range=1h`);
+  await showsTotals(other, [171, 34, 0, 137]);
+  gabiond.child.kill('SIGSTOP');
+  t.after(() => gabiond.child.kill('SIGCONT'));
+  await shown(other, '#traffic-gaps li', new RegExp(`127.0.0.1:${ports[0]}.* missing`));
+  await showsTotals(other, [57, 20, 0, 37]);
+});
+
+test('a member of an earlier release is shown as a missing part', async (t) => {
+  const page = await open(t, (await startMember(RULES)).address);
+  await shown(page, '#chart-empty', 'No requests in this period');
+  await page.getByText('No key was denied in the last 10 minutes').waitFor();
+  await page.route(/ui\/traffic/, async (route) => {
+    const json = await (await route.fetch()).json();
+    json.members.push({ address: '192.0.2.1:7946', missing: 'earlier_release' });
+    await route.fulfill({ json });
+  });
+  await shown(page, '#traffic-gaps li', '192.0.2.1:7946 are missing (earlier release)');
+  await visit(page, 'members');
+  await shown(page, '#members tr', /192\.0\.2\.1:7946earlier release/);
+});
+
 for (const [network, clientOf, isAtNginx] of [
   ['203.0.113.0/24', (n) => `203.0.113.${1 + (n % 254)}`, false],
   ['2001:db8:7::/48', (n) => `2001:db8:7:${n.toString(16)}::1`, true],
@@ -419,21 +603,21 @@ for (const [network, clientOf, isAtNginx] of [
     }
     const page = await open(t, isAtNginx ? nginx.address : members[0].address);
     await shown(page, '#verdict', /^Yes: .* 3 members share/);
-    await shown(page, '#networks li:first-child', network);
+    await shown(page, '#networks tbody tr:first-child', network);
     await assertAccessible(page);
     await picture(page, 'networks');
     await buttonOf(page, '#networks', `Ban ${network}`).click();
     await page.fill('#reason', MARKUP);
     if (isAtNginx) await page.fill('#token', TOKEN);
     await page.click('#proceed');
-    await shown(page, '#banned li', new RegExp(`${network}.*banned by hand.*since`));
-    await shown(page, '#banned li', `reason: ${MARKUP}`);
+    await shown(page, '#networks tr', new RegExp(`${network}.*banned for.*since`));
+    await visit(page, 'keys/banned');
+    await shown(page, '#clients tr', `reason: ${MARKUP}`);
     await until('the ban', async () => !(await statuses(clientOf(5_000))).includes(200));
     assert.deepEqual(await statuses('10.0.1.1'), [200, 200, 200]);
-    await page.fill('#search-key', clientOf(5_000));
-    await page.keyboard.press('Enter');
-    await shown(page, '#found li:first-child', `banned by hand as ${network}`);
-    await shown(page, '#history li', /denied while banned.*reason: <\/code>/);
+    await search(page, clientOf(5_000));
+    await shown(page, '#found li:first-child', new RegExp(`banned for.*as part of ${network}`));
+    await shown(page, '#history tr', /Denied while banned.*reason: <\/code>/);
     await picture(page, 'history');
     await buttonOf(page, '#found', `Unban ${network}`).click();
     await page.click('#proceed');
@@ -447,14 +631,13 @@ test('a wide ban takes a third click, and a double click is not that', async (t)
   const { members } = await startMixed(t);
   const hit = () => members[0].hit('10.9.9.9', 1, 'remote_address');
   const page = await open(t, members[0].address);
-  await page.fill('#search-key', '10.0.0.0/8');
-  await page.keyboard.press('Enter');
+  await search(page, '10.0.0.0/8');
   await buttonOf(page, '#found', 'Ban 10.0.0.0/8').click();
   await page.dblclick('#proceed', { delay: 100 });
   await shown(page, '#confirm-error', 'Nothing was changed yet');
   assert.equal(await hit(), 200);
   await buttonOf(page, '#confirm', 'Ban anyway').click();
-  await shown(page, '#banned li', '10.0.0.0/8');
+  await shown(page, '#found li', 'banned for');
   assert.equal(await hit(), 429);
 });
 
@@ -501,31 +684,34 @@ test('a header that stops arriving is missed, and delays are shown', async (t) =
   const page = await open(t, nginx.address);
   await until('the delays', async () => {
     await Promise.all(Array.from({ length: 10 }, () => nginx.get({ 'x-user': 'ann' })));
-    return /[1-9]\S*\/s delayed, .* on average/.test(await page.innerText('#rules'));
+    return (await page.locator('#chart .series.delayed').count()) > 0;
   });
   await shown(page, '#verdict', /^Yes: /);
-  await page.fill('#search-key', 'ann');
-  await page.keyboard.press('Enter');
+  await page.click('#top-rules a');
+  await shown(page, '#extras li', /[1-9]\S* delayed, .* on average/);
+  await nginx.get({ 'x-user': 'ann' });
+  await search(page, 'ann');
   await shown(page, '#found li', /delayed \d+ times, .* on average/);
   for (let n = 0; n < 300; n++) await nginx.get({ 'x-user-id': 'ann' });
   await shown(page, '#verdict', 'Yes, but rule per_user has stopped limiting');
 });
 
 test('behind a balancer, each member is compared only with itself', async (t) => {
-  const members = [await startMember(RULES), await startMember(RULES)];
-  await members[1].hit('ann', 50);
+  const member = await startMember(RULES);
+  const page = await open(t, member.address);
+  // Two members answer in turn, and only one of them has had a fault, some time ago.
   let turn = 0;
-  const balancer = await serve((from, to) => {
-    const member = members[from.url.includes('state') ? turn++ % 2 : 0];
-    const relay = (answer) => answer.pipe(to.writeHead(answer.statusCode, answer.headers));
-    from.pipe(request(`http://${member.admin}${from.url}`, { headers: from.headers }, relay));
+  await page.route(/ui\/state/, async (route) => {
+    const json = await (await route.fetch()).json();
+    json[0].run = String(turn++ % 2);
+    json[0].events = turn % 2 ? {} : { 'a request was not counted': 5 };
+    await route.fulfill({ json });
   });
-  const page = await open(t, `${balancer}/ui/`);
-  await shown(page, '#rules-whose', 'at one of 2 members');
+  await shown(page, '#notes', '5 times since the start, a request was not counted');
   // A refresh starts only when the one before it has been shown.
-  await until('both twice', () => turn > 4);
-  for (const next of [5, 6]) {
+  for (const next of [4, 5]) {
     await until('a refresh', () => turn > next);
-    assert.match(await page.innerText('#rules .rates'), /^0\/s allowed\s+0\/s denied/);
+    assert.match(await page.innerText('#verdict'), /^Yes: /);
   }
+  await page.unrouteAll({ behavior: 'wait' });
 });
