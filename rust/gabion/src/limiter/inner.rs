@@ -109,6 +109,7 @@ impl Inner {
             follower: OnceLock::new(),
         };
         inner.runtime.answer_from(&inner.reporter.samples);
+        inner.runtime.feed_timeline(inner.workers.flusher());
         inner.open_workers();
         Ok(inner)
     }

@@ -37,7 +37,7 @@ fn number_thread() -> usize {
     THREAD.get()
 }
 
-pub(super) struct Workers(Box<[Seat; WORKERS]>);
+pub(super) struct Workers(Arc<[Seat; WORKERS]>);
 
 /// The place of one worker, on cache lines of its own.
 #[derive(Default)]
@@ -202,7 +202,7 @@ impl Turn<'_> {
 
 impl Workers {
     pub(super) fn closed() -> Self {
-        Workers(Box::new(std::array::from_fn(|_| Seat::default())))
+        Workers(Arc::new(std::array::from_fn(|_| Seat::default())))
     }
 
     /// Runs one decision. It never waits for a seat. A spare worker can wait briefly, while a
@@ -243,6 +243,16 @@ impl Workers {
         for seat in &*self.0 {
             tally.allowed.add(seat.allowed.take());
             tally.denied.add(seat.denied.take());
+        }
+    }
+
+    /// A function that does the same, and does not keep the workers alive.
+    pub(super) fn flusher(&self) -> impl Fn(&Tally) + Send + use<> {
+        let seats = Arc::downgrade(&self.0);
+        move |tally| {
+            if let Some(seats) = seats.upgrade() {
+                Workers(seats).flush(tally);
+            }
         }
     }
 

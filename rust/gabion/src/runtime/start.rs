@@ -17,6 +17,7 @@ use gabion_lists as lookups;
 use gabion_lists::{Followers, Occasion};
 use gabion_observe::billing::Sweeper;
 use gabion_observe::events::Reader;
+use gabion_pipeline::stats::Tally;
 use gabion_pump::{InFlight, Leases};
 use gabion_rule::KeyHasher;
 use gabion_support::sync::lock;
@@ -179,7 +180,7 @@ impl<P: Policy> Runtime<P> {
             draining: false.into(),
         };
         runtime.allow_sweeps();
-        runtime.feed_timeline();
+        runtime.feed_timeline(|_| {});
         let mut installed = lock(&runtime.installed);
         if let (Some(cluster), Some(counters)) = (setup.cluster, counters) {
             installed.link = Some(runtime.start_driver(cluster, &installed.specs, counters)?);
@@ -258,10 +259,15 @@ impl<P: Policy> Runtime<P> {
         self.events().names().set_sweeper(Some(sweeper));
     }
 
-    /// Lets the console's chart read the active counters.
-    fn feed_timeline(&self) {
+    /// Lets the console's chart read the active counters. `flush` first adds the requests that the
+    /// adapter has counted outside the tally.
+    pub(crate) fn feed_timeline(&self, flush: impl Fn(&Tally) + Send + 'static) {
         let engine = Arc::downgrade(&self.engine);
-        let source = Box::new(move || Some(engine.upgrade()?.readings()));
+        let source = Box::new(move || {
+            let engine = engine.upgrade()?;
+            flush(&engine.warnings.tally);
+            Some(engine.readings())
+        });
         self.events().history().timeline.read_from(0, Some(source));
     }
 

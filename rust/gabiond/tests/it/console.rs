@@ -297,7 +297,7 @@ limits:
    tiers: {{by: plan, rates: {{pro: 100r/d}}}}}}
 - {{name: peaks, domain: d, match: request, rate: 50r/h, descriptors: [{{key: api_key}}]}}
 ",
-        text(&scratch.path().join("plans.csv"))
+        text(&scratch.0.join("plans.csv"))
     ));
     member.hit_times(&format!("d api_key={}", keys[0]), 3);
     member.hit(&format!("d api_key={}", keys[1]));

@@ -21,7 +21,7 @@ const SLOTS: usize = RULES_MAX + 1;
 const SERIES: usize = 4;
 const LOCK_NS: u64 = 2 * SECOND_NS;
 /// Growth that is spread over more than this makes the chart an estimate.
-const ESTIMATE_S: u64 = 60;
+const ESTIMATE_S: u64 = 15;
 
 // The words of the header.
 /// When the lock expires, in monotonic time; 0 while it is free.

@@ -176,6 +176,6 @@ export function timeOfDay() {
 /** @param {string} text */
 export function sentence(text) {
   // The name of a setting keeps its case.
-  const capitalised = text.replace(/^[a-z](?=[a-z']*[ ,])/, (first) => first.toUpperCase());
+  const capitalised = text.replace(/^[a-z](?=[a-z']*([ ,]|$))/, (first) => first.toUpperCase());
   return `${capitalised.replace(/\.$/, '')}.`;
 }

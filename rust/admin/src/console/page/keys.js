@@ -15,7 +15,6 @@ import { liveTable, meter, nameLink, setBadge, setDenials } from './table.js';
  */
 
 const TOP_KEYS = 5;
-const RULE_KEYS = 12;
 const NONE_DENIED = 'No key was denied in the last 10 minutes.';
 const NONE_BUSY = 'No recent requests. Keys appear here as soon as a rule counts them.';
 
@@ -162,7 +161,7 @@ export function showTopKeys(state) {
 /** @param {State} state That of one rule. */
 export function showKeysOfRule(state) {
   const { denied, banned, busiest } = state.keys;
-  const all = onceEach([...denied, ...banned, ...busiest]).slice(0, RULE_KEYS);
+  const all = onceEach([...denied, ...banned, ...busiest]);
   showOfRule(all.map((listing) => ({ ...listing, rules: new Set() })), NONE_BUSY);
   showCoverage(state);
 }
