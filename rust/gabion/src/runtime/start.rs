@@ -179,8 +179,7 @@ impl<P: Policy> Runtime<P> {
             was_ready: false.into(),
             draining: false.into(),
         };
-        runtime.allow_sweeps();
-        runtime.feed_timeline(|_| {});
+        runtime.share_counters();
         let mut installed = lock(&runtime.installed);
         if let (Some(cluster), Some(counters)) = (setup.cluster, counters) {
             installed.link = Some(runtime.start_driver(cluster, &installed.specs, counters)?);
@@ -246,6 +245,12 @@ impl<P: Policy> Runtime<P> {
             return Some(Arc::new(Lessor::new(&self.engine, None)));
         }
         None
+    }
+
+    /// Gives the observers that work outside of requests access to the active counters.
+    fn share_counters(&self) {
+        self.allow_sweeps();
+        self.feed_timeline(|_| {});
     }
 
     /// Lets the names of customers be checked against the active counters.

@@ -51,7 +51,8 @@ function rowOfSpell(spell) {
   if (ban) {
     const by = ban.type === 'banned' ? 'by its rule' : 'manually';
     const as = ban.client ? ` as part of ${ban.client}` : '';
-    facts.push(`banned ${by}${as} at ${dateAndTime(ban.unix_s)}`, ...originOf({ reason: ban.reason }));
+    facts.push(`banned ${by}${as} at ${dateAndTime(ban.unix_s)}`);
+    facts.push(...originOf({ reason: ban.reason }));
   } else if (spell.network) {
     facts.push(`banned manually as part of ${spell.network}`);
   }
@@ -134,7 +135,7 @@ function gapText(gaps) {
     reset: `Waits and long keys from before the reset of rule ${rule} cannot be found.`,
     hashed: 'Values are hashed, so a search finds only complete keys, and no events.',
     unknown_rule: 'This member has no such rule or domain.',
-    cut_short: 'There are more entries than fit here, so counts can be too low. Search for one key.',
+    cut_short: 'Not all entries fit here, so counts can be too low. Search for one key.',
   };
   return texts[reason] ?? `Some entries of ${members} are missing (${reason}).`;
 }

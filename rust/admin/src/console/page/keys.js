@@ -91,7 +91,8 @@ function keyCells(figures) {
     setBadge(plan, listing.plan ?? '');
     setStanding(standing, row);
     // The rule of the figures and of the action comes first.
-    const names = [...listing.rules].sort((a, b) => Number(b === row.rule) - Number(a === row.rule));
+    const names = [...listing.rules];
+    names.sort((a, b) => Number(b === row.rule) - Number(a === row.rule));
     setText(rules, names.join(', '));
     setText(origin, row.reason ? originOf(row).join(' · ') : '');
     usage.set(...usageOf(row));
@@ -183,7 +184,8 @@ function cutNote(rows, total, noun) {
 export function showKeysPage(state, list) {
   const { keys, clients } = state;
   let title = 'Denied keys';
-  let note = `In the last 10 minutes.${cutNote(keys.denied, keys.denied_total, 'key')}`;
+  let note = 'Denied in the last 10 minutes. A count can include earlier denials.';
+  note += cutNote(keys.denied, keys.denied_total, 'key');
   if (list === 'busiest') {
     title = 'Busiest keys';
     note = 'Hits are estimated from samples, and halve every minute.';
