@@ -35,19 +35,20 @@ fn each_step_has_its_own_requests_through_wraps_and_idle_times() {
     let mut requests = Vec::new();
     let mut total = 0;
     let mut now_s = START_S;
-    for turn in 1..400 {
+    let pauses_s = [5, 5, 5, 295, 5, 3_600, 5, 5, 40, 5, 90_000];
+    for (turn, pause_s) in (1..400).zip(pauses_s.iter().cycle()) {
         // A steady rate for three seconds, and then none until the next reading.
         let count = turn % 7;
         let time_s = now_s + 2;
         requests.extend((now_s..=time_s).map(|time_s| (time_s, count)));
         total += 3 * count;
-        now_s += [5, 5, 5, 295, 5, 3_600, 5, 5, 40, 5, 90_000][turn as usize % 11];
+        now_s += pause_s;
         rings.lock().record(&readings([(3, total)], time_s), now_s);
         for range in [Range::Minutes, Range::Hour, Range::Day] {
             let mut expected = vec![0; range.steps()];
             for (time_s, count) in &requests {
                 if let Some(since_s) = time_s.checked_sub(range.start_s(now_s)) {
-                    expected[(since_s / range.step_s()) as usize] += count;
+                    expected[usize::try_from(since_s / range.step_s()).unwrap()] += count;
                 }
             }
             assert_eq!(allowed(&rings, 3, range, now_s), expected, "{turn}");

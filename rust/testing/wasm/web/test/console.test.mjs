@@ -208,7 +208,7 @@ for (const [colorScheme, width] of [
       ['', '#top-rules tr', 'shop'],
       ['rules', '#flags tr', 'search_trial'],
       ['rule/edge/search', '#reach', "Today's limit of 30"],
-      ['keys', '#keys tr', 'searcher='],
+      ['keys', '#keys tr', 'account='],
       ['keys/networks', '#keys-title', 'Busiest networks'],
       [`client/${SCRAPER}`, '#found li', /shop.* of 1,000 used/],
       ['key/0', '#search-result', 'No rule of this member has counted this key'],
@@ -692,6 +692,7 @@ test('a header that stops arriving is missed, and delays are shown', async (t) =
   await nginx.get({ 'x-user': 'ann' });
   await search(page, 'ann');
   await shown(page, '#found li', /delayed \d+ times, .* on average/);
+  await visit(page, '');
   for (let n = 0; n < 300; n++) await nginx.get({ 'x-user-id': 'ann' });
   await shown(page, '#verdict', 'Yes, but rule per_user has stopped limiting');
 });
