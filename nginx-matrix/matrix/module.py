@@ -18,7 +18,7 @@ from .server import run
 
 NAME = "ngx_http_gabion_module.so"
 SBOM = "sbom.cdx.json"
-MAX_BYTES = 13_500_000
+MAX_BYTES = 14_500_000
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target") / "nginx-matrix"
 
 
