@@ -1,8 +1,14 @@
 //! The admin API, independent of any HTTP server.
 //!
-//! An adapter implements [`Admin`] and turns each HTTP request into a [`Request`]. It checks
-//! [`Access`], then passes a POST to [`write()`] and every other request to [`read`], which routes
-//! it to its page. The adapter sends the [`Response`] with its own server.
+//! An *adapter* is a program that embeds the limiter, such as nginx or gabiond. It implements
+//! [`Admin`] and turns each HTTP request into a [`Request`]. It checks [`Access`], then passes a
+//! POST to [`write()`] and every other request to [`read`], which routes it to its page. The
+//! adapter sends the [`Response`] with its own server.
+//!
+//! Some pages describe the whole cluster, although each member knows only its own requests. For
+//! those, the adapter first calls `question`, puts the result to the peers in a *survey*, and
+//! passes their answers to `read_surveyed`. A survey asks for the peers' busiest keys, and can
+//! carry a further, encrypted question, called an *inquiry*.
 
 /// Unstable.
 #[doc(hidden)]
@@ -36,7 +42,8 @@ use crate::{console, status, usage};
 /// Unstable.
 #[doc(hidden)]
 pub fn headers(request: &Request, response: &Response) -> Vec<(&'static str, &'static str)> {
-    // A cache does not know that `Gabion-Token` changes the response.
+    // A cache does not know that the request's `Gabion-Token` header changes the response, so no
+    // response may be stored.
     let mut all = vec![
         ("X-Content-Type-Options", "nosniff"),
         ("Cache-Control", "no-store"),
@@ -80,7 +87,8 @@ pub fn read(admin: &impl Admin, request: &Request) -> Response {
     read_surveyed(admin, request, &Survey::default(), Reader::Anonymous)
 }
 
-/// As [`read`], with the peers' answers to the [`question`], and for any reader.
+/// As [`read`], with the peers' answers to the [`question`], and for any reader. The `reader` says
+/// who is asking, and so whether keys are shown whole, masked or only by their ids.
 ///
 /// Unstable.
 #[doc(hidden)]
@@ -90,10 +98,12 @@ pub fn read_surveyed(
     survey: &Survey,
     reader: Reader,
 ) -> Response {
+    // A large page leaves much free memory in the heap, which this returns to the system.
     heap::trim_after(|| page(admin, request, survey, reader))
 }
 
 fn page(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) -> Response {
+    // A member that is set to show credentials treats an anonymous reader as trusted.
     let reader = reader.at(admin);
     let Some(route) = request.read_route() else {
         return request.unrouted();
@@ -122,11 +132,13 @@ fn page(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) 
         Route::ConsoleTraffic => console::traffic::page(admin, request, survey),
         Route::Flags => Ok(flags(admin)),
         Route::Flag => flag(admin, request.name()),
+        // These are POST routes, which `read_route` never returns.
         Route::SetFlag | Route::Reset | Route::Ban | Route::Exempt | Route::Reload => {
             Err(request.unrouted())
         }
     };
     match page {
+        // A reader who gets ids in place of keys also gets a note on how to see the keys.
         Ok(page) => reader.annotated(page),
         Err(error) => error,
     }

@@ -23,7 +23,8 @@ use crate::service::Response;
 
 pub(crate) use lists::BUSIEST_SHOWN;
 
-/// Each comes after those that it imports.
+/// The page's JavaScript modules. They are concatenated in this order, so each module comes after
+/// the modules that it imports.
 const MODULES: [&str; 21] = [
     include_str!("console/page/dom.js"),
     include_str!("console/page/route.js"),
@@ -56,7 +57,7 @@ struct Page {
 }
 
 static PAGE: LazyLock<Page> = LazyLock::new(|| {
-    // Joined into one module, they need no imports.
+    // The modules are joined into one script with one scope, so their imports are dropped.
     let lines = MODULES.iter().flat_map(|module| module.lines());
     let script = Vec::from_iter(lines.filter(|line| !line.starts_with("import "))).join("\n");
     let inline = format!("<style>{STYLE}</style><script type=\"module\">{script}</script>");
@@ -76,6 +77,7 @@ fn hash(text: &str) -> String {
     BASE64_STANDARD.encode(Sha256::digest(text))
 }
 
+/// The security headers of every response below `ui/`.
 pub(crate) fn headers() -> [(&'static str, &'static str); 3] {
     [
         ("Content-Security-Policy", &PAGE.policy),

@@ -1,4 +1,10 @@
 //! Prometheus metrics, collected on each scrape. The number of series is bounded.
+//!
+//! `Scrape::of` reads a limiter's state, and keeps it in closures called *sections*. Rendering runs
+//! each section on a `Page`, which writes metric families in the requested format. An *adapter*
+//! (the program that embeds the limiter) appends its own section with `Scrape::with`. Rules and
+//! peers beyond a maximum get no series of their own, and names in labels are cut to a fixed
+//! length.
 
 mod events;
 mod gossip;
@@ -54,6 +60,7 @@ impl Format {
     }
 }
 
+/// Writes some metric families from values that were read earlier.
 type Section = Box<dyn Fn(&mut Page<'_, '_>) -> fmt::Result + Send + Sync>;
 
 /// A snapshot of the metrics, ready to render.
@@ -64,11 +71,13 @@ impl Scrape {
     /// Scans table rows, which can take some milliseconds.
     pub fn of<I: Instance>(instance: &I, rules_max: usize, peers_max: usize) -> Self {
         if let Some(events) = instance.events() {
-            // This wakes the thread that fills the console's chart, if the member is busy again.
+            // The thread that fills the console's chart sleeps while the member is idle, and
+            // requests do not wake it. This does, if the counters have grown again.
             events.history().timeline.tick();
         }
         let summary = instance.summary();
         let rows = summary.tables.iter().map(|(_, stats)| stats.rows).sum();
+        // A *slot* is what a request in flight holds under a concurrency limit or a reservation.
         let slots = instance.slots();
         let status = GossipStatus::read(&summary.gossip);
         let exact = ExactReport::of(instance);
@@ -80,9 +89,11 @@ impl Scrape {
             rules_max,
             rows,
         );
+        // All rules share one table of denied and banned keys, so any rule leads to it.
         let keys = Limit::all(instance).find_map(|limit| limit.denied_keys());
         let dropped = keys.map_or(0, |keys| keys.bans_dropped());
         let count = instance.rules().rules().len();
+        // nginx also exports some gossip counters in a second family, as release 0.1 did.
         let repeat = I::REPEATS_GOSSIP_EVENTS;
 
         let lookups = gabion_lists::statuses(instance.rules(), &status);
@@ -180,6 +191,8 @@ fn lifecycle(summary: &Summary, page: &mut Page<'_, '_>) -> fmt::Result {
     )
 }
 
+/// Writes the state file's metrics. A name that ends in `_total` is a counter, and loses that
+/// suffix here because the encoder adds it. A metric with several series has the label `cause`.
 fn state_file(summary: &Summary, page: &mut Page<'_, '_>) -> fmt::Result {
     for metric in summary.state_file.metrics() {
         match (metric.name.strip_suffix("_total"), &metric.series[..]) {
@@ -196,6 +209,8 @@ fn state_file(summary: &Summary, page: &mut Page<'_, '_>) -> fmt::Result {
     Ok(())
 }
 
+/// Writes the totals of decisions, and the first `flags_max` flags. A *flag* is a switch that an
+/// operator can turn on for a percentage of keys.
 fn requests(summary: &Summary, flags_max: usize, page: &mut Page<'_, '_>) -> fmt::Result {
     let tally = &summary.tally;
     let decisions = [("allowed", &tally.allowed), ("denied", &tally.denied)];
@@ -228,6 +243,7 @@ fn requests(summary: &Summary, flags_max: usize, page: &mut Page<'_, '_>) -> fmt
     )
 }
 
+/// The metrics of sampled decisions. Without samples, the families are written with zeros.
 fn samples(samples: Option<&Samples>) -> Section {
     let (counts, sum_ns) = samples.map(|s| s.latency.read()).unwrap_or_default();
     let bounds = BOUNDS_NS.into_iter().map(seconds).chain([f64::INFINITY]);
@@ -250,6 +266,8 @@ fn samples(samples: Option<&Samples>) -> Section {
     })
 }
 
+/// Writes the statistics of each counter table. Only nginx has several, which the label `zone`
+/// tells apart. A member without a table reports zeros.
 fn tables(tables: &[(Option<String>, TableStats)], page: &mut Page<'_, '_>) -> fmt::Result {
     let none = [(None, TableStats::default())];
     let tables = if tables.is_empty() { &none } else { tables };
@@ -277,6 +295,10 @@ fn tables(tables: &[(Option<String>, TableStats)], page: &mut Page<'_, '_>) -> f
 }
 
 /// Name, help and value of each counter of a table.
+///
+/// A *claim* takes a row for a key. The *doorkeeper* lets a new key evict a row only on its second
+/// request. The *scrub* is the periodic scan of the table, and a *dirty mark* records that a row
+/// has changed. Under a paced rule, each member may spend only its *share* of the limit.
 #[rustfmt::skip]
 pub(crate) fn table_counters(stats: &TableStats) -> [(&'static str, &'static str, u64); 15] {
     [

@@ -2,9 +2,10 @@
 //!
 //! A *survey* asks every peer for its busiest keys (see [`crate::survey`]). It can also carry an
 //! [`Inquiry`]: for the peers' health, their busiest networks, their history, their totals, or
-//! their concerns about a command. Inquiry and reply are JSON, encrypted under the counter secret,
-//! and the driver passes them on unread. Members of different releases exchange them, so the names
-//! of variants and fields must not change.
+//! their concerns about a command. Inquiry and reply are JSON, encrypted (*sealed*) under the
+//! secret with which all members hash counter keys. The *driver*, which runs gossip, passes them on
+//! unread. Members of different releases exchange them, so the names of variants and fields must
+//! not change.
 //!
 //! [`Replies`] decodes the answers, and keeps the reason for each answer that is missing.
 //! [`crate::api::inquiry`] is the answering side. spec: srv-5
@@ -32,13 +33,13 @@ use concerns::Proposal;
 use counterparts::Subject;
 use recall::Sought;
 
-/// The question of a survey that is taken for its inquiry.
+/// Asks for no keys, in a survey that is taken only to carry an inquiry.
 pub(crate) const NO_KEYS: Question = Question {
     counters: None,
     per_rule: 0,
     most: 0,
 };
-/// The cipher tolerates one nonce for many texts.
+/// The cipher is AES-GCM-SIV, which tolerates one nonce for many texts.
 const NONCE: Key = Key { a: 0, b: 0 };
 
 /// What a member asks its peers besides their busiest keys. Each variant names its reply.
@@ -49,13 +50,15 @@ pub(crate) enum Inquiry {
     State,
     /// For a [`Report`] without health.
     Networks,
-    /// For a [`recall::Recalled`].
+    /// For a [`recall::Recalled`]: the matching denials, delays and events of the last day.
     History(Sought),
-    /// For [`concerns::Concerns`].
+    /// For [`concerns::Concerns`]: the peer's objections to a ban or an exemption of a network.
     Concerns(Proposal),
-    /// For [`concerns::Concerns`] about a command that names a rule.
+    /// For [`concerns::Concerns`] about a command that names a rule: whether the peer's version of
+    /// that rule gives the command another effect.
     Counterpart(Subject),
-    /// For [`traffic::Traffic`]. Release 0.4 sends an empty reply.
+    /// For [`traffic::Traffic`]: the peer's part of the console's chart. Release 0.4 sends an empty
+    /// reply.
     Traffic(traffic::Span),
 }
 
@@ -64,7 +67,7 @@ pub(crate) enum Inquiry {
 #[serde(default)]
 pub(crate) struct Report {
     pub(crate) health: Health,
-    /// `None` if it samples none.
+    /// The peer's busiest networks of clients; `None` if it does not sample them.
     pub(crate) networks: Option<Ranking>,
 }
 
@@ -76,11 +79,13 @@ pub(crate) struct Health {
     pub(crate) errors: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
+    /// Counters by name, for the health checks of the member that asks.
     pub(crate) totals: BTreeMap<String, u64>,
 }
 
 impl Health {
-    /// Drops the least finding, unless it is the only one. Returns whether it has.
+    /// Drops the last warning, or else the last error, so that a reply gets shorter. The only
+    /// finding is never dropped. Returns whether one was.
     pub(crate) fn shorten(&mut self) -> bool {
         if self.errors.len() + self.warnings.len() < 2 {
             return false;
@@ -89,13 +94,15 @@ impl Health {
     }
 }
 
-/// The replies of the peers, and why the others have none.
+/// The decoded replies of the peers, and why the other peers have none.
 pub(crate) struct Replies<T> {
     pub(crate) all: Vec<(SocketAddr, T)>,
+    /// The peers without a usable reply, each with the reason.
     pub(crate) gaps: Vec<(SocketAddr, Gap)>,
 }
 
-/// `None` for a member that counts nothing.
+/// The hasher of counter keys, which holds the secret. All rules have the same hasher, so this
+/// takes that of the first. `None` for a member that counts nothing.
 pub(crate) fn hasher(admin: &impl Admin) -> Option<KeyHasher> {
     let (hasher, _) = admin.locate(Limit::at(admin, 0)?.index)?;
     Some(hasher)
@@ -114,6 +121,7 @@ pub(crate) fn open<T: DeserializeOwned>(hasher: &KeyHasher, sealed: &[u8]) -> Op
 }
 
 impl Inquiry {
+    /// The encrypted inquiry. It is empty, which means no inquiry, if this member has no hasher.
     pub(crate) fn sealed(&self, admin: &impl Admin) -> Vec<u8> {
         let sealed = hasher(admin).and_then(|hasher| seal(&hasher, self));
         sealed.unwrap_or_default()
@@ -121,6 +129,7 @@ impl Inquiry {
 }
 
 impl<T: DeserializeOwned> Replies<T> {
+    /// Decodes the replies of a survey. An empty or unreadable reply counts as no answer.
     pub(crate) fn of(admin: &impl Admin, survey: &Survey) -> Self {
         let hasher = hasher(admin);
         let mut all = Vec::new();
@@ -140,6 +149,7 @@ impl<T: DeserializeOwned> Replies<T> {
 }
 
 impl<T> Replies<T> {
+    /// The addresses of the peers whose reply is missing for this reason.
     pub(crate) fn lacking(&self, gap: Gap) -> Vec<String> {
         let peers = self.gaps.iter().filter(|(_, reason)| *reason == gap);
         peers.map(|(peer, _)| peer.to_string()).collect()

@@ -1,8 +1,14 @@
 //! The types on which every handler of the admin API is built.
 //!
-//! [`Admin`] is what an adapter provides. [`Request`] and [`Response`] are HTTP messages that
-//! belong to no particular server. The submodules have the table of routes, access control, the
-//! parser of query strings and the error codes.
+//! [`Admin`] is what an *adapter* provides, which is a program that embeds the limiter, such as
+//! nginx or gabiond. [`Request`] and [`Response`] are HTTP messages that belong to no particular
+//! server. The submodules have the table of routes, access control, the parser of query strings and
+//! the error codes.
+//!
+//! An operator can ban or exempt a *key*, which is one counter of one rule, or a *client*, which is
+//! an address or a network under all rules. A key consists of *entries*, such as `user=alice`.
+//! Several methods of `Admin` tell the handlers how an adapter's keys relate to its clients, so
+//! that they can warn of a command that would have no effect.
 
 pub(crate) mod access;
 pub(crate) mod error;
@@ -24,7 +30,7 @@ use error::ErrorCode;
 use query::Descriptor;
 use routes::{Method, Route};
 
-/// The headers in which a proxy names the operator.
+/// The headers in which a proxy in front of the admin API passes on the operator's address.
 const FORWARDED: [&str; 6] = [
     "x-forwarded-for",
     "x-real-ip",
@@ -51,10 +57,12 @@ pub trait Admin: Instance {
     /// How a request would be decided. Charges nothing.
     fn explain(&self, domain: &str, descriptors: &[Descriptor], hits: u32) -> Value;
 
-    /// The hasher of a rule's keys, and the rule's index in the driver.
+    /// The hasher of a rule's keys, and the rule's index in the driver (the thread that runs
+    /// gossip). That index can differ from `rule`, as in nginx, which has a table for each zone.
     fn locate(&self, rule: usize) -> Option<(KeyHasher, RuleIdx)>;
 
-    /// The bytes that a rule counts for a value as `keys` shows it.
+    /// The bytes that a rule counts for a value as the `/keys` page shows it. The default undoes
+    /// the page's escapes.
     fn decode(&self, _rule: usize, _key: &[u8], value: &[u8]) -> Vec<u8> {
         gabion_observe::sampling::text::unescape(value)
     }
@@ -77,7 +85,8 @@ pub trait Admin: Instance {
         None
     }
 
-    /// Unstable. Whether a location has `limit` in place of its rule's, as with an nginx zone.
+    /// Unstable. Whether some location applies the rule with `limit` in place of the rule's own
+    /// limit. In nginx, each location can give a zone another burst or number of connections.
     #[doc(hidden)]
     fn is_limit_of_location(&self, _rule: usize, _limit: u32) -> bool {
         false
@@ -97,20 +106,23 @@ pub trait Admin: Instance {
         None
     }
 
-    /// Unstable. Whether it remembers the denials of all rules.
+    /// Unstable. Whether it remembers the denials of all rules. By default it does so only if it
+    /// samples keys.
     #[doc(hidden)]
     fn records_denials(&self) -> bool {
         self.samples().is_some_and(|all| all.keys.is_some())
     }
 
-    /// Unstable. Whether an address in a rule's key is the one that bans of clients are about.
+    /// Unstable. Whether an address in a rule's key is the client's address, so that a ban of that
+    /// client stops the key's requests.
     #[doc(hidden)]
     fn counts_by_client(&self, rule: usize) -> bool {
         has_client_in_key(self.rules(), rule)
     }
 }
 
-/// Whether a rule's key has the attribute that names the client.
+/// Whether a rule's key has the attribute that names the client: the policy's `client_address`
+/// attribute, or else one of the entries in which proxies send the address.
 fn has_client_in_key(rules: &RuleTable, rule: usize) -> bool {
     let Some(rule) = rules.rules().get(rule) else {
         return false;
@@ -134,7 +146,8 @@ pub struct Request {
     pub query: String,
     /// The `Accept` header.
     pub accept: Option<String>,
-    /// The `Authorization` header. `Gabion-Token` takes its place, as a scheme of that name.
+    /// The `Authorization` header. A `Gabion-Token` header takes precedence, and is stored here as
+    /// `gabion-token TOKEN`.
     pub authorization: Option<String>,
     /// The `Host` header.
     pub host: Option<String>,
@@ -187,7 +200,8 @@ impl Request {
         pairs.any(|pair| pair.starts_with("client="))
     }
 
-    /// Notes the addresses that proxies have forwarded. A forged one only costs a confirmation.
+    /// Notes the addresses that proxies have forwarded as the operator's. The headers are not
+    /// verified, because a forged address can only make the API ask for a confirmation.
     fn note_proxies<'h>(&mut self, header: impl Fn(&str) -> Option<&'h [u8]>) {
         for list in FORWARDED.into_iter().filter_map(header) {
             for hop in hops_in(list).take(HOPS_MAX) {
@@ -196,7 +210,9 @@ impl Request {
         }
     }
 
-    /// Says where it came from, so that the operator is asked before banning that address.
+    /// Notes an address that the request came from, so that the operator must confirm a ban which
+    /// covers that address. It is appended to the query, where the handler of such commands reads
+    /// it.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -240,12 +256,13 @@ impl Request {
         path.split_once('/').unwrap_or((path, ""))
     }
 
-    /// The name that follows the path of its route.
+    /// The name that follows the path of its route, such as `beta` in `/flags/beta`.
     pub(crate) fn name(&self) -> &str {
         let (_, name) = self.split_path();
         name
     }
 
+    /// The error for a request that has no route: 405 if its path has other methods, or else 404.
     pub(crate) fn unrouted(&self) -> Response {
         match self.allowed_methods() {
             Some(methods) => Response::error(405, format!("this page allows {methods}")),
@@ -275,8 +292,9 @@ impl Response {
         }
     }
 
+    /// A 200 response with this JSON.
     pub(crate) fn reply(reply: impl Serialize) -> Self {
-        // This sorts the fields by name.
+        // Converting to a `Value` first sorts the fields by name.
         Self::json(200, &serde_json::json!(reply))
     }
 
@@ -310,14 +328,14 @@ impl Response {
     }
 }
 
-/// What requests have as one value of a key.
+/// The form that one entry of a rule's key has in real requests, if the adapter knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyForm {
     /// The client's address, or its network.
     Address {
-        /// The lengths of that.
+        /// The prefix lengths to which IPv4 and IPv6 addresses are cut.
         prefixes: Prefixes,
-        /// Whether no request has anything else.
+        /// Whether the entry is an address in every request.
         is_always: bool,
     },
     /// A host name, in lower case.

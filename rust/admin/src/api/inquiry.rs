@@ -1,8 +1,9 @@
 //! Answers the inquiry of a peer: a question that another member asks on behalf of its operator.
 //!
-//! The driver calls [`respond`] through the adapter, on a thread of its own. The `peers` module has
-//! the asking side and the types of the messages. Answering needs the handlers' view of this
-//! member, so it is filed here, above them. spec: srv-5
+//! The *driver*, which runs gossip, calls [`respond`] through the adapter (the program that embeds
+//! the limiter), on a thread of its own. The `peers` module has the asking side and the types of
+//! the messages. Answering needs the handlers' view of this member, so it is filed here, above
+//! them. spec: srv-5
 
 use std::collections::BTreeSet;
 
@@ -17,6 +18,9 @@ use crate::service::Admin;
 
 /// The reply to a peer, in about `room` bytes; empty if the inquiry cannot be read. `private` has
 /// the names of the rules that peers must not learn of.
+///
+/// Both messages are encrypted (*sealed*) under the secret of `hasher`. An inquiry cannot be read
+/// if the peer has another secret, or if this release does not know that kind of inquiry.
 pub fn respond(
     admin: &impl Admin,
     hasher: &KeyHasher,
@@ -27,12 +31,16 @@ pub fn respond(
     let reply = match open(hasher, inquiry) {
         Some(Inquiry::State) => seal(hasher, &report(admin, health::own(admin), room)),
         Some(Inquiry::Networks) => seal(hasher, &report(admin, Health::default(), room)),
+        // An operator searches the last day's denials, delays and events.
         Some(Inquiry::History(sought)) => {
             let mut recalled = recall(admin, hasher, &sought);
             recalled.prepare_for_peer(hasher, private, room);
             seal(hasher, &recalled)
         }
+        // The peer is about to ban or exempt a network, and asks whether this member objects.
         Some(Inquiry::Concerns(proposal)) => seal(hasher, &Concerns::reply(admin, &proposal, room)),
+        // The peer has a command about a key, and asks whether the command has another effect here,
+        // for example because this member has the rule in another mode.
         Some(Inquiry::Counterpart(subject)) => {
             let concerns = Concerns {
                 caveats: Vec::from_iter(subject.caveat(admin).map(str::to_owned)),
@@ -40,6 +48,7 @@ pub fn respond(
             };
             seal(hasher, &concerns)
         }
+        // The peer's console wants this member's part of its chart.
         Some(Inquiry::Traffic(span)) => {
             let mut traffic = Traffic::of(admin, &span, private);
             traffic.shorten(room);
@@ -50,7 +59,10 @@ pub fn respond(
     reply.unwrap_or_default()
 }
 
-/// The worst finding and the busiest network are sent whatever the room.
+/// This member's health and its busiest networks of clients, cut to about `room` bytes.
+///
+/// The list of networks is halved first, and then the warnings and errors are dropped one by one.
+/// The worst of those and the busiest network are sent even if they exceed the room.
 fn report(admin: &impl Admin, health: Health, room: usize) -> Report {
     let mut report = Report {
         health,

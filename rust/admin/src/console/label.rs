@@ -1,4 +1,9 @@
-//! What lets a person recognise a key whose text is masked: its tag and its plan.
+//! Labels a key in the console, so that a person can recognise it even if its text is masked.
+//!
+//! A key's text, such as `api_key=abc`, can be a credential, which a reader without the admin token
+//! does not see. The label then still has a *tag*, which is a hash of that text, and the key's
+//! *plan*, such as `gold`, by which a rule with `tiers` selects its limit. A key's *id* is the hash
+//! of its counter, which differs from rule to rule.
 
 use gabion_observe::key_id::{id, is_cut};
 use gabion_rule::RuleIdx;
@@ -15,6 +20,7 @@ use crate::reader::Reader;
 use crate::service::Admin;
 use crate::service::query::parse_descriptor;
 
+/// The fields that a label adds to a key's row in the console.
 #[derive(Serialize)]
 pub(super) struct Label {
     /// A keyed hash of the key's text. Unlike its id, it is the same under every rule, so the page
@@ -25,6 +31,7 @@ pub(super) struct Label {
 }
 
 impl Label {
+    /// The label of the key `known` under the rule `limit`.
     pub(super) fn of<A: Admin>(
         admin: &A,
         limit: &Limit<'_, A::Mem>,
@@ -32,7 +39,9 @@ impl Label {
         reader: Reader,
     ) -> Self {
         let text = known.stored_text();
-        // Such a text is not the key's alone. A foreign reader learns nothing but ids.
+        // Other keys may have the same empty or shortened text, so its hash would merge them. A
+        // *foreign* reader has come by an unknown host name and may be a hostile web page, so it
+        // learns nothing but ids.
         if text.is_empty() || is_cut(text) || reader == Reader::Foreign {
             let tag = id(known.key);
             return Self { tag, plan: None };
@@ -58,17 +67,22 @@ fn plan_of<A: Admin>(
     let index = RuleIdx::try_from(limit.index).ok()?;
     let entries = decoded(admin, limit, &parse_descriptor(text.as_bytes()).ok()?);
     let mut names = entries.iter().map(|(name, _)| name);
-    // Tiers by the key itself are named after keys, which can be credentials.
+    // The first test excludes tiers that are selected by an entry of the key itself. Those are
+    // named after keys, which can be credentials. The second requires that the plan is derived from
+    // an entry of the key, as by a lookup, since nothing else is known of the request.
     if names.clone().any(|name| name == tiers.by())
         || !names.any(|name| rules.scope(rule).follows(tiers.by(), name))
     {
         return None;
     }
+    // Evaluate the plan as for a request that has only the key's entries.
     let plan = with_given(rules, &borrowed(&entries), |values| {
         tier_value(rules, index, values).map(<[u8]>::to_vec)
     })?;
     let is_tier = tiers.limit_for(&plan).is_some();
     let plan = String::from_utf8(plan).ok()?;
     let description = reader.description(rule, rules.extensions(index));
+    // Without the token, a reader learns only the name of a tier that it can already see in the
+    // rule's description, where values that look like credentials are masked.
     (reader == Reader::Trusted || is_tier && description.contains(&plan)).then_some(plan)
 }

@@ -1,5 +1,12 @@
-//! The cluster's busiest, denied and banned keys across rules. Only the keys that are shown are
-//! decrypted and read, so the cost hardly grows with an attack.
+//! Builds the console's three lists: the cluster's busiest, denied and banned keys across rules.
+//!
+//! Keys are ranked by their hashes. Only the keys that are shown are decrypted and read, so the
+//! cost hardly grows with an attack.
+//!
+//! A `Limit` is a rule with its state, or, if its `rule` is `None`, a limit that callers send with
+//! their requests. `Listed` holds the replicated records of denials, bans and exemptions, and a
+//! `Known` is what those records and the samples tell of one key. A `Survey` has the busiest keys
+//! that the peers have reported. The `Reader` decides how much of a key's text is masked.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +31,7 @@ use crate::survey::{Question, Survey};
 
 pub(crate) const BUSIEST_SHOWN: u8 = 20;
 const DENIED_SHOWN: usize = 20;
-/// The same for banned and exempt keys.
+/// The most keys in the third list, which has both banned and exempt keys.
 const BANNED_SHOWN: usize = 50;
 
 /// Fewer samples say little about a key's hits.
@@ -33,6 +40,7 @@ const SAMPLES_MIN: u64 = 5;
 /// A key as the page shows it: its item in `/keys`, and what the page needs to offer commands.
 #[derive(Serialize)]
 pub(super) struct Row {
+    /// `json` merges its fields with the others.
     #[serde(skip)]
     pub(super) item: ListedKey,
     /// Replaces the item's limit. `None` for an unlimited key.
@@ -42,21 +50,25 @@ pub(super) struct Row {
     /// The `limiter` and `entry` parameters by which a command names the key.
     limiter: String,
     entry: Option<String>,
+    /// Whether the reader sees a substitute for the key's text.
     is_masked: bool,
     /// Names the key in the address of its page.
     id: String,
     #[serde(flatten)]
     label: Label,
+    /// Whether its hits are estimated from fewer than `SAMPLES_MIN` samples. Each sample counts as
+    /// one sampling interval of hits.
     has_few_samples: bool,
     /// Why a ban of the key would stop no request.
     pub(super) why_no_ban: Option<String>,
+    /// Whether the rule charges a request after its response.
     is_charged_late: bool,
+    /// Whether the rule goes on counting an exempt key, and can deny it for those hits afterwards.
     counts_while_exempt: bool,
 }
 
 impl Row {
-    /// The three lists, with their totals. Keys are ranked by hash first, and only then given
-    /// texts.
+    /// The row of the key `known` under the rule `limit`.
     pub(super) fn of<A: Admin>(
         admin: &A,
         limit: &Limit<'_, A::Mem>,
@@ -75,6 +87,7 @@ impl Row {
             domain: limit.rule.map(|rule| rule.domain.clone()),
             limiter: command_name(admin.rules(), limit).to_owned(),
             entry: match limit.rule {
+                // A rule without descriptors has a single counter, so a command needs no entry.
                 Some(rule) if rule.descriptors.is_empty() => None,
                 _ => Some(reference(admin, limit, known)),
             },
@@ -82,6 +95,7 @@ impl Row {
             id: key_id::id(known.key),
             label: Label::of(admin, limit, known, reader),
             has_few_samples: every > 1 && known.hits < SAMPLES_MIN * u64::from(every),
+            // With no entries, only the rule is judged, and not this key's values.
             why_no_ban: why_ban_is_idle(admin, limit, &Vec::new()),
             is_charged_late: limit.rule.is_some_and(|rule| rule.charge.is_some()),
             counts_while_exempt: limit.rule.is_some_and(counts_while_exempt),
@@ -93,7 +107,7 @@ impl Row {
     }
 }
 
-/// A key, with its rule's counter identity.
+/// A key, with the hash that identifies its rule's counters on all members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct RuleKey {
     counters: u64,
@@ -102,6 +116,8 @@ struct RuleKey {
 
 /// The keys with the most hits at all members together.
 fn busiest<A: Admin>(admin: &A, limits: &[Limit<'_, A::Mem>], survey: &Survey) -> Vec<RuleKey> {
+    // A reset raises a rule's *generation*. Samples of another generation are about counters that
+    // are not in use here, so they are left out, like those of rules that are not in `limits`.
     let current: BTreeSet<_> = limits
         .iter()
         .map(|limit| (limit.counters(), limit.state.generation))
@@ -113,6 +129,7 @@ fn busiest<A: Admin>(admin: &A, limits: &[Limit<'_, A::Mem>], survey: &Survey) -
             *sum = sum.saturating_add(hits);
         }
     };
+    // This member's samples are read with the same kind of question that the peers have answered.
     if let Some(sketches) = admin.samples().and_then(|samples| samples.keys.as_ref()) {
         let question = Question {
             counters: match limits {
@@ -137,7 +154,9 @@ fn busiest<A: Admin>(admin: &A, limits: &[Limit<'_, A::Mem>], survey: &Survey) -
     first(sums.into_iter().collect(), BUSIEST_SHOWN.into())
 }
 
-/// The rank of a banned or exempt key. What was given by hand comes first.
+/// The rank of a banned or exempt key. An operator's bans and exemptions come before the bans that
+/// a rule has imposed, because a later variant compares as greater. Within each kind, the entry
+/// that ends last comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum BanRank {
     ByRule { left_ms: u64 },
@@ -154,6 +173,11 @@ fn first<T, W: Ord + Copy>(mut weighed: Vec<(T, W)>, count: usize) -> Vec<T> {
     weighed.into_iter().map(|(item, _)| item).collect()
 }
 
+/// The three lists, with the total numbers of denied and of banned or exempt keys.
+///
+/// Keys are ranked by hash first. `listed` then forgets all keys but the chosen, so that only their
+/// texts are decrypted. A rule's *scope* identifies its counters since their last reset. Records
+/// outlast reloads, so a recorded ban counts only if the rule may still ban.
 pub(super) fn of<A: Admin>(
     admin: &A,
     limits: &[Limit<'_, A::Mem>],

@@ -4,6 +4,10 @@
 //! Rules that have counted the key come first. The others are listed too, so that a key can be
 //! banned before it has been seen. If the text is an address, the answer also has the ban or
 //! exemption of its network.
+//!
+//! A `Target` is a key as an operator has written it, and a `Counter` is that key's counter under
+//! one rule (a `Limit`). A key is *listed* if it is among the busiest, denied, banned or exempt
+//! keys. Only listed keys have a known text, since the counter table holds hashes.
 
 use gabion_rule::network::Network;
 use gabion_table::Mem;
@@ -39,23 +43,33 @@ struct Found<'a, M: Mem> {
     is_known: bool,
 }
 
+/// What one search reads once, and uses for every rule.
 struct Search<'a, A> {
     admin: &'a A,
+    /// The records of denials, bans and exemptions.
     listed: Listed,
+    /// Reads a key's usage, limit and reset time, as the `/usage` page does.
     meters: Meters<'a, A>,
+    /// Who is asking, which decides how much of each key is masked.
     reader: Reader,
 }
 
 impl<'a, A: Admin> Search<'a, A> {
+    /// The target's counter under the rule with this index; `None` if the rule cannot have such a
+    /// key.
     fn find(&self, target: Target<'_>, rule: usize) -> Option<Found<'a, A::Mem>> {
         let limit = Limit::at(self.admin, rule)?;
+        // `false`: every rule is tried, so a bare id matches only where it is listed or counted.
         let counter = target.counter(self.admin, &self.listed, limit, false)?;
         let is_known = counter.is_listed || is_counted(self.admin, &counter.limit, counter.key);
         Some(Found { counter, is_known })
     }
 
-    /// The counter of one rule that `text` names, or else those that have it as one entry.
+    /// The counter of one rule that `text` names. Failing that, if the rule's key has several
+    /// entries, the counters of the listed keys that have `text` as one entry or value.
     fn under(&self, limit: &Limit<'_, A::Mem>, text: &[u8]) -> Vec<Found<'a, A::Mem>> {
+        // A value can itself contain `=`. So a text that does not fit the rule as `name=value` is
+        // tried as a bare value, but only for a key that is in use.
         let whole = self.find(Target::of_text(text), limit.index).or_else(|| {
             let bare = self.find(Target::of_value(text), limit.index);
             bare.filter(|found| found.is_known)
@@ -72,7 +86,8 @@ impl<'a, A: Admin> Search<'a, A> {
             .collect()
     }
 
-    /// The counters in use whose keys the policy derives from `text`.
+    /// The counters in use whose keys the policy derives from `text`. For example, a lookup can map
+    /// an API key to the organisation that a rule counts.
     fn derived(&self, text: &[u8]) -> Vec<Found<'a, A::Mem>> {
         let rules = self.admin.rules();
         let mut all = Vec::new();
@@ -84,6 +99,7 @@ impl<'a, A: Admin> Search<'a, A> {
         all
     }
 
+    /// The JSON of one result, with its present usage.
     fn row(&self, found: &Found<'_, A::Mem>) -> Value {
         let Counter { limit, key, .. } = &found.counter;
         let mut all = self.listed.keys(self.admin, limit).into_iter();
@@ -96,7 +112,8 @@ impl<'a, A: Admin> Search<'a, A> {
         let usage = self
             .meters
             .row(limit, *key, &borrowed(&found.counter.entries));
-        // What was typed can tell the plan of a key that the member knows no plan of.
+        // No sample or denial has recorded a limit for this key, so its row has the rule's default.
+        // The entries that were typed can still select a plan, and `usage` has that plan's limit.
         let has_default = limit
             .rule
             .is_some_and(|rule| row.limit == Some(rule.full_limit()));
@@ -112,6 +129,12 @@ impl<'a, A: Admin> Search<'a, A> {
     }
 }
 
+/// Answers `ui/search?key=TEXT`.
+///
+/// `client` in the answer is set if the text is an address or a network, and its `held` is the
+/// narrowest ban or exemption that covers it. `sought` replaces a masked key by its whole text, if
+/// the reader may use that. Rules without descriptors have no key to search for. A *foreign* reader
+/// may be a hostile web page, so it gets neither the listed network nor the operator's reason.
 pub(crate) fn page(
     admin: &impl Admin,
     request: &Request,
@@ -149,7 +172,9 @@ pub(crate) fn page(
         }
         json!({"client": network.to_string(), "held": held})
     });
-    // A proxy may take that value for no client's address, and then only the ban of a key works.
+    // The page shows the client's row first, unless a rule counts the address as an ordinary value.
+    // A proxy may not take that value for the client's address, and then only a ban of the key
+    // works.
     let is_other_key = all.iter().any(|Found { counter, is_known }| {
         *is_known
             && !admin.counts_by_client(counter.limit.index)

@@ -1,4 +1,10 @@
 //! The `ui/traffic` route: the chart of the whole cluster, with the sums of each rule and member.
+//!
+//! Each member records only its own requests. The adapter therefore sends the `span` of a request
+//! to the peers, in a *survey*. `page` then adds their replies, called *parts*, to this member's
+//! own, step by step. A *step* is one interval of the chart, and its *marks* are the numbers of
+//! bans and reloads in it. Peers that gave no part are listed with the reason, so that the page can
+//! say that the chart is incomplete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,22 +19,25 @@ use crate::service::query::Query;
 use crate::service::{Admin, Request, Response};
 use crate::survey::Survey;
 
-/// What a request asks for, if it is answered now.
+/// The range, last step and rule that a request asks for, if it is answered now.
 pub(crate) fn span(admin: &impl Admin, request: &Request) -> Result<Span, Response> {
     let usage = "only range=5m|1h|1d, rule= and domain=";
     let query = Query::parse(request, &["range", "rule", "domain"], usage)?;
     let range: Range = serde_json::from_value(query.one("range")?.unwrap_or("5m").into())
         .map_err(|_| query.error("that range is not known"))?;
+    // This fails with a 404 if no rule has that name and domain.
     let first = select(admin, &query, false)?.find_map(|limit| limit.rule);
     let id = match (query.one("rule")?, first) {
         (Some(_), Some(rule)) => id_of(&rule.domain, &rule.name),
+        // Without a rule, the chart shows all requests.
         _ => MEMBER,
     };
     let end_s = now_s() / range.step_s() * range.step_s();
     Ok(Span { range, end_s, id })
 }
 
-/// Why a peer's part is missing. One that does not know the inquiry sends an empty reply.
+/// Why a peer's part is missing. A peer whose release has surveys, but does not know this question,
+/// sends an empty reply.
 fn reason(survey: &Survey, peer: &std::net::SocketAddr, gap: Gap) -> &'static str {
     let mut replies = survey.replies.iter();
     let is_empty = replies.any(|(from, reply)| from == peer && reply.as_deref() == Ok(&[]));
@@ -40,6 +49,7 @@ fn reason(survey: &Survey, peer: &std::net::SocketAddr, gap: Gap) -> &'static st
     }
 }
 
+/// One member's line in the page. `address` is `None` for this member.
 fn member(address: Option<String>, part: &Traffic) -> Value {
     json!({
         "address": address,
@@ -60,7 +70,8 @@ pub(crate) fn page(
 ) -> Result<Response, Response> {
     let mut span = span(admin, request)?;
     let replies = Replies::<Traffic>::of(admin, survey);
-    // A step may have ended since the peers were asked.
+    // A step may have ended since the peers were asked. Using their last step keeps all parts
+    // aligned.
     if let Some((_, part)) = replies.all.first() {
         span.end_s = part.end_s;
     }
@@ -86,6 +97,7 @@ pub(crate) fn page(
     for (peer, gap) in &replies.gaps {
         members.push(json!({"address": peer.to_string(), "missing": reason(survey, peer, *gap)}));
     }
+    // Sums come with a hash of the rule's name, so rules that only peers have are left out.
     let rules = admin.rules().rules().iter().filter_map(|rule| {
         let totals = sums.get(&id_of(&rule.domain, &rule.name))?;
         Some(json!([rule.domain, rule.name, totals]))

@@ -1,7 +1,11 @@
 //! One member's part of the console's chart, and how it is made to fit a reply.
 //!
-//! The replies to a survey share a fixed room, so in a large cluster a member merges neighbouring
-//! steps. The asker spreads them out again, which blurs the chart but keeps its totals. spec: srv-9
+//! The chart shows requests over time, in equal intervals called *steps*. The member that serves
+//! the console asks each peer for its `Traffic`, in a *survey*, and adds the replies up.
+//!
+//! The replies to a survey share a fixed number of bytes, so in a large cluster a member merges
+//! neighbouring steps. The asker spreads them out again, which blurs the chart but keeps its
+//! totals. spec: srv-9
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +22,7 @@ use crate::service::Admin;
 /// The part of the chart that is asked for.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Span {
+    /// Five minutes, an hour or a day. It also sets the length of a step.
     pub(crate) range: Range,
     /// The start of the last step, so that pages which ask within one step share a survey.
     pub(crate) end_s: u64,
@@ -25,40 +30,50 @@ pub(crate) struct Span {
     pub(crate) id: u64,
 }
 
-/// The bans and the reloads in one step.
+/// The numbers of bans and of reloads in one step, in that order.
 pub(crate) type Marks = [u64; 2];
 
 /// What a member has counted in a [`Span`].
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Traffic {
+    /// The kind of member, such as `nginx`.
     pub(crate) program: String,
     pub(crate) version: String,
+    /// When the member began to record, in Unix time.
     pub(crate) started_s: u64,
-    /// Up to this time, it knows its totals but not their times.
+    /// Up to this time, the member read its counters late, and spread their growth evenly over the
+    /// steps. `None` if that does not affect the span.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) estimated_until_s: Option<u64>,
-    /// That of its span.
+    /// The `end_s` of the span that was asked for.
     pub(crate) end_s: u64,
-    /// Each has the sum of `2^halvings` steps.
+    /// The allowed, delayed, denied and would-be denied requests, oldest first. Each element is the
+    /// sum of `2^halvings` steps.
     steps: Vec<Totals>,
+    /// How often `shorten` has merged neighbouring steps.
     halvings: u8,
-    /// By the index of their step.
+    /// The bans and reloads, by the index of their step before any merging.
     pub(crate) marks: BTreeMap<usize, Marks>,
-    /// The sums of its rules by id, the busiest first.
+    /// Each rule's id and its sums over the span, ordered by denied and then by allowed requests,
+    /// highest first. `shorten` cuts from the end.
     pub(crate) rules: Vec<(u64, Totals)>,
     /// Whether rules or marks are left out.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) is_cut: bool,
-    /// Whether the rule has found no free ring.
+    /// Whether the rule that was asked for has no steps, because other rules have taken all of the
+    /// memory for charts.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) lacks_room: bool,
 }
 
+/// Counts the bans and reloads among the member's events, by step. A rule's chart has the bans of
+/// that rule and of networks, and all reloads. An event after the span counts for the last step.
 fn marks(history: &History, span: &Span, private: &BTreeSet<String>) -> BTreeMap<usize, Marks> {
     let mut all = BTreeMap::<usize, Marks>::new();
     let start_s = span.range.start_s(span.end_s);
     for event in history.journal.events(span.end_s) {
+        // An event names its rule in one of two fields.
         let rule = text(&event, "rule").or(text(&event, "limiter"));
         let domain = text(&event, "domain").unwrap_or_default();
         // The ban of a network has no rule, and holds under all.
@@ -95,6 +110,7 @@ impl Traffic {
         let hidden = all.filter(|rule| private.contains(&rule.name));
         let hidden = BTreeSet::from_iter(hidden.map(|rule| id_of(&rule.domain, &rule.name)));
         let timeline = &history.timeline;
+        // Read the counters now, so that the last step includes the latest requests.
         timeline.update();
         let mut rules = timeline.sums(span.range, span.end_s);
         rules.retain(|(id, sum)| *sum != Totals::default() && !hidden.contains(id));
@@ -120,7 +136,10 @@ impl Traffic {
         }
     }
 
-    /// Halves its longest part until it has about `room` bytes.
+    /// Shrinks its longest part until its JSON has at most `room` bytes, or nothing can shrink.
+    ///
+    /// Steps are merged in pairs, the list of rules loses its second half, and the marks lose their
+    /// oldest step.
     pub(crate) fn shorten(&mut self, room: usize) {
         while json_len(self) > room {
             let of_steps = if self.steps.len() > 1 {
@@ -149,8 +168,10 @@ impl Traffic {
         sum(&self.steps)
     }
 
-    /// Adds its steps to those of a chart, and spreads the merged ones evenly.
+    /// Adds its steps to those of a chart, and spreads the merged ones evenly. The first steps take
+    /// the remainder, so a total of 10 over 4 steps gives 3, 3, 2 and 2.
     pub(crate) fn add_to(&self, chart: &mut [Totals]) {
+        // The cap keeps a peer's number from overflowing the shift. 128 steps exceed any chart.
         let width = 1 << self.halvings.min(7);
         for (steps, merged) in chart.chunks_mut(width).zip(&self.steps) {
             let count = steps.len() as u64;

@@ -1,4 +1,10 @@
-//! The table of routes. Dispatch, access control, the index page and the commands follow from it.
+//! The table of the admin API's routes.
+//!
+//! Dispatch, access control, the index page and the commands all follow from this table, so they
+//! cannot disagree. The index page is joined from the rows' help texts at compile time.
+//!
+//! An *adapter* is a program that serves the API. gabiond, the Envoy module and the library share a
+//! *runtime*, which can reload its configuration. nginx has none, and reloads in its own way.
 
 use Method::{Get, Post};
 
@@ -53,9 +59,11 @@ pub struct RouteSpec {
     pub path: &'static str,
     /// Whether it needs the admin token, unless none is set and only this host can connect.
     pub needs_token: bool,
-    /// Whether the answer can mean a wait for the peers, or a scan of the table.
+    /// Whether the answer can mean a wait for the peers, or a scan of the table. nginx prepares
+    /// such a page on another thread.
     pub is_slow: bool,
-    /// Whether nginx and other adapters without a runtime lack it.
+    /// Whether only an adapter with a runtime has it. Such an adapter serves the route itself, so
+    /// `Route::find` and `INDEX` leave it out.
     pub needs_runtime: bool,
     /// Its lines on the index page.
     pub help: &'static str,
@@ -153,7 +161,8 @@ impl RouteSpec {
         self
     }
 
-    /// Slashes around `path` do not matter.
+    /// Whether a request's path belongs to this route. Slashes around `path` do not matter, so
+    /// `/flags/` without a name matches the route `/flags`, and not the route `/flags/`.
     fn matches(&self, path: &str) -> bool {
         let own = self.path.trim_start_matches('/');
         let path = path.trim_matches('/');
@@ -200,6 +209,7 @@ const fn write_index(page: &mut [u8]) -> usize {
     length
 }
 
+/// The first call, with an empty buffer, only measures the length of the array.
 const INDEX_BYTES: [u8; write_index(&mut [])] = {
     let mut page = [0; write_index(&mut [])];
     write_index(&mut page);
