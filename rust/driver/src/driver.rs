@@ -1,6 +1,13 @@
 //! Starts the gossip thread, supervises its loop and provides the handle to it.
 //!
-//! A panic in the loop does not reach the caller: the loop restarts with a higher session number.
+//! The *driver* is the thread that shares this member's counts with its peers. Each iteration of
+//! its loop, called a *turn*, moves counts between the counter table, the gossip state machine (the
+//! *node*) and the UDP socket. The program that embeds the limiter (the *adapter*) calls `spawn`
+//! once, and keeps the `DriverHandle`. The handle reaches the loop in two ways: settings and status
+//! go through `Shared`, and commands that need an answer go through a channel.
+//!
+//! A panic in the loop does not reach the caller: the loop restarts with a higher *session* number,
+//! which tells the peers that the node's sequence numbers start over.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -45,12 +52,18 @@ use crate::wake::HitWaker;
 pub struct DriverHandle {
     shared: Arc<Shared>,
     clock: Arc<ClusterClock>,
+    /// Set to true to end the loop.
     stop: watch::Sender<bool>,
+    /// Operators' commands, also called *orders*, and surveys.
     commands: tokio::sync::mpsc::Sender<Command>,
+    /// Takes requests that must ask the member which owns their key, or wait in a queue.
     exact: ExactLink,
     runtime: tokio::runtime::Handle,
+    /// Disconnects when the thread ends. Unlike a join, a wait for that can time out.
     ended: Mutex<mpsc::Receiver<()>>,
+    /// Signals the end of the last save; `None` if counts are not saved.
     saved: Option<Mutex<mpsc::Receiver<()>>>,
+    /// `None` once `shutdown` has joined it.
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -62,8 +75,8 @@ impl DriverHandle {
         self.shared.snapshots.fresh(PATIENCE_NS, || self.rouse())
     }
 
-    /// For a thread that polls and must not wait. The next call gets the snapshot that this one
-    /// has asked for.
+    /// The latest snapshot, for a thread that polls and must not wait. If that snapshot is old,
+    /// this asks the driver for a new one, which the next call gets.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -90,6 +103,7 @@ impl DriverHandle {
     pub fn set_key_hasher(&self, hasher: &KeyHasher) {
         let key = hasher.key(&CounterIdentity(*b"key fingerprint "), &[], 0);
         let [a, b, c, d, ..] = key.to_bytes();
+        // A fingerprint of 0 would mean that it is unknown.
         let fingerprint = u32::from_le_bytes([a, b, c, d]).max(1);
         self.shared
             .key_fingerprint
@@ -98,6 +112,9 @@ impl DriverHandle {
 
     /// Resets a limiter (`gabion_rule::limiter_name`) on all members, and returns its new reset
     /// generation. It applies on this member by the time this returns.
+    ///
+    /// The generation, or *era*, is hashed into the limiter's keys, so raising it starts new
+    /// counters.
     ///
     /// # Errors
     /// [`OrderError`]; nothing changed.
@@ -186,7 +203,8 @@ impl DriverHandle {
     }
 
     /// Declares that the member counts no more hits, and that no other driver follows this one.
-    /// Call it before [`DriverHandle::shutdown`], so that exports do not miss the member.
+    /// Call it before [`DriverHandle::shutdown`], so that the peers' usage exports (reports for
+    /// billing) do not list this member's counts as missing.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -198,6 +216,8 @@ impl DriverHandle {
     /// Hands any leases over to the peers, then counts for up to half of `patience` (5 seconds at
     /// most), sends a leave message and ends the thread. Waits at most `patience`; returns whether
     /// the thread has ended. May be called again.
+    ///
+    /// A *lease* is what a remote caller's running request holds, such as a concurrency slot.
     pub fn shutdown(&self, patience: Duration) -> bool {
         let patience_ns = u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX);
         self.shared
@@ -232,7 +252,8 @@ impl DriverHandle {
         }
     }
 
-    /// Replaces what the monitor knows.
+    /// Describes the adapter to the *monitor*, which logs lasting faults of gossip. Its advice uses
+    /// the adapter's names of the settings.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -240,7 +261,8 @@ impl DriverHandle {
         self.shared.hosting.store(Arc::new(hosting));
     }
 
-    /// Whether the table has the counts of the peers that answer. spec: rep-16
+    /// Whether the table has the counts of the peers that answer, or the wait for them is over.
+    /// Unlike `is_caught_up`, this does not say that the member is ready for traffic. spec: rep-16
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -256,7 +278,8 @@ impl DriverHandle {
         self.shared.problem.load().as_deref().cloned()
     }
 
-    /// Has the driver answer with these keys. Until then it says that it has no samples.
+    /// Sets the callback that gives this member's busiest keys when a peer asks for them. Until
+    /// then the driver answers that it has no samples.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -264,7 +287,8 @@ impl DriverHandle {
         self.shared.reporter.store(Some(reporter));
     }
 
-    /// Has the driver pass on the inquiries of peers. Until then its replies are empty.
+    /// Sets the callback that replies to *inquiries*: the encrypted questions of a peer's admin
+    /// API, which the driver does not read. Until then its replies are empty.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -280,7 +304,7 @@ impl DriverHandle {
         self.shared.ticker.store(Some(Arc::new(ticker)));
     }
 
-    /// Has the driver name every key reset that it knows, and each later one.
+    /// Has the driver call `listener` for every key reset that it knows, and for each later one.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -289,8 +313,8 @@ impl DriverHandle {
         self.rouse();
     }
 
-    /// Asks the peers, with an inquiry unless that is empty. `None` if gossip is not running, or
-    /// too many callers wait.
+    /// Asks the peers for their busiest keys, and also sends them `inquiry` unless that is empty.
+    /// `None` if gossip is not running, or too many callers wait.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -305,7 +329,9 @@ impl DriverHandle {
         answered.await.ok()
     }
 
-    /// Has the driver compare the lookups among these attributes.
+    /// Has the driver compare the *lookups* among these attributes with those of its peers, and
+    /// report differences. A lookup is a list that maps one value to another, such as API keys to
+    /// plans.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -313,7 +339,8 @@ impl DriverHandle {
         self.shared.attributes.store(Arc::new(attributes));
     }
 
-    /// Lets the updates of the rules with these digests wait longer under heavy load.
+    /// Lets the updates of the rules with these digests (hashes of their settings) wait longer
+    /// under heavy load.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -321,7 +348,8 @@ impl DriverHandle {
         self.shared.deferrable.store(Arc::new(digests));
     }
 
-    /// Has the driver replicate and save the names of customers.
+    /// Has the driver replicate and save the names of customers. Usage exports need them, because
+    /// counters hold only hashes.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -366,8 +394,9 @@ impl DriverHandle {
         self.shared.waker.rouse();
     }
 
-    /// Lets a driver rest whose requests are served by other processes.
-    /// From now on, every request must be passed to [`Bell::note_request`].
+    /// Lets the driver suspend its frequent polling while requests are rare, although other
+    /// processes serve them, as in nginx. Those processes wake it through the bell, which is a
+    /// pipe. From now on, every request must be passed to [`Bell::note_request`].
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -431,6 +460,11 @@ pub fn spawn_persistent<T: Counters + Send + Sync + 'static>(
     spawn_with(config, table, rules, limiters, UdpBinder, persistence)
 }
 
+/// As `spawn_persistent`, with a `binder` that opens the sockets, which tests replace.
+///
+/// The `Blueprint` has the settings from which each run of the loop builds its node, and
+/// `LoopState` has what survives a restart of the loop. `config.orders.kept` has the reset
+/// generations and flags that the adapter already knows, which the handle shows from the start.
 pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
     config: DriverConfig,
     table: Arc<T>,
@@ -495,7 +529,8 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
     Ok((handle, replacer))
 }
 
-/// Restarts the loop after panics, until shutdown.
+/// Restarts the loop after panics, until shutdown. The pause before a restart doubles from 100 ms
+/// to 5 s, and starts over once a run has lasted longer than 5 s.
 struct Supervisor<T: Counters + Send + Sync + 'static, B: Binder> {
     table: Arc<T>,
     blueprint: Blueprint,
@@ -528,6 +563,8 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
             }
             pause_ns = pause_ns.saturating_mul(2).min(RESTART_MAX_NS);
         }
+        // The last snapshot stays fresh for ever, so that no reader waits for a thread that has
+        // ended.
         let mut last = DriverSnapshot::clone(&self.shared.snapshots.latest());
         last.running = false;
         last.local_addr = None;
@@ -550,6 +587,7 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
         catch_unwind(AssertUnwindSafe(|| runtime.block_on(run))).is_ok()
     }
 
+    /// Waits for `pause`. Returns true, and does so early, if the driver is told to stop.
     fn stopped_within(&self, runtime: &Runtime, pause: Duration) -> bool {
         let mut stopped = self.stopped.clone();
         runtime.block_on(async move {

@@ -1,8 +1,13 @@
 //! The loop's periodic review: it logs what is amiss, compares this member with its peers, and
 //! publishes readiness and the status.
 //!
-//! The review runs every 200 ms, or less often with very many rules. A snapshot costs more, so the
-//! review takes one only if a reader waits, or once a second for the monitor.
+//! The review runs every 200 ms, or less often with very many rules. A snapshot of the status costs
+//! more, so the review takes one only if a reader waits, or once a second for the *monitor*, which
+//! logs lasting faults of gossip.
+//!
+//! The *node* is the gossip state machine, and the *pump* moves counts between the node and the
+//! counter table. A usage *export* reports each customer's hits for billing, and must say what it
+//! may lack. A *lookup* is a list that maps one value to another, such as API keys to plans.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -25,6 +30,8 @@ use crate::view::hex;
 const UNREAD_EVERY_NS: u64 = 1_000_000_000;
 
 impl<T: Counters, B: Binder> Loop<'_, T, B> {
+    /// Publishes the two stages of a start. The member is *warm* once the table has the peers'
+    /// counts, or the wait for them is over, and *ready* once it may take traffic.
     pub(super) fn check_readiness(&mut self, mono_ns: u64) {
         if self.pump.is_warm() {
             self.shared.warm.store(true, Ordering::Release);
@@ -41,6 +48,9 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         }
     }
 
+    /// Measures how far the cluster clock is from the host's, in whole milliseconds, and logs
+    /// warnings. The offset stays as it was if the thread was preempted between reading the two
+    /// clocks.
     fn check_health(&mut self, mono_ns: u64) {
         if let Some((host_ns, now)) = self.blueprint.clock.read_host() {
             self.node.set_host_time(host_ns, now);
@@ -52,6 +62,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             .check_capacities(&self.node, &self.pump.stats(), mono_ns);
     }
 
+    /// Publishes the lookups whose entries differ at a peer, and whether gossip is authenticated.
     fn compare_with_peers(&mut self, mono_ns: u64) {
         let shared = self.shared;
         let node = &mut self.node;
@@ -63,13 +74,18 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         shared.is_signed.store(node.is_signed(), Ordering::Relaxed);
     }
 
+    /// Exchanges customers' names between the adapter's store and the node, which replicates and
+    /// saves them. The store also learns why usage may be incomplete: what the state file has lost,
+    /// and how many peers run a release that records no names. That number is unknown while counts
+    /// still arrive.
     pub(super) fn exchange_billing(&mut self) {
         let status = self
             .kept
             .state
             .as_ref()
             .map(|state| &state.persistence.status);
-        // Without the saved registers, this would pass for a first start.
+        // Until the state file has loaded, the node lacks the saved records of earlier runs, and
+        // the store would take this for the member's first start.
         if status.is_some_and(|status| status.is_loading()) {
             return;
         }
@@ -87,6 +103,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         let Some(billing) = &mut *billing else {
             return;
         };
+        // The result says what is known of the keys that have left each lookup.
         if let Some(known) = billing.exchange(&mut self.node, &circumstances) {
             self.exports.former = known;
         }
@@ -100,6 +117,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             || self.pump.has_totals_waiting()
     }
 
+    /// Publishes what an export may lack. A lookup is *unsettled* while any peer has other entries.
     fn publish_exports(&self) {
         let unsettled = self.lookups.unsettled.iter().cloned().collect();
         let status = self.exports.status(self.is_loading(), unsettled);
@@ -107,7 +125,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     }
 
     /// Does the periodic checks, and publishes a snapshot if a reader waits or the monitor needs
-    /// one. A driver that rests does not wake for either.
+    /// one. A driver that has suspended its polling, because requests are rare, does not wake for
+    /// either.
     pub(super) fn review_if_due(&mut self, mono_ns: u64) {
         let is_wanted = self.shared.snapshots.is_wanted() || mono_ns >= self.snapshot_due_ns;
         if !is_wanted && mono_ns < self.review_due_ns {
@@ -122,10 +141,13 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         self.check_health(mono_ns);
         self.compare_with_peers(mono_ns);
         self.exchange_billing();
+        // Replicate which peers have stopped for good, since an export need not wait for their
+        // counts.
         self.node.share_stops();
         let now = self.now();
         self.exports.observe(self.node.sources(now), now);
         self.node.set_deferrable(&self.shared.deferrable.load());
+        // Publish the status of exact limits, under which one member owns each key.
         self.kept.exact.publish(&self.node, now);
         if is_wanted {
             self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(UNREAD_EVERY_NS));
@@ -167,6 +189,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             taken_mono_ns: mono_ns,
             running: true,
         };
+        // While the state file loads, or without a cluster, the socket is unbound on purpose. The
+        // monitor would take that for a fault.
         if !self.holds_gossip() {
             let hosting = self.shared.hosting.load();
             let problem = self.monitor.check(&snapshot, self.blueprint.bind, &hosting);
@@ -174,6 +198,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
                 self.shared.problem.store(problem.map(Arc::new));
             }
         }
+        // Readers accept this snapshot as fresh until the next review is due.
         self.shared.snapshots.publish(snapshot, self.review_due_ns);
     }
 }
