@@ -75,6 +75,9 @@ fn run() {
         }
         let mut pause = TICK.saturating_sub(ticked.elapsed());
         for (name, member, accepted) in members() {
+            // The first `reached` filters have had a request, or count as if they had. They come
+            // first, so that the filter of a listener that is still warming displaces none that
+            // serves.
             let (filters, reached) = versions::by_precedence(&accepted);
             let Some(first) = filters.first() else {
                 stop_if_unused(&name);
@@ -82,7 +85,10 @@ fn run() {
             };
             follow(&name, &member, &accepted, &filters, reached);
             serve_admin(&name, &member, first.version.config.admin.as_ref());
+            // Let the console's chart read the counters.
             member.tick();
+            // The member has its peers' counts, or has waited long enough. A filter that has had no
+            // request keeps its gate shut, because its rules may not apply yet.
             if member.is_warm() {
                 for entry in &filters[..reached] {
                     entry.gate.open();
@@ -101,6 +107,9 @@ fn run() {
 
 /// Reloads the member if its filters call for another configuration. `filters` are the `accepted`
 /// ones in order of precedence, of which the first `reached` have had a request.
+///
+/// A `Transition` holds two candidate configurations: the filters by precedence, and by age alone.
+/// `choose` takes the first unless the member's table or attributes do not suffice for it.
 fn follow(name: &str, member: &Member, accepted: &[Entry], filters: &[Entry], reached: usize) {
     let transition = Transition::new(filters, accepted);
     let (earlier, applied) = with_hosted(name, |hosted| {
@@ -128,7 +137,8 @@ fn follow(name: &str, member: &Member, accepted: &[Entry], filters: &[Entry], re
     if let Some(text) = wanted.disagreement_since(&applied) {
         tracing::warn!(event = "filters_disagree", name, "{text}");
     }
-    // The member logs a refusal, and keeps its configuration.
+    // The member logs a refusal, and keeps its configuration. `true` makes the new selection of
+    // filters apply even if an edit of their rule files is refused.
     member.switch_to(versions::source(name, wanted, true));
 }
 
@@ -153,6 +163,7 @@ fn serve_admin(name: &str, member: &Member, wanted: Option<&Admin>) {
 /// lock.
 fn stop_if_unused(name: &str) {
     let member = with_hosted(name, |hosted| {
+        // `changed_at` is when a filter last came or went, and `None` while a filter is joining.
         let is_unused = hosted
             .changed_at
             .is_some_and(|changed_at| changed_at.elapsed() >= LINGER);
