@@ -24,14 +24,17 @@ use crate::runtime::{Error, Options};
 /// The configuration of a [`Limiter`].
 #[must_use]
 pub struct Builder {
+    /// The policy's text, and where it came from.
     source: Source,
     settings: Settings,
     state_file: Option<StateFile>,
     samples_keys: bool,
+    /// Whether keys that look like credentials are masked in the log and the admin API.
     disclosure: Disclosure,
     /// The state of the policy's file from before it was read, so that an edit in between still
     /// causes a reload.
     watch: Option<Watch>,
+    /// Whether `Builder::watch` was called. Without that, `watch` is not used.
     follows_file: bool,
 }
 
@@ -95,7 +98,8 @@ impl Builder {
         self
     }
 
-    /// Sets this member's unique ordinal, from 0. Required by `pace: strict`.
+    /// Sets this member's unique ordinal, from 0. Required by `pace: strict`, which gives each
+    /// member a fixed share of the limit, and selects the share by this number.
     pub fn ordinal(mut self, ordinal: u32) -> Self {
         self.settings.ordinal = Some(ordinal);
         self
@@ -103,6 +107,8 @@ impl Builder {
 
     /// Sets how long a request waits for the owners of exact keys: `min` plus four round trips for
     /// each key, but at most `max`. The defaults are 50 and 500 ms.
+    ///
+    /// Under `pace: exact`, one member owns each key, and the others ask it for quota.
     pub fn exact_timeout(mut self, min: Duration, max: Duration) -> Self {
         let min_ns = u64::try_from(min.as_nanos()).unwrap_or(u64::MAX);
         let max_ns = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
@@ -175,8 +181,10 @@ impl Builder {
             samples,
             Sender::Program,
         )?);
+        // Answer the questions that the admin APIs of peers put to all members.
         inner.runtime.respond_for(&inner);
-        // Without gossip, no other thread fills the console's chart.
+        // The gossip thread fills the admin console's chart. Without that thread, a limiter that
+        // samples keys for the admin API starts another for the purpose.
         if inner.runtime.driver().is_none() && inner.reporter.samples.keys.is_some() {
             inner.runtime.events().history().timeline.follow();
         }

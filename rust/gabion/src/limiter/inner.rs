@@ -42,6 +42,7 @@ const SERIES_MAX: usize = 512;
 pub(crate) struct Inner {
     pub(super) runtime: Runtime<Policy>,
     workers: Workers,
+    /// What describes decisions: the rules' names, the samples and the state of warnings.
     pub(super) reporter: Reporter,
     /// Locked for the whole of a reload.
     config: Mutex<Config>,
@@ -54,7 +55,7 @@ pub(crate) struct Inner {
 
 struct Config {
     settings: Settings,
-    /// What reads the active policy again, if it can be.
+    /// Reads the active policy again; `None` if it was given as text.
     loader: Option<Loader>,
 }
 
@@ -78,6 +79,8 @@ fn remedy(cause: Cause) -> Option<&'static str> {
 }
 
 impl Inner {
+    /// Starts the runtime with the first policy. `sender` says whether a program or a proxy makes
+    /// the requests.
     pub(super) fn start(
         settings: Settings,
         loader: Option<Loader>,
@@ -100,7 +103,8 @@ impl Inner {
                 labels,
                 samples,
                 sender,
-                // A proxy's thread decides too seldom to gain from the counter.
+                // The CPU's cycle counter saves reads of the system clock between decisions that
+                // follow each other closely. A proxy's thread decides too seldom to gain from it.
                 cpu_counter: (sender == Sender::Program).then(CpuCounter::new),
                 local_checks: Throttle::new(),
             },
@@ -108,7 +112,9 @@ impl Inner {
             lent: OnceLock::new(),
             follower: OnceLock::new(),
         };
+        // Peers can ask for this member's busiest keys, which come from the samples.
         inner.runtime.answer_from(&inner.reporter.samples);
+        // The console's chart must first collect the requests that the workers have counted.
         inner.runtime.feed_timeline(inner.workers.flusher());
         inner.open_workers();
         Ok(inner)
@@ -133,6 +139,10 @@ impl Inner {
     }
 
     /// Decides a request whose attributes are listed, and counts it once its decision is final.
+    ///
+    /// An asynchronous request can take several calls. It is *parked* while it must wait for a
+    /// delay, a queue or another member, and `context.open` keeps its progress meanwhile.
+    /// `sampled_at` is when its decision began, if it is sampled.
     #[inline(never)]
     pub(crate) fn decide_listed(
         &self,
@@ -147,6 +157,7 @@ impl Inner {
             descriptors,
             hits,
             sampled_at,
+            // Only a proxy's request has a frame, which reads attributes on demand.
             frame: None,
         };
         let select = Listed {
@@ -199,19 +210,22 @@ impl Inner {
         self.workers.set(Some(&self.runtime.engine().policy()));
     }
 
-    /// The files of the policy, and what reads it again.
+    /// The files of the policy, and the loader that reads it again.
     pub(super) fn origin(&self) -> (Vec<PathBuf>, Option<Loader>) {
         let config = lock(&self.config);
         (config.settings.watched.clone(), config.loader.clone())
     }
 
+    /// Reloads from `source`. If the source could not be read, that is reported as a refused
+    /// reload.
     pub(super) fn reload_from(&self, source: Result<Source, Error>) -> Result<(), Error> {
         let loader = source.as_ref().ok().and_then(Source::loader);
         self.reload(|settings| settings.read(&source?), loader)?;
         Ok(())
     }
 
-    /// Logs and counts the result, and returns its description.
+    /// Reloads the configuration that `load` gives. Logs and counts the result, and returns its
+    /// description. If the reload applies, `loader` becomes the means of reading the policy again.
     pub(super) fn reload(
         &self,
         load: impl FnOnce(&mut Settings) -> Result<Loaded, Error>,
@@ -272,6 +286,8 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
+        // A shutdown saves the counts. Without a state file, only the undelivered events need a
+        // wait.
         if self.runtime.has_state_file() {
             self.runtime.shutdown(Duration::from_secs(1));
         } else {

@@ -57,17 +57,20 @@ pub struct Member {
 /// The part of a request that is not an attribute.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'r> {
-    /// Whose rules apply.
+    /// The domain whose rules apply.
     pub domain: &'r str,
-    /// Whether the policy's only domain applies instead if a reload has removed that one.
+    /// Whether the domain was implied by the policy, and not named by the operator. A policy with
+    /// only one domain then applies whatever its name, which a reload may have changed.
     pub is_implied: bool,
     /// What it costs.
     pub hits: u64,
-    /// What rules with `reserve` hold instead.
+    /// The estimated cost that rules with `reserve` hold while the request runs, in place of
+    /// `hits`.
     pub estimate: Option<u64>,
 }
 
 impl Request<'_> {
+    /// The request's domain among the policy's, which are sorted by name.
     #[inline]
     fn domain_in<'p>(&self, all: &'p [Domain]) -> Option<&'p Domain> {
         match all {
@@ -98,6 +101,7 @@ pub enum Attempt<'m> {
 /// The advice that ends the warning about requests that could not be counted.
 fn remedy(cause: Cause) -> Option<&'static str> {
     match cause {
+        // `Doorkeeper` is a key's first request in a full table, so the advice is the same.
         Cause::TableFull | Cause::Doorkeeper => {
             Some("raise the rule's cardinality if it has one, or storage.table_bytes")
         }
@@ -111,6 +115,7 @@ fn loader(source: Source, started: &Arc<Mutex<Started>>) -> Loader {
     Arc::new(move |settings| {
         let config = source().map_err(Error::Policy)?;
         settings.watched.clone_from(&config.watched);
+        // A rule file that is invalid keeps its last good text, and the reload reports its error.
         settings.refused_part.clone_from(&config.refused_part);
         config.load(&mut lock(&started))
     })
@@ -155,6 +160,7 @@ impl Member {
             Sender::Attributes,
         )?;
         let limiter = Limiter(Arc::new(inner));
+        // Answer the questions that the admin APIs of peers put to all members.
         limiter.0.runtime.respond_for(&limiter.0);
         Ok(Member { limiter, started })
     }
@@ -192,11 +198,14 @@ impl Member {
         // `UnknownDomain` serves as the placeholder for a new request.
         let mut attempt = parked.map_or(Attempt::UnknownDomain, Attempt::Parked);
         let read = |name: &str, _| value(name);
+        // This interface has no prices for single rules (`None`), and no request headers to list.
         self.attempt_in(&mut attempt, (request, None), read, &|_| {});
         attempt
     }
 
-    /// Calls `add` with the name and value of each header of a decision's figures.
+    /// Calls `add` with the name and value of each rate-limit header of a decision. `figures` has
+    /// the numbers that the headers show, and `families` selects the kinds, such as
+    /// `X-RateLimit-*`.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -277,6 +286,8 @@ impl Member {
 
     /// Has the reload thread do as [`Member::reconfigure`] does, and waits for it. Even if the
     /// reload is refused, `source` is read again when its files change.
+    ///
+    /// It does nothing unless `follow` has started that thread.
     ///
     /// Unstable.
     #[doc(hidden)]

@@ -30,6 +30,7 @@ thread_local! {
     static THREAD: Cell<usize> = const { Cell::new(0) };
 }
 
+/// Gives this thread the next number, so that consecutive threads take different seats.
 #[cold]
 fn number_thread() -> usize {
     static THREADS: AtomicUsize = AtomicUsize::new(1);
@@ -201,6 +202,7 @@ impl Turn<'_> {
 }
 
 impl Workers {
+    /// Creates the seats, all closed until `set` gives them a policy.
     pub(super) fn closed() -> Self {
         Workers(Arc::new(std::array::from_fn(|_| Seat::default())))
     }
@@ -218,6 +220,8 @@ impl Workers {
             number => number % WORKERS,
         };
         let seat = &self.0[index];
+        // A closed seat is unlocked again at once, so that a reload need not wait for this
+        // decision.
         let mut locked = seat.open.try_lock().filter(|open| open.is_some());
         let mut spare = None;
         let mut turn = match locked.as_deref_mut() {
@@ -246,7 +250,7 @@ impl Workers {
         }
     }
 
-    /// A function that does the same, and does not keep the workers alive.
+    /// A function that does as `flush` does, and does not keep the workers alive.
     pub(super) fn flusher(&self) -> impl Fn(&Tally) + Send + use<> {
         let seats = Arc::downgrade(&self.0);
         move |tally| {
@@ -264,6 +268,7 @@ impl Workers {
                 policy: Arc::clone(policy),
                 worker: None,
             });
+            // The seat is unlocked at the end of this statement, before the old policy is dropped.
             let before = std::mem::replace(&mut *seat.lock(), next);
             drop(before);
         }

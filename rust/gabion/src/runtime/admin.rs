@@ -1,8 +1,10 @@
 //! Presents a runtime to metrics, status and the admin API.
 //!
-//! An adapter implements [`Adapter`]. Each admin request takes a [`View`] of it, which pins one
-//! policy and one snapshot of gossip, so that a page is consistent even during a reload. The view
-//! implements the traits that the crate `gabion-admin` renders its pages from.
+//! The *runtime* is a running member: its policy, counters and gossip thread (the *driver*). An
+//! *adapter* is the program around it, such as gabiond, and implements [`Adapter`]. Each admin
+//! request takes a [`View`] of it, which pins one policy and one snapshot of gossip, so that a page
+//! is consistent even during a reload. The view implements the traits that the crate `gabion-admin`
+//! renders its pages from.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -58,7 +60,8 @@ pub trait Adapter: Sized + Send + Sync + 'static {
         json!({})
     }
 
-    /// See [`Admin::explain`]. `bound` gives a rule's over-admission bound.
+    /// See [`Admin::explain`]. `bound` gives a rule's over-admission bound: how many hits the
+    /// cluster may at present admit beyond a key's limit.
     fn explain(
         &self,
         domain: &str,
@@ -72,19 +75,23 @@ pub trait Adapter: Sized + Send + Sync + 'static {
 }
 
 impl<P: Policy> Runtime<P> {
-    /// Has this member answer the inquiries of peers about its adapter.
+    /// Has this member answer the *inquiries* of peers: the questions that a peer's admin API puts
+    /// to all members, for example about their health. The answers come from a view of `adapter`.
     ///
     /// Unstable.
     #[doc(hidden)]
     pub fn respond_for(&self, adapter: &Arc<impl Adapter>) {
+        // The adapter owns the runtime, so a strong reference would keep both alive for ever.
         let adapter = Arc::downgrade(adapter);
         let hasher = self.hasher.clone();
         let responder: Arc<Responder> = Arc::new(Box::new(move |inquiry, room| {
             let Some(adapter) = adapter.upgrade() else {
                 return Vec::new();
             };
+            // The empty set means that no rule is hidden from peers. `room` is the reply's size.
             respond(&View::of(adapter), &hasher, &BTreeSet::new(), inquiry, room)
         }));
+        // A reload can start the driver later, and then takes the responder from here.
         self.responder.store(Some(Arc::clone(&responder)));
         if let Some(driver) = self.driver() {
             driver.set_responder(responder);
@@ -121,8 +128,10 @@ pub(crate) async fn blocking<T: Send + 'static>(
 pub struct View<R: Deref<Target: Adapter>> {
     adapter: R,
     policy: Arc<<R::Target as Adapter>::Policy>,
-    /// Taken when it is first needed. That may wait for the driver, which a probe must not.
+    /// The driver's status; `None` without a cluster. It is taken when it is first needed, because
+    /// that may wait for the driver, which a health probe must not.
     gossip: OnceLock<Option<Arc<DriverSnapshot>>>,
+    /// The status of exact limits, under which one member owns each key. It is also taken lazily.
     exact: OnceLock<Value>,
 }
 
@@ -144,6 +153,9 @@ impl<R: Deref<Target: Adapter>> View<R> {
 }
 
 /// The state of a rule of `policy`.
+///
+/// The snapshot may be from before a reload, when `index` meant another rule. So the bound is
+/// looked up with the rule's *digest* too, which is a hash of its settings.
 pub(crate) fn rule_state<'p>(
     policy: &'p impl Policy,
     gossip: Option<&DriverSnapshot>,
@@ -196,6 +208,7 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
             .map(|persistence| persistence.status.clone());
         let gossip = self.gossip().zip(runtime.gossip());
         let gossip = gossip.map(|(snapshot, driver)| {
+            // The argument is the most peers to list.
             let mut json = snapshot.json(usize::MAX);
             driver.complete_status(&mut json);
             json["problem"] = driver.problem().into();
@@ -208,6 +221,7 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
             notices: runtime.notices().to_vec(),
             tally: Arc::clone(&runtime.engine.warnings.tally),
             flags: runtime.flags(),
+            // Only nginx has several tables, so this one has no name.
             tables: table.iter().map(|table| (None, table.stats())).collect(),
             state_file: state_file.unwrap_or_default(),
             gossip: gossip.into(),
@@ -219,6 +233,9 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
     }
 
     fn slots(&self) -> Option<Usage> {
+        // A *slot* is what a request in flight holds. An adapter that does not see its requests
+        // end, such as gabiond, keeps slots under *leases* that expire, and also reports how those
+        // ended.
         let usage = Usage::of(self.policy.ruleset().slot_memory.table()?);
         #[cfg(feature = "exact")]
         if <R::Target as Adapter>::Policy::HAS_LEASES {

@@ -3,6 +3,12 @@
 //! If the table's layout stays the same, so does its memory. Otherwise the rows are copied to a
 //! new table, while decisions and gossip already use that. Rows are copied only after the last
 //! decision under the old policy, so no hit lands in a row that was already copied.
+//!
+//! The *engine* holds the policy that decisions read, and the *driver* is the gossip thread, which
+//! a `Link` reaches. *Specs* describe each rule's counters to the table and the driver. A removed
+//! rule is *retained*: it keeps its rows for a while, in case a later reload brings it back.
+//! *Lookups* are lists that the policy reads from files or URLs, and *followers* are the threads
+//! that keep them current.
 
 use std::fmt;
 use std::sync::Arc;
@@ -102,6 +108,8 @@ enum NextTable {
 }
 
 impl NextTable {
+    /// Reuses the memory of `old` if its size and layout suit `specs`. Otherwise the new table
+    /// inherits from `old`, which means that it copies a key's row when that key is first used.
     fn new(
         specs: &[SubSpec],
         bytes: usize,
@@ -150,12 +158,15 @@ impl<P: Policy> Runtime<P> {
         let bytes = setup.table_bytes;
         self.restore_returning(&mut installed, &specs)?;
         let before = self.engine.policy();
+        // Append the removed rules to `specs`, as far as the table has room for them.
         let both = (&installed.specs, &mut specs);
         let retained = installed
             .retained
             .carry_over(both, monotonic_ns(), |_| true, fits(bytes));
         let counters = before.ruleset().counters.as_ref();
         let table = NextTable::new(&specs.table, bytes, counters, &installed.specs)?;
+        // Prepare the running driver's next settings, or start a driver at the first rules. No step
+        // after this can fail.
         let mut next = None;
         match (table.counters(), &mut installed.link, setup.cluster) {
             (Some(counters), Some(link), cluster) => {
@@ -173,9 +184,11 @@ impl<P: Policy> Runtime<P> {
         let rules = &policy.ruleset().rules;
         let events = &self.registry.events;
         events.configure(rules);
+        // `names` records customers for usage exports. Lookups keep their entries over the reload.
         events.names().set_clock(self.engine.clock.now_ns());
         lookups::inherit(rules, &before.ruleset().rules, Some(events.names()));
         let patience = self.lookup_patience;
+        // The old followers save which keys requests have sought in outdated lists, for the new.
         installed.followers.hand_over();
         installed.followers =
             Followers::start(rules, self.occasion(), patience, None, Some(events));
@@ -186,8 +199,9 @@ impl<P: Policy> Runtime<P> {
         drop(before);
         let gossip_rested = self.switch(&installed, policy, &table, next);
         let took = started.elapsed();
+        // Tell the driver which of the new rules are exact or have queues.
         self.configure_owners(&mut installed, setup.exact_timeout);
-        // Queued requests must be matched against the new rules.
+        // Hand queued requests back to their callers, to be matched against the new rules.
         self.engine.owners.recall();
         let counts = self.copy_rows(&installed, table);
         self.notices.store(Arc::new(setup.notices));
@@ -229,6 +243,10 @@ impl<P: Policy> Runtime<P> {
     /// force, and waits up to 10 s for the driver to fill them. The rules of `coming` are thus
     /// right at their first request. nginx does not use this runtime: it applies such a reload at
     /// once, and has the counts when its gossip has restarted.
+    ///
+    /// A *tombstone* is the driver's record of a removed rule whose counts it still replicates.
+    /// `carry_over` is used in reverse here: it appends rules of the coming configuration to the
+    /// active specs, as if they had just been removed.
     // defines: ret-4
     fn restore_returning(&self, active: &mut Installed, coming: &TableSpecs) -> Result<(), Error> {
         let Some(link) = &mut active.link else {
@@ -273,6 +291,10 @@ impl<P: Policy> Runtime<P> {
 
     /// Moves decisions and gossip to `policy` at one moment. Returns how long gossip took for that.
     /// spec: rel-4
+    ///
+    /// The gossip thread runs the switch between two iterations of its loop. If it does not do so
+    /// within `GOSSIP_PAUSE`, this thread switches the decisions alone. The result is then `None`,
+    /// as it is without a driver.
     fn switch(
         &self,
         installed: &Installed,
@@ -286,6 +308,8 @@ impl<P: Policy> Runtime<P> {
             // unknown. A new table keeps that start time. spec: pace-7
             counters.mark_started(self.engine.clock.now_ns().saturating_sub(uptime_ns));
         }
+        // A new table takes over the old statistics, so that metrics never decrease. The engine
+        // runs this after the last decision on the old table.
         let handover = match table {
             NextTable::Successor(new, old) => {
                 let new = Arc::clone(new);
@@ -294,12 +318,14 @@ impl<P: Policy> Runtime<P> {
             }
             _ => None,
         };
-        // Dropping a large policy is slow, and must not fall to the gossip thread.
+        // Dropping a large policy is slow, and must not fall to the gossip thread. This reference
+        // keeps the old policy until the function returns.
         let _before = self.engine.policy();
         let engine = Arc::clone(&self.engine);
         let events = Arc::clone(&policy.ruleset().events);
         let step = move || {
             let timeline = &events.history().timeline;
+            // The console's chart reads the rules' counters just before and after the switch.
             timeline.switch_by(|| engine.replace(policy, handover));
         };
         let (Some(link), Some(next)) = (&installed.link, next) else {
@@ -316,7 +342,8 @@ impl<P: Policy> Runtime<P> {
         took
     }
 
-    /// Copies the rows that no decision has needed yet.
+    /// Copies the rows that no decision has needed yet, and tells the driver that the table is
+    /// complete.
     fn copy_rows(&self, installed: &Installed, table: NextTable) -> Counts {
         let counts = match table {
             NextTable::Shared(_) => Counts::Kept,
@@ -333,12 +360,14 @@ impl<P: Policy> Runtime<P> {
     }
 }
 
+/// A test of whether a table of this size can hold some rules.
 fn fits(table_bytes: usize) -> impl Fn(&[SubSpec]) -> bool {
     move |specs| Counters::validate(table_bytes, specs).is_ok()
 }
 
 impl Link {
-    /// What the driver continues with.
+    /// The table, rules and settings that the driver continues with. Without `cluster`, its
+    /// settings stay as they are. With `keep_peers`, so do its sources of peers.
     fn update(
         &mut self,
         cluster: Option<Cluster>,

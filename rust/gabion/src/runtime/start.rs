@@ -3,6 +3,12 @@
 //! The *driver* is the gossip thread. A member without a cluster runs one too, with no socket, if
 //! it has a state file, a queue, or requests in flight to count. A reload can create that need, so
 //! it also calls `start_driver` and `configure_owners`.
+//!
+//! Under an *exact* limit, one member, the *owner*, decides for each key, and the driver carries
+//! the requests to it. A *slot* is what a request in flight holds under a concurrency limit or a
+//! reservation. gabiond does not see requests end, so it keeps slots under *leases* that expire,
+//! and a `Lessor` gives the driver access to those. *Lookups* are lists that the policy reads from
+//! files or URLs, and *followers* are the threads that keep them current.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -77,7 +83,7 @@ pub struct Options {
     pub has_predecessor: bool,
     /// Sets the clock ahead, for tests of clock skew.
     pub clock_ahead_ns: u64,
-    /// See [`Warnings::new`].
+    /// Gives the advice that ends a warning about uncounted requests. See [`Warnings::new`].
     pub remedy: Option<Remedy>,
     /// Keeps the keys of customers out of gossip.
     ///
@@ -115,6 +121,10 @@ fn random_secret() -> Result<[u8; 16], Error> {
 
 impl<P: Policy> Runtime<P> {
     /// Starts a member. A gossip address that is in use is logged and retried.
+    ///
+    /// `policy` builds the adapter's policy around the counters. A member without rules has no
+    /// table, and starts no driver until a reload brings rules. A member without a cluster is
+    /// *alone*, and only such a member generates its own secret for hashing keys.
     ///
     /// # Errors
     /// See [`enum@Error`]. Nothing is left running.
@@ -218,9 +228,11 @@ impl<P: Policy> Runtime<P> {
         };
         let rules = &policy.ruleset().rules;
         let events = &policy.ruleset().events;
+        // These are the rules whose updates may wait longer under heavy load.
         driver.set_deferrable(deferrable(rules));
         driver.set_attributes(rules.attributes().attributes().clone());
         driver.set_billing(events.billing(rules, &self.hasher, self.hides_values));
+        // The ids of the counters whose requests go through the driver: exact rules and queues.
         let mut names = BTreeSet::new();
         let mut in_flight = None;
         if is_needed {
@@ -234,11 +246,13 @@ impl<P: Policy> Runtime<P> {
         #[cfg(feature = "exact")]
         if P::HAS_LEASES {
             let mut lessor = Lessor::new(&self.engine, self.state_path.clone());
+            // Take over the leases that earlier processes have saved beside the state file.
             lessor.adopt_saved();
             driver.exact().lend(Box::new(lessor));
         }
     }
 
+    /// The leases of this member's callers, if the adapter keeps any.
     fn leases(&self) -> Option<Arc<dyn Leases>> {
         #[cfg(feature = "exact")]
         if P::HAS_LEASES {
@@ -253,7 +267,9 @@ impl<P: Policy> Runtime<P> {
         self.feed_timeline(|_| {});
     }
 
-    /// Lets the names of customers be checked against the active counters.
+    /// Lets the names of customers, which are kept for usage exports, be checked against the active
+    /// counters. Such a check is a *sweep*. The engine owns the events, so this and the next two
+    /// callbacks hold it weakly.
     fn allow_sweeps(&self) {
         let engine = Arc::downgrade(&self.engine);
         let sweeper: Sweeper = Box::new(move |sweep| {
@@ -265,7 +281,7 @@ impl<P: Policy> Runtime<P> {
     }
 
     /// Lets the console's chart read the active counters. `flush` first adds the requests that the
-    /// adapter has counted outside the tally.
+    /// adapter has counted outside the *tally*, which is the member's shared totals.
     pub(crate) fn feed_timeline(&self, flush: impl Fn(&Tally) + Send + 'static) {
         let engine = Arc::downgrade(&self.engine);
         let source = Box::new(move || {
@@ -273,10 +289,12 @@ impl<P: Policy> Runtime<P> {
             flush(&engine.warnings.tally);
             Some(engine.readings())
         });
+        // Only nginx numbers its configurations. A member with one process always uses 0.
         self.events().history().timeline.read_from(0, Some(source));
     }
 
-    /// Lets the events read the active counters again, once the hits of peers have arrived.
+    /// Lets the events read the active counters again, once the hits of peers have arrived. Those
+    /// hits can take a key over a threshold that no single member has seen it reach.
     fn counter_reader(&self) -> Reader {
         let engine = Arc::downgrade(&self.engine);
         Box::new(move |look| {
@@ -288,7 +306,8 @@ impl<P: Policy> Runtime<P> {
         })
     }
 
-    /// Returns when the state file, if any, is loaded.
+    /// Starts the gossip thread and gives it this runtime's callbacks. Returns when the state file,
+    /// if any, is loaded.
     pub(super) fn start_driver(
         &self,
         cluster: Cluster,
@@ -300,6 +319,8 @@ impl<P: Policy> Runtime<P> {
         let members_hint = cluster.peers.expected();
         let mut host = Host::new(&self.engine.clock, &self.registry);
         host.persistence.clone_from(&self.persistence);
+        // The driver learns from its persistence that it must open no socket (`standalone`). So a
+        // member with neither a cluster nor a state file gets a persistence in memory.
         if self.is_alone && host.persistence.is_none() {
             let memory = Persistence::in_memory(KeySecret::Shared(self.hasher.clone()));
             let mut memory = memory.map_err(DriverError::Thread)?;
@@ -324,6 +345,7 @@ impl<P: Policy> Runtime<P> {
         if let Some(responder) = self.responder.load_full() {
             driver.set_responder(responder);
         }
+        // From now on, decisions wake the driver when their hits should not wait for its next poll.
         self.engine.waker.get_or_init(|| driver.attach_waker());
         self.driver.store(Some(Arc::new(driver)));
         Ok(Link {
