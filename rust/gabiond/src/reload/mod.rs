@@ -6,7 +6,7 @@
 //!
 //! The thread waits for a request from SIGHUP, the admin API or the xDS client, and polls the files
 //! whenever that wait times out. It reads the configuration through an `Origin`, has the `Member`
-//! switch to it, and logs what changed.
+//! (this process's limiter) switch to it, and logs what changed.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak, mpsc};
@@ -29,15 +29,18 @@ use crate::systemd;
 /// Reads the configuration from the same sources as at start-up. An error lists every problem.
 pub type Load = Box<dyn Fn() -> Result<Config, String> + Send>;
 
+/// As `Load`, with the settings that the public `Config` has no fields for.
 type LoadFull = Box<dyn Fn() -> Result<FullConfig, String> + Send>;
 
 /// Where a configuration comes from.
 pub struct Origin {
     load: LoadFull,
+    /// Polls the configuration's files for changes.
     watch: Watch,
     /// The state file settings of the configuration that was loaded last.
     state: StateSettings,
-    /// Set if the process runs on the reference service's environment.
+    /// Set if the process is configured by the environment variables of envoyproxy/ratelimit, which
+    /// gabiond can replace.
     pub(crate) process: Option<&'static Process>,
 }
 
@@ -55,6 +58,7 @@ impl Origin {
         FullConfig { config, state }
     }
 
+    /// As `Origin::new`, for a function that also reads the state file's settings.
     pub(crate) fn full(watched: Vec<PathBuf>, load: LoadFull) -> Self {
         Self {
             state: StateSettings::default(),
@@ -132,24 +136,28 @@ impl Reloader {
             let Some(member) = self.member.upgrade() else {
                 return;
             };
-            // Without gossip, no other thread wakes to fill the console's chart.
+            // Let the console's chart read the counters. Without gossip, no other thread wakes to
+            // do so.
             member.runtime.events().history().timeline.tick();
         }
     }
 
-    /// Loads and applies the configuration; `None` if there was nothing to do.
+    /// Loads and applies the configuration. `None` if the member is gone, or if the files have the
+    /// same content as at the last attempt and the reload is not `forced`.
     fn reload(&mut self, why: &'static str, forced: bool) -> Option<Outcome> {
         let has_changed = self.origin.watch.mark_loaded();
         if !forced && !has_changed {
             return None;
         }
         let member = self.member.upgrade()?;
-        // The end of a reload is reported as readiness, which must not precede the real start.
+        // systemd takes the end of a reload for readiness, so it is told nothing before the real
+        // start.
         let notify = systemd::has_started();
         if notify {
             systemd::reloading();
         }
         let since = Instant::now();
+        // Parsing leaves much free memory in the heap, which this returns to the system.
         let applied = heap::trim_after(|| self.load_and_apply(&member, since));
         if notify {
             systemd::ready();
@@ -194,6 +202,9 @@ fn cpu_time() -> std::time::Duration {
 }
 
 /// Logs the changes of a reload, and returns the summary line.
+///
+/// The log throttles repeated lines, except those with `RELOAD_TARGET`. This function therefore
+/// caps the number of changes itself.
 fn log_applied(member: &Member, why: &str, applied: &Applied) -> String {
     let summary = format!("{why}: {applied}");
     let event = Event::reloaded(&summary, member.engine().policy().rules());
