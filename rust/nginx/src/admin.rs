@@ -4,6 +4,12 @@
 //! replicated, and only the leader (the worker that runs the gossip driver) can do that. So
 //! [`Site::write`] puts the request into the [`Mailbox`] and polls for the answer, which the
 //! leader's [`Site::executor`] produces. Without a driver, the worker applies the write itself.
+//!
+//! A *zone* is one counter table in shared memory. The *catalog* lists the zones and the rules,
+//! each `Bound` to its nginx variables and its zone. A *survey* asks the peers for their busiest
+//! keys or other state, and also goes through the mailbox. This file implements two traits of the
+//! admin API: `Store`, which applies resets and flags to the zones, and `Admin`, which describes
+//! nginx's rules.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -40,13 +46,13 @@ pub struct Site {
     pub settings: Arc<Settings>,
     /// The rules.
     pub catalog: Arc<Catalog>,
-    /// In the order of the catalog's zones.
+    /// The counter tables, in the order of the catalog's zones; `None` for a zone without memory.
     pub zones: Vec<Option<Arc<Zone<RawMem>>>>,
     /// The hasher of keys; `None` without rules.
     pub hasher: Option<KeyHasher>,
     /// Instance-wide shared memory, if a location needs it.
     pub shared: Option<Arc<Shared>>,
-    /// The nginx that the module was built for.
+    /// The version of nginx that the module was built for.
     pub built_for: &'static str,
 }
 
@@ -67,8 +73,9 @@ fn message(response: &Response) -> String {
     text
 }
 
-/// Whether a rule is a zone whose key has a variable that is named like a credential. Its entry is
-/// always called `key`.
+/// Whether a rule comes from `gabion_limit_req_zone` or `gabion_limit_conn_zone`, and its key has a
+/// variable that is named like a credential. The entry of such a rule is always called `key`, so
+/// its name alone would not get it masked.
 pub(crate) fn has_secret_key(bound: &Bound) -> bool {
     let is_zone = matches!(&*bound.rule.domain, "limit_req" | "limit_conn");
     match &bound.bindings[..] {
@@ -107,6 +114,7 @@ impl Site {
         admin::read(&self.member(&self.view()), request)
     }
 
+    /// Carries out a write in this process. Without a driver, it applies to this nginx only.
     fn execute(&self, request: Request, driver: Option<Arc<DriverHandle>>) -> Work<'_, Response> {
         Box::pin(async move {
             let view = self.view();
@@ -118,6 +126,9 @@ impl Site {
     }
 
     /// Advances a write without blocking. Call it with the same `ticket` until it is ready.
+    ///
+    /// The ticket identifies the request's slot in the mailbox. It stays `None` while all slots are
+    /// taken, so the next call tries to send again.
     pub fn write(&self, request: &Request, ticket: &Cell<Option<Ticket>>) -> Poll<Response> {
         let Some(mailbox) = self.mailbox() else {
             return poll(&mut self.execute(request.clone(), None));
@@ -148,6 +159,7 @@ impl Site {
             return Box::pin(async move { Some(survey::answer(driver, question).await) });
         }
         let (path, query) = serde_json::from_str(text).unwrap_or_default();
+        // The worker that took the request has checked its access, so it sent no headers.
         let request = Request {
             path,
             query,
@@ -166,7 +178,9 @@ impl Site {
         let mut running: Vec<(Ticket, Work<'_, Option<String>>)> = Vec::new();
         let mut known = Weak::new();
         move |driver| {
-            // A driver restarts when the lease changes hands, and each new one needs its callbacks.
+            // A driver restarts when this worker becomes the leader again, and each new driver
+            // needs its callbacks. The weak pointer recognises the last driver without keeping it
+            // alive.
             let new = driver.filter(|driver| known.as_ptr() != Arc::as_ptr(driver));
             if let Some(driver) = new {
                 known = Arc::downgrade(driver);
@@ -174,6 +188,7 @@ impl Site {
                 if let Some(events) = crate::events::get() {
                     driver.set_ticker(Box::new(|| events.history().timeline.tick()));
                 }
+                // These are the rules whose updates may wait longer under heavy load.
                 driver.set_deferrable(deferrable(&self.catalog.table));
             }
             let Some(mailbox) = self.mailbox() else {
@@ -181,6 +196,8 @@ impl Site {
             };
             if let Some(driver) = driver {
                 if new.is_some() {
+                    // Give the driver this nginx's busiest keys, and its customers for usage
+                    // exports.
                     self.report_to(driver);
                     if let (Some(hasher), Some(events)) = (&self.hasher, EVENTS.get().cloned()) {
                         let hides_values = !self.settings.formatter.shows_values();
@@ -210,6 +227,7 @@ impl Site {
 
 impl Store for Site {
     fn generation(&self, limiter: u64) -> u32 {
+        // A reset raises the generation (`era`) of a limiter, whose rules can be in several zones.
         let rules = self.catalog.rules.iter();
         let rules = rules.filter(|rule| rule.order_names.limiter == limiter);
         let all = rules.filter_map(|r| Some(self.zones[r.zone].as_ref()?.era(r.index.into())));
@@ -221,6 +239,7 @@ impl Store for Site {
     }
 
     fn apply(&self, update: Order) {
+        // An `Order` is a limiter's new reset generation, or a flag's new value.
         for (plan, zone) in self.catalog.zones.iter().zip(&self.zones) {
             let Some(zone) = zone.clone() else { continue };
             orders::apply(&(zone, plan.order_names.clone()), update);
@@ -238,6 +257,7 @@ impl<M: Mem> Admin for Member<'_, M> {
     }
 
     fn snapshot_fields(&self) -> Value {
+        // `false` leaves out each zone's list of rules.
         self.own_fields(false)
     }
 
@@ -289,6 +309,9 @@ impl<M: Mem> Admin for Member<'_, M> {
         let Some(bound) = self.view.catalog.rules.get(rule) else {
             return false;
         };
+        // A key holds the client's address if it reads `$remote_addr` or `$binary_remote_addr`, or
+        // a forwarded address that bans of clients also follow. A rule without a key has no other
+        // address.
         let mut templates = bound.bindings.iter().map(|binding| &binding.template);
         let forwarded = self.view.settings.addresses.forwarded_entries(rule);
         bound.bindings.is_empty()

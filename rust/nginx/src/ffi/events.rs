@@ -5,6 +5,11 @@
 //! worker logs its own events and posts them to the configured receiver from a thread. The master
 //! can have no thread, so it logs the events of reloads and sends them over a socket to a worker,
 //! which posts them.
+//!
+//! A `Ready` is a complete configuration, which is identified by the time of its activation. With
+//! `master_process off`, a *single process* does the work of both master and worker. The events
+//! also own the `History`, whose *timeline* feeds the console's chart, and the `names` of
+//! customers, which usage exports need because counters hold only hashes.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -37,7 +42,7 @@ struct Relay {
 }
 
 thread_local! {
-    /// When the active configuration became so; 0 if there is none.
+    /// The monotonic time at which the active configuration was activated; 0 if there is none.
     static ACTIVATED_NS: Cell<u64> = const { Cell::new(0) };
     static RELAY: RefCell<Option<Relay>> = const { RefCell::new(None) };
     /// Whether this process runs the threads for events, as a worker or a single process does.
@@ -45,9 +50,13 @@ thread_local! {
 }
 
 /// Maps whatever memory these rules need that is not mapped yet, and replaces the [`Relay`].
+///
+/// The memory for names is mapped only once a rule is exported for billing, and the relay exists
+/// only if the policy has a receiver.
 fn open(rules: &RuleTable) -> io::Result<()> {
     RELAY.take();
     if EVENTS.get().is_none() {
+        // The second block is used only by rules with `notify`.
         let [always, of_notify] = MEMORY_BYTES.map(mapping::words);
         let [header, of_rules, ledger, journal, networks, timeline] =
             HISTORY_BYTES.map(mapping::words);
@@ -73,7 +82,8 @@ fn open(rules: &RuleTable) -> io::Result<()> {
 pub(super) fn activated(old: Option<&Ready>, ready: Option<&Ready>) {
     let Some(ready) = ready else {
         ACTIVATED_NS.set(0);
-        // In a single process, the zones are about to be unmapped.
+        // In a single process, the zones (counter tables) are about to be unmapped, so remove the
+        // three callbacks that read them.
         if let Some(events) = events::get() {
             events.look_again(None, 0);
             events.names().set_sweeper(None);
@@ -95,10 +105,11 @@ pub(super) fn activated(old: Option<&Ready>, ready: Option<&Ready>) {
         let message = format!("the configuration was reloaded: {count} rules active{losses}");
         announce(Event::reloaded(&message, rules));
         if let Some(events) = events::get() {
+            // The new configuration may determine a client's address differently.
             events.history().forget_addresses();
         }
     }
-    // A single process gets no new worker.
+    // A single process gets no new worker, so it starts the new configuration's threads here.
     if IS_STARTED.get() {
         start(ready);
     }
@@ -138,11 +149,13 @@ pub(super) fn start(ready: &Ready) {
     events.note_worker(worker(), ACTIVATED_NS.get());
     let relayed = RELAY.with_borrow(|relay| relay.as_ref()?.receiver.try_clone().ok());
     events.look_again(counter_reader(ready), ready.settings.tunables.heartbeat_ns);
+    // A *sweep* checks customers' names against the counters, which a `sink` gives access to.
     let sweeper =
         upkeep::sink(ready).map(|sink| -> Sweeper { Box::new(move |sweep| sweep.over(&sink)) });
     events.names().set_sweeper(sweeper);
     if ready.is_reload && worker() == 0 {
-        // The master has compared the old values with the new, but it reads no counters.
+        // A reload may have removed customers from a lookup that is written in the configuration.
+        // The master has seen that change, but it reads no counters, so one worker sweeps.
         events.names().sweep_values(&ready.catalog.table);
     }
     without_signals(|| {
@@ -161,12 +174,14 @@ fn counter_reader(ready: &Ready) -> Option<Reader> {
     let sink = upkeep::sink(ready)?;
     let zone = Arc::clone(ready.first_zone()?);
     Some(Box::new(move |look| {
+        // The zone has the offset from this host's monotonic clock to the cluster's time.
         let now_ns = monotonic_ns().saturating_add_signed(zone.offset_ns());
         look.at(&sink.catalog.table, &sink, now_ns);
     }))
 }
 
-/// Posts the events that this worker has left, for a bounded time.
+/// Posts the events that this worker has left, for a bounded time. After a graceful stop for a
+/// reload, the new workers get the events that the receiver has not taken.
 pub(super) fn finish() {
     let Some(events) = events::get() else {
         return;

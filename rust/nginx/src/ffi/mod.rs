@@ -77,7 +77,8 @@ fn caught<T>(otherwise: T, body: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Panics if a test has set `GABION_PLANT` to this place. Release builds never do.
+/// Panics if a test has set `GABION_PLANT` to this place, so that the test can check that the panic
+/// is caught. Release builds never do.
 fn planted(place: &str) {
     if cfg!(debug_assertions) && std::env::var("GABION_PLANT").as_deref() == Ok(place) {
         panic!("planted by a test");

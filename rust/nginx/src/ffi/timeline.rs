@@ -1,5 +1,13 @@
-//! Reads the zones' counters for the console's chart. The gossip thread does that, or else a thread
-//! in each worker that sleeps while nginx is idle.
+//! Feeds the admin console's chart from nginx's counters.
+//!
+//! The *timeline* is shared memory that records how the numbers of allowed and denied requests grow
+//! over time. This file gives it a function that reads those numbers from the *zones*, which are
+//! the counter tables. The gossip thread calls that function, or else a thread in each worker that
+//! sleeps while nginx is idle.
+//!
+//! A `Ready` is a complete configuration, and its `Sink` gives access to its zones outside a
+//! request. Old and new workers overlap during a reload, so each configuration has a number, and
+//! the timeline reads only the workers of the latest.
 
 use gabion::stats::Tally;
 use gabion_observe::events::Events;
@@ -11,7 +19,8 @@ use super::upkeep;
 use crate::events;
 use crate::relay::Sink;
 
-/// Called in the master when the configuration with this number replaces `old`.
+/// Called in the master when the configuration with this number replaces `old`. The timeline takes
+/// the last growth of the old counters, and goes on from the values of the new.
 pub(super) fn switch(configuration: u64, old: Option<&Ready>, new: &Ready) {
     let Some(history) = events::get().map(Events::history) else {
         return;
@@ -31,6 +40,8 @@ pub(super) fn start(configuration: u64, ready: &Ready) {
     let source = upkeep::sink(ready)
         .map(|sink| -> Source { Box::new(move || Some(readings(history, &sink))) });
     history.timeline.read_from(configuration, source);
+    // Without a gossip thread (the driver), start a thread, but only if there is a console to show
+    // it.
     if ready.settings.serves_admin && !ready.settings.needs_driver() {
         history.timeline.follow();
     }
@@ -44,6 +55,7 @@ fn readings(history: &History, sink: &Sink) -> Readings {
     }
     Readings::new(history, &sink.catalog.table, &tally, |index| {
         let rule = &sink.catalog.rules[index];
+        // `index` counts the rules of all zones, and `at` those of the rule's own zone.
         let at = usize::from(rule.index);
         match sink.zones.get(rule.zone) {
             Some(Some(zone)) => (zone.rule_counts(at), zone.last_match_s(at)),
