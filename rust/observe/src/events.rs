@@ -12,6 +12,15 @@
 //! that goes on. The master logs reloads, and relays them to a worker of the active configuration,
 //! which posts them. A worker that replaces a crashed worker forgets all marks, because the events
 //! behind them may have been lost in the crash.
+//!
+//! Terms:
+//!
+//! - A rule with `notify` has *thresholds*, such as 80% of a key's limit. A key's *level* is its
+//!   usage as a share of that limit, and a *crossing* is a request that takes it over a threshold.
+//! - A key's *mark* is the highest threshold that it has reported in its period. It prevents
+//!   repeats.
+//! - A *recheck* reads a key's level again a little after its last request. By then the hits of
+//!   peers have arrived, which may have taken it over a threshold.
 // defines: evt-9
 
 mod event;
@@ -67,14 +76,17 @@ const RECHECKS_OF_MEMBER: usize = 1 << 16;
 const RECHECKS_OF_WORKER: usize = 1 << 14;
 /// The most crossings that wait for the log.
 const CROSSINGS_MAX: usize = 3 << 16;
+/// The most starts of bans that wait for the log.
 const BANS_MAX: usize = 1 << 14;
 /// An estimate of the heap memory for the texts of a ban's event.
 const BAN_TEXT_BYTES: usize = 400;
+/// The most entries that are taken from each queue at a time, while `logging` is locked.
 const LOGGED_PER_STEP: usize = 256;
+/// The size of the buffer for one event from nginx's master.
 const RELAYED_BYTES_MAX: usize = 4096;
 const MINUTE_NS: u64 = 60_000_000_000;
 
-/// A finding of a rule with `notify`.
+/// The verdict of a rule with `notify` on one request.
 #[derive(Clone, Copy)]
 pub struct Decided<'a> {
     /// The rules of its request.
@@ -91,27 +103,36 @@ pub struct Decided<'a> {
 /// Takes the events of a member. Dropping it ends its threads.
 pub struct Events {
     shared: Arc<Shared>,
+    /// The names of customers, which usage exports need because counters hold only hashes.
     names: Arc<Names>,
+    /// The capacity of the queue of rechecks.
     rechecks_max: usize,
+    /// The thread `gabion-events`, for `close` to join.
     logger: Mutex<Option<JoinHandle<()>>>,
     occurrences: Mutex<Occurrences>,
 }
 
 /// The part of [`Events`] that its threads also use.
 struct Shared {
+    /// The marks, texts of keys, times of resets and counts, which nginx's processes share.
     memory: Memory,
     history: Arc<History>,
+    /// Allocated for the first policy with `notify`.
     crossings: OnceLock<Queue<Crossing>>,
     /// A queue of their own, so that a flood of bans takes no space from thresholds.
     bans: OnceLock<Queue<Event>>,
-    /// Locked while anything is on its way from a queue to the outbox.
+    /// Locked while anything is on its way from a queue to the outbox, so that a flush which finds
+    /// the queues empty also finds their events in the outbox.
     logging: Mutex<()>,
+    /// The thread that logs, which a request can wake without a lock.
     logger: OnceLock<Thread>,
     /// Set while the thread that logs waits to be woken.
     is_asleep: AtomicBool,
     /// Events that another process has logged.
     relayed: Mutex<Option<UnixDatagram>>,
+    /// The sockets over which a stopping worker passes undelivered events on. Only nginx has them.
     handover: OnceLock<Handover>,
+    /// The events that wait to be posted.
     outbox: Outbox,
     rechecks: Rechecks,
     is_closed: AtomicBool,
@@ -121,6 +142,7 @@ struct Shared {
 #[derive(Default)]
 struct Occurrences {
     minute: u64,
+    /// By the event's id before `numbered` has completed it.
     counts: BTreeMap<u128, u64>,
 }
 
@@ -178,8 +200,8 @@ impl Events {
         &self.shared.history
     }
 
-    /// What a driver calls to share the customers of these rules. `hides_values` keeps their keys
-    /// out of gossip.
+    /// What the gossip thread (the *driver*) calls to replicate and save the names of these rules'
+    /// customers. `hides_values` keeps their keys out of gossip.
     pub fn billing(
         &self,
         rules: &RuleTable,
@@ -197,9 +219,12 @@ impl Events {
         &self.names
     }
 
-    /// Prepares for the requests of a policy that is about to be active.
+    /// Prepares for the requests of a policy that is about to be active. It allocates the memory
+    /// and starts the threads that the policy needs, unless an earlier policy has.
     pub fn configure(&self, rules: &RuleTable) {
         let shared = &self.shared;
+        // Note from when each billed rule is counted, so that a usage export can say what it
+        // covers.
         coverage::begin(rules, &shared.history.rules);
         if is_billed(rules) {
             // Without that memory, an export reports the names as lost.
@@ -216,17 +241,19 @@ impl Events {
             self.start_logger();
         }
         let receiver = Receiver::of(rules.attributes().attributes());
+        // This is true only if there is a receiver, and no thread posts yet.
         if shared.outbox.set_receiver(receiver, &shared.memory) {
             #[cfg(feature = "client")]
             self.spawn("gabion-post", post::run);
         }
     }
 
-    /// Sets the `reader` through which a key's level is read again, two heartbeats after its last
-    /// request. It is `None` for a member without peers.
+    /// Sets the `reader` through which a key's level is read again, two heartbeats (gossip
+    /// intervals) after its last request. It is `None` for a member without peers.
     pub fn look_again(&self, reader: Option<Reader>, heartbeat_ns: u64) {
         let rechecks = &self.shared.rechecks;
         rechecks.set_reader(reader, Duration::from_nanos(heartbeat_ns));
+        // A policy with `notify` may have been configured before there was a reader.
         if self.shared.crossings.get().is_some() {
             rechecks.allocate(self.rechecks_max);
         }
@@ -269,10 +296,13 @@ impl Events {
         let check = decided.finding.check;
         let cached_name = || shared.memory.names()?.get(check.key);
         let name = decided.name.unwrap_or(&cached_name);
+        // An upper bound of the key's level, which `report` confirms from the `store` of counters.
+        // It is `None` if the counter has not decided, as for a banned or unlimited key.
         let at_most = Level::at_most(decided.finding);
         let limit = at_most.map_or(0, |level| level.limit);
-        // A check that only reads is charged when its request ends, and that charge needs the
-        // name. Rechecks use the same cache to find a key's first request in each second.
+        // A check that only reads is charged when its request ends, and that charge needs the name.
+        // Rechecks use the same cache to find a key's first request in each second, because
+        // `refresh` returns the name only then, or when the key's limit has changed.
         if (check.counted == Counted::Read || shared.rechecks.is_on())
             && let Some(names) = shared.memory.names()
             && let Some(name) = names.refresh(check.key, LastSeen::new(decided.now_ns, limit), name)
@@ -292,7 +322,8 @@ impl Events {
         }
     }
 
-    /// Leaves the start of a ban to the thread that logs.
+    /// Leaves the start of a ban to the thread that logs, or logs it now if no policy has needed
+    /// that queue.
     pub(crate) fn report_ban(&self, event: Event) {
         match self.shared.bans.get() {
             Some(queue) => _ = self.shared.push(queue, event),
@@ -374,11 +405,13 @@ impl Events {
     pub fn retire(&self, configuration: u64) {
         let shared = &self.shared;
         let mut left = self.deliver(FLUSH_MAX);
+        // Worker 0 records its configuration when it starts, so another value means a successor.
         if let Some(handover) = shared.handover.get()
             && left > 0
             && shared.memory.latest_configuration() != configuration
         {
             handover.offer(&shared.outbox, &shared.memory);
+            // This does not wait. It counts the events that could not be handed over.
             left = shared.outbox.flush(Instant::now());
         }
         Self::report_undelivered(left);
@@ -387,6 +420,7 @@ impl Events {
     /// Logs what is queued, and waits for the receiver. Returns how many events are left.
     fn deliver(&self, timeout: Duration) -> usize {
         if let Some(handover) = self.shared.handover.get() {
+            // This process is about to end, so it must not take the events of other workers.
             handover.leave();
         }
         let start = Instant::now();
@@ -432,6 +466,7 @@ impl Shared {
     fn run(&self) {
         self.logger.get_or_init(thread::current);
         loop {
+            // Read before the work, so that everything queued before the close is still logged.
             let is_closed = self.is_closed.load(Ordering::Relaxed);
             let mut has_worked = false;
             while self.work(false) {
@@ -450,7 +485,9 @@ impl Shared {
         }
     }
 
-    /// Sleeps until a request queues something. Returns false if anything waits already.
+    /// Sleeps until a request queues something. Returns false if anything waits already. Other
+    /// processes cannot wake this thread, so it sleeps only briefly if it has their sockets to
+    /// read.
     fn sleep(&self) -> bool {
         // SeqCst, like the queues: a request either sees the flag, or has its entry seen below.
         self.is_asleep.store(true, Ordering::SeqCst);
@@ -487,8 +524,8 @@ impl Shared {
         is_queued
     }
 
-    /// Returns whether there may be more to do. With `is_last`, rechecks do not wait until they are
-    /// due.
+    /// Runs some rechecks and logs some events. Returns whether there may be more to do. With
+    /// `is_last`, which is for a member that stops, rechecks do not wait until they are due.
     fn work(&self, is_last: bool) -> bool {
         let has_rechecked = self.run_rechecks(is_last);
         self.log_some() || has_rechecked
@@ -513,6 +550,7 @@ impl Shared {
         true
     }
 
+    /// Puts events into the outbox, the history and the log.
     fn publish(&self, events: &[Event]) {
         self.memory.add(Count::Emitted, events.len() as u64);
         // First, so that a log which blocks does not hold these back.
@@ -571,7 +609,8 @@ pub fn memory_bound(rules: &RuleTable, has_peers: bool) -> u64 {
     bytes as u64
 }
 
-/// Why no event could be posted to the policy's receiver, if its files show that.
+/// Why no event could be posted to the policy's receiver, if its URL, CA file or token file is at
+/// fault.
 #[cfg(feature = "client")]
 pub fn receiver_problem(rules: &RuleTable) -> Option<String> {
     let receiver = Receiver::of(rules.attributes().attributes())?;

@@ -40,7 +40,8 @@ pub use rules::{ABSENT_STEP, Coverage, Lapse, Origin, RuleNotes, left_out};
 pub const DAY_S: u64 = 86_400;
 pub(crate) const SECOND_NS: u64 = 1_000_000_000;
 
-/// The sizes of the blocks. Pages that are never touched cost nothing.
+/// The sizes of the blocks, in the order of the fields of `History`. Pages that are never touched
+/// cost nothing.
 pub const HISTORY_BYTES: [usize; 6] = [
     addresses::HEADER_WORDS * 8,
     RuleNotes::BYTES,
@@ -56,11 +57,12 @@ const STARTED_NS: usize = 0;
 pub struct History {
     /// The start time, and what sampled requests have shown about their clients' addresses.
     header: RawMem,
-    /// A few numbers for each rule.
+    /// A few numbers for each rule, such as its delays, and when the ledger last lost a record of
+    /// it.
     pub rules: RuleNotes,
     /// The keys that were denied or slowed down.
     pub ledger: Ledger,
-    /// The events.
+    /// Recent events, such as bans and reloads.
     pub journal: Journal,
     /// The busiest networks of clients.
     pub networks: Networks,
@@ -79,7 +81,7 @@ pub struct Occasion<'a> {
     pub key: Key,
     /// Cluster time.
     pub now_ns: u64,
-    /// Names its key. Called only for a key that is new to the history.
+    /// Formats its key's text. Called only for a key that is new to the history.
     pub name: &'a dyn Fn() -> Option<Name>,
 }
 
@@ -95,12 +97,13 @@ pub(crate) fn wall_ns() -> u64 {
     elapsed.as_nanos().try_into().unwrap_or(0)
 }
 
-/// Identifies a rule across reloads. The lowest bit is set, since 0 marks an unused slot.
+/// Identifies a rule across reloads, by the hash that names its counters. The lowest bit is set,
+/// since 0 marks an unused slot.
 pub fn rule_id(rules: &RuleTable, rule: RuleIdx) -> u64 {
     rules.counter_name(rule).unwrap_or(0) | 1
 }
 
-/// Identifies the rule of an event.
+/// Identifies the rule of an event, which has only the rule's name. This id differs from `rule_id`.
 fn id_of_name(name: &str) -> u64 {
     fnv1a(FNV_START, name.as_bytes()) | 1
 }
@@ -124,7 +127,8 @@ impl History {
         self.header.load(STARTED_NS)
     }
 
-    /// Remembers a denial, or one that a dry run reports. spec: his-1
+    /// Remembers a denial, or one that a dry run reports. `finding` is the rule's verdict, and
+    /// `network` is set if the ban of that network has denied the request. spec: his-1
     #[inline]
     pub(crate) fn note_denial(
         &self,
@@ -155,7 +159,8 @@ impl History {
         self.note(occasion, kind.into(), 0, ms);
     }
 
-    /// Remembers that a request has waited in a queue.
+    /// Remembers that a request has waited in a queue. `tenant` is the value by which the queue is
+    /// shared fairly. It is noted so that a queue whose waiters have no tenant can be reported.
     #[cold]
     pub fn note_wait(&self, rules: &RuleTable, check: &Check, tenant: Tenant, waited_ns: u64) {
         self.note_tenant(rules, check.rule, tenant);
@@ -169,7 +174,11 @@ impl History {
         self.note(occasion, Kind::Waited.into(), 0, waited_ns / 1_000_000);
     }
 
-    /// Adds a request to the ledger, and notes any record that was evicted for it.
+    /// Adds a request to the ledger, and notes any record that was evicted for it, so that readers
+    /// know that the history of that record's rule is incomplete.
+    ///
+    /// `deed` says what happened to the request. `limit` is set for a denial and `ms` for a delay
+    /// or a wait, and each is 0 otherwise.
     #[inline]
     fn note(&self, occasion: Occasion<'_>, deed: Deed, limit: u64, ms: u64) {
         if let Some(loss) = self.ledger.add(occasion, deed, limit, ms) {
@@ -177,7 +186,9 @@ impl History {
         }
     }
 
-    /// Call it for one in [`History::ABSENT_STEP`] requests that lack a rule's key.
+    /// Counts requests that a rule has skipped because they lack its key. Call it for one in
+    /// [`History::ABSENT_STEP`] of them. The count starts over when `last_match_s` changes, so it
+    /// grows only for a rule that no longer matches anything.
     #[cold]
     pub fn note_absent(&self, rules: &RuleTable, rule: RuleIdx, last_match_s: Option<u64>) {
         self.rules
@@ -189,6 +200,10 @@ impl History {
 
     /// Takes a sampled request with these checks. Notes what it shows about its client's address,
     /// and counts it for the client's network if a rule applies to it. spec: srv-6
+    ///
+    /// A *check* is one rule that applies to the request. `describe` fills in the client's address
+    /// and the proxies that the request came through. The admin API uses these notes to warn of a
+    /// ban that would miss its client, or that would hit a proxy.
     #[cold]
     pub fn note_client<'c>(
         &self,
@@ -211,6 +226,7 @@ impl History {
         let mut caller = Caller::default();
         describe(&mut caller);
         let now_ns = gabion_driver::monotonic_ns();
+        // The request has met no rule, or only dry runs.
         if !is_enforced {
             self.note_unenforced(&caller, now_ns);
         }

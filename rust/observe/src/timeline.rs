@@ -2,9 +2,9 @@
 //! and denied, in steps that cover the last day.
 //!
 //! Requests add nothing here. Once in every step of five seconds, the counters that requests raise
-//! anyway are read, and their growth is added to the `rings`. A thread that wakes anyway does that:
-//! the gossip thread, gabiond's file watcher, or the Envoy module's ticker. The console takes a
-//! reading of its own first, so its totals are exact.
+//! anyway are read, and their growth is added to the `rings`, which are ring buffers of steps. A
+//! thread that wakes anyway does that: the gossip thread, gabiond's file watcher, or the Envoy
+//! module's ticker. The admin console takes a reading of its own first, so its totals are exact.
 //!
 //! nginx and the library have no such thread without gossip. They use the thread `gabion-totals`,
 //! which reads while the counters grow. It sleeps once they stand still, because an idle member
@@ -36,7 +36,9 @@ pub use rings::{RULES_MAX, Range};
 
 /// The size of the memory. Pages that are never touched cost nothing.
 pub const TIMELINE_BYTES: usize = Rings::BYTES;
-/// The id of the member's own totals, in which a request counts once however many rules it meets.
+/// The id of the member's own totals, in which a request is allowed or denied once however many
+/// rules it meets. Its delays and dry-run denials are the sums over the rules. The id is even, so
+/// it differs from every rule's.
 pub const MEMBER: u64 = 2;
 /// The thread `gabion-totals` sleeps once the counters have stood still for this many steps.
 const IDLE_STEPS: u32 = 12;
@@ -49,6 +51,8 @@ pub type Totals = [u64; 4];
 #[derive(Clone, Copy, Default)]
 struct Reading {
     totals: Totals,
+    /// When a request last matched, in Unix time; 0 if none has. Growth that is found late happened
+    /// no later than this.
     last_match_s: u64,
 }
 
@@ -60,6 +64,9 @@ pub struct Readings(BTreeMap<u64, Reading>);
 pub type Source = Box<dyn Fn() -> Option<Readings> + Send>;
 
 /// Identifies a rule by its name, so that its chart outlasts a change of its limit.
+///
+/// The zero byte separates the domain from the name. The lowest bit is set, so that the id is
+/// neither `MEMBER` nor 0, which marks an unused ring.
 pub fn id_of(domain: &str, name: &str) -> u64 {
     let of_domain = fnv1a(fnv1a(FNV_START, domain.as_bytes()), &[0]);
     fnv1a(of_domain, name.as_bytes()) | 1
@@ -78,7 +85,8 @@ pub fn now_s() -> u64 {
 }
 
 impl Readings {
-    /// `of_rule` gives the counts of the rule with an index, and the time of its last match.
+    /// `tally` has the member's totals of requests. `of_rule` gives the counts of the rule with an
+    /// index, and the time of its last match. Delays come from `history`, which counts them.
     pub fn new(
         history: &History,
         rules: &RuleTable,
@@ -105,7 +113,10 @@ impl Readings {
     }
 }
 
-/// Returns whether any counter has grown. The source of a replaced configuration is not read.
+/// Adds the growth of the counters to the rings, and returns whether there was any.
+///
+/// The source of a replaced configuration is not read. In nginx, old workers still run after a
+/// reload, while the rings already follow the counters of the new configuration.
 fn record(rings: &Locked<'_>, source: Option<&(u64, Source)>) -> bool {
     let Some((configuration, source)) = source else {
         return false;
@@ -122,8 +133,9 @@ fn record(rings: &Locked<'_>, source: Option<&(u64, Source)>) -> bool {
 /// The rings of a member, and this process's means of filling them.
 pub struct Timeline {
     rings: Rings,
-    /// With the number of its configuration.
+    /// What reads the counters, with the number of its configuration.
     source: Mutex<Option<(u64, Source)>>,
+    /// The thread `gabion-totals`, if it was started.
     follower: Mutex<Option<JoinHandle<()>>>,
     /// Relaxed, since unparking the thread orders it.
     is_closed: AtomicBool,
@@ -153,7 +165,8 @@ impl Timeline {
         rings.rebase(configuration, new);
     }
 
-    /// The same for a member with one process, whose source reads the new counters after `replace`.
+    /// As `switch`, for a member with one process, whose source reads the new counters after
+    /// `replace`. Such a member's configuration always has the number 0.
     pub fn switch_by(&self, replace: impl FnOnce()) {
         // While this is held, nobody takes the new counters for growth of the old.
         let source = lock(&self.source);
@@ -202,7 +215,7 @@ impl Timeline {
         self.rings.sums(range, end_s)
     }
 
-    /// Whether a rule that has no ring may have had requests, since all rings are taken.
+    /// Whether other ids have taken all rings, so that this rule's requests cannot be recorded.
     pub fn lacks_room_for(&self, id: u64) -> bool {
         self.rings.lacks_room_for(id)
     }
@@ -218,6 +231,8 @@ impl Timeline {
         }
     }
 
+    /// The loop of the thread `gabion-totals`. It reads at the start of each step, and after a
+    /// minute without growth it sleeps until `wake`.
     fn run(&self) {
         let step_ns = Range::Minutes.step_s() * SECOND_NS;
         let mut idle_steps = 0;

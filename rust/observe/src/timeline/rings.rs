@@ -1,9 +1,17 @@
 //! The ring buffers of a timeline, in memory that processes can share.
 //!
+//! A *timeline* records the requests of a member and of each rule over time, for the console's
+//! chart. A writer periodically passes `Readings` of ever-growing counters to `Locked::record`,
+//! which adds their growth to the *step* (interval of time) in which it happened.
+//!
 //! A rule takes a *slot* at its first request, so only the slots in use become resident. A slot has
 //! the counters as they were last read, and a ring of [`Totals`] for each [`Range`]. When all slots
 //! are taken, a new rule takes that of a rule which is no longer configured. Writers hold a lock
 //! that expires, so a worker that crashes cannot keep it. Readers take none.
+//!
+//! The memory is an array of atomic 64-bit words: a header, the id of each slot's owner, and then
+//! the slots. A *cell* is the four words of one step, and step `n` of a ring has cell `n` modulo
+//! the ring's length.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -17,8 +25,11 @@ use crate::history::SECOND_NS;
 
 /// The most rules that have rings.
 pub const RULES_MAX: usize = 500;
+/// One more, for the totals of the whole member.
 const SLOTS: usize = RULES_MAX + 1;
+/// The numbers in `Totals`: allowed, delayed, denied, and denied by a dry run.
 const SERIES: usize = 4;
+/// How long the writers' lock lasts, unless it is released.
 const LOCK_NS: u64 = 2 * SECOND_NS;
 /// Growth that is spread over more than this makes the chart an estimate.
 const ESTIMATE_S: u64 = 15;
@@ -26,8 +37,11 @@ const ESTIMATE_S: u64 = 15;
 // The words of the header.
 /// When the lock expires, in monotonic time; 0 while it is free.
 const LOCKED_UNTIL_NS: usize = 0;
+/// The number of the configuration whose counters the slots have last seen.
 const CONFIGURATION: usize = 1;
+/// The Unix time of the last reading.
 const READ_S: usize = 2;
+/// The time up to which the chart is an estimate; 0 if none of it is.
 const ESTIMATED_UNTIL_S: usize = 3;
 /// The id of each slot's owner, or 0. Slots are taken in order.
 const OWNERS: usize = 4;
@@ -35,7 +49,9 @@ const OWNERS: usize = 4;
 // The words of a slot.
 /// The time of the latest totals. The rings end with its steps.
 const LATEST_S: usize = 0;
+/// The counters at the last reading, from which the next growth is measured.
 const SEEN: usize = 1;
+/// The cells of the three rings, one ring after the other.
 const CELLS: usize = SEEN + SERIES;
 const SLOT_WORDS: usize = CELLS + SERIES * (Range::Day.first_cell() + Range::Day.steps());
 
@@ -73,11 +89,13 @@ impl Range {
         }
     }
 
-    /// When the first step begins, if the last has `end_s`.
+    /// When the first step begins, if the last has `end_s`. For five minutes and an `end_s` of
+    /// 1,003, the last step begins at 1,000 and the first at 705.
     pub fn start_s(self, end_s: u64) -> u64 {
         (end_s / self.step_s() + 1).saturating_sub(self.steps() as u64) * self.step_s()
     }
 
+    /// The number of cells that precede this ring in a slot.
     const fn first_cell(self) -> usize {
         match self {
             Range::Minutes => 0,
@@ -98,6 +116,7 @@ pub(super) struct Rings(RawMem);
 /// The right to write.
 pub(super) struct Locked<'r> {
     rings: &'r Rings,
+    /// The expiry that this writer has stored, by which it recognises its own lock.
     until_ns: u64,
 }
 
@@ -108,12 +127,14 @@ fn first_word(slot: usize) -> usize {
 impl Rings {
     pub(super) const BYTES: usize = 8 * (OWNERS + SLOTS + SLOTS * SLOT_WORDS);
 
+    /// Opens zeroed memory, and gives the first slot to the member's own totals.
     pub(super) fn new(memory: RawMem, now_s: u64) -> Self {
         memory.swap(READ_S, now_s);
         memory.swap(OWNERS, MEMBER);
         Self(memory)
     }
 
+    /// Whether the last reading was in another step of the finest ring.
     pub(super) fn is_due(&self, now_s: u64) -> bool {
         let step_s = Range::Minutes.step_s();
         self.0.load(READ_S) / step_s != now_s / step_s
@@ -162,6 +183,8 @@ impl Rings {
         }
     }
 
+    /// A slot's totals in each step of a range, oldest first. A step after the slot's latest, or a
+    /// whole ring before it, gives zeros, because its cell holds another step.
     fn steps_of(&self, slot: usize, range: Range, end_s: u64) -> impl Iterator<Item = Totals> {
         let at = first_word(slot);
         let latest = self.0.load(at + LATEST_S) / range.step_s();
@@ -194,6 +217,7 @@ impl Rings {
         all
     }
 
+    /// Whether other ids own all slots.
     pub(super) fn lacks_room_for(&self, id: u64) -> bool {
         self.owners().filter(|(owner, _)| *owner != id).count() == SLOTS
     }
@@ -205,6 +229,9 @@ impl Locked<'_> {
     }
 
     /// The first word of the slot of each id that has one, or can take one.
+    ///
+    /// An id takes a slot only once it has counted something. It takes an unused slot if there is
+    /// one, or else the slot of a rule that `readings` no longer has.
     fn slots(&self, readings: &Readings) -> BTreeMap<u64, usize> {
         let rings = self.rings;
         let mut slots = BTreeMap::from_iter(rings.owners());
@@ -221,6 +248,7 @@ impl Locked<'_> {
             } else if let Some((_, slot)) = abandoned.pop() {
                 // The rule may have waited for a slot, so its counts so far have no known time.
                 rings.store(first_word(slot) + SEEN, reading.totals);
+                // This hides the former owner's cells from readers, and makes `add` clear them.
                 rings.0.swap(first_word(slot) + LATEST_S, 0);
                 slot
             } else {
@@ -234,8 +262,13 @@ impl Locked<'_> {
     }
 
     /// Adds the growth since the last reading. Returns whether there was any.
+    ///
+    /// A reading that comes on time, in the same or the next step, adds all growth to the step of
+    /// the previous reading. After a longer gap, the growth is spread from the previous reading to
+    /// the rule's last match, since nothing tells when in that time it happened.
     pub(super) fn record(&self, readings: &Readings, now_s: u64) -> bool {
         let rings = self.rings;
+        // The minimum allows for a clock that was set back.
         let read_s = rings.0.swap(READ_S, now_s).min(now_s);
         let step_s = Range::Minutes.step_s();
         let is_late = now_s / step_s > read_s / step_s + 1;
@@ -267,6 +300,10 @@ impl Locked<'_> {
 
     /// Spreads totals evenly over the seconds from `first_s` to `last_s` in each ring of a slot,
     /// and clears the steps that the rings have skipped.
+    ///
+    /// For example, 10 requests over the seconds 3 to 9 give the step from 0 to 4 two sevenths,
+    /// rounded down to 2, and the next step the other 8. Only the last steps of a long gap fit a
+    /// ring, so both loops run backwards and stop after one round.
     fn add(&self, at: usize, growth: Totals, first_s: u64, last_s: u64) {
         let rings = self.rings;
         let latest_s = rings.0.load(at + LATEST_S);
@@ -296,7 +333,8 @@ impl Locked<'_> {
         rings.0.swap(at + LATEST_S, last_s);
     }
 
-    /// Takes these counters as seen, without adding anything.
+    /// Takes these counters as seen, without adding anything. A reload calls this, because the
+    /// counters of its configuration need not continue the old values.
     pub(super) fn rebase(&self, configuration: u64, readings: &Readings) {
         self.rings.0.swap(CONFIGURATION, configuration);
         for (id, at) in self.slots(readings) {
