@@ -15,6 +15,10 @@
 //! A *row* is one count in the counter table, and has 32 bits. A window counts in *units* of one or
 //! more hits, and a key whose limit is too large for that also uses a *coarse* row with a larger
 //! unit.
+//!
+//! A *lookup* is a list that maps one attribute to another, such as API keys to plans. Its entries
+//! are written in the policy, or come from a file or URL. A `concurrency` rule limits the requests
+//! in flight, each of which holds a *slot*. It is stored as a window of a special length.
 // spec: pol-14, pol-24
 
 pub mod buckets;
@@ -96,10 +100,12 @@ impl OwnLimit {
 /// The settings of a rule that turn a tier's or a request's rate into an [`OwnLimit`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Basis {
+    /// The rule's own rate.
     pub(crate) rate: Rate,
     /// The period of a limit that is written as a plain number.
     pub(crate) period_ns: u64,
     pub(crate) algorithm: Algorithm,
+    /// The hits in one unit of a window's count.
     pub(crate) unit: u32,
     /// Whether the members of the cluster divide a limit among them, as with `pace: paced`. A limit
     /// from `limit_from` must then fit 32 bits.
@@ -233,6 +239,10 @@ impl Basis {
 
     /// Clamps a window's limit to what the rule can count. A limit that needs the key's coarse row,
     /// since the ordinary row cannot hold it, has `u32::MAX` units.
+    ///
+    /// Paced and concurrency limits have no coarse row, so they must fit 32 bits, in which
+    /// `u32::MAX` is reserved. A rule with a unit above 1 puts at most `UNITS_MAX` units in the
+    /// ordinary row, which leaves room for refunds and for hits past the limit.
     // spec: bud-3
     fn nearest_window(&self, wanted: u128) -> Nearest {
         let most = if self.has_shares || self.is_concurrency() {
@@ -266,7 +276,8 @@ impl Basis {
     }
 }
 
-/// Whether a rule is a token bucket that counts parts of its burst.
+/// Whether a rule is a token bucket that counts parts of its burst. A rule with only `limit_from`
+/// also has `tiers`, with an empty list.
 pub fn is_scaled(rule: &Rule) -> bool {
     rule.tiers.is_some() && rule.algorithm.burst().is_some()
 }
@@ -276,7 +287,8 @@ pub fn limit_from(rule: &Rule) -> Option<&[u8]> {
     rule.limit_from()
 }
 
-/// The algorithm that a rule's counters follow.
+/// The algorithm that a rule's counters follow. A scaled bucket fills in the same time as the
+/// rule's, but its burst is in parts.
 pub fn counted_algorithm(rule: &Rule) -> Algorithm {
     if is_scaled(rule) {
         rule.algorithm.with_burst_in(parts_of(&rule.algorithm))
@@ -285,7 +297,8 @@ pub fn counted_algorithm(rule: &Rule) -> Algorithm {
     }
 }
 
-/// The limit of requests that have none of their own.
+/// The limit of requests that have none of their own. A token bucket that is not scaled is
+/// described as a `Window` too, with its burst as the limit.
 pub fn default_of(rule: &Rule) -> OwnLimit {
     let unit = rule.unit();
     if is_scaled(rule)
@@ -322,7 +335,8 @@ fn highest(rule: &Rule) -> OwnLimit {
     all.max_by_key(size).unwrap_or(OwnLimit::Unlimited)
 }
 
-/// The limit of a request whose tier or `limit_from` cannot be read.
+/// The limit of a request whose tier or `limit_from` cannot be read: the highest limit if the rule
+/// waits for a lookup to load, and otherwise `None`.
 #[cold]
 fn of_unreadable(table: &RuleTable, index: RuleIdx) -> Option<OwnLimit> {
     let rule = table.rule(index)?;
@@ -376,7 +390,8 @@ pub fn kept_of(rule: &Rule, limit: u32) -> u32 {
     }
 }
 
-/// Whether [`crate::Applies::limit`] leaves a rule's limit to [`of_request`].
+/// Whether [`crate::Applies::limit`] leaves a rule's limit to [`of_request`]. It does if the limit
+/// is not one plain number: with `limit_from`, a scaled bucket, or a tier of 0 or `unlimited`.
 #[inline]
 pub fn is_deferred(table: &RuleTable, rule: RuleIdx) -> bool {
     table.step(rule).is_some_and(|step| step.defers_limit)
@@ -398,11 +413,14 @@ pub fn of_request(
     let Some(tiers) = &rule.tiers else {
         return Some(default_of(rule));
     };
+    // The bindings are precomputed references to the attributes that the rule reads.
     let bindings = table.step(index)?.bindings.as_ref()?;
     let basis = Basis::of(rule, table.meter(index).map_or(1, |meter| meter.unit));
     if let Some(name) = tiers.limit_from() {
         match values.value(name, bindings.limit_from) {
             Found::Failed => return of_unreadable(table, index),
+            // If both options read the same attribute, its value may name a tier instead of a
+            // limit. That case falls through to the tiers, and so does an invalid or absent value.
             Found::Value(value) if !tiers.is_tier_in_limit_from(value) => match basis.read(value) {
                 Ok(Nearest { limit, is_exact }) => {
                     if !is_exact {
@@ -445,14 +463,16 @@ pub fn tier_value<'v>(
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     readers: Vec<Reader>,
+    /// Whether a rule's *price*, which computes a request's hits, uses the values as factors.
     has_weights: bool,
 }
 
 /// A rule that takes its limit or tier from the attribute.
 #[derive(Clone, Debug)]
 struct Reader {
+    /// The rule's name, for messages.
     rule: String,
-    /// The tiers that a value can name.
+    /// The tiers that a value can name, sorted.
     tiers: Vec<Vec<u8>>,
     /// Present if a value can also be a limit.
     basis: Option<Basis>,
@@ -461,6 +481,7 @@ struct Reader {
 impl Reader {
     /// `None` if the rule takes neither from the attribute called `name`.
     fn new(rule: &Rule, name: &[u8]) -> Option<Reader> {
+        // Only a rule with `match: request` reads the attributes of a request.
         if rule.matching != crate::Matching::Request {
             return None;
         }
@@ -495,6 +516,7 @@ impl Reader {
         if self.has_tier(value) || basis.read(value).ok()?.is_exact {
             return None;
         }
+        // `read` has clamped the value. The strict conversion fails on it instead, and says why.
         let why = match basis.parse(&String::from_utf8_lossy(value)) {
             Ok(rate) => basis.limit(rate).err(),
             Err(error) => Some(error),
@@ -507,6 +529,9 @@ impl Reader {
         })
     }
 
+    /// Accepts a tier, or a limit if the rule has `limit_from`. A tier in the wrong case is an
+    /// error. Any other value is accepted only by a rule without `limit_from`, which gives it the
+    /// default limit.
     fn check(&self, value: &[u8]) -> Result<(), String> {
         let rule = &self.rule;
         if self.has_tier(value) {
@@ -624,6 +649,9 @@ impl Checker {
 }
 
 /// Checks the values that are written in the policy, and reports the first bad one of each lookup.
+///
+/// Only lookups whose values are limits are checked. Unlike in a list or a request, a limit that
+/// the rule can only approximate is an error here.
 pub(crate) fn check_lookups(rules: &[Rule], attributes: &Attributes) -> Vec<RuleError> {
     let mut errors = Vec::new();
     for attribute in attributes.iter() {
