@@ -73,7 +73,7 @@ fn marks(history: &History, span: &Span, private: &BTreeSet<String>) -> BTreeMap
     let mut all = BTreeMap::<usize, Marks>::new();
     let start_s = span.range.start_s(span.end_s);
     for event in history.journal.events(span.end_s) {
-        // An event names its rule in one of two fields.
+        // Only the event of a reset has `limiter` in place of `rule`.
         let rule = text(&event, "rule").or(text(&event, "limiter"));
         let domain = text(&event, "domain").unwrap_or_default();
         // The ban of a network has no rule, and holds under all.
