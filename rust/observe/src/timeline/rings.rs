@@ -245,7 +245,8 @@ impl Locked<'_> {
             }
             let slot = if let Some(slot) = unused.next() {
                 slot
-            } else if let Some((_, slot)) = abandoned.pop() {
+            } else if let Some((former, slot)) = abandoned.pop() {
+                slots.remove(&former);
                 // The rule may have waited for a slot, so its counts so far have no known time.
                 rings.store(first_word(slot) + SEEN, reading.totals);
                 // This hides the former owner's cells from readers, and makes `add` clear them.
