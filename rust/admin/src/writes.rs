@@ -7,18 +7,24 @@
 //! - It names up to 32 peers that are down, or that ignore it because of their release or their
 //!   counter secret. It names a longer ban or exemption that it replaces, and a manual ban that
 //!   still denies the address.
-//! - For a key, it says if a flag, `replaces` or `last` lets a request with just that key skip the
-//!   rule. If a peer is known to have other rules, a survey finds the peers at which the rule has
-//!   another mode, window, key or name.
-//! - For the ban of a network, it says if the member enforces no rule, or has sampled a request
-//!   without its client's address, or with too short an address. For an exemption, it says if a
-//!   sampled request had several addresses.
-//! - For any network, it warns if all sampled addresses are private, and the network is either
-//!   public or contains the latest sampled address. Those addresses may be a proxy's.
+//! - For a key, it says if a request with just that key can skip the rule: because of a flag, or
+//!   because another rule `replaces` it or ends the evaluation with `last`. If a peer is known to
+//!   have other rules, the member asks all peers, and names those at which the rule has another
+//!   mode, window, key or name.
+//! - For the ban of a network, it says if the member enforces no rule.
 //! - It names a second `client_address` attribute with other inputs or proxies than the first,
 //!   since bans go only by the first.
-//! - It names a sampled address of the network that was only forwarded, or that met no enforced
-//!   rule. A forwarded address with zeros at its end counts as masked.
+//! - A member notes the addresses of a *sample* of its requests for ten minutes. For a network, the
+//!   answer warns if a sampled request had no client address, met no enforced rule (for a ban), or
+//!   had several addresses (for an exemption). Of all warnings from its sample, a member gives
+//!   only the first that applies.
+//! - It warns if sampled clients are known only by a shorter prefix than the network's, since a ban
+//!   of one address cannot match a client that is known only as a /24. The client 192.0.2.0 counts
+//!   as that /24 if its request has 192.0.2.77 in a forwarded header.
+//! - It warns if all sampled addresses are private, and the network is either public or contains
+//!   the latest sampled address. Those addresses may be a proxy's.
+//! - It names a sampled address of the network that was only in a header such as `X-Forwarded-For`,
+//!   while its request counted as that of another address.
 //! - It adds what the peers say to the same questions about a network, and names the peers that do
 //!   not answer.
 //!

@@ -68,6 +68,7 @@ impl Reader {
             key_column: source.key_column.clone(),
             entries: source.entries.clone(),
             has_networks: lookup.list.has_networks,
+            // If the policy only asks whether a key is listed, a row needs no value.
             is_only_tested: is_only_tested(rules.rules(), attributes, lookup.attribute),
             prefixes,
             checker: Checker::of_table(rules, lookup.attribute),
@@ -106,7 +107,8 @@ impl Reader {
         masked_message(&format!("{}: {why}", self.source.shown()))
     }
 
-    /// Parses a text, and hashes its keys under a new random secret.
+    /// Parses a text, and hashes its keys under a new random secret, so that a client cannot find a
+    /// key that passes for a listed one.
     ///
     /// # Errors
     /// The text has a bad row, or fewer keys than `min_keys`.

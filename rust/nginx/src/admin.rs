@@ -131,6 +131,7 @@ impl Site {
     /// taken, so the next call tries to send again.
     pub fn write(&self, request: &Request, ticket: &Cell<Option<Ticket>>) -> Poll<Response> {
         let Some(mailbox) = self.mailbox() else {
+            // A write waits only for a driver, so without one the first poll completes it.
             return poll(&mut self.execute(request.clone(), None));
         };
         let Some(sent) = ticket.get() else {
@@ -184,7 +185,10 @@ impl Site {
             let new = driver.filter(|driver| known.as_ptr() != Arc::as_ptr(driver));
             if let Some(driver) = new {
                 known = Arc::downgrade(driver);
+                // The driver answers the peers' surveys from this nginx's state.
                 self.respond_through(driver);
+                // The timeline has the totals behind the console's chart. The driver wakes
+                // regularly anyway, so it takes the timeline's readings.
                 if let Some(events) = crate::events::get() {
                     driver.set_ticker(Box::new(|| events.history().timeline.tick()));
                 }
@@ -295,6 +299,9 @@ impl<M: Mem> Admin for Member<'_, M> {
     }
 
     fn is_limit_of_location(&self, rule: usize, limit: u32) -> bool {
+        // Each location can give a zone's rule its own burst or number of connections. The admin
+        // API shows a key's recorded limit only if some location gives that limit, and otherwise
+        // shows the rule's own.
         let by_rule = &self.view.settings.sharing.location_limits;
         let bound = self.view.catalog.rules.get(rule);
         let limits = bound.and_then(|bound| by_rule.get(&bound.rule.name));
@@ -309,9 +316,14 @@ impl<M: Mem> Admin for Member<'_, M> {
         let Some(bound) = self.view.catalog.rules.get(rule) else {
             return false;
         };
-        // A key holds the client's address if it reads `$remote_addr` or `$binary_remote_addr`, or
-        // a forwarded address that bans of clients also follow. A rule without a key has no other
-        // address.
+        // The console's search uses the answer only to choose whether a client's row or a key's row
+        // comes first, so the test is approximate. A key is taken to hold the client's address if:
+        //
+        // - its rule has no templates, and so takes the key from attributes, which are not
+        //   examined;
+        // - it has a forwarded address that bans of clients also follow; or
+        // - a template contains `remote_addr`, as `$binary_remote_addr` does. That also accepts
+        //   `$realip_remote_addr`, although behind a proxy that is the proxy's address.
         let mut templates = bound.bindings.iter().map(|binding| &binding.template);
         let forwarded = self.view.settings.addresses.forwarded_entries(rule);
         bound.bindings.is_empty()

@@ -15,7 +15,8 @@ use crate::limits::KEY_LIMIT_SLOTS;
 
 #[derive(Debug, Default)]
 pub(crate) struct KeyLimits {
-    /// A direct-mapped cache, which is allocated at its first use.
+    /// A direct-mapped cache, which is allocated at its first use. It needs no limiter, because a
+    /// `Key` is a hash that covers its limiter's identity.
     slots: Vec<Option<(Key, u32)>>,
     /// The largest limit seen for each limiter, for the reported bound on over-admission, since a
     /// key with a larger limit holds back more hits. Unlimited keys are left out.

@@ -61,6 +61,8 @@ impl<'b> Finding<'b> {
 
     /// The hits that were charged, given whether the request was `denied`. Includes hits that
     /// failed open and so reached no counter.
+    ///
+    /// For a request with `Summary::denied_by_quotas`, pass `false`, since its hits were charged.
     #[inline]
     pub fn recorded_hits(self, denied: bool) -> u32 {
         match self.check.overdraft {
@@ -94,7 +96,9 @@ impl<'b> Finding<'b> {
     #[inline]
     pub fn weight(self, denied: bool) -> u32 {
         if !denied && self.check.holds() {
-            // A token bucket with tiers weighs `scale` for each hit, so this converts back to hits.
+            // In a token bucket with *tiers* (rates that differ by key or plan), one counter serves
+            // all rates. It therefore counts parts of the burst, of which this request's hits take
+            // `scale` each. This converts back to hits. `scale` is 0 in any other rule.
             self.check.weight() / self.check.scale.max(1)
         } else if denied && self.check.ban == BanState::Began {
             1
@@ -187,6 +191,9 @@ impl<'b> Finding<'b> {
             ..
         } = self.charge;
         let wait_ns = (self.said() == Said::Denied).then_some(verdict.retry_after_ns);
+        // This is the mode in which the table was charged. It follows the check's mode, except that
+        // a refund or a charge after the response goes to the table as a dry run. Those cannot
+        // deny, so they rank below a check that can.
         let enforced = matches!(mode, Mode::Enforce | Mode::DenyAll);
         let reading = &verdict.reading;
         (
@@ -214,7 +221,8 @@ pub(super) fn count_outcome(counter: Counter, is_near: bool, add: &impl Fn(Count
     }
 }
 
-/// The hits of all `checks` on the counter of `check`, which must fit together.
+/// The hits of all `checks` on the counter of `check`. Several descriptors can share a counter, and
+/// the sum of their hits must then fit within its limit.
 pub(super) fn hits_with(checks: &[Check], check: &Check) -> u64 {
     let all = checks.iter();
     let same = all.filter(|other| counter_of(other) == counter_of(check));
@@ -252,7 +260,7 @@ impl<'b> Summary<'b> {
         }
     }
 
-    /// The hits of all descriptors on the counter of `check`, which must fit together.
+    /// The hits of all descriptors on the counter of `check`, whose sum must fit within its limit.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -263,7 +271,8 @@ impl<'b> Summary<'b> {
     /// Includes a finding in the choice of those that are reported.
     #[inline(always)]
     pub(super) fn add(&mut self, finding: Finding<'b>) {
-        // Without a table there is no reading to report.
+        // `UnknownRule` means that no table has judged the check, as when its zone has no table or
+        // the table lacks its rule. There is then no reading to report.
         if finding.charge.fail_open == Some(FailOpen::UnknownRule) {
             return;
         }

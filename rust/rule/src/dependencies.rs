@@ -9,6 +9,11 @@
 //! configuration, and that digest covers these dependencies. After a reload, [`Comparison`]
 //! describes how they have changed, since a rule can behave differently although its own text is
 //! the same.
+//!
+//! Except in `of_usage`, the attributes that only a rule's prices (`cost` and `estimate`), queue or
+//! log read are left out. A log changes no verdict. Prices and queues are stored apart from the
+//! `Rule`, and a caller that needs their attributes adds them, as the digest does for prices.
+//! `Comparison` does not, so it misses a change to a lookup that only a price reads.
 // spec: rule-13
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +60,7 @@ pub fn of_usage(table: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &[u8]>
 }
 
 /// The attributes that a rule names in its key, conditions, tiers, `limit_from` and flags, once for
-/// each use. Those of its prices, queue and log are left out.
+/// each use. Those of its prices, queue and log are left out; the module comment says why.
 fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
     selecting(rule)
         .chain(rule.tiers.iter().map(|tiers| tiers.by()))
@@ -65,8 +70,8 @@ fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
 
 /// Whether a rule depends on an attribute's value, and not only on its presence.
 ///
-/// The patterns `""`, `*` and `?*` are taken as tests for presence. The value matters if the rule
-/// names the attribute anywhere other than in such a test.
+/// The patterns `""`, `*` and `?*` are taken as tests for presence, since they at most tell an
+/// empty value from any other. The value matters if `named` lists the attribute for any other use.
 pub(crate) fn reads_value(rule: &Rule, name: &[u8]) -> bool {
     let tests = rule.clauses().filter(|clause| match &clause.test {
         Test::Like(patterns) if clause.key == name => patterns
@@ -78,7 +83,8 @@ pub(crate) fn reads_value(rule: &Rule, name: &[u8]) -> bool {
     named(rule).filter(|used| *used == name).count() > tests.count()
 }
 
-/// The attributes that a rule reads from its adapter, directly or through derived ones.
+/// The attributes that a rule reads from its adapter, directly or through derived ones, apart from
+/// those that only its prices, queue or log read.
 pub fn raw<'a>(rule: &'a Rule, attributes: &'a Attributes) -> BTreeSet<&'a [u8]> {
     let derived = derived(rule, attributes);
     let inputs = derived
@@ -89,7 +95,8 @@ pub fn raw<'a>(rule: &'a Rule, attributes: &'a Attributes) -> BTreeSet<&'a [u8]>
         .collect()
 }
 
-/// The derived attributes that a rule reads, directly or through others, by name.
+/// The derived attributes that a rule reads, directly or through others, by name. Those that only
+/// its prices, queue or log read are left out.
 ///
 /// There are none unless the rule has `match: request`, since any other rule reads only the entries
 /// of its descriptor.
@@ -193,8 +200,8 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
         ));
     }
     match was.zip(is) {
-        // Only pairs that are written in both policies are compared. A lookup that loads a file or
-        // a URL has none, and its outline shows a change of source.
+        // The pairs are compared only if both policies write some. A lookup that loads a file or a
+        // URL has none, and its outline shows a change of source.
         Some((Derivation::Lookup { values: old, .. }, Derivation::Lookup { values: new, .. }))
             if old.pairs().next().is_some() && new.pairs().next().is_some() =>
         {

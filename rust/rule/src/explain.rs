@@ -9,7 +9,8 @@
 //! A rule matches in one of three ways:
 //!
 //! - `match: all` (`Matching::All`, the default) needs a descriptor with the same keys, in any
-//!   order. Every such rule that matches applies.
+//!   order. Every such rule that matches applies, unless an unlimited rule exempts the descriptor
+//!   from it, or another rule `replaces` it.
 //! - `match: path` also needs the keys in the same order, and only the first such rule applies.
 //! - `match: request` ignores descriptors, and reads the request's named values, its *attributes*.
 //!
@@ -252,6 +253,7 @@ impl RuleTable {
 
     /// Describes why a rule does not apply to a request with these attributes.
     pub fn why_dropped(&self, index: RuleIdx, why: Dropped, values: &impl Values) -> String {
+        // A `Step` is the rule in the compiled form that requests evaluate.
         let (Some(rule), Some(step)) = (self.rule(index), self.step(index)) else {
             return "there is no such rule".to_owned();
         };
@@ -282,6 +284,8 @@ impl RuleTable {
                 "a lookup that it needs has never been loaded".to_owned()
             }
             Dropped::Unreadable => "an attribute that it needs could not be read".to_owned(),
+            // Rules are evaluated again after the response, for those that charge by its status.
+            // This rule is not one of them.
             Dropped::Phase => {
                 "the response is known, and the rule was charged before it".to_owned()
             }
@@ -313,6 +317,8 @@ fn failed_key(rule: &Rule, refs: &[AttributeRef], values: &impl Values) -> Optio
             Found::Absent => return Some(format!("the request has no {}", shown(&part.key))),
             Found::Value(value) if part.value.matches(value) => continue,
             Found::Value(value) => value,
+            // Evaluation drops a rule that needs an unreadable value as `Unreadable`, which has its
+            // own text. So the empty value is only a stand-in.
             Found::Failed => b"",
         };
         return Some(format!(

@@ -108,6 +108,9 @@ fn open_lock_file(path: &Path) -> Result<OwnedFd, Errno> {
 
 /// Excludes other writers of `path` until the result is dropped. It locks `FILE.lock`, since each
 /// save replaces the file itself. spec: state-6
+///
+/// A user who cannot open `FILE.lock` takes another lock file, so that a restart under a new user
+/// can still save. Writers that run as different users may therefore not exclude each other.
 pub(super) fn lock(path: &Path) -> io::Result<File> {
     if let Ok(existing) = fs::metadata(path) {
         require_regular(&existing)?;
@@ -170,8 +173,11 @@ pub(super) fn mark_unsaved(lock: &File, unix_s: u64) -> io::Result<()> {
     lock.set_modified(UNIX_EPOCH + Duration::from_secs(unix_s))
 }
 
-/// When a save failed, unless a later one has succeeded. It is in seconds since 1970, from the
-/// latest record that `mark_unsaved` has left in any of the lock files.
+/// When a save last failed, in seconds since 1970, from the latest record that `mark_unsaved` has
+/// left in any of the lock files.
+///
+/// A successful save clears only the lock file that it holds, so a record can be out of date.
+/// `StateStatus::loss` ignores a record that is older than the loaded state file.
 pub(super) fn unsaved_s(path: &Path) -> Option<u64> {
     let locks = candidates(path).map(|file| fs::metadata(with_suffix(&file, ".lock")));
     let marked = locks.into_iter().flatten().filter(|lock| lock.len() > 0);

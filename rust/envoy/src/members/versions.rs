@@ -14,7 +14,8 @@
 //! Versions are compared by *fingerprints*, hashes of parts of their text. `fingerprint` covers the
 //! policy and the member's settings, and `settings_fingerprint` covers only those settings.
 //! `frame_fingerprint` covers the *frame*, which is everything but the policy. None of them covers
-//! the contents of a `rules_file`.
+//! the contents of a `rules_file`. Those are kept current by `edits`, which reads the files of the
+//! selected versions and the standbys again at each reload.
 //!
 //! Rules read named values of a request, called *attributes*. A filter *supplies* an attribute by
 //! binding it to a source such as a header, and a policy *derives* one from other attributes, for
@@ -113,6 +114,7 @@ impl Version {
         if !self.has_settings_of(other) {
             return Some("member settings".to_owned());
         }
+        // Equal texts name the same rule files, so the files' contents need no comparison.
         if self.config.fingerprint == other.config.fingerprint {
             return None;
         }
@@ -131,16 +133,16 @@ impl Version {
 /// Orders a member's accepted filters, which are newest first, by precedence. Also returns how many
 /// have had a request.
 ///
-/// A filter that has had no request may belong to a listener that is still warming, for example
-/// while it waits for its routes. So it displaces no filter that has had one, and is thus
-/// *reached*. Two kinds of filter count as reached without a request. An [`unchanged`] filter
-/// succeeds a reached filter with the same text. A follower in a [`joint`] change must apply
-/// together with a reached filter, because one of the two reads an attribute that the other has
-/// changed.
+/// A filter that has had a request is *reached*. Any other filter may belong to a listener that is
+/// still warming, for example while it waits for its routes, and so must not displace a reached
+/// filter. Two kinds of filter count as reached without a request. An [`unchanged`] filter succeeds
+/// a reached filter with the same text. A follower in a [`joint`] change must apply together with a
+/// reached filter, because one of the two reads an attribute that the other has changed.
 pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
-    // A filter's *gate* records its first request, and holds that request until the member has
-    // reloaded. Each gate is read only once here, so that no gate opens before the rest of its
-    // change applies.
+    // A filter's *gate* records its first request, and holds that request until the keeper has
+    // reloaded the member and opens the gates of the reached filters. A request can come at any
+    // moment, so each gate is read only once. With a second read, a filter could count as reached
+    // although its followers were not sought, and would serve without their new attributes.
     let mut are_reached = Vec::from_iter(accepted.iter().map(|entry| entry.gate.is_reached()));
     let successors = unchanged::successors(accepted, &are_reached);
     let followers = joint::followers(accepted, &are_reached);
@@ -171,9 +173,10 @@ pub(super) struct Selection {
     /// The *standbys*: versions with a `rules_file` that contribute no rules now. They are kept
     /// because they share that file with a selected version, or an edit may yet give them a domain.
     standbys: Vec<Arc<Version>>,
-    /// The derived attributes that only the filters of an earlier update still derive, listed by
-    /// the fingerprint of each newest version that reads them. That version no longer takes those
-    /// attributes from other policies, just as it would not after a restart.
+    /// The derived attributes that an outgoing filter still derives, but that a restart with only
+    /// the newest filters would lack. They are listed by the fingerprint of each version of those
+    /// newest filters that reads them. That version stops taking them from other policies at once,
+    /// as after a restart. `Transition::choose` fills this field.
     retired: BTreeMap<u64, BTreeSet<String>>,
     /// A warning that the newest filters have different member settings or declarations.
     disagreement: Option<String>,
@@ -248,7 +251,8 @@ impl Selection {
         Some(self.versions.first()?.config.settings_fingerprint)
     }
 
-    /// Whether a selected version has the same rules and member settings as `version`.
+    /// Whether a selected version has the same policy text and member settings as `version`. Unlike
+    /// `has`, it does not compare the contents of rule files.
     pub(super) fn has_rules_of(&self, version: &Version) -> bool {
         self.shares.contains_key(&version.config.fingerprint)
     }
@@ -300,7 +304,8 @@ impl Selection {
         let first = self.versions.first().ok_or("the member has no filter")?;
         let mut policies = Vec::new();
         for version in &self.versions {
-            // No other policy derives an attribute for a version that has it in `supplied`.
+            // No other policy derives an attribute for a version that has it in `supplied`. So
+            // listing a retired attribute there cuts the version off from the outgoing filter.
             let mut supplied = version.footprint().supplied.clone();
             if let Some(retired) = self.retired.get(&version.config.fingerprint) {
                 supplied.extend(retired.iter().cloned());

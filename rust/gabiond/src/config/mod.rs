@@ -1,7 +1,8 @@
 //! The configuration: one YAML file, overridden by `GABION_*` environment variables.
 //!
-//! A configuration is accepted or rejected as a whole. All errors are reported together, each with
-//! its location, and a number that is out of range is an error rather than truncated.
+//! A configuration is accepted or rejected as a whole. Loading stops at the first step that fails,
+//! and reports that step's errors together, each with its location. A number that is out of range
+//! is an error rather than truncated.
 //!
 //! Loading has three steps: the file is parsed into a YAML tree, `env` inserts the variables into
 //! that tree, and `read` converts the tree to typed settings. The start, `gabiond check` and every
@@ -235,14 +236,18 @@ impl Config {
 }
 
 impl FullConfig {
-    /// Reads a configuration file and applies the environment's overrides. A registry's TOML file
-    /// is treated as a configuration that has only that file's rules.
+    /// Reads a configuration file and applies the environment's overrides.
+    ///
+    /// A `.toml` file holds only rules, in the format for container registries that
+    /// `examples/registry` shows. It is treated as a configuration that has only that file's rules.
     ///
     /// # Errors
     /// [`ConfigError`], with as many errors as one pass can find.
     pub fn load(path: &Path, variables: &Variables) -> Result<Self, ConfigError> {
         let bytes = files::read_config(path)?;
         let name = path.display().to_string();
+        // For a TOML file, `named` is the one line `rules_file: 'NAME.toml'`. The conversion then
+        // reads the file again, as it does any file of rules.
         let root = match files::toml_as_yaml(path) {
             Some(named) => yaml::parse(&name, &named),
             None => yaml::parse_bytes(&name, &bytes),
@@ -280,6 +285,8 @@ impl FullConfig {
     ) -> Result<Self, ConfigError> {
         let notices = variables.lay_over(&mut root).map_err(ConfigError::Faults)?;
         let problems = Problems::new(name);
+        // `xds` has the rule files that an xDS server has sent, if any. They take the place of
+        // those in `reference.directory`.
         let read = MapReader::new(&root, "", &problems)
             .and_then(|map| read::config(map, base, &problems, notices, variables.xds.as_ref()));
         match read {

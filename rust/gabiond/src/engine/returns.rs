@@ -5,6 +5,10 @@
 //! caller *releases* it with a later call that has the id in the entry `gabion_slot`. A lease that
 //! is never released expires.
 //!
+//! An estimate is reserved when a request's *cost*, the hits that it counts as, is known only from
+//! its response. The release can state the real cost, which then replaces the estimate.
+//! `report::of` reads that cost from the release's descriptors.
+//!
 //! A *refund* is a descriptor with `is_negative_hits`. It is cut to what this member sees as used,
 //! so it first waits briefly for gossip to bring hits that a peer may have admitted.
 //!
@@ -125,7 +129,9 @@ impl Engine {
                 unknown += 1;
             }
         }
-        // The pauses grow, and end as soon as this member has seen enough hits to give back.
+        // The pauses grow, and end as soon as this member has seen enough hits to give back. They
+        // last 1 s at most. They ignore `deadline`, since the refund must take effect even if its
+        // caller has left.
         for ms in REFUND_WAITS_MS {
             if !self.refunds_unseen_hits(request) {
                 break;

@@ -4,8 +4,9 @@
 //! history of all their hits. That history is kept in 16 *slots* of time, whose width follows the
 //! time that the bucket takes to refill. After a change to a lower rate, the narrow slots that
 //! caused a debt expire long before it is paid. A *checkpoint* (a recorded lower bound on the debt)
-//! can replace them, but later hits add to a checkpoint only once its slot has ended, and the new
-//! slot is wide.
+//! can replace them, but is not enough. A checkpoint belongs to a slot, and a replay applies it
+//! after all hits of that slot, by taking the greater of the two debts. So further hits in the same
+//! slot do not add to it, and would be free for as long as the new, wide slot lasts.
 //!
 //! So each member remembers such a debt as a [`Carry`], and adds the hits of the current wide slot
 //! to it. A second after that slot has ended, when those hits have replicated, it writes the sum as
@@ -15,8 +16,9 @@
 //! hit an hour. The carry keeps the 100 after those slots have gone, and 5 further hits make 105.
 //! Each replay of a key reads its carry with `debt_ticks`, and then calls `update`.
 //!
-//! Debts are in *ticks* of the bucket's clock, and a `tat` is the number of ticks from now until
-//! the bucket is full again.
+//! Debts are in *ticks* of the bucket's clock, and one hit is `1 << tick_shift` ticks. A `tat` is
+//! the number of ticks from now until the bucket is full again. `replay.ticks` converts a time to
+//! ticks from now, whereas `replay.plan.ticks` gives the absolute reading of the bucket's clock.
 //!
 //! A `counter` is a rule and a key. A `Replay` has the bucket's settings and the present time, and
 //! its `series` has the width and rate of the slots that this member writes. A slot is *narrow* if
@@ -31,7 +33,7 @@ use gabion_rule::{Key, RuleIdx};
 
 use crate::replay::{Entry, Replay, is_of, sum_hits};
 
-/// How often the carries are dropped that no replay has turned into a checkpoint.
+/// The interval between scans for expired carries, whose keys were not replayed in time.
 const EXPIRE_EVERY_NS: u64 = 10_000_000_000;
 
 /// One key's debt from narrow slots.
@@ -49,7 +51,7 @@ struct Carry {
 /// What a key's history lacks.
 #[derive(Default)]
 pub(super) struct Missing {
-    /// A slot that needs a checkpoint, with the time at which the bucket is full after its hits.
+    /// A slot that needs a checkpoint, with the `tat` after its hits, in ticks from now.
     pub(super) checkpoint: Option<(Slot, i64)>,
     /// When to look again.
     pub(super) wake_ns: Option<u64>,
@@ -69,8 +71,10 @@ fn settled_ns(slot: Slot) -> u64 {
     slot.after_ns(1) + 1_000_000_000
 }
 
-/// The ticks of the hits under this member's rate, in the slots whose start `is_in` accepts. The
-/// history is net of refunds.
+/// The ticks of the hits in the slots whose start `is_in` accepts. The history is net of refunds.
+///
+/// Only slots of this member's width and rate count. Hits in other slots enter a carry only through
+/// the `tat` from which `update` computes it.
 fn charged(replay: &Replay<'_>, history: &[Entry], is_in: impl Fn(u64) -> bool) -> i64 {
     let ours = history.iter().filter(|entry| is_of(replay.series, entry));
     sum_hits(ours.filter(|(slot, _)| is_in(slot.start_ns))) << replay.plan.tick_shift()
@@ -131,10 +135,14 @@ impl Carried {
             missing.wake_ns = Some(replay.now_ns + 1);
             return missing;
         }
-        // A new carry considers only the narrow slots from the anchor on, which the debt depends
-        // on. A carry assumes that the bucket has never been full since its slot began. If it were
-        // made for a debt that is paid, it would charge a peer's earlier hit as if that had just
-        // happened.
+        // A new carry considers only the narrow slots from the anchor on, since the debt of older
+        // slots is paid. A carry adds every hit of its wide slot in full, which is right only if
+        // the bucket has not been full since that slot began. If a carry were made for a paid debt,
+        // a peer's hit that arrives late would be charged although its token has refilled
+        // meanwhile.
+        //
+        // The anchor says nothing about a debt that is carried already. In that case, or without an
+        // anchor, no narrow slot is ruled out.
         let since_ns = match (known, anchor) {
             (None, Some(anchor)) => anchor.start_ns,
             _ => 0,

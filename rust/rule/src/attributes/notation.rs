@@ -5,7 +5,7 @@
 //! | `method`, `verb` | A known method that is not in capitals | That method in any case |
 //! | `status`, `code`, `status_code` | `4xx`, `40x`, `400-499` | Three-digit values in the range |
 //! | `path`, `uri` | `{name}`, also in a capture | One or more characters except `/` |
-//! | Any but a method or status | An entry of a network list | Addresses and networks inside it |
+//! | Any but a method or status | A network, like `10.0.0.0/8` | Addresses and networks inside it |
 //!
 //! After a backslash, braces are text. Each notation still matches its own text, and is printed as
 //! written. It is also hashed as written into the rule's digest, by which members compare their

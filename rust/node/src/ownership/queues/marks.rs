@@ -11,9 +11,11 @@
 //! every member ask the key's owner, which serves them in turn.
 //!
 //! Three things can hold a mark: a queue whose key the owner has reported as full, a waiter that
-//! keeps its grant (its *turn*) while it waits in another queue, and a recall, during which the
-//! waiters are away to have their rules selected again. This module counts those holders, and
-//! records a change only for the first to come and the last to go.
+//! keeps its grant (its *turn*) while it waits in another queue, and a *recall*. This module counts
+//! those holders, and records a change only for the first to come and the last to go.
+//!
+//! A recall follows a reload, a flag change, a reset or a ban. All waiters then leave their queues
+//! to have their rules selected again, and come back with their first arrival time.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +27,8 @@ pub(in crate::ownership) struct Mark {
     /// The id under which the mark is stored among the slots, which is derived from the key.
     pub(in crate::ownership) id: u64,
     pub(in crate::ownership) is_set: bool,
-    /// Whether peers are told. They are not if this member judges the key's queue by itself.
+    /// Whether peers are told. They are not for a claim with `Hold::Confirm`, which has no owner:
+    /// this member asks the peers to confirm the slots that they hold, and then decides by itself.
     pub(in crate::ownership) is_shared: bool,
 }
 
@@ -80,7 +83,9 @@ impl Marks {
         }
     }
 
-    /// Adds a holder to every mark that is set, for a recall, and returns those marks.
+    /// Adds a holder to every mark that is set, for a recall, and returns those marks. A recall
+    /// empties every queue, so the marks would otherwise go, and new requests could take the slots
+    /// of the absent waiters.
     pub(super) fn hold_all(&mut self) -> Vec<MarkId> {
         for holders in self.holders.values_mut() {
             *holders += 1;
