@@ -63,6 +63,10 @@ class Contract:
         self.assertEqual(self.statuses(2) + self.statuses(2, x_user=""), [429] * 4)
         self.assertEqual(self.statuses(2, "/open"), [200] * 2)
 
+    def test_a_header_s_name_can_have_capitals(self):
+        self.assertEqual(self.statuses(6, "/capitals", x_user=self.name), [200] * 6)
+        self.assertEqual(self.statuses(2, x_user=self.name), [429] * 2)
+
     def test_the_address_is_the_one_that_the_trusted_proxy_reports(self):
         address = f"192.0.2.{self.number}"
         self.assertEqual(self.statuses(9, "/address", x_forwarded_for=address), [200] * 9)

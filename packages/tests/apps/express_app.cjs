@@ -11,6 +11,7 @@ function key(req) {
   if (req.path === '/bench') return { bench: 'all' };
   if (req.path === '/queued') return { vendor: req.get('x-user') };
   if (req.path.startsWith('/job')) return { job: req.get('x-user') };
+  if (req.path === '/capitals') return { user: req.get('X-User') };
   return { user: req.get('x-user') };
 }
 

@@ -13,6 +13,8 @@ def key(request):
         return {"bench": "all"}
     if request.path.startswith("/job"):
         return {"job": request.headers.get("x-user")}
+    if request.path == "/capitals":
+        return {"user": request.headers.get("X-User")}
     return {"user": request.headers.get("x-user")}
 
 

@@ -18,7 +18,7 @@ class Request:
     address: str | None
     """The client's address as the server reports it. Forwarding headers are not read."""
     headers: Mapping[str, str]
-    """Names are in lower case."""
+    """A name can be looked up in any case."""
     raw: Mapping[str, Any]
     """The ASGI scope or the WSGI environ."""
 

@@ -3,6 +3,8 @@
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from typing import Any
 
+from urllib3 import HTTPHeaderDict
+
 from ._async_client import AsyncClient
 from ._protocol import Descriptors
 from ._request import DENIAL_BODY, Request, by_address, denial_headers, plain_address
@@ -63,7 +65,7 @@ class RateLimitMiddleware:
 
 
 def _request_of(scope: Scope) -> Request:
-    headers: dict[str, str] = {}
+    headers = HTTPHeaderDict()
     for name, value in scope["headers"]:
         # Starlette reads the first of repeated headers, so a second must not change the key.
         headers.setdefault(name.decode("latin-1").lower(), value.decode("latin-1"))

@@ -4,6 +4,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
+from urllib3 import HTTPHeaderDict
+
 from ._client import Client
 from ._protocol import Descriptors
 from ._request import DENIAL_BODY, Request, by_address, denial_headers, plain_address
@@ -83,4 +85,4 @@ def _request_of(environ: WSGIEnvironment) -> Request:
     raw_path = environ.get("SCRIPT_NAME", "") + environ.get("PATH_INFO", "")
     path = raw_path.encode("latin-1").decode(errors="replace")
     address = plain_address(environ.get("REMOTE_ADDR"))
-    return Request(environ["REQUEST_METHOD"], path, address, headers, environ)
+    return Request(environ["REQUEST_METHOD"], path, address, HTTPHeaderDict(headers), environ)
