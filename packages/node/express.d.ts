@@ -11,7 +11,7 @@ export interface RateLimitOptions {
   client?: Client;
 }
 
-/** `{ address: req.ip }`, which follows Express's setting `trust proxy`. */
+/** `{ address: req.ip }`, without a port or `::ffff:`. It follows the setting `trust proxy`. */
 export function byAddress(req: Request): Descriptor;
 
 /**

@@ -6,10 +6,13 @@ const { Client } = require('./index.js');
 /** @import { Request, Response } from 'express' */
 /** @import * as api from './express.js' */
 
+// A server that listens on IPv6 reports the IPv4 client 10.0.0.1 as ::ffff:10.0.0.1.
+// Some proxies add the client's port, which changes with each connection.
+const DECORATED_ADDRESS = /^(?:(?:::ffff:)?(\d+\.[\d.]+)|\[(.+)\])(?::\d+)?$/;
+
 /** @type {typeof api.byAddress} */
 function byAddress(req) {
-  // A server that listens on IPv6 reports the IPv4 client 10.0.0.1 as ::ffff:10.0.0.1.
-  return { address: req.ip?.replace(/^::ffff:(?=.*\.)/, '') };
+  return { address: req.ip?.replace(DECORATED_ADDRESS, '$1$2') };
 }
 
 /** @type {typeof api.rateLimit} */

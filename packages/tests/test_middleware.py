@@ -74,6 +74,13 @@ class Contract:
             self.assertEqual(self.statuses(2, "/address", x_forwarded_for=same), [429] * 2)
         self.assertEqual(self.statuses(2, "/address", x_forwarded_for="192.0.2.99"), [200] * 2)
 
+    def test_a_port_that_the_proxy_adds_is_not_part_of_the_address(self):
+        ipv4 = f"203.0.113.{self.number}"
+        ipv6 = f"2001:db8::{self.number}"
+        for address, with_port in [(ipv4, f"{ipv4}:5001"), (ipv6, f"[{ipv6}]:5001")]:
+            self.assertEqual(self.statuses(9, "/address", x_forwarded_for=address), [200] * 9)
+            self.assertEqual(self.statuses(2, "/address", x_forwarded_for=with_port), [429] * 2)
+
     def test_a_slot_is_released_after_a_response_and_after_an_exception(self):
         for app in self.apps:
             for path, status in [("/job", 200), ("/job/fail", 500)]:

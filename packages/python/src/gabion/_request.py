@@ -1,5 +1,6 @@
 """What the ASGI and WSGI middleware share: the request that `key` reads, and the denial."""
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -7,6 +8,7 @@ from typing import Any
 from ._protocol import Decision, Descriptor
 
 DENIAL_BODY = b"Too Many Requests\n"
+DECORATED_ADDRESS = re.compile(r"(?:::ffff:)?(\d+\.[\d.]+)(?::\d+)?|\[(.+)\](?::\d+)?")
 
 
 @dataclass
@@ -29,8 +31,13 @@ def by_address(request: Request) -> Descriptor:
 
 
 def plain_address(address: str | None) -> str | None:
-    """A server that listens on IPv6 reports the IPv4 client 10.0.0.1 as ::ffff:10.0.0.1."""
-    return address.removeprefix("::ffff:") if address and "." in address else address
+    """Gives a client one key, however the server or the proxy writes its address.
+
+    A server that listens on IPv6 reports the IPv4 client 10.0.0.1 as ::ffff:10.0.0.1.
+    Some proxies add the client's port, which changes with each connection.
+    """
+    match = DECORATED_ADDRESS.fullmatch(address or "")
+    return (match[1] or match[2]) if match else address
 
 
 def denial_headers(decision: Decision) -> dict[str, str]:
