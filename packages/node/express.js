@@ -2,6 +2,7 @@
 'use strict';
 
 const { Client } = require('./index.js');
+const { checkOptions } = require('./options.js');
 
 /** @import { Request, Response } from 'express' */
 /** @import * as api from './express.js' */
@@ -16,7 +17,10 @@ function byAddress(req) {
 }
 
 /** @type {typeof api.rateLimit} */
-function rateLimit({ key = byAddress, cost = () => 1, client = new Client() } = {}) {
+function rateLimit(options = {}) {
+  checkOptions('rateLimit()', options, ['key', 'cost', 'client']);
+  const { key = byAddress, cost = () => 1, client = new Client() } = options;
+
   /**
    * Returns whether the request goes on to its handler.
    * @param {Request} req

@@ -1,6 +1,7 @@
 // The client for gabiond's JSON endpoint. index.d.ts documents it.
 'use strict';
 
+const { checkOptions } = require('./options.js');
 const protocol = require('./protocol.js');
 const { Transport } = require('./transport.js');
 
@@ -65,7 +66,7 @@ class Client {
 
   /** @param {api.ClientOptions} options */
   constructor(options = {}) {
-    if (typeof options !== 'object') throw new TypeError('write new Client({ url })');
+    checkOptions('new Client()', options, ['url', 'domain', 'timeoutMs', 'logger']);
     const { url, domain = 'api', timeoutMs = 1000, logger = console } = options;
     this.#url = url || process.env.GABIOND_URL || 'http://127.0.0.1:8080';
     this.#domain = domain;
@@ -80,7 +81,9 @@ class Client {
    * @param {api.CheckOptions} options
    * @returns {Promise<api.Decision>}
    */
-  async check(descriptors, { cost = 1, timeoutMs = this.#timeoutMs } = {}) {
+  async check(descriptors, options = {}) {
+    checkOptions('check()', options, ['cost', 'timeoutMs']);
+    const { cost = 1, timeoutMs = this.#timeoutMs } = options;
     const call = protocol.checkCall(descriptors, cost);
     checked(timeoutMs);
     if (call.length === 0) return { allowed: true, retryAfterMs: 0, headers: {} };
@@ -98,6 +101,7 @@ class Client {
    * @param {api.Outcome} outcome
    */
   async finish(decision, outcome = {}) {
+    checkOptions('finish()', outcome, ['cost', 'status', 'attributes']);
     const sent = unfinished.get(decision);
     if (!sent) return;
     const call = protocol.finishCall(sent, decision.slot, outcome);

@@ -1,6 +1,8 @@
 // Writes the calls to `/json`, and reads the answers. It does no I/O.
 'use strict';
 
+const { inspect } = require('node:util');
+
 /** @import { Decision, Descriptor, Descriptors, Outcome } from './index.js' */
 /** @import { Reply } from './transport.js' */
 /** @typedef {{ entries: { key: string, value: string }[], hitsAddend?: number }[]} Call */
@@ -36,7 +38,7 @@ function entriesOf(descriptor) {
 /** @param {number} cost */
 function hitsOf(cost) {
   if (typeof cost !== 'number' || !(cost >= 0)) {
-    throw new RangeError(`a cost must be a number of at least 0, not ${cost}`);
+    throw new RangeError(`a cost must be a number of at least 0, not ${inspect(cost)}`);
   }
   return Math.ceil(Math.min(cost, MAX_COST));
 }

@@ -45,7 +45,9 @@ class NodeClient:
 
     @staticmethod
     def in_ms(options):
-        return options | ({"timeoutMs": options["timeout"] * 1000} if "timeout" in options else {})
+        if "timeout" in options:
+            options["timeoutMs"] = options.pop("timeout") * 1000
+        return options
 
     def call(self, *call):
         print(json.dumps(call), file=self.process.stdin, flush=True)
@@ -119,6 +121,17 @@ class Contract:
             client.check({"user": self.name}, timeout=0)
         with self.assertRaisesRegex(ValueError, "URL must be"):
             self.client(gabiond.ports["json"])
+
+    def test_a_misspelt_option_raises_an_error(self):
+        client = self.client()
+        decision = client.check({"user": self.name})
+        for name, mistake in [
+            ("domian", lambda: self.client(domian="api")),
+            ("costs", lambda: client.check({"user": self.name}, costs=5)),
+            ("tokens", lambda: client.finish(decision, tokens=5)),
+        ]:
+            with self.assertRaisesRegex((TypeError, ValueError), f"'{name}'"):
+                mistake()
 
     def test_finish_releases_the_slot_once(self):
         client = self.client()
@@ -217,6 +230,11 @@ class Blocking(Contract, unittest.TestCase):
     def create(self, **options):
         return self.enterContext(gabion.Client(**options))
 
+    def test_a_timeout_that_is_not_a_number_raises_an_error(self):
+        for timeout in (None, "5"):
+            with self.assertRaisesRegex(ValueError, "a timeout must be"):
+                self.client(timeout=timeout)
+
     def test_a_forked_process_opens_its_own_connection(self):
         relay = Relay(self.site, gabiond)
         client = self.client(relay.url)
@@ -265,3 +283,7 @@ class Node(Contract, unittest.TestCase):
 
     def create(self, **options):
         return NodeClient(self.process, **options)
+
+    def test_a_cost_in_place_of_the_options_raises_an_error(self):
+        with self.assertRaisesRegex(ValueError, "the options of check.* in an object"):
+            self.client().call("check", {"user": self.name}, 5)

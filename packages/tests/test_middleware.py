@@ -1,6 +1,7 @@
 """Runs two instances of a real application of each framework, against two gossiping gabiond."""
 
 import socket
+import subprocess
 import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -148,6 +149,11 @@ class Express(Contract, unittest.TestCase):
     number = 4
     commands = [node("express_app.cjs")] * 2
     environments = [{}, {"EXPRESS": "express4"}]
+
+    def test_an_option_of_another_limiter_raises_an_error(self):
+        command = ["node", "-e", "require('gabion/express').rateLimit({ windowMs: 1000 })"]
+        ended = subprocess.run(command, cwd=site.folder, capture_output=True, text=True)
+        self.assertIn("TypeError: unknown option 'windowMs'", ended.stderr)
 
     def test_a_client_that_leaves_the_queue_keeps_no_slot(self):
         app = self.apps[0]

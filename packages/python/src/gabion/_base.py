@@ -14,6 +14,12 @@ UNMATCHED_LOG_INTERVAL_S = 600
 log = logging.getLogger("gabion")
 
 
+def checked_timeout(timeout: float) -> float:
+    if not isinstance(timeout, int | float) or not 0 < timeout < float("inf"):
+        raise ValueError(f"a timeout must be a number of seconds above 0, not {timeout!r}")
+    return timeout
+
+
 class ThrottledLog:
     """Logs at most one warning in each interval, and counts the others."""
 
@@ -42,7 +48,7 @@ class BaseClient:
         """
         self.url = url or os.environ.get("GABIOND_URL") or "http://127.0.0.1:8080"
         self.domain = domain
-        self.timeout = self._checked(timeout)
+        self.timeout = checked_timeout(timeout)
         self._socket_path = self.url[5:] if self.url.startswith("unix:") else None
         base = "http://localhost" if self._socket_path else self.url
         self._endpoint = urlsplit(base.rstrip("/") + "/json")
@@ -52,11 +58,7 @@ class BaseClient:
         self._unmatched = ThrottledLog(UNMATCHED_LOG_INTERVAL_S)
 
     def _checked(self, timeout: float | None) -> float:
-        if timeout is None:
-            return self.timeout
-        if not 0 < timeout < float("inf"):
-            raise ValueError(f"a timeout must be a number of seconds above 0, not {timeout!r}")
-        return timeout
+        return self.timeout if timeout is None else checked_timeout(timeout)
 
     def _body(self, call: list[Json]) -> bytes:
         return json.dumps({"domain": self.domain, "descriptors": call}).encode()
