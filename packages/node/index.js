@@ -9,7 +9,7 @@ const { Transport } = require('./transport.js');
 
 const { MISSING } = protocol;
 const FAILURE_LOG_INTERVAL_MS = 10_000;
-const UNMATCHED_LOG_INTERVAL_MS = 600_000;
+const MISTAKE_LOG_INTERVAL_MS = 600_000;
 // Node runs a longer timer at once.
 const MAX_TIMEOUT_MS = 2 ** 31 - 1;
 
@@ -63,6 +63,7 @@ class Client {
   #transport;
   #logFailure;
   #logUnmatched;
+  #logObjects;
 
   /** @param {api.ClientOptions} options */
   constructor(options = {}) {
@@ -73,7 +74,8 @@ class Client {
     this.#timeoutMs = checked(timeoutMs);
     this.#transport = new Transport(this.#url);
     this.#logFailure = throttled(logger, FAILURE_LOG_INTERVAL_MS);
-    this.#logUnmatched = throttled(logger, UNMATCHED_LOG_INTERVAL_MS);
+    this.#logUnmatched = throttled(logger, MISTAKE_LOG_INTERVAL_MS);
+    this.#logObjects = throttled(logger, MISTAKE_LOG_INTERVAL_MS);
   }
 
   /**
@@ -137,6 +139,14 @@ class Client {
       this.#logUnmatched(
         `no rule of the domain '${this.#domain}' applied to the keys ${JSON.stringify(keys)}; ` +
           "if that is a mistake, gabiond's log names the nearest rule",
+      );
+    }
+    // This is not an error, because a request's JSON body can supply such a value.
+    const objects = protocol.objectKeys(call);
+    if (objects.length > 0) {
+      this.#logObjects(
+        `the keys ${JSON.stringify(objects)} have objects as values, and all objects share one ` +
+          'limit; pass an id instead',
       );
     }
     const decision = protocol.decisionOf(reply, answer);

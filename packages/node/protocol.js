@@ -21,16 +21,30 @@ const { inspect } = require('node:util');
  */
 
 const MISSING = '(missing)';
+// Replaces a value whose text does not identify it, such as a user object in place of its id.
+const OBJECT = '(object)';
 
 // gabiond refuses an oversized call or cost, and a refused call is admitted.
 const TOO_LONG = '(too long)';
 const MAX_VALUE_BYTES = 65_536;
 const MAX_COST = Number.MAX_SAFE_INTEGER;
 
+/** @param {unknown} value */
+function textOf(value) {
+  if (typeof value === 'function') return OBJECT;
+  try {
+    const text = String(value ?? '') || MISSING;
+    return typeof value === 'object' && text.includes('[object ') ? OBJECT : text;
+  } catch {
+    // A parsed query has no toString method, and a parsed body can replace that method.
+    return OBJECT;
+  }
+}
+
 /** @param {Descriptor} descriptor */
 function entriesOf(descriptor) {
   return Object.entries(descriptor).map(([key, value]) => {
-    const text = String(value ?? '') || MISSING;
+    const text = textOf(value);
     return { key, value: Buffer.byteLength(text) > MAX_VALUE_BYTES ? TOO_LONG : text };
   });
 }
@@ -131,6 +145,15 @@ function decisionOf(reply, { statuses = [], responseHeadersToAdd = [], dynamicMe
 }
 
 /**
+ * The keys whose values were replaced by OBJECT.
+ * @param {Call} call
+ */
+function objectKeys(call) {
+  const entries = call.flatMap((sent) => sent.entries);
+  return entries.filter((entry) => entry.value === OBJECT).map((entry) => entry.key);
+}
+
+/**
  * The keys of the first descriptor to which no rule applied, not even a dry run.
  * @param {Answer} answer
  * @param {Call} call
@@ -141,4 +164,12 @@ function unmatchedKeys({ overallCode, statuses = [] }, call) {
   return call[index]?.entries.map((entry) => entry.key);
 }
 
-module.exports = { MISSING, answerOf, checkCall, decisionOf, finishCall, unmatchedKeys };
+module.exports = {
+  MISSING,
+  answerOf,
+  checkCall,
+  decisionOf,
+  finishCall,
+  objectKeys,
+  unmatchedKeys,
+};

@@ -1,6 +1,7 @@
 """Runs the same tests on the two Python clients and the Node client, against a real gabiond."""
 
 import asyncio
+import enum
 import json
 import logging
 import os
@@ -97,7 +98,7 @@ class Contract:
         client = self.client(Gabiond(self.site, "gabiond.yaml").url, domain="attributes")
         for same in (
             [None, "", gabion.MISSING],
-            [42, "42"],
+            [42, "42", 42.0],
             [0, "0"],
             [False, "false"],
             ['"é\n\ud800', '"é\n\ud800'],
@@ -105,6 +106,17 @@ class Contract:
         ):
             left = [client.check({"tenant": value}).remaining for value in same]
             self.assertEqual(left, [5, 4, 3][: len(same)], ascii(same[-1]))
+
+    def test_objects_as_values_share_a_limit_and_cause_a_warning(self):
+        client = self.client(Gabiond(self.site, "gabiond.yaml").url)
+        with self.assertNoLogs(log):
+            for text in ("[object Object]", "<User object at 0x10>"):
+                self.assertEqual(client.check({"user": text}).remaining, 5)
+        with self.assertLogs(log) as logs:
+            values = [{"id": 1}, {"toString": 2}, "(object)"]
+            left = [client.check({"user": value}).remaining for value in values]
+        self.assertEqual(left, [5, 4, 3])
+        self.assertRegex(logs.output[0], "the keys .*user.* have objects as values")
 
     def test_a_huge_cost_is_denied(self):
         decision = self.client().check({"user": self.name}, cost=1e30)
@@ -234,6 +246,14 @@ class Blocking(Contract, unittest.TestCase):
         for timeout in (None, "5"):
             with self.assertRaisesRegex(ValueError, "a timeout must be"):
                 self.client(timeout=timeout)
+
+    def test_an_enum_counts_as_its_value_and_a_memory_address_is_no_key(self):
+        client = self.client(Gabiond(self.site, "gabiond.yaml").url)
+        plan = enum.Enum("Plan", {"FREE": "free"})
+        with self.assertLogs(log):
+            for same in ([plan.FREE, "free"], [object(), object()]):
+                left = [client.check({"user": value}).remaining for value in same]
+                self.assertEqual(left, [5, 4])
 
     def test_a_forked_process_opens_its_own_connection(self):
         relay = Relay(self.site, gabiond)

@@ -6,10 +6,10 @@ import os
 import time
 from urllib.parse import urlsplit
 
-from ._protocol import Decision, Json, Reply, answer_of, decision_of, unmatched_keys
+from ._protocol import Decision, Json, Reply, answer_of, decision_of, object_keys, unmatched_keys
 
 FAILURE_LOG_INTERVAL_S = 10
-UNMATCHED_LOG_INTERVAL_S = 600
+MISTAKE_LOG_INTERVAL_S = 600
 
 log = logging.getLogger("gabion")
 
@@ -55,7 +55,8 @@ class BaseClient:
         if self._endpoint.scheme not in ("http", "https") or not self._endpoint.hostname:
             raise ValueError(f"gabiond's URL must be http://HOST:PORT or unix:PATH: {self.url!r}")
         self._failures = ThrottledLog(FAILURE_LOG_INTERVAL_S)
-        self._unmatched = ThrottledLog(UNMATCHED_LOG_INTERVAL_S)
+        self._unmatched = ThrottledLog(MISTAKE_LOG_INTERVAL_S)
+        self._objects = ThrottledLog(MISTAKE_LOG_INTERVAL_S)
 
     def _checked(self, timeout: float | None) -> float:
         return self.timeout if timeout is None else checked_timeout(timeout)
@@ -70,6 +71,12 @@ class BaseClient:
             self._unmatched.warn(
                 f"no rule of the domain {self.domain!r} applied to the keys {keys}; if that is a"
                 " mistake, gabiond's log names the nearest rule"
+            )
+        # This is not an error, because a request's JSON body can supply such a value.
+        if keys := object_keys(call):
+            self._objects.warn(
+                f"the keys {keys} have objects as values, and all objects share one limit;"
+                " pass an id instead"
             )
         return decision_of(reply, answer, call)
 

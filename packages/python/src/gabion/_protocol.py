@@ -4,6 +4,7 @@ import json
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import Any, NamedTuple
 
 Descriptor = Mapping[str, object]
@@ -12,6 +13,9 @@ Descriptors = Descriptor | Sequence[Descriptor]
 
 MISSING = "(missing)"
 """Replaces `None` and empty text, for which gabiond can skip a rule."""
+
+OBJECT = "(object)"
+"""Replaces a value whose text does not identify it, such as a user object in place of its id."""
 
 # gabiond refuses an oversized call or cost, and a refused call is admitted.
 TOO_LONG = "(too long)"
@@ -50,12 +54,20 @@ class Reply(NamedTuple):
 
 
 def text_of(value: object) -> str:
+    if isinstance(value, Enum):
+        value = value.value
+    # JavaScript has one type of number, and writes 42.0 as 42.
+    if isinstance(value, float) and value.is_integer() and abs(value) < 1e21:
+        value = int(value)
     if isinstance(value, bool):
         return "true" if value else "false"
     if value is None:
         return MISSING
     # Servers decode headers as Latin-1 too, so a raw header is the same key as a decoded header.
     text = value.decode("latin-1") if isinstance(value, bytes) else str(value)
+    # Python's default text holds a memory address, which would be a new key for each request.
+    if isinstance(value, Mapping) or (not isinstance(value, str | bytes) and " at 0x" in text):
+        return OBJECT
     if len(text.encode(errors="replace")) > MAX_VALUE_BYTES:
         return TOO_LONG
     return text or MISSING
@@ -130,6 +142,11 @@ def decision_of(reply: Reply, answer: Json, call: list[Json]) -> Decision:
         wait_ms = metadata.get("retry_after_ms", 0)
         decision.retry_after = wait_ms / 1000 or float(headers.get("retry-after", 1))
     return decision
+
+
+def object_keys(call: list[Json]) -> list[str]:
+    """The keys whose values were replaced by `OBJECT`."""
+    return [entry["key"] for sent in call for entry in sent["entries"] if entry["value"] == OBJECT]
 
 
 def unmatched_keys(answer: Json, call: list[Json]) -> list[str] | None:
