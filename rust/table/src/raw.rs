@@ -29,6 +29,8 @@ pub struct RawMem {
     words: NonNull<AtomicU64>,
     len: usize,
     /// The allocation to free; `None` when the memory is borrowed.
+    // Only the search of tags on x86-64 reads it.
+    #[cfg_attr(any(not(target_arch = "x86_64"), miri), allow(dead_code))]
     owned: Option<Arc<Allocation>>,
 }
 
