@@ -259,6 +259,9 @@ impl Member {
     }
 
     /// Lets the console's chart read the counters. Call it about once a second.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn tick(&self) {
         self.0.runtime.events().history().timeline.tick();
     }
