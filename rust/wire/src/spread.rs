@@ -355,7 +355,8 @@ mod tests {
         let rows: Vec<SpreadRow> = (0..30).flat_map(|k| [row(k, 0), row(k, 1)]).collect();
         let mut bytes = Vec::new();
         encode_spread(&mut bytes, 7, 8, &origins, &rows).unwrap();
-        let (mut one, mut two) = ([0u8; MAX_FRAME_BYTES], [0u8; MAX_FRAME_BYTES]);
+        let mut one = [0u8; MAX_FRAME_BYTES];
+        let mut two = [0u8; MAX_FRAME_BYTES];
         let header = Header::new(1, 2, 3, 4);
         let mut w = FrameWriter::new(&mut one, &header, None).unwrap();
         w.spread(7, 8, &origins, &rows).unwrap();

@@ -220,7 +220,7 @@ pub(super) fn usage_error(mut error: clap::Error, words: &[OsString]) -> String 
     };
     if subcommand.is_none() {
         // In `gabiond help WORD`, the second word is the one that was meant as a command.
-        let topic = words.get(1).filter(|_| first == "help");
+        let topic = if first == "help" { words.get(1) } else { None };
         if let Some(message) = not_a_command(Path::new(topic.map_or(first, |word| word))) {
             return message;
         }

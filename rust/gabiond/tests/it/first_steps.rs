@@ -34,7 +34,8 @@ fn numbers_in(line: &str) -> Vec<u64> {
 
 #[test]
 fn the_demo_shows_a_shared_limit_whatever_the_environment_says() {
-    let (folder, logs) = (Scratch::new(), Scratch::new());
+    let folder = Scratch::new();
+    let logs = Scratch::new();
     let collector = TcpListener::bind("127.0.0.1:0").unwrap();
     collector.set_nonblocking(true).unwrap();
     let taken = collector.local_addr().unwrap().to_string();
@@ -81,7 +82,8 @@ fn the_demo_shows_a_shared_limit_whatever_the_environment_says() {
 
 #[test]
 fn a_folder_does_not_hide_the_demo_which_can_be_stopped_at_once() {
-    let (folder, logs) = (Scratch::new(), Scratch::new());
+    let folder = Scratch::new();
+    let logs = Scratch::new();
     std::fs::create_dir(folder.0.join("demo")).unwrap();
     let mut demo = demo_in(&folder, &logs, &[]);
     demo.log_line("This demo starts");

@@ -249,7 +249,8 @@ mod tests {
     #[test]
     fn a_batch_merge_equals_single_merges() {
         let t = Tunables::default();
-        let (mut many, mut each) = (Cells::new(&t, &[LIMITER]), Cells::new(&t, &[LIMITER]));
+        let mut many = Cells::new(&t, &[LIMITER]);
+        let mut each = Cells::new(&t, &[LIMITER]);
         for cells in [&mut many, &mut each] {
             (1..60).for_each(|n| assert!(cells.origins.intern(name(n)).is_some()));
             cells.shelf_or_new(0, 1).unwrap();
@@ -277,7 +278,8 @@ mod tests {
             }
             many.raise_many(0, a, &mut counts).unwrap();
             assert_eq!(counts, rose);
-            let (mut held, mut known) = (Vec::new(), Vec::new());
+            let mut held = Vec::new();
+            let mut known = Vec::new();
             many.counts_of(a, &mut held);
             each.counts_of(b, &mut known);
             assert_eq!(held, known);
@@ -317,7 +319,8 @@ mod tests {
             }
         }
         assert!(cells.take_evicted() > 5_000);
-        let (me, mut found) = (name(99), 0);
+        let me = name(99);
+        let mut found = 0;
         for shelf in 0..6 {
             assert_eq!(
                 cells.whole_sums(shelf, me, 0, 0, 1),

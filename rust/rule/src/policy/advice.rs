@@ -265,7 +265,8 @@ fn choices(section: &str, key: &str, known: &[&str]) -> String {
     // The usual top-level keys are gabiond's. The Envoy module's filter has other keys.
     let has_usual_keys = section != TOP || known.contains(&"json_bind");
     let is_large = has_usual_keys && (all.len() > KEYS_LISTED_MAX || has_ignored_keys);
-    let Some(usual) = row(&USUAL, section).filter(|_| is_large) else {
+    let usual = if is_large { row(&USUAL, section) } else { None };
+    let Some(usual) = usual else {
         return match row(FORMS, section) {
             Some(form) => format!("expected one of: {}; write {form}", all.join(", ")),
             None => format!("expected one of: {}", all.join(", ")),
