@@ -1,6 +1,6 @@
 # The images, without Bazel. The targets are gabiond (the default), nginx and envoy-module:
 #
-#   docker build --target gabiond -t localhost/gabion/gabiond:0.4.0 .
+#   docker build --target gabiond -t localhost/gabion/gabiond:0.5.0 .
 FROM rust:1-bookworm AS source
 RUN apt-get update && apt-get install -y --no-install-recommends \
     git libclang-dev libpcre2-dev libssl-dev nginx-core nginx-dev python3 zlib1g-dev

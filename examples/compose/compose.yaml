@@ -11,7 +11,7 @@ services:
   # Creates the gossip keys on the first start. A new volume belongs to root; the members read the
   # files through their group.
   keygen:
-    image: ${GABION_IMAGES:-localhost/gabion}/gabiond:${GABION_TAG:-0.4.0}
+    image: ${GABION_IMAGES:-localhost/gabion}/gabiond:${GABION_TAG:-0.5.0}
     command: [keygen, /etc/gabion-keys]
     user: "0:65532"
     volumes: ["keys:/etc/gabion-keys"]
@@ -19,7 +19,7 @@ services:
     network_mode: none
 
   gabiond-1: &gabiond
-    image: ${GABION_IMAGES:-localhost/gabion}/gabiond:${GABION_TAG:-0.4.0}
+    image: ${GABION_IMAGES:-localhost/gabion}/gabiond:${GABION_TAG:-0.5.0}
     depends_on: {keygen: {condition: service_completed_successfully}}
     volumes:
       - keys:/etc/gabion-keys:ro
@@ -36,7 +36,7 @@ services:
     ports: ["127.0.0.1:8082:8081", "127.0.0.1:9091:9090"]
 
   nginx:
-    image: ${GABION_IMAGES:-localhost/gabion}/nginx:${GABION_TAG:-0.4.0}
+    image: ${GABION_IMAGES:-localhost/gabion}/nginx:${GABION_TAG:-0.5.0}
     depends_on: {keygen: {condition: service_completed_successfully}}
     volumes:
       - keys:/etc/gabion-keys:ro

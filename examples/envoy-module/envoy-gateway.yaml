@@ -13,7 +13,7 @@ spec:
         replicas: 2
         initContainers:
           - name: module
-            image: localhost/gabion/envoy-module:0.4.0
+            image: localhost/gabion/envoy-module:0.5.0
             volumeMounts: [{name: modules, mountPath: /modules}]
         container:
           volumeMounts:

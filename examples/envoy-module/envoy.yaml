@@ -82,7 +82,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: module
-          image: localhost/gabion/envoy-module:0.4.0
+          image: localhost/gabion/envoy-module:0.5.0
           securityContext: &restricted
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

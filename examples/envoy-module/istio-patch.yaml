@@ -10,7 +10,7 @@ spec:
     spec:
       initContainers:
         - name: module
-          image: localhost/gabion/envoy-module:0.4.0
+          image: localhost/gabion/envoy-module:0.5.0
           volumeMounts: [{name: modules, mountPath: /modules}]
       containers:
         - name: istio-proxy

@@ -14,7 +14,7 @@ load("@rules_rust//cargo:defs.bzl", "cargo_build_script")
 load("@rules_rust//rust:defs.bzl", "rust_binary", "rust_clippy", "rust_library", "rust_shared_library", "rust_test")
 
 # The version in the root Cargo.toml; tools/tidy checks that they match.
-VERSION = "0.4.0"
+VERSION = "0.5.0"
 
 # The minimum Rust version, also from there, so that clippy suggests nothing newer.
 _RUST_VERSION = "1.95"

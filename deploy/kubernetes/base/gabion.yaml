@@ -7,7 +7,7 @@ metadata:
   labels:
     app.kubernetes.io/name: gabion
     app.kubernetes.io/instance: gabion
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: gabion
 spec:
   podSelector:
@@ -40,7 +40,7 @@ metadata:
   labels:
     app.kubernetes.io/name: gabion
     app.kubernetes.io/instance: gabion
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: gabion
 spec:
   maxUnavailable: 1
@@ -59,7 +59,7 @@ metadata:
   labels:
     app.kubernetes.io/name: gabion
     app.kubernetes.io/instance: gabion
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: gabion
 # Only the members' pods ask for a token.
 automountServiceAccountToken: false
@@ -72,7 +72,7 @@ metadata:
   labels:
     app.kubernetes.io/name: gabion
     app.kubernetes.io/instance: gabion
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: gabion
 data:
   gabiond.yaml: |
@@ -107,7 +107,7 @@ metadata:
   labels:
     app.kubernetes.io/name: gabion
     app.kubernetes.io/instance: gabion
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: gabion
 rules:
   - apiGroups: [discovery.k8s.io]
@@ -122,7 +122,7 @@ metadata:
   labels:
     app.kubernetes.io/name: gabion
     app.kubernetes.io/instance: gabion
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: gabion
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -142,7 +142,7 @@ metadata:
   labels:
     app.kubernetes.io/name: gabion
     app.kubernetes.io/instance: gabion
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: gabion
     app.kubernetes.io/component: rate-limit
 spec:
@@ -166,7 +166,7 @@ metadata:
   labels:
     app.kubernetes.io/name: gabion
     app.kubernetes.io/instance: gabion
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: gabion
     app.kubernetes.io/component: members
 spec:
@@ -196,7 +196,7 @@ metadata:
   labels:
     app.kubernetes.io/name: gabion
     app.kubernetes.io/instance: gabion
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: gabion
     app.kubernetes.io/component: gossip
 spec:
@@ -218,7 +218,7 @@ metadata:
   labels:
     app.kubernetes.io/name: gabion
     app.kubernetes.io/instance: gabion
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/part-of: gabion
 spec:
   replicas: 3
@@ -261,7 +261,7 @@ spec:
       terminationGracePeriodSeconds: 15
       containers:
         - name: gabiond
-          image: localhost/gabion/gabiond:0.4.0
+          image: localhost/gabion/gabiond:0.5.0
           imagePullPolicy: IfNotPresent
           args: [/etc/gabion/gabiond.yaml]
           env:

@@ -35,7 +35,7 @@ spec:
       terminationGracePeriodSeconds: 40
       containers:
         - name: nginx
-          image: localhost/gabion/nginx:0.4.0
+          image: localhost/gabion/nginx:0.5.0
           args: [-c, /etc/nginx/conf/nginx.conf, -g, "daemon off;"]
           env:
             - name: POD_IP

@@ -33,7 +33,7 @@ spec:
       initContainers:
         # A sidecar: it starts before the application and ends after it.
         - name: limiter
-          image: localhost/gabion/nginx:0.4.0
+          image: localhost/gabion/nginx:0.5.0
           restartPolicy: Always
           args: [-c, /etc/nginx/conf/nginx.conf, -g, "daemon off;"]
           env:
@@ -70,7 +70,7 @@ spec:
       containers:
         # Yours; here it is an nginx that says one word.
         - name: app
-          image: localhost/gabion/nginx:0.4.0
+          image: localhost/gabion/nginx:0.5.0
           args: [-c, /etc/nginx/conf/app.conf, -g, "daemon off;"]
           lifecycle:
             preStop: {sleep: {seconds: 5}}
