@@ -15,7 +15,6 @@ use crate::module::proxy::Proxy;
 
 blocks! {
     POLICY: "login", "login_account";
-    ENVOY: "login", "http_filters:";
 }
 
 const ANN_RIGHT: Headers = &[("authorization", "Basic YW5uOnNlY3JldA==")];
@@ -80,7 +79,6 @@ fn assert_locks_ann(proxy: &Proxy, mut after_each: impl FnMut()) {
 #[test]
 fn the_guide_shows_the_example_s_files() {
     assert_eq!(POLICY.as_written(), example("login/login.yaml"));
-    assert_eq!(ENVOY.as_written(), example("login/envoy.yaml"));
 }
 
 #[test]

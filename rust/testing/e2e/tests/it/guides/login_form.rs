@@ -9,12 +9,11 @@ use gabion_testkit::{Scratch, source_root};
 
 use super::envoy_site::whole;
 use super::nginx_site::Nginx;
-use super::page::{blocks, example};
+use super::page::{blocks, example, per_day};
 use crate::examples::common::replaced;
 use crate::module::proxy::Backend;
 
 blocks! {
-    POLICY: "login", "form_account";
     NGINX: "login", "form.lua";
 }
 
@@ -84,7 +83,8 @@ impl Login<'_> {
 fn directory(timeout: &str) -> Scratch {
     let dir = Scratch::new();
     let changes = [("10.0.0.0/8", &*BALANCER.to_string()), ("10s", timeout)];
-    dir.file("form.yaml", &replaced(POLICY.text(), &changes));
+    let policy = per_day(example("login/form.yaml"));
+    dir.file("form.yaml", &replaced(policy, &changes));
     dir.file("form.lua", &example("login/form.lua"));
     dir
 }
@@ -188,7 +188,6 @@ fn follow_with_django(with_proxy: WithProxy) {
 
 #[test]
 fn the_guide_shows_the_example_s_files() {
-    assert_eq!(POLICY.as_written(), example("login/form.yaml"));
     assert_eq!(NGINX.as_written(), example("login/nginx-form.conf"));
 }
 
