@@ -472,10 +472,11 @@ fn files(scratch: &Scratch) -> Vec<(&'static str, String)> {
 }
 
 /// First words that mark a YAML block as another program's configuration.
-const NOT_OURS: [&str; 9] = [
+const NOT_OURS: [&str; 10] = [
     "apiVersion:",
     "bind:",
     "domain:",
+    "http_filters:",
     "layered_runtime:",
     "load_assignment:",
     "static_resources:",
@@ -499,6 +500,10 @@ fn every_configuration_of_the_documents_is_served() {
             }
             let whole = match first {
                 "-" => format!("limits:\n{yaml}"),
+                // That page shows single sections, and gabiond also requires rules.
+                _ if name == "reference/configuration.md" && !yaml.contains("limits:") => {
+                    format!("{yaml}limits: []\n")
+                }
                 _ => yaml.clone(),
             };
             let mut config: String = whole

@@ -85,6 +85,9 @@ fn false_means_off_in_every_setting_that_takes_off() {
     let rows = manual.lines().filter(|line| line.starts_with("| `"));
     let rows = rows.filter(|row| row.contains("`off`"));
     let mut paths = Vec::from_iter(rows.map(|row| row.split('`').nth(1).unwrap()));
+    let syntax = manual.lines().filter(|line| line.ends_with("| off"));
+    let syntax = syntax.filter_map(|line| line.strip_prefix("Syntax:  "));
+    paths.extend(syntax.map(|line| line.split(':').next().unwrap()));
     assert!(paths.len() >= 10, "{paths:?}");
     paths.extend(["flags.trial.default", "server.reflection", "observe.keys"]);
     for path in paths {

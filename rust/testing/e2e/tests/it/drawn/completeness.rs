@@ -150,8 +150,8 @@ fn every_adapter_is_drawn_or_has_a_reason() {
     let manual = source_root().join("docs/reference/configuration.md");
     for line in std::fs::read_to_string(manual).unwrap().lines() {
         let setting = line
-            .strip_prefix("| `")
-            .and_then(|own| own.split('`').next());
+            .strip_prefix("Syntax:  ")
+            .and_then(|own| own.split(':').next());
         adapters.extend(
             setting
                 .filter(|own| own.ends_with("_bind"))

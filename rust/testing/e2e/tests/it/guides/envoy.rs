@@ -7,16 +7,15 @@ use gabion_testkit::port::reserve;
 use gabion_testkit::wait::wait_for;
 
 use super::envoy_site::{Gabiond, Parts, filters_of, whole};
-use super::page::blocks;
+use super::page::{blocks, example};
 use super::traffic::*;
 use crate::examples::common::replaced;
 use crate::examples::sharing::{Adapter, assert_shared};
 use crate::module::proxy::{Backend, Proxy};
 
 blocks! {
-    README: "README", "limits:";
     FIRST: "envoy", "name: per_ip";
-    WHOLE: "envoy", "http_filters:";
+    FILTER: "envoy", "http_filters:";
     FAILED_LOGINS: "reference/envoy", "name: failed_logins";
     SECOND_CALL: "reference/envoy", "%RESPONSE_CODE%";
     RUNTIME: "reference/envoy", "layered_runtime:";
@@ -24,6 +23,7 @@ blocks! {
     MODULE: "envoy-module", "http_filters:";
     MODULE_PEERS: "envoy-module", "discovery:";
     MODULE_OFF: "envoy-module", "domain: off";
+    MODULE_API_KEY: "reference/envoy-module", "x-api-key";
     MODULE_ROUTE: "reference/envoy-module", "typed_per_filter_config:";
     MODULE_TOKENS: "in-flight", "estimate: 4000";
     BAN: "bans", "ban_after: 20";
@@ -38,13 +38,15 @@ blocks! {
 
 /// The Envoy of the guide to gabiond.
 fn by_address(backend: &Backend, gabiond: &Gabiond) -> Proxy {
-    whole(&WHOLE.text(), backend.0.address(), Some(gabiond))
+    let file = example("envoy/envoy.yaml");
+    assert_eq!(filters_of(&file), FILTER.text());
+    whole(&file, backend.0.address(), Some(gabiond))
 }
 
 /// A route that also calls gabiond at the end of each stream.
 fn calling_twice(route: String) -> Parts {
     Parts {
-        filters: filters_of(&WHOLE.text()),
+        filters: FILTER.text(),
         route,
         bootstrap: RUNTIME.text(),
         ..Parts::default()
@@ -69,18 +71,11 @@ pub(super) fn await_calls(envoy: &Proxy, calls: u64) {
 #[test]
 fn the_first_rules_limit_each_address_through_gabiond() {
     let backend = Backend::start();
-    for (block, limit) in [(README, 100), (FIRST, 100), (CHART_POLICY, 600)] {
+    for (block, limit) in [(FIRST, 100), (CHART_POLICY, 600)] {
         let gabiond = Gabiond::start(&block.text());
         let proxy = by_address(&backend, &gabiond);
         assert_limits_each_address(proxy.envoy.listener, "GET /", limit);
     }
-}
-
-#[test]
-fn the_readme_s_rule_limits_each_address_in_the_module() {
-    let backend = Backend::start();
-    let proxy = module(&README.text()).start(backend.0.address(), None);
-    assert_limits_each_address(proxy.envoy.listener, "GET /", 100);
 }
 
 #[test]
@@ -140,6 +135,16 @@ fn the_module_s_filter_limits_each_user() {
             exhaust(proxy.envoy.listener, "GET /", user, 100).status,
             429
         );
+    }
+}
+
+#[test]
+fn the_module_s_binding_limits_each_api_key() {
+    let backend = Backend::start();
+    let proxy = module(&MODULE_API_KEY.text()).start(backend.0.address(), None);
+    for key in ["one", "two"] {
+        let denied = exhaust(proxy.envoy.listener, "GET /", &[("x-api-key", key)], 100);
+        assert_eq!(denied.status, 429);
     }
 }
 

@@ -67,7 +67,7 @@ pub(super) fn names() -> Vec<String> {
     names.chain(others.map(str::to_owned)).collect()
 }
 
-/// A page's fenced blocks, except for commands and Rust, which have tests of their own.
+/// A page's fenced blocks, except for syntax. Commands and Rust have tests of their own.
 pub(super) fn configurations(page: &str) -> Vec<String> {
     let path = match page {
         "README" => "README.md".to_owned(),
@@ -80,6 +80,7 @@ pub(super) fn configurations(page: &str) -> Vec<String> {
     let is_command = |text: &str| text.starts_with("cargo ") || text.starts_with("$ ");
     fenced
         .filter(|(language, text)| !["sh", "rust"].contains(language) && !is_command(text))
+        .filter(|(_, text)| !text.starts_with("Syntax:"))
         .map(|(_, text)| text.to_owned())
         .collect()
 }
