@@ -214,10 +214,3 @@ def inward(folder):
             if target.startswith("/") and inside.exists():
                 path.unlink()
                 path.symlink_to(os.path.relpath(inside, path.parent))
-
-
-def package_version(row):
-    for line in (CACHE / row.name / ".versions").read_text(encoding="utf-8").split("\n"):
-        if line.startswith("nginx "):
-            return line.split(" ")[1]
-    return "?"

@@ -27,7 +27,6 @@ class Module:
 
     def __init__(self, path, glibc):
         self.path, self.glibc = path, glibc
-        self.bytes = path.stat().st_size
 
 
 def rustc(option: str) -> str:

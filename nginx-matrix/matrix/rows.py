@@ -28,7 +28,7 @@ CROSS_SMOKE = ["a_limit_holds_and_is_shown", "four_workers_admit_exactly_the_lim
                "two_instances_share_one_limit", "a_reload_keeps_counts_and_takes_the_new_limit"]
 
 KEYS = {
-    "name": str, "distribution": str, "core": str, "abi": str, "note": str, "default": bool,
+    "name": str, "distribution": str, "core": str, "abi": str, "default": bool,
     "reason": str, "url": str, "sha256": str, "checked": str, "orig": str, "crate": dict,
     "configure": list, "suite": str, "nginx_abi": str, "glibc": str, "packages": list,
     "module_of": str, "smoke": list, "libc_of": str,
@@ -86,7 +86,6 @@ class Row:
         row = Row(self.values | {"name": f"{self.name}-{arch}-{libc}", "smoke": CROSS_SMOKE,
                                  "configure": self.configure}, {})
         row.target, row.arch, row.libc = target, arch, libc
-        row.note = "smoke tests" + ("" if arch == platform.machine() else " under qemu-user")
         return row
 
     def fail(self, what, then):

@@ -184,7 +184,7 @@ def images(build: Build, out: Path) -> None:
                 out / f"image-{image}-{VERSION}-{platform.machine()}.tar")
 
 
-# The manual precedes the matrix, which rewrites one of its pages. The images follow their modules.
+# The images follow their modules.
 PARTS: dict[str, Callable[[Build, Path], None]] = {
     "gabiond": gabiond,
     "clients": clients,
