@@ -158,7 +158,9 @@ impl Pump {
         // During the first pass an unseen row may be an earlier pump's, and after a reload it may
         // be a copy. Either already holds announced hits, which must not also become its base.
         let is_new = change == RowChange::Changed || change == RowChange::First && self.has_read;
-        let claimed = is_new && !rule.has_copies;
+        // A superseded pump may have been kept from old rows in its first pass, so a row that is
+        // new to it need not have started from zero. spec: pmp-17
+        let claimed = is_new && !rule.has_copies && !m.table.is_superseded();
         if row.is_replayed() {
             let raised = self.buckets.absorb(m, row, claimed);
             // A replay can replicate the row's debt as a checkpoint, which must not happen to a
@@ -244,5 +246,87 @@ impl Pump {
             node.note_loss(row.rule, epoch);
             self.bases.get(row.rule, epoch, row.key)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use gabion_admit::Plan;
+    use gabion_node::{Config, LimiterSpec, Now};
+    use gabion_rule::{Algorithm, CounterIdentity, Mode, Sliding};
+    use gabion_table::{Charge, SubSpec, Table};
+
+    use super::*;
+    use crate::Joined;
+    use crate::pump::resets::export;
+
+    const HOUR_NS: u64 = 3_600_000_000_000;
+    const EPOCH: u64 = 500_000;
+    const NOW: Now = Now {
+        mono_ns: 1,
+        cluster_ns: EPOCH * HOUR_NS,
+    };
+    const KEY: Key = Key { a: 7, b: 7 };
+
+    #[test]
+    fn a_row_that_a_fence_hid_from_the_first_pass_is_announced_once() {
+        let rules = [SubSpec {
+            identity: CounterIdentity([1; 16]),
+            plan: Plan::new(&Algorithm::Window {
+                limit: 100,
+                window_ns: HOUR_NS,
+                bucket_ns: HOUR_NS,
+                sliding: Sliding::Live,
+            }),
+            cardinality: None,
+        }];
+        let table = Arc::new(Table::private(1 << 16, &rules).unwrap());
+        let mut charges = [Charge::new(0, KEY, 3, Mode::Enforce, 0)];
+        table.decide(&mut charges, NOW.cluster_ns);
+        let config = Config {
+            node: 12,
+            incarnation: 11,
+            session: 2,
+            cluster: 1,
+            keys: None,
+            limiters: vec![LimiterSpec {
+                short: rules[0].identity.short(),
+                digest: 1,
+                epoch_ns: HOUR_NS,
+                live_epochs: 1,
+                limit: 100,
+                error_budget_ppm: 1_000,
+            }],
+            tunables: Default::default(),
+        };
+        let mut node = Node::new(config, 1);
+        let mut pump = Pump::new(&rules, 1, Default::default());
+        // A reload has replaced the table before the pump could read it.
+        let fenced = Joined::new([(Arc::clone(&table), 1)]).fenced(|_| true);
+        while !pump.has_read_table() {
+            pump.turn(&fenced, &mut node, NOW);
+        }
+        // The previous pump has announced the three hits, and a peer returns them.
+        let returned = Input::Own {
+            limiter: 0,
+            key: KEY,
+            epoch: EPOCH,
+            count: 3,
+        };
+        node.handle(returned, NOW);
+
+        // Resets, grants and rescans read single keys in spite of the fence.
+        let m = &mut Member {
+            table: &fenced,
+            node: &mut node,
+            now: NOW,
+        };
+        let (_, rows) = export(m, 0, KEY);
+        pump.absorb_all(m, &rows);
+
+        assert_eq!(node.own_count(0, KEY, EPOCH), 3);
+        assert_eq!(table.read(0, KEY, NOW.cluster_ns).used, 3);
     }
 }
