@@ -252,13 +252,12 @@ impl Repairer {
             && forwarding.queued_packets(link.id()) < ANSWER_QUEUE
         {
             let tokens = session.repair_tokens(cx.now.mono_ns, cx.t.repair_rows_per_second);
-            let Some(mut job) = session.jobs.pop_front() else {
-                return;
-            };
-            // The job is dropped here. The peer finds what it still lacks from later digests.
             if tokens == 0 {
                 return;
             }
+            let Some(mut job) = session.jobs.pop_front() else {
+                return;
+            };
             let (packets, rows, done) =
                 Self::whole_packets(&mut job, link.takes_archives(), forwarding, cx);
             session.spend_tokens(rows);
