@@ -49,6 +49,54 @@ fn errors_have_the_codes_of_the_manual() {
     }
 }
 
+/// Asserts that `real` has every field of `shown`, which is a shortened reply from the manual.
+fn assert_has_fields(real: &Value, shown: &Value, command: &str) {
+    for (name, inner) in shown.as_object().into_iter().flatten() {
+        let found = real.get(name);
+        let found = found.unwrap_or_else(|| panic!("{command}: no {name} in {real}"));
+        assert_has_fields(found, inner, command);
+    }
+    for (index, inner) in shown.as_array().into_iter().flatten().enumerate() {
+        assert_has_fields(&real[index], inner, command);
+    }
+}
+
+#[test]
+fn replies_have_the_fields_that_the_manual_shows() {
+    let files = directory(&[("plans", "acme pro")]);
+    let member = Member::start(&format!(
+        "attributes: {{plan: {{lookup: {{from: tenant, file: '{0}/plans', copy_dir: '{0}'}}}}}}\n\
+         flags: {{strict: }}\n\
+         observe: {{sample: 1}}\n\
+         limits: [{{name: per_tenant, domain: edge, rate: 3r/d, descriptors: [{{key: tenant}}]}}]\n",
+        files.0.display()
+    ));
+    member.wait_state("/lookups/0/loaded", true);
+    member.hit_times("edge tenant=acme", 8);
+    wait_for("the denial is recorded", || {
+        member.json("GET /history?key=acme", 200)["keys"][0].is_object()
+    });
+    let manual = source("docs/reference/exports.md") + &source("docs/reference/admin-api.md");
+    let examples = Vec::from_iter(manual.split("```text\n$ curl ").skip(1));
+    assert!(examples.len() >= 12, "{examples:?}");
+    for example in examples {
+        let (example, _) = example.split_once("```").unwrap();
+        let (command, shown) = example.split_once('\n').unwrap();
+        let (options, path) = command.split_once("127.0.0.1:9090").unwrap();
+        let method = match options.contains("-X POST") {
+            true => "POST",
+            false => "GET",
+        };
+        let (_, _, body) = member.send(method, path.trim_end_matches('\''), "");
+        if shown.starts_with(['{', '[']) {
+            let real = serde_json::from_str(&body).expect(&body);
+            assert_has_fields(&real, &serde_json::from_str(shown).expect(shown), command);
+        } else {
+            assert_eq!(body, shown, "{command}");
+        }
+    }
+}
+
 #[test]
 fn the_most_used_keys_come_first_with_their_counters() {
     let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));

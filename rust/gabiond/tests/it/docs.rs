@@ -14,47 +14,71 @@ const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r
     - {name: plans, domain: edge, rate: 1r/h, tiers: {by: plan, rates: {pro: 2r/h}}, \
     match: request, descriptors: [{key: user}]}\n";
 
-/// Collects the keys of a JSON value, at every depth.
-fn keys(value: &Value, found: &mut Vec<String>) {
-    match value {
-        Value::Object(map) => map.iter().for_each(|(key, value)| {
-            found.push(key.clone());
-            keys(value, found);
-        }),
-        Value::Array(items) => items.iter().for_each(|item| keys(item, found)),
-        _ => {}
-    }
+/// The fields that the status page must describe, besides the counts of decisions and causes.
+const FOR_OPERATORS: [&str; 16] = [
+    "state",
+    "config.reloads.last_refusal",
+    "fail_open",
+    "rules[].counts",
+    "rules[].last_match_unix_s",
+    "rules[].exact.reason",
+    "lookups[].error",
+    "memory.total_bytes",
+    "table.rows",
+    "table.live",
+    "gossip.problem",
+    "gossip.members",
+    "gossip.unreachable_peers",
+    "gossip.differences",
+    "gossip.peers[].up",
+    "gossip.peers[].hears_us",
+];
+
+/// The code spans in the first column of each table whose first heading is `heading`.
+fn first_column<'p>(page: &'p str, heading: &str) -> Vec<&'p str> {
+    let start = format!("| {heading} |");
+    let tables = page.split("\n\n").filter(|text| text.starts_with(&start));
+    let cells = tables.flat_map(|table| table.lines().filter_map(|row| row.split('|').nth(1)));
+    let spans = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+    spans.collect()
 }
 
 #[test]
-fn every_name_of_the_snapshot_is_in_the_manual() {
-    let members = cluster::<2>(RULES);
-    let mut snapshot = members[0].snapshot();
-    snapshot["gossip"]["exports"].take(); // the manual calls its fields unstable
-    let manual = source("docs/reference/status.md") + &source("docs/operations/troubleshooting.md");
-    for part in ["fail_open", "table", "decisions"] {
-        let mut names = Vec::new();
-        keys(&snapshot[part], &mut names);
-        assert!(!names.is_empty(), "{part}");
-        for name in names {
-            assert!(manual.contains(&format!("`{name}`")), "{part}.{name}");
-        }
+fn the_status_page_has_real_fields_and_all_that_operators_need() {
+    let files = directory(&[("list", "a")]);
+    let lookup = format!(
+        "attributes: {{a: {{lookup: {{from: b, file: '{0}/list', copy_dir: '{0}'}}}}}}\n",
+        files.0.display()
+    );
+    let members = cluster::<2>(&(lookup + RULES));
+    let snapshot = members[0].snapshot();
+    let page = source("docs/reference/status.md");
+
+    let mut fields = Vec::from_iter(first_column(&page, "Field").into_iter().map(str::to_owned));
+    let causes = first_column(&page, "Cause");
+    for cause in &causes {
+        fields.push(format!("gossip.node_counters.{cause}"));
     }
-    let mut names = Vec::new();
-    keys(&snapshot["gossip"], &mut names);
-    assert!(names.len() > 80, "{names:?}");
-    let known = [
-        "running",
-        "session",
-        "receive_buffer_bytes",
-        "send_buffer_bytes",
-        "peers",
-    ];
-    for name in names.iter().filter(|name| !known.contains(&name.as_str())) {
-        let written = manual.contains(&format!("`{name}`"))
-            || manual.contains(&format!("gossip.{name}"))
-            || manual.contains(&format!(".{name}`"));
-        assert!(written, "gossip: {name}");
+    assert!(fields.len() > 40, "{fields:?}");
+    for field in fields.iter().map(String::as_str).chain(FOR_OPERATORS) {
+        let pointer = format!("/{}", field.replace("[]", ".0").replace('.', "/"));
+        assert!(snapshot.pointer(&pointer).is_some(), "no field {field}");
+    }
+
+    for field in FOR_OPERATORS {
+        page.assert_contains(&format!("`{field}`"));
+    }
+    for name in snapshot["decisions"].as_object().unwrap().keys() {
+        page.assert_contains(&format!("`decisions.{name}`"));
+    }
+    let troubleshooting = source("docs/operations/troubleshooting.md");
+    for cause in snapshot["fail_open"].as_object().unwrap().keys() {
+        troubleshooting.assert_contains(&format!("`{cause}`"));
+    }
+    let alerts = source("deploy/grafana/alerts.yaml");
+    let (_, selector) = alerts.split_once("frames_dropped_total{cause=~").unwrap();
+    for cause in selector.split('"').nth(1).unwrap().split('|') {
+        assert!(causes.contains(&cause), "an alert names {cause}");
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::common::*;
+use crate::lookups::server::Server;
 use gabion_testkit::process::Process;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 
@@ -448,12 +449,16 @@ fn every_option_of_the_documents_is_known_to_the_binary() {
     }
 }
 
+const PLANS: &str = "customer,plan\nacme,pro\n";
+const PLANS_JSON: &str = r#"{"customers": [{"user": "ann", "plan": "pro"}]}"#;
+
 /// Files that configurations in the documents name.
 fn files(scratch: &Scratch) -> Vec<(&'static str, String)> {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let gossip = format!("1:{}\n", "ab".repeat(32));
     let secret = "0123456789abcdef".repeat(2);
+    let customers = String::from_iter((0..1_000).map(|number| format!("user{number} pro\n")));
     [
         ("/etc/gabion/gossip.keys", "gossip.keys", gossip),
         ("/etc/gabion/counters.secret", "counters.secret", secret),
@@ -466,6 +471,11 @@ fn files(scratch: &Scratch) -> Vec<(&'static str, String)> {
         ("/etc/gabion/tls/ca.crt", "ca.crt", cert.pem()),
         ("plans.txt", "plans.txt", "ann 5r/m\n".to_owned()),
         ("blocked.txt", "blocked.txt", String::new()),
+        ("allowed.txt", "allowed.txt", "192.0.2.0/24\n".to_owned()),
+        ("plans.csv", "plans.csv", PLANS.to_owned()),
+        ("plans.json", "plans.json", PLANS_JSON.to_owned()),
+        ("customers.txt", "customers.txt", customers),
+        ("billing.token", "billing.token", "ab".repeat(16)),
     ]
     .map(|(path, name, content)| (path, text(&scratch.file(name, &content)).to_owned()))
     .to_vec()
@@ -489,6 +499,9 @@ const NOT_OURS: [&str; 10] = [
 fn every_configuration_of_the_documents_is_served() {
     let scratch = Scratch::new();
     let files = files(&scratch);
+    let billing = Server::start();
+    let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}", PLANS.len());
+    billing.answer(format!("{head}\r\n\r\n{PLANS}"));
     let mut served = 0;
     let peers = ["10.0.0.7:7946", "10.0.0.8:7946"];
     let peers = peers.map(|address| (address, UdpSocket::bind("127.0.0.1:0").unwrap()));
@@ -500,6 +513,7 @@ fn every_configuration_of_the_documents_is_served() {
             }
             let whole = match first {
                 "-" => format!("limits:\n{yaml}"),
+                "attributes:" if !yaml.contains("limits:") => format!("{yaml}limits: []\n"),
                 // That page shows single sections, and gabiond also requires rules.
                 _ if name == "reference/configuration.md" && !yaml.contains("limits:") => {
                     format!("{yaml}limits: []\n")
@@ -518,6 +532,8 @@ fn every_configuration_of_the_documents_is_served() {
                 config = config.replace(address, &socket.local_addr().unwrap().to_string());
             }
             config = config.replace("bind: 0.0.0.0:7946", "bind: 127.0.0.1:0");
+            config = config.replace("http://127.0.0.1:8000", billing.url());
+            config = config.replace("/mnt/lists", text(&scratch.0));
             assert!(
                 !config.contains("/etc/"),
                 "{name}: add this file to `files`:\n{config}"

@@ -90,6 +90,7 @@ impl Source {
             // nginx's own line about a missing page has the whole request line.
             ("html/index.html", String::new()),
             ("blocked.txt", String::new()),
+            ("allowed.txt", "192.0.2.0/24\n".to_owned()),
             ("asn.csv", "network,asn\n203.0.113.0/24,64496\n".to_owned()),
             ("plans.txt", "ann 5r/m\n".to_owned()),
             ("plans.csv", "customer,plan\nacme,pro\n".to_owned()),
