@@ -63,19 +63,46 @@ struct Row {
     contexts: String,
 }
 
+/// The directives of one syntax block. If it has several, each default starts with its directive.
+fn entries_of(block: &str) -> Vec<[String; 3]> {
+    let block = block.strip_prefix("Syntax:").expect(block);
+    let (syntaxes, rest) = block.split_once("\nDefault:").expect(block);
+    let (defaults, rest) = rest.split_once("\nContext:").expect(block);
+    let contexts = rest.lines().next().expect(block).trim();
+    let lines = |text: &str| -> Vec<String> {
+        let lines = text.lines().map(|line| line.trim_matches([' ', ';', '—']));
+        lines.map(str::to_owned).collect()
+    };
+    let syntaxes = lines(syntaxes);
+    let mut defaults = lines(defaults);
+    if let ([syntax], [default]) = (&syntaxes[..], &defaults[..]) {
+        return vec![[syntax.clone(), default.clone(), contexts.to_owned()]];
+    }
+    defaults.retain(|default| !default.is_empty());
+    let mut entries = Vec::new();
+    for syntax in syntaxes {
+        let (name, _) = syntax.split_once(' ').expect("a directive with its words");
+        let start = format!("{name} ");
+        let default = match defaults.iter().position(|line| line.starts_with(&start)) {
+            Some(index) => defaults.remove(index)[start.len()..].to_owned(),
+            None => String::new(),
+        };
+        entries.push([syntax, default, contexts.to_owned()]);
+    }
+    assert!(defaults.is_empty(), "no such directive: {defaults:?}");
+    entries
+}
+
 /// Syntax, default and context of each directive, however the page presents it.
 fn entries() -> Vec<[String; 3]> {
     let page = page(DIRECTIVES);
-    let mut entries = Vec::new();
-    for block in page.split("```text\n").skip(1) {
-        let mut lines = block.lines();
-        entries.push(["Syntax:", "Default:", "Context:"].map(|label| {
-            let value = lines.next().and_then(|line| line.strip_prefix(label));
-            value.expect(label).trim_matches([' ', ';', '—']).to_owned()
-        }));
-    }
-    for cells in rows(DIRECTIVES, "Cluster and storage") {
-        entries.push([0, 1, 2].map(|column| cells[column].clone()));
+    let blocks = page.split("```text\n").skip(1);
+    let mut entries: Vec<[String; 3]> = blocks.flat_map(entries_of).collect();
+    // These have nginx's own syntax and defaults, and are compared with nginx elsewhere.
+    let stock = ["gabion_limit_req", "gabion_limit_conn"];
+    entries.retain(|[syntax, ..]| !stock.iter().any(|name| syntax.starts_with(name)));
+    for cells in rows(DIRECTIVES, "Tuning") {
+        entries.push([cells[0].clone(), cells[1].clone(), "http".to_owned()]);
     }
     for name in spans(&section(DIRECTIVES, "Ignored directives")) {
         entries.push([format!("{name} VALUE"), String::new(), "http".to_owned()]);
@@ -145,7 +172,7 @@ fn the_reference_shows_which_directives_take_several_arguments() {
         };
         let printed = printed.err().map(|e| e.to_string()).unwrap_or_default();
         let one = printed.contains("exactly one value") || printed.contains("write gabion on");
-        let pair = row.words == "KEY TEXT";
+        let pair = row.words == "ATTRIBUTE TEXT";
         let several = pair || row.words.contains("...") || row.words.contains('[');
         assert_eq!(one, !several, "{name} {}: {printed}", row.words);
     }
@@ -240,7 +267,7 @@ fn the_defaults_of_the_reference_are_those_of_the_code() {
 
 #[test]
 fn every_rule_setting_is_documented() {
-    let words = section(DIRECTIVES, "gabion_limit_rule");
+    let words = section(DIRECTIVES, "`gabion_limit_rule`");
     for setting in gabion_nginx::words::SETTINGS {
         let written =
             words.contains(&format!("`{setting}`")) || words.contains(&format!("`{setting}="));

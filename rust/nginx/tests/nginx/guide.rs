@@ -5,14 +5,13 @@ use std::path::Path;
 use crate::server::{Folder, Nginx, check_in, module, tcp_port, whole_file_check};
 
 /// Pages with nginx examples, relative to `docs`.
-const PAGES: [&str; 9] = [
+const PAGES: [&str; 8] = [
     "guides/bans.md",
     "guides/nginx.md",
     "guides/in-flight.md",
     "guides/migrate-limit-req.md",
     "guides/policies.md",
     "operations/security.md",
-    "operations/tenants.md",
     "operations/upgrades.md",
     "reference/in-flight.md",
 ];
@@ -153,30 +152,19 @@ fn clients_are_counted_by_their_ipv6_network_or_ipv4_address() {
 }
 
 #[test]
-fn an_exempted_tenant_is_unblocked_and_others_are_not() {
-    let nginx = with_addresses("$exempt_tenant");
-    assert!((0..300).any(|_| from(&nginx, "192.0.2.1", "X-Tenant: other\r\n") == 429));
-    assert!((0..300).all(|_| from(&nginx, "192.0.2.1", "X-Tenant: acme\r\n") == 200));
-}
-
-#[test]
-fn internal_traffic_and_signed_in_users_are_exempt_as_documented() {
+fn internal_traffic_is_exempt_as_documented() {
     let nginx = with_addresses("geo $internal");
     assert!((0..30).all(|_| from(&nginx, "10.1.2.3", "") == 200));
     assert!((0..30).all(|_| from(&nginx, "fd00::1", "") == 200));
     assert!((0..200).any(|_| from(&nginx, "192.0.2.1", "") == 429));
     assert_eq!(nginx.count("outside", "exempted"), 60);
-    let nginx = with_addresses("$anonymous");
-    let signed_in = "Authorization: Bearer x\r\n";
-    assert!((0..100).any(|_| from(&nginx, "192.0.2.1", "") == 429));
-    assert!((0..100).all(|_| from(&nginx, "192.0.2.1", signed_in) == 200));
 }
 
 #[test]
-fn a_tenant_has_its_own_counter_and_requests_without_one_another() {
-    let nginx = with_addresses("$without_tenant");
-    assert!((0..2_000).any(|_| from(&nginx, "192.0.2.1", "X-Tenant: a\r\n") == 429));
-    assert_eq!(from(&nginx, "192.0.2.1", "X-Tenant: b\r\n"), 200);
+fn an_api_key_has_its_own_counter_and_requests_without_one_another() {
+    let nginx = with_addresses("$without_key");
+    assert!((0..2_000).any(|_| from(&nginx, "192.0.2.1", "X-API-Key: a\r\n") == 429));
+    assert_eq!(from(&nginx, "192.0.2.1", "X-API-Key: b\r\n"), 200);
     assert_eq!(nginx.count("anonymous", "passed"), 0);
     assert!((0..100).any(|_| from(&nginx, "192.0.2.1", "") == 429));
     assert!(nginx.count("anonymous", "rejected") > 0);

@@ -40,7 +40,7 @@ impl Adapter {
     }
 
     /// The least that any rule has left for the request that `query` describes. Charges nothing.
-    fn remaining(&self, query: &str) -> usize {
+    pub(crate) fn remaining(&self, query: &str) -> usize {
         let line = format!("GET {}/explain?hits=0&{query}", self.admin_path);
         let body = wire::ask(self.admin, &line, &[]).unwrap().body;
         let explained: Value = serde_json::from_str(&body).expect(&body);

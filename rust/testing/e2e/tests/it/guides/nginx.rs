@@ -3,34 +3,30 @@
 use std::net::SocketAddr;
 use std::sync::mpsc::channel;
 
-use gabion_envoy_e2e::doors::wire;
-use gabion_testkit::Scratch;
+use gabion_envoy_e2e::doors::{Answer, wire};
 use gabion_testkit::port::reserve;
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{PATIENCE, wait_for};
+use gabion_testkit::{Scratch, source_root};
 
 use super::nginx_site::Nginx;
-use super::page::{Block, blocks};
+use super::page::{Block, blocks, per_day};
 use super::traffic::*;
 use crate::examples::common::replaced;
 use crate::examples::sharing::assert_shared;
 use crate::module::proxy::Backend;
 
 blocks! {
-    README: "README", "load_module";
+    README: "README", "gabion_limit_rule";
     FIRST: "nginx", "listen 8000";
-    INSTANCE_A: "nginx", "listen 8001";
-    INSTANCE_B: "nginx", "listen 8002";
+    MEMBER_A: "nginx", "listen 8001";
     PEERS: "nginx", "10.0.0.7";
     EXACT: "nginx", "pace=exact";
-    TENANT: "nginx", "$without_tenant";
-    AUTHENTICATED: "nginx", "auth_request";
-    ANONYMOUS: "nginx", "$http_authorization";
+    ANONYMOUS: "nginx", "$without_key";
     OUTSIDE: "nginx", "geo $internal";
     NETWORK: "nginx", "$gabion_client_network";
     TRIAL: "nginx", "dry_run";
     LOCAL: "nginx", "$connection";
-    WITH_ENVOY: "nginx", "domain=edge";
     LIMIT_REQ: "migrate-limit-req", "gabion_limit_req_zone";
     BAN: "bans", "gabion_limit_req_zone";
     REPORTS: "in-flight", "zone=addr";
@@ -38,6 +34,7 @@ blocks! {
     CONSOLE: "console", "gabion_admin";
     SUGGESTED: "replay", "mode=dry_run";
     COSTS: "reference/in-flight", "$body_bytes_sent";
+    REDIRECT: "reference/nginx", "try_files";
     STREAM: "reference/nginx", "stream {";
     LOGIN: "login", "$remote_user";
     LOGIN_POLICY: "login", "login_account";
@@ -54,6 +51,8 @@ blocks! {
 
 const ZONE: &str = "gabion_limit_zone zone=gabion:1m;\n";
 const TOKEN: &str = "0123456789abcdef";
+const ALICE: Headers = &[("x-api-key", "alice")];
+const ALICE_QUERY: &str = "domain=nginx&descriptor=api_key=alice";
 
 /// Runs a recipe, which needs a `gabion_limit_zone` beside it.
 fn recipe(text: &str) -> (Nginx, Backend) {
@@ -96,11 +95,28 @@ fn first_of_22(to: SocketAddr, count: usize) -> Vec<u16> {
     first
 }
 
+/// Checks that a response is a 429 that says when to come back.
+#[track_caller]
+fn assert_must_wait(answer: &Answer) {
+    assert_eq!(answer.status, 429);
+    assert!(answer.number("retry-after") >= 1, "{answer:?}");
+}
+
 #[test]
-fn the_readme_s_rule_rejects_once_twenty_are_waiting() {
+fn the_readme_s_second_nginx_denies_an_api_key_that_the_first_has_used_up() {
     let backend = Backend::start();
-    let nginx = Nginx::start(&slowly(README), backend.0.address());
-    assert_eq!(first_of_22(nginx.address, 2), [200, 503]);
+    let gossip = [(); 2].map(|()| reserve().unwrap());
+    let [first, second] = gossip.map(|own| {
+        let text = on_loopback(&README.text(), own, gossip);
+        Nginx::start(&text, backend.0.address())
+    });
+    assert!((0..100).all(|_| ask(first.address, "GET /", ALICE).status == 200));
+    wait_for("the first nginx's hits at the second", || {
+        second.adapter().remaining(ALICE_QUERY) == 0
+    });
+    assert_must_wait(&ask(second.address, "GET /", ALICE));
+    let other = ask(second.address, "GET /", &[("x-api-key", "bob")]);
+    assert_eq!(other.status, 200);
 }
 
 #[test]
@@ -113,23 +129,32 @@ fn the_migrated_limit_req_serves_nine_at_once_and_rejects_beyond_its_burst() {
 }
 
 #[test]
-fn the_first_rule_limits_each_address() {
+fn the_first_rule_limits_each_api_key_and_needs_a_fallback_for_other_requests() {
     let backend = Backend::start();
     let nginx = Nginx::start(&FIRST.text(), backend.0.address());
-    assert_limits_each_address(nginx.address, "GET /", 100);
+    assert_must_wait(&exhaust(nginx.address, "GET /", ALICE, 100));
+    let other = ask(nginx.address, "GET /", &[("x-api-key", "bob")]);
+    assert_eq!(other.status, 200);
+    assert_eq!(exhaust(nginx.address, "GET /", &[], 100).status, 200);
+
+    let text = replaced(FIRST.text(), &[("rate=", "fallback=none rate=")]);
+    let nginx = Nginx::start(&text, backend.0.address());
+    assert_must_wait(&exhaust(nginx.address, "GET /", &[], 100));
 }
 
 #[test]
 fn two_instances_on_one_machine_share_a_limit() {
     let [a, b] = [(); 2].map(|()| reserve().unwrap().to_string());
     let changes = [("127.0.0.1:7946", &*a), ("127.0.0.1:7947", &b)];
-    assert_share_ten([INSTANCE_A, INSTANCE_B].map(|block| replaced(block.text(), &changes)));
+    // The guide's `sed` makes the second file.
+    let copy = replaced(MEMBER_A.text(), &[(":7946;", ":7947;")]);
+    assert_share_ten([MEMBER_A.text(), copy].map(|file| replaced(file, &changes)));
 }
 
 #[test]
 fn so_do_two_with_the_gossip_lines_for_several_machines() {
     let gossip = [(); 2].map(|()| reserve().unwrap());
-    let file = INSTANCE_A.text();
+    let file = MEMBER_A.text();
     let start = file.find("gabion_gossip_bind").unwrap();
     let end = file.find("gabion_limit_zone").unwrap();
     assert_share_ten(
@@ -147,19 +172,16 @@ fn assert_share_ten(files: [String; 2]) {
         page["gossip"]["peers"][0]["up"] == true
     });
     let adapters = instances.each_ref().map(Nginx::adapter);
-    let query = "domain=nginx&descriptor=binary_remote_addr=127.0.0.1";
-    assert_shared(adapters, 10, query, |to| ask(to, "GET /", &[]));
+    assert_shared(adapters, 10, ALICE_QUERY, |to| ask(to, "GET /", ALICE));
 }
 
 #[test]
 fn the_recipes_by_address_limit_each_address() {
     for (block, line, limit) in [
         (EXACT, "POST /sign-up", 5),
-        (TENANT, "GET /", 20),
         (ANONYMOUS, "GET /", 20),
         (OUTSIDE, "GET /", 20),
         (NETWORK, "GET /", 100),
-        (WITH_ENVOY, "GET /", 100),
     ] {
         println!("{block:?}");
         let (nginx, _backend) = recipe(&block.text());
@@ -167,18 +189,36 @@ fn the_recipes_by_address_limit_each_address() {
     }
 }
 
+/// The example in the reference of directives that contains `mark`.
+fn directive_example(mark: &str) -> String {
+    let page = std::fs::read_to_string(source_root().join("docs/reference/directives.md")).unwrap();
+    let blocks = page.split("```");
+    let mut examples = blocks.filter_map(|block| block.strip_prefix("nginx\n"));
+    let example = examples.find(|text| text.contains(mark));
+    example.expect(mark).to_owned()
+}
+
 #[test]
 fn a_user_is_limited_by_the_account_that_authentication_returns() {
     let service = Silent::start();
-    let text = AUTHENTICATED.text();
+    let text = per_day(directive_example("auth_request_set"));
     let text = replaced(text, &[("127.0.0.1:4180", &service.address().to_string())]);
-    let (nginx, _backend) = recipe(&text);
+    let backend = Backend::start();
+    let nginx = Nginx::start(&text, backend.0.address());
     let status = |account: &str| {
-        let held = service.hold(nginx.address, "/");
+        let held = service.hold(nginx.address, "/app/");
         held.respond(&format!("x-account: {account}"))
     };
     assert!((0..100).all(|_| status("ann") == 200));
     assert_eq!([status("ann"), status("bob")], [429, 200]);
+}
+
+#[test]
+fn a_redirect_applies_the_server_s_rule_only_if_the_location_counted_nothing() {
+    let backend = Backend::start();
+    let nginx = Nginx::start(&REDIRECT.text(), backend.0.address());
+    assert_eq!(exhaust(nginx.address, "GET /api/a", ANN, 100).status, 429);
+    assert_eq!(exhaust(nginx.address, "GET /api/a", &[], 10).status, 429);
 }
 
 #[test]
