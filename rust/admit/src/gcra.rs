@@ -232,7 +232,8 @@ impl GcraPlan {
 
     /// The length of a replication epoch, in nanoseconds. A folded bucket's epoch is at least 1 s
     /// and at least its refill time, so the totals of two epochs ago have drained. A replayed
-    /// bucket's epoch can be shorter. spec: adm-17
+    /// bucket's epoch can be shorter.
+    // defines: adm-17
     #[inline]
     pub fn epoch_ns(&self) -> u64 {
         self.epochs.by()

@@ -5,6 +5,8 @@
 //! gossip a digest of each list, and the gossip loop calls `Comparison::run` periodically. Members
 //! poll their sources at different times, so a difference is logged and shown in the status only
 //! after a grace period and two polling intervals. spec: lkp-7
+//!
+//! The grace period starts again when both digests have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -17,6 +17,8 @@
 //! Processes share the files only if all three agree, so one policy's verdict on a list never binds
 //! another. A match of `NAME` or `READING` alone still gives entries to start with: see
 //! [`Store::best`]. spec: lkp-8
+//!
+//! On a network file system, a copy is read instead of mapped.
 
 use std::cmp::Reverse;
 use std::fs::File;

@@ -18,6 +18,13 @@
 //! Under an *exact* limit, one member owns each key. Other members ask it for quota, and *release*
 //! each *grant* afterwards. A grant is *charged* if its hits were counted. The stream is *open*
 //! once the peer's generation is known.
+//!
+//! The timeout is two round trips plus 5 ms, and later attempts are at most a round trip plus 30 ms
+//! apart. An ack, or the release of a charged grant, waits up to 2 ms for another frame.
+//!
+//! To notice a dead owner within about 800 ms, a member pings the peer with the next id every 200
+//! ms, and the holders of its grants every 100 ms. It also pings a peer that another member has
+//! removed from its view, and a peer that outranks it for a waiting ask.
 
 use std::collections::{BTreeMap, VecDeque};
 

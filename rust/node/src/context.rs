@@ -173,7 +173,10 @@ impl Context {
     /// statistics as void. After any step of more than 50 ms the member requests every peer's
     /// *digest list* (hashes of its counts), to fetch what it rejected under the old time. Expiry
     /// drops all cells of a (limiter, epoch) at once, and frees their memory incrementally.
-    // spec: time-5
+    ///
+    /// The request for digest lists waits until the new time is in use, because the member would
+    /// otherwise reject the replies.
+    // defines: time-5
     pub(crate) fn classify_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
         let spec = self.limiters.get(usize::from(limiter))?;
         // A token bucket's time slot has no wire name if the limiter is no token bucket here. Such

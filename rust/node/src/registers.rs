@@ -23,7 +23,8 @@
 //!
 //! A flag switches a rule for a percentage of keys. A *retirement* merges the counts of a departed
 //! member, and a *lookup* is an operator's list of keys. Released names call a command an *order*.
-// spec: ord-10, ord-11
+// spec: ord-11
+// defines: ord-10
 
 use std::collections::BTreeMap;
 

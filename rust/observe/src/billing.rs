@@ -1,5 +1,4 @@
 //! Records who was a customer, so that a usage export can list the customers who have left.
-//! spec: use-7
 //!
 //! A *usage export* is the admin API's report of each customer's hits, for invoices. It finds the
 //! customers in a *lookup*: a list in the policy that maps keys, such as API keys, to values, such
@@ -17,6 +16,21 @@
 //! This file has `start`, which hooks the naming into a policy's rules when the policy loads. It
 //! also has the hook for a *sweep*, which looks in the counters for customers that were counted
 //! without a name.
+//!
+//! A name is kept for a little over two periods and an hour. If a key only gets another value, the
+//! new entry is named too. An export uses the names as follows:
+//!
+//! - It lists a key that has left if the key has usage and its name reaches into the period.
+//! - It lists each counter with usage that a combination of a key's named values, or their absence,
+//!   leads to. Beyond 4,096 combinations it reports a gap. A rule without periods that counts by
+//!   the key itself has only its latest counter listed.
+//! - It lists a shared `fallback` counter while a present key leads to that counter, and in the
+//!   previous period if the counter has usage.
+//! - A lookup takes over the names of a removed lookup with the same `from`. It also counts as
+//!   having had the keys that left another lookup with exactly its present keys.
+//! - If any member has had no room for a name since the period began, usage that no line of the
+//!   export shows is a gap.
+// defines: use-7
 
 pub(super) mod coverage;
 mod departures;

@@ -17,6 +17,10 @@
 //!
 //! The denials of a banned key neither extend its ban nor count towards the next. An operator's
 //! manual ban, and a limit of 0, deny through the same steps.
+//!
+//! A request gives each key at most one strike. A denial on a member's share, by `mode: deny` or by
+//! another rule is no strike. Neither is a denial of a rate that grants or reservations fill,
+//! because those hits may come back.
 // defines: ban-2
 
 use gabion_admit::exact::Ruling;

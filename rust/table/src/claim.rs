@@ -27,7 +27,7 @@
 //! table, whose counts the new row inherits.
 //!
 //! `planted` is true only when the model checker injects a bug.
-// spec: adm-25
+// defines: adm-25
 
 use crate::Table;
 use crate::evict::{Choice, Claimant};

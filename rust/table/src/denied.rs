@@ -9,7 +9,7 @@
 //! There are 4,096 sets of 16 rows, or *ways*, and a key may use two sets. Rules with `ban` have 12
 //! ways of their own, so the denials of other rules displace nothing that a ban depends on. Each
 //! row has a *tag*, a hash of its scope and key. A writer claims a row by a compare-and-swap of the
-//! tag. spec: ban-7
+//! tag.
 //!
 //! A ban is one `Dated` word, with its start and its length, and strikes have the same form.
 //! `credible` ignores such a word if it starts implausibly far in the future. The *driver*, which
@@ -25,6 +25,11 @@
 //! limits   a cache of the limits of keys, if the memory has room
 //! clients  the banned and exempt networks, sorted, if the memory has room
 //! ```
+//!
+//! When a key's sets are full, a new key replaces the least recently denied key that is not banned.
+//! If all are banned, the new key's ban is dropped, counted and logged. A manual ban or exemption
+//! uses one of the 4 ways of the rules without `ban`.
+// defines: ban-7
 
 mod bans;
 pub(crate) mod clients;

@@ -14,6 +14,10 @@
 //! A shared table has no front. Its layout is fixed by earlier releases, and even a read makes a
 //! shared page resident, so the search of the other two sets would spend what the front saves.
 //! spec: adm-34
+//!
+//! A key uses its front set if that set is under three quarters full and the table has fewer rows
+//! than the front has slots. Otherwise one key in four has it as a last choice. A table has no
+//! front if a capped rule uses those sets.
 
 use crate::Table;
 use crate::layout::{Layout, Sub, VERSION_WITH_FRONT};

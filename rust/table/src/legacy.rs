@@ -16,6 +16,16 @@
 //! rows of one rule, and the *driver* is the gossip thread. Debts are in *ticks*, the unit of a
 //! bucket's clock: a row stores the time at which it is full again (TAT), and owes the ticks until
 //! then.
+//!
+//! The twin's totals have no timestamps or refunds, so sharing is inexact in these ways:
+//!
+//! - Hits that arrive by snapshot, repair or state file are dated to the start of their epoch,
+//!   which can forgive them. Other hits are dated at their arrival, so a full bucket can refill
+//!   late by the replication delay.
+//! - The twin lacks the hits that a member admitted before it first heard from such a peer.
+//! - A key's refunds are subtracted from the twin's debt, and refill like hits. A refund can thus
+//!   be undone at the rule's rate while the twin owes more, and a member's own refunds can be
+//!   subtracted twice.
 
 mod layout;
 mod totals;

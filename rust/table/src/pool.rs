@@ -12,6 +12,9 @@
 //! A `Sub` describes the rows of one rule, and a `Spot` is a slot with its head as last read. Slots
 //! are grouped into *sets* of 16 *ways*. In *layout 1*, that of release 0.1, each rule is the
 //! `owner` of a pool, and the key words name no rule.
+//!
+//! To limit fragmentation, the shortest rows fill a set from its first way, and longer rows from
+//! its last way.
 
 use crate::Table;
 use crate::layout::{HEAD, KEY_A, KEY_B, Pool, Sub, TAG_LINE};

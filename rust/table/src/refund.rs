@@ -18,6 +18,9 @@
 //! time at which a token bucket is full again (TAT). A *replayed* bucket also records its local
 //! hits by *slot*, a short interval of time, for the driver to collect. A charge with
 //! `Act::Saturate` is recorded whatever the limit, and one with `Act::Enforce` only if it fits.
+//!
+//! A refund is cut to what the member sees as used. Refunds that race at several members can still
+//! exceed the usage, which then reads as zero until later hits of that epoch make up for it.
 
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{GcraPlan, Outcome, Verdict, WindowPlan};

@@ -11,7 +11,8 @@
 use thiserror::Error;
 
 /// Why a received frame was dropped. None of its sections is applied, and the drop is counted under
-/// [`WireError::name`]. spec: wire-61
+/// [`WireError::name`].
+// defines: wire-61
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 #[repr(u8)]
 pub enum WireError {

@@ -11,6 +11,7 @@
 //! [`Header::check_cluster`], its own source check ([`WireError::UnknownSource`]),
 //! [`KeyRing::verify`], [`decode`], [`ReplayWindow::accept`]. Sections are thus parsed only after
 //! the MAC check, and applied only after the replay check. Introductions skip the replay check.
+// defines: wire-4, wire-60
 #![forbid(unsafe_code)]
 
 mod auth;

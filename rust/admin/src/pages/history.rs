@@ -12,7 +12,13 @@
 //! names each member that did not answer, is of an earlier release, has another counter secret,
 //! does not record, started within the day, has lost spells or events, or has more than it sent.
 //! Where it can, it gives the time from which the record is complete.
-// defines: his-5
+//!
+//! Peers get at most 30 of the keys that the text names. The keys of queues and of long texts go
+//! first, because a peer cannot find them by the hash, and the answer is cut short if more than 30
+//! are of those kinds. Lookups and captures add up to six keys. Peers withhold credentials
+//! (spec: ban-11). If the event of a manual ban is lost, a spell gets its reason from the active
+//! ban.
+// defines: his-5, his-4
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

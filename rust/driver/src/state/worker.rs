@@ -30,6 +30,10 @@
 //!   unknown or their time is not current; the live counts are merged), `read` (an I/O error, or
 //!   the timeout at start-up) and `write` (an I/O error such as a full disk, after which the
 //!   previous file stays) are retried at each interval.
+//!
+//! While processes share a file, each checks it every 100 ms. In a binary upgrade of nginx, the new
+//! workers wait up to 5 s for the old workers' answering save. Without gossip, the two then
+//! exchange counts at each interval and when the old workers exit.
 // defines: state-3, state-7, state-9
 
 use std::collections::BTreeSet;

@@ -9,6 +9,8 @@
 //! are answered one at a time on a thread that exists only meanwhile. The asker repeats an inquiry
 //! until its reply is complete, so the latest replies are kept. An empty reply means that this
 //! member cannot answer. spec: srv-5
+//!
+//! All replies to one survey have about 30,000 bytes together, and each may have at least 200.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -9,6 +9,9 @@
 //! It holds the line `gabion leases 1`, and then parcels in their wire encoding. The process that
 //! removes the file owns its leases, so they are taken once even while two processes overlap.
 //! spec: state-11
+//!
+//! gabiond looks for such files at its start, at a reload and after an unknown release. It gives a
+//! damaged file the suffix `.rejected`.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -9,6 +9,19 @@
 //! A *link* is the state for one peer address. A *hello* is a frame of the handshake, which is
 //! repeated until the peer answers. Keepalives are `idle_heartbeat_ns` apart, times the link's
 //! factor `slow`, which exceeds 1 only in a large cluster that forwards.
+//!
+//! A member sends copies in three cases:
+//!
+//! - The peer is overdue: a message on the channel has had no ack for 30 ms and one retransmission,
+//!   no frame has come for 1.5 keepalive intervals, or a hello is being repeated. Each such copy
+//!   tries the next relay.
+//! - A new frame has come through a relay, and no frame has come directly since.
+//! - The peer has asked for copies. It asks for 50 ms while an ack is overdue. It asks for 2.5
+//!   keepalive intervals after 100 ms of only relayed frames, or 1.5 intervals of no frames.
+//!
+//! An envelope names a member by address while its node id is unknown. A member that starts behind
+//! a failed link therefore finds a detour only if the relay knows the peer under the same address.
+//! After 2 s of only relayed frames the member logs a warning, but the peer counts as reachable.
 
 use std::collections::VecDeque;
 

@@ -172,6 +172,11 @@ impl Membership {
 
     /// Writes a hello, echoing the peer's nonce, if one is due: periodically with backoff while a
     /// configured peer does not answer, or in reply to the peer's. spec: link-2
+    ///
+    /// The backoff grows from 100 ms to 1 s, which bounds the time to notice a healed partition. A
+    /// member answers a hello if either nonce has yet to be echoed. It also answers, at most every
+    /// 50 ms, until the peer acknowledges a frame. A nonce is replaced when it verifies a different
+    /// node, incarnation or session.
     pub(crate) fn write_hello(
         &mut self,
         link_id: usize,

@@ -10,6 +10,10 @@
 //!
 //! A *link* is the state for one peer address, and an *origin* is one run of a member. A link is an
 //! *alias*, and unused, if another link leads to the same member.
+//!
+//! A peer is unreachable after 5 s without a valid frame, 3.5 s without progress in its acks, or
+//! four consecutive timeouts. The timeouts need 0.9 s after an unacknowledged update, and are
+//! announced at once. The relay stops 4 s after the last announcement.
 
 use gabion_wire::{Heard, Origin};
 

@@ -45,7 +45,7 @@ impl Membership {
     /// A member with strict rules sends its ordinal in every keepalive. Any member that hears the
     /// same ordinal from two members within 2 s reports [`Note::DuplicatePlace`], if both sessions
     /// are at least 2 s old. The wait keeps a restart from looking like a duplicate.
-    // spec: pace-10
+    // defines: pace-10
     pub(crate) fn find_duplicate_ordinals(&mut self, cx: &mut Context) {
         let mut seen: BTreeMap<u32, Origin> = BTreeMap::new();
         seen.extend(self.ordinal.map(|place| (place, cx.me)));

@@ -19,6 +19,10 @@
 //! message of a handshake. A *link* is the state for one peer address, and is *caught up* once
 //! neither side lacks earlier counts. A `Presence` is the latest sign of whether a member runs at
 //! an address: a hello or a stop, with its time.
+//!
+//! A member that forwards announces no stop, and nginx announces a stop only after `QUIT`, once its
+//! other workers have ended. Members that list the address renew the register. A start does not
+//! load it from the state file, because no member may have been listening meanwhile.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

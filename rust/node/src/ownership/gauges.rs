@@ -23,6 +23,9 @@
 //! A channel starts with all gauges and then the message `Greeted`. The *ledger* is the part of a
 //! key's owner that answers requests. Before it denies one for a peer's slots, it has that peer
 //! *confirm* them, since the gauge may be out of date.
+//!
+//! A member keeps at most 4,194,304 gauges, and counts the gauges that it drops. It logs the weight
+//! of a closed channel's gauges, unless the peer had said that it was leaving.
 
 use std::collections::BTreeMap;
 

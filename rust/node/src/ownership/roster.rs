@@ -17,6 +17,9 @@
 //! `Removed`. View changes wait until the receiver has the sender's counts, and follow the
 //! registration of held grants, so a new owner knows every earlier grant or its hits. spec: exa-3,
 //! exa-6
+//!
+//! A member starts over as an owner when it has lost all its channels, and again when it gets its
+//! first view after that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -11,6 +11,10 @@
 //! The entry's own `until_ms` is that expiry, and `term.until_ms()` is the end of the ban or
 //! exemption. An entry is identified by its *name*: what it applies to, and whether it is a ban or
 //! an exemption.
+//!
+//! A member stores 16,384 registers, and refuses a command that would make more than 4,096 active.
+//! When the store is full, the register that was lifted or ended first is evicted. A peer that
+//! missed that lifting can then bring the ban back.
 
 use std::collections::{BTreeMap, BTreeSet};
 

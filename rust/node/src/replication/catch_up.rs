@@ -30,6 +30,13 @@
 //! A member is ready at once when discovery has returned, every configured peer has acknowledged a
 //! frame, clocks have been compared, no snapshot is running, and the totals have reached the table.
 //! With a peer that sends no status, it waits for digest repair instead of a snapshot.
+//!
+//! # Further snapshots
+//!
+//! Digest repair pauses during a snapshot. The member changes to a source that offers over twice as
+//! many counts. It requests a further snapshot only from a new peer that holds a sixteenth more, or
+//! after a clock step. But if a snapshot leaves it with over twice the source's offer, and it
+//! restored no state, any peer with more counts qualifies.
 // defines: rep-16
 
 use std::collections::BTreeMap;

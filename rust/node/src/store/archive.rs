@@ -23,6 +23,11 @@
 //! A cell has this member's count (`own`), and a linked list (*chain*) of *chunks* with two remote
 //! counts each. A shelf has a *digest* (row count and hash) of each remote origin's counts, with
 //! the origin's role.
+//!
+//! Using the larger count can undercount by at most the archive, until the window ends. That
+//! happens if both sides of a partition compact after dropping each other from discovery, or if a
+//! member admits hits while it is cut off and retired. A member ignores an archive of other
+//! retirements, so a snapshot waits until the tombstones are acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,6 +14,10 @@
 //! The node calls all such registers `former_keys`, and `LAPSES` in their field `lookup` marks this
 //! kind. A `Tracked` is a lookup that has exports. `kept_s` is for how long an export can need a
 //! register.
+//!
+//! A lapse of misses concerns a rule if the lookup gives its price, or the key or conditions of
+//! that rule or of a rule that replaces it. A lapse of unsaved hits is void if any member has run
+//! since before its end.
 
 use std::ops::RangeInclusive;
 

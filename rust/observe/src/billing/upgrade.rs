@@ -11,6 +11,9 @@
 //! register for each unseen version. This release keeps the latest version current, because after a
 //! rollback a member would otherwise report a change that it has not seen. It also writes a copy of
 //! that register. If the two differ, release 0.4 has written last.
+//!
+//! A sweep at a member that has the unseen version clears its record, unless a peer of an earlier
+//! release is up.
 
 use gabion_rule::{Key, flag_name};
 

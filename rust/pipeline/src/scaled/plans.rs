@@ -28,6 +28,9 @@
 //! outgrown. Markers all drain alike, so their order can tell the two apart. A request keeps its
 //! marker level with those of larger plans, and ahead of those of smaller ones. A plan whose marker
 //! is behind that of a larger plan has therefore been left. spec: bkt-16
+//!
+//! Until the first request under a new plan, the debt refills at the old rate. A member that has a
+//! peer's hits under the new plan, but not yet its marker, can count those hits twice.
 // defines: bkt-17
 
 use gabion_rule::own_limits::buckets::KeyPlan;

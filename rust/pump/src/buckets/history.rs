@@ -252,6 +252,9 @@ impl Buckets {
     /// that. The *anchor* is the oldest such slot. Once it is 11 slots old, the debt as of 5 slots
     /// ago becomes the checkpoint and the new anchor. Newer hits may not have replicated yet, and
     /// they add to it. spec: bkt-5
+    ///
+    /// Hits that arrive after their slot has expired are forgiven, which bounds the debt after a
+    /// partition.
     fn keep_debt<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,

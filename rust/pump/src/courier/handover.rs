@@ -17,6 +17,28 @@
 //!
 //! A lease has one *part* for each rule that it holds something of. A part names its rule by an id
 //! that is the same on every member, and the node calls a rule a *limiter*.
+//!
+//! # Choosing an heir
+//!
+//! The member probes every 20 ms, and only a peer that has answered within 100 ms gets offers. It
+//! prefers the peers that lack the fewest of the leases' rules, and then the peers whose settings
+//! differ for the fewest. It waits up to 500 ms for the answer of a better peer.
+//!
+//! Slots go into an offer before reservations. A reservation that does not fit, or whose rule the
+//! heir lacks, is charged its estimate. A lease whose offer gets no answer may be lost, which is
+//! logged. The hand-over leaves a quarter of `drain_timeout`, and at most 5 s, for the counts.
+//!
+//! # Peers of release 0.2
+//!
+//! A member of release 0.2 sends a release only to the lease's issuer, and reads no saved leases.
+//! So two things change while such a member with slots or exact rules is up:
+//!
+//! - A member that stops first waits for its leases to end. It saves no lease, and charges the
+//!   estimates of the leases that no peer accepts.
+//! - A member frees the slots of the leases that it has taken over, within 100 ms, and logs that.
+//!   Such a lease is charged its cost if its release arrives before its expiry, and otherwise its
+//!   estimate.
+// defines: slt-15
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};

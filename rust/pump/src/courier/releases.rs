@@ -15,6 +15,9 @@
 //!
 //! A member that stops also asks one peer after another to deliver its releases, and saves those
 //! that no peer takes. spec: slt-11
+//!
+//! The intervals lie between 20 ms and 4 s, and an issuer counts as gone after 10 s of silence. A
+//! member delivers at most 65,536 releases at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
