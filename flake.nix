@@ -1,4 +1,4 @@
-# Toolchains and packages by Nix. docs/dev/building.md says which parts were run, and where.
+# Toolchains and packages by Nix. tools/nix-offline evaluates this file against a stub of nixpkgs.
 #
 #   nix develop                  everything to build and test with cargo or Bazel
 #   nix develop .#nginx-1_28     also that nginx, with what `tools/nginx-module` needs

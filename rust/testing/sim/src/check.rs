@@ -7,7 +7,7 @@
 //! - `bounds`: cells, bases and rows stay within their caps.
 //! - `strict`: a strict rule never exceeds its limit.
 //!
-//! `docs/dev/simulator.md` lists the checkers in other modules.
+//! The crate's module comment lists the checkers in other modules.
 
 use std::fmt;
 

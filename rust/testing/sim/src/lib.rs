@@ -6,7 +6,28 @@
 //! Checkers compare members' counts with the *truth*, a record of every admitted hit. A *plant* is
 //! an injected bug that proves that a checker can fail. The same seed always gives the same trace.
 //!
-//! How to run it: `docs/dev/simulator.md`.
+//! Sockets, concurrent workers and rule selection are not simulated. `docs/dev/simulator.md` says
+//! how to run the simulator. For a scripted case, start from `tests/it/scenarios.rs`.
+//!
+//! # Checkers
+//!
+//! - `truth`, `early-denial`, `starve`, `converge`, `bounds` and `strict` check counts and denials,
+//!   and `check.rs` describes them.
+//! - `orders`: resets and flags agree once faults end.
+//! - `bound`: the excess stays within the reported bound. This checker skips token buckets,
+//!   weighted windows, forwarding, full tables, and the window after a restart, sleep or clock
+//!   step.
+//! - `wake`: a driver that its adapter wakes polls within 1 ms of urgent hits. The seed decides
+//!   which members wake their driver for every urgent hit, as gabiond does, and which members only
+//!   after an idle period, as nginx does.
+//! - `budget`: traffic and memory stay within the budgets of `budget.rs`.
+//! - `panic`: nothing panics, even on corrupt unsigned frames.
+//! - `same-trace`: one seed in eight runs twice, with identical results.
+//!
+//! Each seed also runs a workload against `gabion-oracle`, an independent textbook limiter, which
+//! looks for wrong denials, wrong remaining quota and excess above the bound (`--oracle`). And each
+//! seed restarts members while they hold slots (`--in-flight`): no cost may be charged twice, or
+//! lost without a crash.
 #![forbid(unsafe_code)]
 
 mod adapter;

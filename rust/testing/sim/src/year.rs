@@ -21,6 +21,14 @@
 //!
 //! The oracle allows hits from the last 526 ms before a crash to be lost. It holds an excess to the
 //! bound that the member reports then or 25 ms later.
+//!
+//! Each day replaces 50 members in four waves, with a crash in about one deployment of ten. Clocks
+//! are correct, and links are lossless at 0.5 ms. Of the 100 tenants, 80% ask for half their quota,
+//! 18% for 1.25 times their quota, and 2% for five times.
+//!
+//! About ten seconds around each deployment hold all of that day's requests, so the run omits the
+//! keepalives, scrubs and clock drift of quiet hours. Members reconnect after each jump, which
+//! starts a repair that a real cluster would not get.
 
 mod cluster;
 mod tenants;

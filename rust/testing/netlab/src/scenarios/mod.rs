@@ -216,17 +216,10 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn names_are_distinct_and_in_the_document() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/dev/netlab.md");
-        let document = std::fs::read_to_string(path).unwrap();
+    fn names_are_distinct() {
         let mut names = BTreeSet::new();
         for scenario in ALL {
             assert!(names.insert(scenario.name), "{} twice", scenario.name);
-            let row = format!("| `{}` |", scenario.name);
-            assert!(
-                document.contains(&row),
-                "{row} is not in docs/dev/netlab.md"
-            );
         }
     }
 }

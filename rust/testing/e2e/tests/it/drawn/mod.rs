@@ -1,6 +1,47 @@
 //! The oracle for combinations. A seed draws a policy out of all rule options, a cluster, an nginx
 //! site, and requests between operations. After each step, what the members have decided and what
 //! they report must agree with one ideal limiter. See `docs/dev/oracle.md`.
+//!
+//! # What a seed draws
+//!
+//! - Policy: three to six rules, from the rule options, descriptor fields and derived attributes.
+//! - Members: two or three gabiond, and perhaps nginx, the Envoy module and the layer. Requests
+//!   reach gabiond through Envoy, `/json` or forward auth.
+//! - Requests: up to three descriptors on one key, each with its own cost. Some clients hang up,
+//!   and some upstreams never answer. Requests stay open and wait in queues across operations.
+//! - nginx site: rules at the server, the location and the target of a redirect, with
+//!   `X-Accel-Redirect`, `try_files`, named locations, `rewrite`, `error_page`, `gabion_limit_conn`
+//!   and stock directives.
+//! - Commands: resets, bans, exemptions, flags and exports.
+//! - Changes: lists that change or break, reloads that add, remove, rename or change a rule, and a
+//!   canary.
+//! - Failures: a failed link, an isolated member, a restart with or without state, a crash, a stop
+//!   just after a crash, and a rollback of gabiond to 0.2.0 or 0.3.0.
+//! - Date: often the last day of a month or a week. Half of the runs start 30 minutes before
+//!   midnight, and a step runs the cluster through midnight.
+//!
+//! The operations test covers token buckets that refill, refunds, `stream`, paused members and
+//! nginx's binary upgrade, and `module/updates.rs` covers several Envoy filters. Queues on
+//! `gabion_limit_conn` and at the target of a redirect are not drawn. A seed with a rollback draws
+//! no `fair_by`, `notify`, price or queue on a rate, because those releases refuse them.
+//!
+//! No limit refills while a request waits. A request therefore waits for quota only where
+//! reservations fill a limit, or where midnight is within the queue's timeout of an hour. The
+//! simulator covers quota that accrues.
+//!
+//! # What is checked
+//!
+//! - Each request is admitted, denied or queued as by the ideal limiter, and a denial has its
+//!   rule's body and headers.
+//! - Waiters follow the `que` clauses. If the order of two lanes is open, the ideal limiter tries
+//!   every order, and the step is left out unless all orders end alike.
+//! - `/usage` at every member comes to show the ideal count, limit and ban. `/explain`, `/keys`,
+//!   `/bans` and the console agree too.
+//! - An export has each customer's ideal count for this period and the previous period, even if the
+//!   customer has left. The export is complete unless a fault explains its gap.
+//! - The receiver of events gets each threshold that a key has certainly reached, and no threshold
+//!   that the key cannot have reached. An event's id changes only with a reset or a reload.
+//! - A member that is cut off reports a bound that covers the excess, and its console names a peer.
 
 mod call;
 mod completeness;

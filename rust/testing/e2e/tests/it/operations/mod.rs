@@ -1,6 +1,13 @@
 //! An oracle for operations: two nginx and two gabiond behind Envoy go through reloads, resets,
 //! restarts and upgrades, and every answer is compared with a textbook limiter's.
 //! `docs/dev/operations-test.md` describes how to run it.
+//!
+//! A request goes only to a member that has heard of all earlier hits on its key, so it has one
+//! right answer. After each step, all members must come to agree with the oracle. `ledger` lists
+//! the few allowances, `plan` defines the steps, and `policy` defines the rules.
+//!
+//! The seed also draws the date on the members' clocks. Most runs start seconds before the end of a
+//! token bucket's epoch or slot, a day, a month or a year.
 
 mod background;
 mod client;
