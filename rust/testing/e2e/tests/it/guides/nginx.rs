@@ -214,11 +214,15 @@ fn a_user_is_limited_by_the_account_that_authentication_returns() {
 }
 
 #[test]
-fn a_redirect_applies_the_server_s_rule_only_if_the_location_counted_nothing() {
+fn a_redirected_request_counts_under_the_server_s_rule_only_if_its_location_repeats_it() {
     let backend = Backend::start();
-    let nginx = Nginx::start(&REDIRECT.text(), backend.0.address());
-    assert_eq!(exhaust(nginx.address, "GET /api/a", ANN, 100).status, 429);
-    assert_eq!(exhaust(nginx.address, "GET /api/a", &[], 10).status, 429);
+    let replacing = replaced(REDIRECT.text(), &[("site api;", "api;")]);
+    for (text, left) in [(REDIRECT.text(), 90), (replacing, 100)] {
+        let nginx = Nginx::start(&text, backend.0.address());
+        assert_eq!(exhaust(nginx.address, "GET /api/a", ANN, 10).status, 429);
+        let over = exhaust(nginx.address, "GET /index.php", &[], left);
+        assert_eq!(over.status, 429);
+    }
 }
 
 #[test]
