@@ -25,6 +25,8 @@ limits:
   cost: input
   charge: {after: response, status: [2xx, 524]}
   pace: exact
+  # A request waits if only the estimates of running requests keep it from fitting.
+  queue: {size: 20, timeout: 30s}
   # Otherwise the providers' SDKs sleep until the Retry-After, which is midnight.
   raw_headers: {x-should-retry: "false"}
   raw_body_type: application/json
@@ -41,6 +43,7 @@ limits:
   cost: output
   charge: {after: response, status: [2xx, 524]}
   pace: exact
+  queue: {size: 20, timeout: 30s}
   raw_headers: {x-should-retry: "false"}
   raw_body_type: application/json
   raw_body: '{"type": "error", "error": {"type": "rate_limit_error", "message":

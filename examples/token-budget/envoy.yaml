@@ -35,14 +35,25 @@ static_resources:
                 # `expiry` of the slots.
                 stream_idle_timeout: 540s
                 http_filters:
+                  # The SDKs of LLM providers would sleep until a spent budget resets at midnight.
+                  # They may still retry a denial that ends when a running request does.
+                  - name: envoy.filters.http.lua
+                    typed_config:
+                      "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+                      default_source_code:
+                        inline_string: |
+                          function envoy_on_response(response)
+                            local headers = response:headers()
+                            if (tonumber(headers:get("retry-after")) or 0) > 60 then
+                              headers:replace("x-should-retry", "false")
+                            end
+                          end
                   - name: envoy.filters.http.ratelimit
                     typed_config:
                       "@type": type.googleapis.com/envoy.extensions.filters.http.ratelimit.v3.RateLimit
                       domain: edge
                       timeout: 0.25s
                       failure_mode_deny: false
-                      # Otherwise the SDKs of LLM providers sleep until the budget resets at midnight.
-                      response_headers_to_add: [{ header: { key: x-should-retry, value: "false" } }]
                       rate_limit_service:
                         transport_api_version: V3
                         grpc_service:

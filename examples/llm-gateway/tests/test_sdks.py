@@ -99,6 +99,20 @@ class Sdks(unittest.TestCase):
                     self.assertIn(f"daily {budget} tokens", line["denial"])
                     self.assertEqual(self.denials(gateway), before + 1, "the SDK tried again")
 
+    def test_a_request_waits_for_the_estimate_of_a_running_request(self) -> None:
+        # Each request reserves most of the budget for a second, and then turns out to be free.
+        body = json.dumps(request("chat", limit=16_000, stream=True))
+        headers = {"x-user": "free", "x-fault": "error 0"}
+        for gateway in self.gateways({}, seconds_per_answer=1):
+            connections = [
+                HTTPConnection(HOST, gateway.port, timeout=TIMEOUT_SECONDS) for _ in range(2)
+            ]
+            for connection in connections:
+                self.stack.callback(connection.close)
+                connection.request("POST", "/v1/chat/completions", body, headers)
+            statuses = [connection.getresponse().status for connection in connections]
+            self.assertEqual(statuses, [200, 200], gateway.proxy)
+
     def test_a_request_that_finds_no_slot_is_tried_again(self) -> None:
         gateways = self.gateways({"size: 20, timeout: 30s": "size: 20, timeout: 100ms"})
         for gateway, language, api in self.cases(gateways, ONE_API_OF_EACH_SDK):

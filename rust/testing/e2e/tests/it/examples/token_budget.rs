@@ -42,6 +42,7 @@ pub(crate) fn spend(listener: SocketAddr, admin: SocketAddr, user: &str, tokens:
 
 /// Checks how many of 30 requests each cost admits, with a fresh user per cost.
 async fn assert_admits(config: &str, cases: &[(u64, usize)]) {
+    gabion_testkit::wait::avoid_midnight(180);
     let dir = RunDir::new("gabion-token-budget").unwrap();
     let _gabiond = start_alone(dir.path(), config).await.unwrap();
     let bound = std::fs::read_to_string(dir.path().join("ports.json")).unwrap();
@@ -67,7 +68,11 @@ async fn assert_admits(config: &str, cases: &[(u64, usize)]) {
         let expected = std::array::from_fn(|n| if n < admitted { 200 } else { 429 });
         assert_eq!(statuses, expected, "{cost} tokens per request");
         let denial = wire::ask(envoy.listener, "GET /chat", &[("x-user", &user)]).unwrap();
-        assert_eq!(denial.header("x-should-retry"), Some("false"));
+        // Like the reference service, a reference rule sends no Retry-After that an SDK could obey.
+        let stops_retries = !config.contains("reference:");
+        assert_eq!(denial.header("retry-after").is_some(), stops_retries);
+        let expected = if stops_retries { Some("false") } else { None };
+        assert_eq!(denial.header("x-should-retry"), expected);
     }
 }
 
@@ -183,11 +188,9 @@ async fn slots_and_reservations_end_with_their_streams_at_any_member() {
         verdicts(members).all(|text| text.contains("every slot is in use"))
     });
     for _ in 0..3 {
-        assert_eq!(
-            status(begin(envoy.listener, "ann")),
-            429,
-            "a denial releases nothing"
-        );
+        let denial = wire::ask(envoy.listener, "GET /v1/chat", &[("x-user", "ann")]).unwrap();
+        assert_eq!(denial.status, 429, "a denial releases nothing");
+        assert_eq!(denial.header("x-should-retry"), None, "a slot is soon free");
     }
     answer(first, "x-tokens-used: 20\r\n");
     drop(second.0); // a client that leaves is charged the estimate
