@@ -68,7 +68,8 @@ fn replies_have_the_fields_that_the_manual_shows() {
         "attributes: {{plan: {{lookup: {{from: tenant, file: '{0}/plans', copy_dir: '{0}'}}}}}}\n\
          flags: {{strict: }}\n\
          observe: {{sample: 1}}\n\
-         limits: [{{name: per_tenant, domain: edge, rate: 3r/d, descriptors: [{{key: tenant}}]}}]\n",
+         limits: [{{name: per_tenant, domain: edge, rate: 3r/d, \
+         descriptors: [{{key: tenant}}]}}]\n",
         files.0.display()
     ));
     member.wait_state("/lookups/0/loaded", true);
