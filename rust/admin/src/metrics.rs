@@ -174,11 +174,15 @@ fn lifecycle(summary: &Summary, page: &mut Page<'_, '_>) -> fmt::Result {
     let state = summary.state;
     let states = [State::Starting, State::Ready, State::Draining]
         .map(|each| ([("state", each.word())], u64::from(each == state)));
-    page.gauges("gabion_state", "1 for the state this member is in", states)?;
+    page.gauges(
+        "gabion_state",
+        "1 for the member's current state, otherwise 0",
+        states,
+    )?;
     let reloads = &summary.reloads;
     page.counters(
         "gabion_config_reloads",
-        "Configuration reloads by result",
+        "Reloads of the configuration",
         [
             ([("result", "done")], reloads.done),
             ([("result", "refused")], reloads.refused),
@@ -215,7 +219,11 @@ fn requests(summary: &Summary, flags_max: usize, page: &mut Page<'_, '_>) -> fmt
     let tally = &summary.tally;
     let decisions = [("allowed", &tally.allowed), ("denied", &tally.denied)];
     let decisions = decisions.map(|(name, count)| ([("decision", name)], count.get()));
-    page.counters("gabion_requests", "Requests by decision", decisions)?;
+    page.counters(
+        "gabion_requests",
+        "Requests that the member decided",
+        decisions,
+    )?;
     page.counters(
         "gabion_fail_open",
         "Requests admitted uncounted, or answered without a decision, by cause",
@@ -223,7 +231,7 @@ fn requests(summary: &Summary, flags_max: usize, page: &mut Page<'_, '_>) -> fmt
     )?;
     page.counter(
         "gabion_untrusted_forwarded_requests",
-        "Requests with forwarded addresses from a private peer that is not trusted",
+        "Requests whose forwarded address was ignored because the proxy is not trusted",
         tally.of_cause(Cause::UntrustedForwarded),
     )?;
     let flags = summary.flags.iter().take(flags_max);
@@ -233,12 +241,12 @@ fn requests(summary: &Summary, flags_max: usize, page: &mut Page<'_, '_>) -> fmt
     let ratio = percent.clone().map(|(l, n)| (l, f64::from(n) / 100.0));
     page.gauges(
         "gabion_flag_ratio",
-        "Fraction of keys a flag is on for",
+        "Fraction of keys for which the flag is on",
         ratio,
     )?;
     page.gauges(
         "gabion_flag_percent",
-        "Percentage of keys a flag is on for",
+        "Percentage of keys for which the flag is on",
         percent,
     )
 }
@@ -255,14 +263,22 @@ fn samples(samples: Option<&Samples>) -> Section {
     Box::new(move |page| {
         page.histogram(
             "gabion_decision_duration_seconds",
-            "Time from a parsed request to its verdict, sampled",
+            "Time to decide a request, measured on a sample",
             seconds(sum_ns),
             &buckets,
         )?;
         let help = "One decision in this many is sampled";
         page.gauge("gabion_decision_sample_every", help, every)?;
-        page.counter("gabion_key_samples_dropped", "Key samples dropped", dropped)?;
-        page.gauge("gabion_keys_held", "Keys tracked for /keys", held)
+        page.counter(
+            "gabion_key_samples_dropped",
+            "Samples dropped from the busiest-keys list",
+            dropped,
+        )?;
+        page.gauge(
+            "gabion_keys_held",
+            "Keys tracked for the busiest-keys list",
+            held,
+        )
     })
 }
 
@@ -278,9 +294,17 @@ fn tables(tables: &[(Option<String>, TableStats)], page: &mut Page<'_, '_>) -> f
         )
     });
     let rows = all.clone().map(|(zone, stats)| (zone, stats.rows));
-    page.gauges("gabion_table_rows", "Row slots of the counter table", rows)?;
+    page.gauges(
+        "gabion_table_rows",
+        "Rows that the counter table can hold",
+        rows,
+    )?;
     let live = all.clone().map(|(zone, stats)| (zone, stats.live));
-    page.gauges("gabion_table_live_rows", "Rows that hold a key", live)?;
+    page.gauges(
+        "gabion_table_live_rows",
+        "Rows in use, including expired rows not yet freed",
+        live,
+    )?;
     for (at, (name, help, _)) in table_counters(&TableStats::default())
         .into_iter()
         .enumerate()
@@ -303,19 +327,22 @@ fn tables(tables: &[(Option<String>, TableStats)], page: &mut Page<'_, '_>) -> f
 pub(crate) fn table_counters(stats: &TableStats) -> [(&'static str, &'static str, u64); 15] {
     [
         ("claims", "Rows allocated to a key", stats.claims),
-        ("full_admits", "Hits admitted uncounted: no row", stats.full_admits),
-        ("doorkeeper_hits", "Hits admitted uncounted: new to a full table", stats.doorkeeper_hits),
+        ("full_admits", "Hits admitted uncounted because no row was available", stats.full_admits),
+        ("doorkeeper_hits", "First hits of new keys that a full table admitted uncounted",
+            stats.doorkeeper_hits),
         ("evicted_rows", "Rows evicted while their hits still counted", stats.evicted_rows),
-        ("evicted_hits", "Local hits lost with evicted rows", stats.evicted_hits),
+        ("evicted_hits", "This member's hits that were lost with evicted rows", stats.evicted_hits),
         ("evicted_exhausted", "Evicted rows whose key was at its limit", stats.evicted_exhausted),
-        ("phantom_hits", "Hits that stayed counted on a denied request", stats.phantom_hits),
-        ("takeovers", "Abandoned claims that were taken over", stats.takeovers),
-        ("withdrawals", "Claims withdrawn because another row had the key", stats.withdrawals),
+        ("phantom_hits", "Hits that stayed counted because a denied request lost a race",
+            stats.phantom_hits),
+        ("takeovers", "Unfinished row allocations that were repaired", stats.takeovers),
+        ("withdrawals", "Duplicate row allocations that were undone", stats.withdrawals),
         ("void_epochs", "Counts ignored because their time is in the future", stats.void_epochs),
-        ("unknown_rules", "Charges for a rule the table does not have", stats.unknown_rules),
+        ("unknown_rules", "Charges for an unknown rule, which indicate a bug", stats.unknown_rules),
         ("bad_clock", "Charges with an implausible timestamp", stats.bad_clock),
-        ("scrubbed", "Expired rows freed by the scrub", stats.scrubbed),
-        ("remarked", "Dirty marks repaired by the scrub", stats.remarked),
-        ("share_denials", "Denials on a member's share of a paced rule", stats.share_denials),
+        ("scrubbed", "Expired rows that were freed", stats.scrubbed),
+        ("remarked", "Changed rows that the periodic scan had to mark for gossip", stats.remarked),
+        ("share_denials", "Denials because this member had used its share of a paced limit",
+            stats.share_denials),
     ]
 }

@@ -17,11 +17,11 @@ use crate::zone::STATS;
 const DELAYS: [(&str, &str); 2] = [
     (
         "gabion_rule_delayed",
-        "Allowed requests that the rule delayed",
+        "Admitted requests that the rule delayed",
     ),
     (
         "gabion_rule_dry_run_delayed",
-        "Requests the rule would have delayed if enforced",
+        "Requests that the rule would have delayed if enforced",
     ),
 ];
 
@@ -107,6 +107,10 @@ pub(crate) fn scrape<M: Mem>(member: &Member<'_, M>) -> Scrape {
             });
             labels.into_iter().zip(row.results)
         });
-        page.counters("gabion_rule_requests", "Requests by result", series)
+        page.counters(
+            "gabion_rule_requests",
+            "Requests by what the rule did with them",
+            series,
+        )
     })
 }

@@ -43,11 +43,15 @@ impl Totals {
             return Ok(());
         }
         page.counter("gabion_events_emitted", "Events logged", self.emitted)?;
-        let help = "Events that the receiver has taken";
+        let help = "Events that the receiver accepted";
         page.counter("gabion_events_delivered", help, self.delivered)?;
         let labels = CAUSES.map(|(cause, _)| [("cause", cause)]);
         let series = labels.into_iter().zip(self.dropped);
-        page.counters("gabion_events_dropped", "Events dropped, by cause", series)?;
+        page.counters(
+            "gabion_events_dropped",
+            "Events dropped because a buffer was full or the member stopped",
+            series,
+        )?;
         let help = "1 if the last post of events failed";
         page.gauge("gabion_events_failing", help, u64::from(self.is_failing))
     }

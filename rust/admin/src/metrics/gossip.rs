@@ -31,11 +31,11 @@ use super::{Page, seconds};
 /// member that has counted hits, and a *register* is a value that a command has set.
 #[rustfmt::skip]
 const NODE_GAUGES: [(&str, &str, &str); 5] = [
-    ("cells", "cells", "Replicated counters held outside the counter table"),
-    ("cell_bytes", "cell_bytes", "Memory of the replicated counters"),
-    ("epochs", "shelves", "(limiter, epoch) pairs held"),
-    ("origins", "origins", "Known origins of replicated counts"),
-    ("registers", "registers", "Reset generations and flags held"),
+    ("cells", "cells", "Counters held for replication, outside the counter table"),
+    ("cell_bytes", "cell_bytes", "Memory of the counters held for replication"),
+    ("epochs", "shelves", "Time intervals held for replication, summed over rules"),
+    ("origins", "origins", "Current and former members whose counts are held"),
+    ("registers", "registers", "Values held that commands have set, such as resets and flags"),
 ];
 
 /// The name in `gabion_peer_NAME_seconds`, the help text, and a peer's value if it is known.
@@ -49,7 +49,7 @@ const PEER_TIMES: [PeerTime; 4] = [
         |peer| Some(peer.clock_offset_ns? as f64 / 1e9)),
     ("staleness", "Age of the oldest update the peer has not acknowledged",
         |peer| peer.staleness_ns.map(seconds)),
-    ("silent", "Time since the peer's last frame",
+    ("silent", "Time since the peer's last datagram",
         |peer| Some(peer.last_heard_ms_ago? as f64 / 1e3)),
 ];
 
@@ -95,35 +95,35 @@ struct Family {
 const COUNTERS: [Family; 5] = [
     Family {
         name: "gabion_gossip_frames",
-        help: "Datagrams by direction",
+        help: "Datagrams received and sent",
         label: "direction",
         part: Part::Driver,
         fields: &[("in", "received"), ("out", "sent")],
     },
     Family {
         name: "gabion_gossip_bytes",
-        help: "Bytes of datagrams by direction",
+        help: "Bytes received and sent",
         label: "direction",
         part: Part::Driver,
         fields: &[("in", "received_bytes"), ("out", "sent_bytes")],
     },
     Family {
         name: "gabion_gossip_rows",
-        help: "Rows by direction",
+        help: "Counter updates received and sent",
         label: "direction",
         part: Part::Node,
         fields: &[("in", "rows_in"), ("out", "rows_out")],
     },
     Family {
         name: "gabion_clock_changes",
-        help: "Changes of the cluster clock by kind",
+        help: "Corrections of the cluster clock, sudden (step) or gradual (slew)",
         label: "kind",
         part: Part::Node,
         fields: &[("step", "clock_steps"), ("slew", "clock_slews")],
     },
     Family {
         name: "gabion_gossip_errors",
-        help: "Socket and gossip loop errors by kind",
+        help: "Errors of the gossip socket and thread",
         label: "kind",
         part: Part::Driver,
         fields: &[
@@ -166,12 +166,12 @@ pub(super) fn write(
     let gauges = [
         ("configured", configured, "1 when gossip is configured"),
         ("up", running, "1 while gossip runs and has its socket"),
-        ("peers_known", known, "Known peers"),
-        ("peers_up", up, "Peers that sent a frame recently"),
-        ("peers_deaf", one_way, "Peers not receiving from this member"),
-        ("peers_without_series", hidden, "Peers without their own series"),
+        ("peers_known", known, "Peers that this member knows"),
+        ("peers_up", up, "Peers that were heard recently"),
+        ("peers_deaf", one_way, "Peers that are heard but do not hear this member"),
+        ("peers_without_series", hidden, "Peers beyond the cap on series per peer"),
         ("rule_differences", differing, "Rules that differ on a peer"),
-        ("peers_unreachable", unreachable, "Unreachable peers that may be counting alone"),
+        ("peers_unreachable", unreachable, "Peers that are down, silent, one-way or catching up"),
         ("peers_discovered", discovered, "Peers in the latest discovery result"),
     ];
     let of_node =
@@ -183,10 +183,10 @@ pub(super) fn write(
     let help = "Cluster time minus this host's clock";
     page.gauge("gabion_clock_correction_seconds", help, correction)?;
     let staleness = seconds(status.node_counters.get("staleness_ns"));
-    let help = "Age of the oldest unreplicated update";
+    let help = "Age of the oldest update that a peer has not acknowledged";
     page.gauge("gabion_gossip_staleness_seconds", help, staleness)?;
     let age = status.age_ms.unwrap_or(0) as f64 / 1e3;
-    let help = "Age of the gossip state published by another process";
+    let help = "In nginx, the age of the gossip metrics";
     page.gauge("gabion_gossip_state_age_seconds", help, age)?;
     for family in &COUNTERS {
         let counters = family.part.counters(status);
@@ -222,7 +222,11 @@ fn discovery(sources: &[DiscoveryStatus], page: &mut Page<'_, '_>) -> fmt::Resul
         let errors = source.errors.0.iter();
         errors.map(move |(kind, n)| ([label, ("kind", kind.as_str())], *n))
     });
-    page.counters("gabion_discovery_errors", "Discovery errors", errors)
+    page.counters(
+        "gabion_discovery_errors",
+        "Failed attempts to discover peers",
+        errors,
+    )
 }
 
 /// Writes the series of the first `peers_max` peers. The cap bounds the number of series.
@@ -247,7 +251,11 @@ fn each_peer(peers: &[PeerStatus], peers_max: usize, page: &mut Page<'_, '_>) ->
         page.gauges(&format!("gabion_peer_{name}_seconds"), help, series)?;
     }
     let backlog = peers.iter().map(|(label, peer)| (*label, peer.backlog));
-    page.gauges("gabion_peer_backlog_rows", "Rows not yet sent", backlog)
+    page.gauges(
+        "gabion_peer_backlog_rows",
+        "Counter updates not yet sent to the peer",
+        backlog,
+    )
 }
 
 /// Whether one of the node's counters is about whole frames that it dropped, because they could not
@@ -324,16 +332,24 @@ pub(super) fn events(state: &GossipStatus, repeat: bool, page: &mut Page<'_, '_>
     let mut all = read_events(state, Part::Node, NodeStats::default().named());
     all.retain(|event| !is_gauge(event.name));
     for (name, help) in [
-        ("rows_resent", "Rows sent again after a loss"),
-        ("frames_lost", "Lost frames, detected by gaps in acks"),
+        ("rows_resent", "Counter updates sent again after a loss"),
+        ("frames_lost", "Datagrams that a peer did not acknowledge"),
     ] {
         let value = state.node_counters.get(name);
         page.counter(&format!("gabion_gossip_{name}"), help, value)?;
     }
     let frames = by_cause(&all, is_frame_drop);
     let rows = by_cause(&all, is_row_drop);
-    page.counters("gabion_gossip_frames_dropped", "Frames dropped", frames)?;
-    page.counters("gabion_gossip_rows_dropped", "Rows not accepted", rows)?;
+    page.counters(
+        "gabion_gossip_frames_dropped",
+        "Received datagrams that were dropped, such as for a wrong signature",
+        frames,
+    )?;
+    page.counters(
+        "gabion_gossip_rows_dropped",
+        "Received counter updates that were dropped, such as for lack of memory",
+        rows,
+    )?;
     all.extend(read_events(state, Part::Pump, PumpStats::default().named()));
     all.extend(read_events(
         state,
@@ -347,5 +363,9 @@ pub(super) fn events(state: &GossipStatus, repeat: bool, page: &mut Page<'_, '_>
             event.count,
         )
     });
-    page.counters("gabion_gossip_events", "Other gossip counters", series)
+    page.counters(
+        "gabion_gossip_events",
+        "Internal counters of gossip, for bug reports",
+        series,
+    )
 }

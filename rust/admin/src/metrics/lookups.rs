@@ -17,27 +17,27 @@ type Gauge = (&'static str, &'static str, fn(&LookupStatus) -> Option<u64>);
 const GAUGES: [Gauge; 5] = [
     (
         "gabion_lookup_loaded",
-        "1 if the lookup has a copy of a whole list",
+        "1 if the member has a complete copy of the lookup's list",
         |lookup| Some(is_loaded(lookup).into()),
     ),
     (
         "gabion_lookup_keys",
-        "Keys in the lookup's copy",
+        "Keys in the member's copy of the list",
         |lookup| Some(lookup.keys),
     ),
     (
         "gabion_lookup_age_seconds",
-        "Time since the lookup's source was last found good",
+        "Time since the list was last read or confirmed as unchanged",
         |lookup| lookup.age_s,
     ),
     (
         "gabion_lookup_failing",
-        "1 if the last attempt to read the lookup's source failed",
+        "1 if the last attempt to read the list failed",
         |lookup| Some(lookup.error.is_some().into()),
     ),
     (
         "gabion_lookup_differing_peers",
-        "Peers whose copy of the lookup has differed for some time",
+        "Peers whose copy of the list has differed for some time",
         |lookup| Some(lookup.differs_at.len() as u64),
     ),
 ];

@@ -38,18 +38,18 @@ pub(super) fn write(all: &[(Labels<'_>, &Queues)], page: &mut Page<'_, '_>) -> f
     }
     page.gauges(
         "gabion_rule_queue_waiting",
-        "Requests that wait in a queue at this member",
+        "Requests that wait in the rule's queue at this member",
         all.iter().map(|(labels, queues)| (*labels, queues.waiting)),
     )?;
     let outcomes = all.iter().flat_map(|([domain, rule], queues)| {
         let labels = QueueOutcome::ALL.map(|(_, name)| [*domain, *rule, ("result", name)]);
         labels.into_iter().zip(queues.totals.outcomes)
     });
-    let help = "Requests that found no free slot or no quota, by what became of them";
+    let help = "Requests that had to queue, unless their client left; would_wait is a dry run";
     page.counters("gabion_rule_queue_requests", help, outcomes)?;
     page.counters_of(
         "gabion_rule_queue_wait_seconds",
-        "The time that those requests waited",
+        "Time that requests waited in the rule's queue",
         all.iter()
             .map(|(labels, queues)| (*labels, queues.totals.waited_us as f64 / 1e6)),
     )

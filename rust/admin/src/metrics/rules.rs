@@ -37,11 +37,11 @@ pub type RuleCounter = (&'static str, &'static str, fn(&RuleCounts) -> u64);
 /// The counters of a rule's decisions.
 #[rustfmt::skip]
 pub const RULE_COUNTERS: [RuleCounter; 5] = [
-    ("allowed", "Requests the rule allowed", |c| c.allowed),
-    ("denied", "Requests the rule denied", |c| c.denied),
-    ("near_limit", "Requests allowed with 80 % or more of the limit used", |c| c.near_limit),
-    ("dry_run_denied", "Requests the rule would have denied if enforced", |c| c.would_deny),
-    ("hits", "Hits the rule charged", |c| c.hits),
+    ("allowed", "Requests that the rule admitted", |c| c.allowed),
+    ("denied", "Requests that the rule denied", |c| c.denied),
+    ("near_limit", "Requests admitted with 80% or more of the limit used", |c| c.near_limit),
+    ("dry_run_denied", "Requests that the rule would have denied if enforced", |c| c.would_deny),
+    ("hits", "Hits that the rule counted", |c| c.hits),
 ];
 
 /// The values of one rule, or of all that share a series.
@@ -241,7 +241,7 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
     )?;
     page.gauge(
         "gabion_rules_sharing_a_series",
-        "Rules that are summed into one series",
+        "Rules that are summed into the series (others)",
         (rules - settings.clone().count()) as u64,
     )?;
     for (name, help, value) in RULE_COUNTERS {
@@ -253,10 +253,14 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
         let labels = LEFT_OUT.map(|why| [domain, rule, ("why", why)]);
         labels.into_iter().zip(series.counts.left_out)
     });
-    page.counters("gabion_rule_left_out", "Requests the rule skipped", skipped)?;
+    page.counters(
+        "gabion_rule_left_out",
+        "Requests that the rule skipped",
+        skipped,
+    )?;
     page.gauges(
         "gabion_rule_capacity_keys",
-        "Maximum keys the rule can hold; rules share the table",
+        "Keys that the rule can hold; do not sum, because rules share one table",
         all.iter().map(|s| (s.labels(), s.capacity)),
     )?;
     page.gauges(
@@ -276,12 +280,12 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
     )?;
     page.gauges(
         "gabion_rule_limit_hits",
-        "The rule's limit in its window, or its burst",
+        "The rule's limit per window, or the burst of its token bucket",
         settings.clone().map(|(labels, rule)| (labels, rule.limit)),
     )?;
     page.gauges(
         "gabion_rule_largest_limit_hits",
-        "The largest limit under which a key was charged, which the bound is for",
+        "With tiers or limit_from, the largest limit in use; the bound refers to it",
         (settings.clone()).filter_map(|(labels, rule)| Some((labels, rule.largest_limit?))),
     )?;
     page.gauges(
@@ -303,7 +307,7 @@ pub(super) fn write_slots(all: &[Series], slots: &Usage, page: &mut Page<'_, '_>
     let rules = all.iter().filter_map(|s| Some((s.labels(), s.in_flight?)));
     let help = "Slots, or reserved hits, that this member's requests hold";
     page.gauges("gabion_rule_in_flight", help, rules)?;
-    let help = "Maximum keys with slots in use, here and at peers";
+    let help = "Keys that can hold slots at one time";
     page.gauge("gabion_slots_capacity_keys", help, slots.table.capacity())?;
     let Some(ended) = slots.leases else {
         return Ok(());
@@ -312,7 +316,7 @@ pub(super) fn write_slots(all: &[Series], slots: &Usage, page: &mut Page<'_, '_>
         .map(|name| [("result", name)])
         .into_iter()
         .zip(ended);
-    let help = "Slot ids that were released or expired, and releases of an unknown id";
+    let help = "Slots that ended, and releases of an unknown slot; gabiond only";
     page.counters("gabion_slot_ends", help, results)
 }
 
@@ -345,7 +349,7 @@ pub(super) fn write_bans(all: &[Series], dropped: u64, page: &mut Page<'_, '_>) 
     if rules.clone().next().is_none() {
         return Ok(());
     }
-    let help = "Keys that any member has banned under the rule, dry runs included";
+    let help = "Keys that are banned in the cluster; do not sum over members";
     let keys = rules.clone().map(|(labels, bans)| (labels, bans.keys));
     page.gauges("gabion_rule_banned_keys", help, keys)?;
     let started = rules.map(|(labels, bans)| (labels, bans.started));
@@ -365,7 +369,7 @@ pub(super) fn write_exact(
         .iter()
         .filter_map(|s| Some((s.labels(), u64::from(s.is_exact?))));
     if rules.clone().next().is_some() {
-        let help = "1 if the rule is exact at present; the snapshot says why not";
+        let help = "1 while the rule is exact; the status JSON gives the reason for a 0";
         page.gauges("gabion_rule_exact", help, rules)?;
     } else if exact.is_none() {
         return Ok(());
@@ -374,7 +378,8 @@ pub(super) fn write_exact(
         let count = exact.map_or(0, |exact| exact.decisions.get(name));
         ([("result", name)], count)
     });
-    let help = "Requests that waited for owners; all but granted and denied were decided locally";
+    let help =
+        "Requests sent to an owner; results other than granted and denied were decided locally";
     page.counters("gabion_exact_decisions", help, results)?;
     let timeouts = exact.map_or(0, |exact| exact.peer_timeouts);
     let help = "Times that a peer fell silent, so that its keys may have had two owners";

@@ -24,7 +24,7 @@ use crate::specs::Prepared;
 /// Check a configuration.
 #[derive(Debug, clap::Args)]
 pub struct Check {
-    /// The YAML file, a policy file, or a registry's TOML file.
+    /// A YAML configuration or policy, or a package registry's TOML file.
     #[arg(required_unless_present_any = ["reference", "reference_env"])]
     config: Option<PathBuf>,
     /// Check a directory of envoyproxy/ratelimit configuration files.
@@ -36,11 +36,11 @@ pub struct Check {
     reference_env: bool,
     #[command(flatten)]
     how: ReferenceArgs,
-    /// Show what a reload from this configuration to the checked one would change. A directory is
-    /// read as envoyproxy/ratelimit configuration.
+    /// Show what would change in a reload from OLD, which is a file or an envoyproxy/ratelimit
+    /// directory.
     #[arg(long, value_name = "OLD")]
     diff: Option<PathBuf>,
-    /// Print the resulting rules as a native policy file.
+    /// Print the resulting rules as a YAML policy.
     #[arg(long, conflicts_with = "diff")]
     expand: bool,
 }

@@ -157,8 +157,8 @@ fn login(user_and_password: &str) -> Result<HeaderValue, String> {
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection options")]
 pub struct Member {
-    /// The admin API: HOST:PORT, unix:PATH, or an http or https URL with the prefix of a
-    /// gabion_admin location. A URL can have USER:PASSWORD@ for a proxy.
+    /// The member's admin API: HOST:PORT, unix:PATH, or a URL, such as the URL of nginx's
+    /// gabion_admin location. A URL can have a percent-encoded USER:PASSWORD@ for a proxy.
     #[arg(
         long = "member",
         value_name = "ADDRESS",
@@ -168,7 +168,8 @@ pub struct Member {
         default_value = "127.0.0.1:9090"
     )]
     url: Url,
-    /// File containing the admin token; needed for writes, for usage and to see credentials.
+    /// The file with the admin token, which is needed to change anything, to read usage, and to see
+    /// credentials in keys.
     #[arg(long, value_name = "FILE", env = "GABION_TOKEN_FILE")]
     token_file: Option<PathBuf>,
     #[command(flatten)]

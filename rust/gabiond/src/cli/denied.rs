@@ -18,21 +18,21 @@ use super::manual::client_table;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Denied {
-    /// Only this rule.
+    /// List only this rule.
     rule: Option<String>,
-    /// Only rules of this domain.
+    /// List only the rules of this domain.
     #[arg(long)]
     domain: Option<String>,
-    /// Only keys that are banned.
+    /// List only banned keys.
     #[arg(long)]
     bans: bool,
-    /// The denials, delays and events of the last day.
+    /// List the denials, delays and events of the last day.
     #[arg(long, conflicts_with = "bans")]
     day: bool,
-    /// Only this key, value, address or network. Implies --day.
+    /// List the last day of only this key, value, address or network.
     #[arg(long, conflicts_with = "bans")]
     key: Option<String>,
-    /// The most keys of each rule.
+    /// List at most this many keys of each rule.
     #[arg(long, default_value_t = 1_000, value_name = "N")]
     top: usize,
     /// Print JSON.

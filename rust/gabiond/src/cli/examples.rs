@@ -2,38 +2,52 @@
 
 use std::fmt::Write as _;
 
-/// Each command, with what follows `gabiond` in its examples. The empty name is the server itself.
+/// The command, the purpose, and what follows `gabiond`. The empty command is the server itself.
 #[rustfmt::skip]
-const EXAMPLES: &[(&str, &[&str])] = &[
-    ("", &["demo", "init", "gabiond.yaml"]),
-    ("demo", &["demo"]),
-    ("init", &["init", "init limits.yaml"]),
-    ("check", &["check gabiond.yaml", "check new.yaml --diff gabiond.yaml"]),
-    ("explain", &["explain api user=alice", "explain api user=alice --config gabiond.yaml"]),
-    ("replay", &["replay access.log --rate 10r/s --burst 20", "replay access.log --suggest"]),
-    ("import", &["import ratelimit/config"]),
-    ("top", &["top", "top --member 127.0.0.1:9090 -n 1"]),
-    ("denied", &["denied", "denied --key alice"]),
-    ("reset", &["reset per-user user=alice", "reset per-user --yes"]),
-    ("ban", &["ban 203.0.113.0/24 --for 1h", "ban per-user alice --for 1h",
-              "ban per-user alice --lift", "ban --list"]),
-    ("exempt", &["exempt per-user alice --for 1d", "exempt per-user alice --lift",
-                 "exempt --list"]),
-    ("usage", &["usage per-user alice", "usage --lookup plan --previous --csv"]),
-    ("keygen", &["keygen /etc/gabion"]),
-    ("licenses", &["licenses"]),
-    ("completions", &["completions bash"]),
-    ("man", &["man", "man /usr/local/share/man/man1"]),
+const EXAMPLES: &[(&str, &str, &str)] = &[
+    ("", "See a shared limit at work", "demo"),
+    ("", "Write gabiond.yaml", "init"),
+    ("", "Serve gabiond.yaml", "gabiond.yaml"),
+    ("demo", "Run the demo", "demo"),
+    ("init", "Write gabiond.yaml", "init"),
+    ("init", "Write another file", "init limits.yaml"),
+    ("check", "Validate a file", "check gabiond.yaml"),
+    ("check", "Preview a reload", "check new.yaml --diff gabiond.yaml"),
+    ("explain", "Ask whether alice would be admitted now", "explain api user=alice"),
+    ("explain", "Ask a file instead of a member", "explain api user=alice --config gabiond.yaml"),
+    ("replay", "Try a limit for each address", "replay access.log --rate 10r/s --burst 20"),
+    ("replay", "Find a limit", "replay access.log --suggest"),
+    ("import", "Convert a directory", "import ratelimit/config"),
+    ("top", "Watch until Ctrl-C", "top"),
+    ("top", "Print one page", "top -n 1"),
+    ("denied", "See who is being denied", "denied"),
+    ("denied", "See what happened to alice in the last day", "denied --key alice"),
+    ("reset", "Give alice her full limit again", "reset per-user user=alice"),
+    ("reset", "Reset every key of the rule per-user", "reset per-user --yes"),
+    ("ban", "Deny a network for an hour", "ban 203.0.113.0/24 --for 1h"),
+    ("ban", "Deny alice under the rule per-user", "ban per-user alice --for 1h"),
+    ("ban", "End her ban early", "ban per-user alice --lift"),
+    ("ban", "List the bans", "ban --list"),
+    ("exempt", "Let alice exceed the rule per-user for a day", "exempt per-user alice --for 1d"),
+    ("exempt", "End her exemption early", "exempt per-user alice --lift"),
+    ("exempt", "List the exemptions", "exempt --list"),
+    ("usage", "Show what alice has used under the rule per-user", "usage per-user alice"),
+    ("usage", "Export the last period of every customer", "usage --lookup plan --previous --csv"),
+    ("keygen", "Write gossip.keys and counters.secret", "keygen /etc/gabion"),
+    ("licenses", "Print the notices", "licenses"),
+    ("completions", "Print the script for bash to source", "completions bash"),
+    ("man", "Print the main page", "man"),
+    ("man", "Install all pages", "man /usr/local/share/man/man1"),
 ];
 
 /// The examples of a command, under their heading.
 pub(super) fn of(command: &str) -> String {
     let mut text = String::new();
-    for (_, lines) in EXAMPLES.iter().filter(|(name, _)| *name == command) {
-        text.push_str("Examples:");
-        for line in *lines {
-            let _ = write!(text, "\n  gabiond {line}");
+    for (_, purpose, line) in EXAMPLES.iter().filter(|(name, ..)| *name == command) {
+        if text.is_empty() {
+            text.push_str("Examples:");
         }
+        let _ = write!(text, "\n  # {purpose}\n  gabiond {line}");
     }
     text
 }
@@ -58,7 +72,8 @@ mod tests {
         for page in root.get_subcommands().chain([&root]) {
             let help = page.clone().render_long_help().to_string();
             let (_, examples) = help.split_once("\nExamples:\n").expect(&help);
-            let lines = Vec::from_iter(examples.lines().take_while(|line| !line.is_empty()));
+            let lines = examples.lines().take_while(|line| !line.is_empty());
+            let lines = Vec::from_iter(lines.filter(|line| !line.starts_with("  #")));
             assert!(!lines.is_empty(), "{help}");
             for line in lines {
                 let parsed = command().try_get_matches_from(line.split_whitespace());

@@ -35,11 +35,11 @@ use crate::engine::explain::{explain, parse_descriptor, request_costing};
 pub struct Explain {
     /// The domain of the request: the `domain` of its rules, not a rule's name.
     domain: String,
-    /// Descriptors, each as key=value,key=value. Write a comma in a value as `\,`. A key may
-    /// also be given as `denied`, `top` or /keys shows it.
+    /// The request's attributes, as name=value,name=value, with one argument for each descriptor.
+    /// Write a comma in a value as `\,`. You can also paste a key from `denied` or `top`.
     #[arg(required = true)]
     descriptors: Vec<String>,
-    /// How many hits the request costs; 0 only checks.
+    /// How many hits the request costs.
     #[arg(long, default_value_t = 1)]
     hits: u32,
     /// Evaluate this configuration, with empty counters, instead of a running member.

@@ -27,10 +27,11 @@ pub(super) struct Keygen {
     /// From inside a pod, create this Kubernetes Secret instead.
     #[arg(long, value_name = "NAME", requires = "cluster")]
     secret: Option<String>,
-    /// The members' gabion/cluster label. If they run without keys, the Secret is left empty.
+    /// With --secret: the members' gabion/cluster label. If those members already run without a
+    /// gossip key, the Secret is left empty.
     #[arg(long, value_name = "ID", requires = "secret")]
     cluster: Option<String>,
-    /// Another namespace with members; its Secret of the same name is copied. May be repeated.
+    /// With --secret: copy the Secret from this namespace, if it exists there. May be repeated.
     #[arg(long = "peer-namespace", value_name = "NAME", requires = "secret")]
     peer_namespaces: Vec<String>,
 }

@@ -22,36 +22,36 @@ use super::denied::all_keys;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Manual {
-    /// An address or a network, such as 203.0.113.0/24. Or, before a key, the rule: its `limiter`,
-    /// or its name where it has none.
+    /// An address, a network, or the name of a rule. If the rule sets `limiter`, give that name.
     #[arg(value_name = "CLIENT_OR_RULE", required_unless_present = "list")]
     rule: Option<String>,
-    /// The key: its value, or KEY=VALUE as `denied`, `top` or /keys shows it.
+    /// After a rule: the key's value, such as alice, or the key as `denied` shows it.
     #[arg(conflicts_with = "entries")]
     key: Option<String>,
-    /// For how long, such as 15m, 1h or 30d.
+    /// The duration, such as 15m or 1h, up to 30d.
     #[arg(long = "for", value_name = "TIME", required_unless_present_any = ["lift", "list"])]
     term: Option<String>,
-    /// End it now.
+    /// End the ban or exemption now.
     #[arg(long, conflicts_with = "term")]
     lift: bool,
-    /// Why, in at most 100 bytes; it is listed and logged.
+    /// A note of up to 100 bytes, which is listed and logged.
     #[arg(long, value_name = "TEXT", conflicts_with = "list")]
     reason: Option<String>,
-    /// Do not ask if the network is very wide, or has your own address or a trusted proxy.
+    /// Confirm a very wide network, or the ban of your own address or a trusted proxy. Without this
+    /// option the command asks, or fails if it has no terminal.
     #[arg(long, conflicts_with = "list")]
     yes: bool,
-    /// List those that are active.
+    /// List what is in force.
     #[arg(long, conflicts_with_all = ["key", "entries", "term", "lift"])]
     list: bool,
-    /// With --list: print JSON.
+    /// With --list: print JSON. Use this in scripts, because the table can change.
     #[arg(long, requires = "list")]
     #[arg(conflicts_with_all = ["key", "entries", "term", "lift", "reason", "yes"])]
     json: bool,
-    /// Only in this domain, where several domains have a rule of this name.
+    /// The rule's domain, if several domains have a rule of this name.
     #[arg(long)]
     domain: Option<String>,
-    /// One entry of a key that has several; repeat the option for each.
+    /// One attribute of a key that has several. Repeat the option for each.
     #[arg(long = "entry", value_name = "KEY=VALUE")]
     entries: Vec<String>,
     #[command(flatten)]

@@ -2,8 +2,8 @@
 //!
 //! Results go to standard output and errors to standard error. The exit code is 0 on success, 1 for
 //! an error in a file or from a member, 2 for a usage error, and 3 for an incomplete export of
-//! `gabiond usage`. `--help`, the man page and shell completions are all generated from
-//! [`Arguments`], with the examples of `examples`.
+//! `gabiond usage`. `--help`, the man page, shell completions and `docs/reference/cli.md` are all
+//! generated from [`Arguments`], with the examples of `examples`.
 //!
 //! In names here, *reference* means envoyproxy/ratelimit, which gabiond can replace. A `Process`
 //! has that service's environment variables, and the `Alias` is set if gabiond was called as
@@ -47,12 +47,17 @@ pub use client::Member;
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("GABION_BUILD"), ")");
 
 /// A rate-limit service whose members share their counts, for your services and proxies.
+///
+/// Without a command, gabiond serves a configuration as one member of a cluster. gabiond exits if a
+/// TCP port is in use, but keeps retrying a busy gossip port.
+///
+/// On SIGTERM or SIGINT, gabiond fails its health checks, finishes open calls, hands its last
+/// counts to its peers, and exits within `drain_timeout`, plus the time to save a state file.
 #[derive(Debug, Parser)]
 #[command(name = "gabiond", version = VERSION, args_conflicts_with_subcommands = true)]
 #[command(
-    after_help = "Settings may also come from the environment: GABION_<SECTION>_<KEY>, such as \
-    GABION_ENVOY_BIND or GABION_GOSSIP_BIND; lists are separated by commas.\nSIGTERM drains and \
-    ends the process."
+    after_help = "Settings may also come from environment variables, such as GABION_ENVOY_BIND for \
+    envoy_bind or GABION_GOSSIP_BIND for gossip.bind. Separate the items of a list by commas."
 )]
 pub struct Arguments {
     #[command(subcommand)]
@@ -64,26 +69,28 @@ pub struct Arguments {
 /// The arguments for running the server.
 #[derive(Debug, clap::Args)]
 struct Serve {
-    /// The YAML file to serve.
+    /// The YAML configuration to serve.
     #[arg(required_unless_present_any = ["config_option", "reference", "reference_env"])]
     config: Option<PathBuf>,
-    /// The YAML file, given as an option.
+    /// The YAML configuration, given as an option.
     #[arg(long = "config", value_name = "FILE", conflicts_with = "config")]
     config_option: Option<PathBuf>,
     /// Serve a directory of envoyproxy/ratelimit configuration files.
     #[arg(long, value_name = "DIR")]
     reference: Option<PathBuf>,
-    /// Read envoyproxy/ratelimit's environment variables: RUNTIME_ROOT,
-    /// RUNTIME_SUBDIRECTORY, GRPC_PORT, PORT and others. Implied when called as `ratelimit`.
+    /// Read envoyproxy/ratelimit's environment variables, such as RUNTIME_ROOT. This is implied if
+    /// the program is named `ratelimit`.
     #[arg(long, conflicts_with = "reference")]
     reference_env: bool,
-    /// Write the bound addresses to this file, as JSON, once all are bound.
+    /// Write the process id and the bound addresses to this file, as JSON, once all ports are
+    /// bound.
     #[arg(long, value_name = "FILE")]
     ports_file: Option<PathBuf>,
-    /// Log level: error, warn, info, debug, trace, or a tracing filter [default: info].
+    /// The log level: error, warn, info (the default), debug, trace, or a filter such as
+    /// `info,gabion_driver=debug`.
     #[arg(long, value_name = "LEVEL", env = "GABION_LOG")]
     log: Option<String>,
-    /// Log format; overrides log.format.
+    /// The log format, which overrides the setting `log.format`.
     #[arg(long, value_name = "FORM", value_parser = LogFormat::WORDS)]
     log_format: Option<String>,
 }
@@ -91,30 +98,60 @@ struct Serve {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run three members with simulated traffic, to see a shared limit and the console.
+    ///
+    /// The members allow each user 100 requests a minute. The demo prints what each member admitted
+    /// and the console's URL, and runs until Ctrl-C. It uses free ports of 127.0.0.1, and writes no
+    /// files.
     Demo,
     /// Write a first configuration; an existing file is never overwritten.
+    ///
+    /// The configuration serves `/json` on 127.0.0.1:8080, and the console on 127.0.0.1:9090. Its
+    /// domain `api` allows 100 requests a minute for each `user`, and 600 for each `address`.
     Init(init::Init),
-    /// Validate a configuration; print errors with file and line, and exit 1 on failure.
+    /// Validate a configuration without serving it.
+    ///
+    /// The command prints the rules and the most memory that they can need. If the configuration is
+    /// invalid, the command prints each error with its file and line, and exits with 1.
     Check(check::Check),
-    /// Explain what would happen to a request, rule by rule; nothing is charged.
+    /// Show what each rule would do with a request, without counting the request.
+    ///
+    /// If no rule applies, the request would be admitted, so the command exits with 0, but warns
+    /// that the domain or an attribute may be misspelt.
     Explain(explain::Explain),
-    /// Run access logs through a policy or one rule, and report what it would have denied.
+    /// Run access logs through a policy or one rule, and report whom it would have denied.
+    ///
+    /// The command needs no running member. Give --config, --rate or --suggest.
     Replay(crate::replay::Replay),
-    /// Convert envoyproxy/ratelimit configuration files to native YAML.
+    /// Print envoyproxy/ratelimit configuration files as Gabion's YAML.
     Import(reference::Import),
-    /// Show a running member's busiest rules, keys and peers.
+    /// Show a member's rules and peers, and the cluster's busiest and denied keys, live.
     Top(top::Top),
-    /// List the keys that any member of the cluster has denied lately, or banned.
+    /// List the keys that any member of the cluster has recently denied or banned.
     Denied(denied::Denied),
-    /// Reset one key, or all of a limiter's counters, on every member of the cluster.
+    /// Clear the count and ban of one key, or of all keys of a rule, on every member.
+    ///
+    /// The command exits with 1 if the member does not know the key.
     Reset(reset::Reset),
-    /// Deny an address, a network or a rule's key for some time, on every member of the cluster.
+    /// Deny an address, a network or a rule's key for some time, on every member.
+    ///
+    /// The ban of an address or a network holds under every rule. The ban of a key holds under the
+    /// rule that you name.
     Ban(manual::Manual),
-    /// Spare an address, a network or a rule's key for some time, on every member of the cluster.
+    /// Stop denying an address, a network or a rule's key for some time, on every member.
+    ///
+    /// The exemption of an address or a network holds under every rule. The exemption of a key
+    /// holds under the rule that you name.
     Exempt(manual::Manual),
-    /// Show what one key, or every key of a lookup, has used; nothing is charged.
+    /// Show how much of its limit one key, or every key of a lookup, has used.
+    ///
+    /// With --lookup or --previous, the command waits up to 10 seconds for counts from peers. If
+    /// counts may still be missing, the command prints what it has, gives the reason on standard
+    /// error, and exits with 3.
     Usage(usage::Usage),
-    /// Create a gossip signing key and a counter secret; existing ones are kept.
+    /// Create the gossip key and the counter secret; existing files are kept.
+    ///
+    /// The gossip key signs the messages between members, and the counter secret hashes the keys
+    /// that rules count by. Give every member the same two files.
     Keygen(keygen::Keygen),
     /// Print the licence notices of gabiond and its dependencies.
     #[command(alias = "licences")]
@@ -126,7 +163,7 @@ enum Command {
     },
     /// Print the man page, or write a page for each command into a folder.
     Man {
-        /// An existing directory.
+        /// An existing directory for the pages.
         folder: Option<PathBuf>,
     },
 }

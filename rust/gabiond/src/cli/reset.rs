@@ -14,23 +14,22 @@ use super::{Member, confirm};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Reset {
-    /// The limiter: a rule's `limiter`, or its name where it has none.
+    /// The name of the rule. If the rule sets `limiter`, give that name.
     limiter: String,
-    /// Reset only this key, as `denied`, `top` or /keys shows it.
+    /// Reset only this key, such as user=alice. Without a key or --entry, all keys are reset.
     #[arg(conflicts_with = "entries")]
     key: Option<String>,
-    /// Only in this domain, where several domains have a limiter of this name.
+    /// The rule's domain, if several domains have a rule of this name.
     #[arg(long)]
     domain: Option<String>,
-    /// Reset one descriptor's counter, on every member; repeat the option for each of
-    /// its entries.
+    /// One attribute of a key that has several. Repeat the option for each.
     #[arg(long = "entry", value_name = "KEY=VALUE")]
     entries: Vec<String>,
-    /// With a limiter like override:minute: the override's requests per unit, to also reset the
-    /// counter that older members keep for each limit.
+    /// For a limit that Envoy sends, such as override:minute: its requests per unit, which members
+    /// of older releases need.
     #[arg(long, value_name = "N", requires = "entries", requires = "domain")]
     requests: Option<u32>,
-    /// Reset a whole limiter at once. Otherwise a terminal has five seconds to decline.
+    /// Reset all keys at once. Otherwise, on a terminal, you have five seconds to cancel.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]

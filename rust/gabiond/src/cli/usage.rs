@@ -27,22 +27,24 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Usage {
-    /// The rule. With --lookup, all that count by its keys unless one is named.
+    /// The name of the rule. With --lookup, the default is every rule that counts by the lookup's
+    /// keys.
     #[arg(required_unless_present = "lookup")]
     rule: Option<String>,
-    /// The key: its value, or KEY=VALUE.
+    /// The key's value, such as alice, or user=alice.
     #[arg(conflicts_with = "entries", required_unless_present_any = ["entries", "lookup"])]
     key: Option<String>,
-    /// Every key of this lookup, and those that have left it during the period.
+    /// Show every key in this lookup's list, and the keys that left the list during the period.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["key", "entries"])]
     lookup: Option<String>,
-    /// The last whole period of a fixed or calendar window, instead of the current one.
+    /// Show the last complete period of a fixed or calendar window, instead of the current period.
     #[arg(long)]
     previous: bool,
-    /// Only in this domain.
+    /// Show only the rules of this domain.
     #[arg(long)]
     domain: Option<String>,
-    /// One attribute of the key or of its limit; repeat the option for each.
+    /// One attribute of the key, or an attribute that selects its limit. Repeat the option for
+    /// each.
     #[arg(long = "entry", value_name = "KEY=VALUE")]
     entries: Vec<String>,
     /// Print CSV.

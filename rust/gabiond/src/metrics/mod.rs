@@ -32,7 +32,7 @@ pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     let too_large = ports::failures(member.ports(), Failure::TooLarge);
     page.counters(
         "gabion_grpc_requests",
-        "Calls of ShouldRateLimit by gRPC status",
+        "Rate-limit calls by gRPC status",
         [
             ([("code", "OK")], served),
             ([("code", "INVALID_ARGUMENT")], refused),
@@ -43,7 +43,7 @@ pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     )?;
     page.counter(
         "gabion_descriptors",
-        "Descriptors received",
+        "Descriptors (lists of attributes) received in calls",
         tally.descriptors.get(),
     )?;
     page.counter(
@@ -54,7 +54,7 @@ pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     let (logged, throttled) = member.observer().denials_logged();
     page.counters(
         "gabion_denials",
-        "Denials and would-be denials by whether they were logged or throttled",
+        "Denials, including dry runs, that were logged (written) or not (thinned)",
         [
             ([("log", "written")], logged),
             ([("log", "thinned")], throttled),

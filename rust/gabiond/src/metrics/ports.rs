@@ -23,14 +23,18 @@ pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> 
     )?;
     page.gauges(
         "gabion_port_connections_max",
-        "Connections that may be open at once; more wait",
+        "Connections that may be open at once; further clients wait",
         all.clone().map(|(label, view)| (label, view.most() as u64)),
     )?;
     let events = ports.iter().flat_map(|(port, view)| {
         let counts = view.events().counts().into_iter();
         counts.map(|(event, count)| ([("port", *port), ("event", event)], count))
     });
-    page.counters("gabion_port_events", "Connection events, by kind", events)?;
+    page.counters(
+        "gabion_port_events",
+        "Connections that were accepted, failed, or were closed for inactivity",
+        events,
+    )?;
     let resets = [
         ("protocol_error", Failure::ProtocolError),
         ("refused", Failure::Refused),
@@ -39,13 +43,13 @@ pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> 
     ];
     page.counters(
         "gabion_grpc_streams_reset",
-        "gRPC streams reset before their verdict was sent, by reason",
+        "gRPC calls that were reset before their verdict was sent",
         resets.map(|(reason, kind)| ([("reason", reason)], failures(ports, kind))),
     )?;
     let tls = all.filter_map(|(label, view)| Some((label, view.tls()?)));
     page.gauges(
         "gabion_tls_certificate_expiry_timestamp_seconds",
-        "When a port's certificate expires, seconds since 1970",
+        "Unix time at which the port's certificate expires",
         tls.clone()
             .filter_map(|(label, tls)| Some((label, tls.expires_unix_s()?))),
     )?;
@@ -56,7 +60,7 @@ pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> 
     )?;
     page.counters(
         "gabion_tls_refusals",
-        "Changed certificate files that were refused; the old ones stay",
+        "Changed certificates that were refused; the old certificate stays in use",
         tls.map(|(label, tls)| (label, tls.refusals())),
     )
 }

@@ -42,7 +42,7 @@ pub(super) fn write(page: &mut Page<'_, '_>, started: SystemTime) -> fmt::Result
     let since = started.duration_since(UNIX_EPOCH).unwrap_or_default();
     page.gauge(
         "process_start_time_seconds",
-        "Start of the process, seconds since 1970",
+        "Unix time at which the process started",
         since.as_secs_f64(),
     )
 }

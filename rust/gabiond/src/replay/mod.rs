@@ -43,8 +43,8 @@ use suggest::Arrivals;
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("rules").required(true).multiple(true))]
 pub(crate) struct Replay {
-    /// Access logs, plain, gzip or zstd, or directories of them, in any order; - or none reads
-    /// standard input.
+    /// Access logs (plain, gzip or zstd) or directories of logs, in any order. The default, or `-`,
+    /// is standard input.
     #[arg(value_name = "LOG")]
     logs: Vec<PathBuf>,
     /// Replay the rules of this policy or configuration.
@@ -68,11 +68,11 @@ pub(crate) struct Replay {
     /// Make the rule a token bucket of this capacity, instead of a fixed window.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     burst: Option<u32>,
-    /// Find and replay the smallest rate and burst that spare most clients; keeps a given --rate
-    /// or --burst.
+    /// Find and replay the smallest rate and burst that never deny most clients. A given --rate or
+    /// --burst is kept.
     #[arg(long, group = "rules")]
     suggest: bool,
-    /// The percentage of clients that a suggestion never denies [default: 99.9%].
+    /// The percentage of clients that a suggestion never denies, by default 99.9%.
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     spare: Option<f64>,
     /// An nginx log_format string or directive. Without it, the usual formats of web servers,

@@ -1,5 +1,4 @@
-//! Checks that the dashboard and alerts use only exported metrics, and that each alert is
-//! documented.
+//! Checks that the dashboard and alerts use only exported metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +11,11 @@ const OF_THE_TARGET: [&str; 3] = ["instance", "job", "le"];
 /// PromQL keywords that are followed by a list of labels.
 const LISTS: [&str; 4] = ["by", "without", "on", "ignoring"];
 /// Labels with a fixed set of values, so that a value in an expression can be checked.
-const CLOSED: [&str; 9] = [
+pub(crate) const CLOSED: [&str; 13] = [
+    "by",
+    "code",
+    "reason",
+    "why",
     "cause",
     "state",
     "kind",
@@ -24,11 +27,13 @@ const CLOSED: [&str; 9] = [
     "result",
 ];
 
-type Exported = BTreeMap<String, Family>;
+pub(crate) type Exported = BTreeMap<String, Family>;
 
-fn exported() -> Exported {
-    let rules = "limits:\n- {name: ip, domain: edge, rate: 3r/h, \
-                 burst: 3, pace: exact, ban: 1m, descriptors: [{key: ip}]}\n\
+/// The metrics of a member that uses every feature with metrics of its own, except TLS.
+pub(crate) fn exported() -> Exported {
+    let rules = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r/h, \
+                 burst: 3, pace: exact, ban: 1m, descriptors: [{key: ip}], \
+                 if_flag: on, metric_values: [ip]}\n\
                  - {name: slots, domain: edge, concurrency: 1, queue: 5, only_if: [{plan: pro}], \
                  match: request, descriptors: [{key: ip}]}\n\
                  - {name: tokens, domain: edge, rate: 9r/h, estimate: 1, \
@@ -45,6 +50,8 @@ fn exported() -> Exported {
         let page = parse(&members[0].get("/metrics").1);
         let measured = !page["gabion_peer_round_trip_seconds"].series.is_empty()
             && !page["gabion_peer_clock_offset_seconds"].series.is_empty()
+            && !page["gabion_discovery_age_seconds"].series.is_empty()
+            && !page["gabion_lookup_age_seconds"].series.is_empty()
             && members[0].get("/readyz").0 == 200
             && page.contains_key("gabion_exact_decisions_total")
             && page.contains_key("gabion_events_emitted_total");
@@ -178,7 +185,7 @@ fn named_in(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Whether an expression needs a family that nginx lacks. Its tests require all other families.
-fn is_gabiond_only(expr: &str) -> bool {
+pub(crate) fn is_gabiond_only(expr: &str) -> bool {
     let own = "process_ _port_ _tls_ _grpc_ _rule_value_ _descriptors_total _denials_total _xds_";
     own.split(' ').any(|part| expr.contains(part))
 }
@@ -209,17 +216,16 @@ fn a_healthy_fast_token_bucket_stays_below_the_bound_alert() {
     }
 }
 
-fn text<'n>(node: &'n Node, key: &str) -> &'n str {
+pub(crate) fn text<'n>(node: &'n Node, key: &str) -> &'n str {
     node.get(key)
         .and_then(Node::as_text)
         .unwrap_or_else(|| panic!("{key} of {node:?}"))
 }
 
 #[test]
-fn alerts_use_exported_metrics_and_are_documented() {
+fn alerts_use_exported_metrics() {
     let exported = exported();
     let alerts = yaml::parse("alerts.yaml", &source("deploy/grafana/alerts.yaml")).unwrap();
-    let manual = source("docs/operations/monitoring.md");
     let groups = alerts.get("groups").and_then(Node::as_list).unwrap();
     let rules = groups[0].get("rules").and_then(Node::as_list).unwrap();
     assert!(rules.len() > 15);
@@ -234,20 +240,7 @@ fn alerts_use_exported_metrics_and_are_documented() {
             ["critical", "warning", "info"].contains(&severity),
             "{name}"
         );
-        assert!(
-            manual.contains(&format!("\n| `{name}` | ")),
-            "{name} has no line in the manual"
-        );
         assert!(names.insert(name), "{name} twice");
-        let marked = manual.contains(&format!("| `{name}` | gabiond only. "));
-        assert_eq!(is_gabiond_only(text(rule, "expr")), marked, "{name}");
-    }
-    let documented = manual
-        .lines()
-        .filter_map(|line| line.strip_prefix("| `Gabion"));
-    for line in documented {
-        let name = format!("Gabion{}", line.split('`').next().unwrap());
-        assert!(names.contains(name.as_str()), "{name} is not an alert");
     }
 }
 

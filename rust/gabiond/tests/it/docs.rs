@@ -1,8 +1,6 @@
-//! Checks that the manual documents every status field and metric.
+//! Checks that the manual documents every status field.
 
 use crate::common::*;
-
-use crate::common::prometheus::parse;
 
 const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r/h, \
                      burst: 3, pace: exact, if_flag: on, \
@@ -80,62 +78,4 @@ fn the_status_page_has_real_fields_and_all_that_operators_need() {
     for cause in selector.split('"').nth(1).unwrap().split('|') {
         assert!(causes.contains(&cause), "an alert names {cause}");
     }
-}
-
-/// The rows of the manual's table of metrics: name and labels.
-fn documented_metrics() -> Vec<(String, Vec<String>)> {
-    let manual = source("docs/reference/metrics.md");
-    let rows = manual.lines().filter(|line| {
-        ["| `gabion_", "| `process_"]
-            .iter()
-            .any(|start| line.starts_with(start))
-    });
-    rows.map(|row| {
-        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        let labels = cells[2].split(", ").filter(|label| !label.is_empty());
-        let bare = |text: &str| text.trim_matches('`').to_owned();
-        (bare(cells[1]), labels.map(bare).collect())
-    })
-    .collect()
-}
-
-#[test]
-fn the_manual_lists_the_metrics_that_there_are_and_no_others() {
-    let files = directory(&[("list", "a")]);
-    let lookup = format!(
-        "attributes: {{a: {{lookup: {{from: b, file: '{0}/list', copy_dir: '{0}'}}}}}}\n",
-        files.0.display()
-    );
-    let members = cluster::<2>(&(lookup + RULES));
-    let documented = documented_metrics();
-    members[0].post("/reset?limiter=plans");
-    // These appear only after a frame from the peer, a discovery result, a load or an event.
-    let late = [
-        "gabion_events_emitted_total",
-        "gabion_discovery_age_seconds",
-        "gabion_lookup_age_seconds",
-        "gabion_peer_clock_offset_seconds",
-        "gabion_peer_round_trip_seconds",
-    ];
-    let exported = until("all was measured", || {
-        let page = parse(&members[0].get("/metrics").1);
-        let all = late
-            .iter()
-            .all(|name| page.get(*name).is_some_and(|own| !own.series.is_empty()));
-        all.then_some(page)
-    });
-    for (name, family) in &exported {
-        let row = documented.iter().find(|(documented, _)| documented == name);
-        let (_, labels) = row.unwrap_or_else(|| panic!("{name} is not in the manual"));
-        let Some((_, used)) = family.series.keys().next() else {
-            assert!(name.starts_with("gabion_tls_"), "{name} has no series");
-            continue; // these need TLS
-        };
-        let used: Vec<&String> = used.iter().map(|(l, _)| l).filter(|l| *l != "le").collect();
-        assert_eq!(used, labels.iter().collect::<Vec<_>>(), "{name}");
-    }
-    for (name, _) in &documented {
-        assert!(exported.contains_key(name), "{name} is not exported");
-    }
-    assert_eq!(documented.len(), exported.len(), "each once");
 }

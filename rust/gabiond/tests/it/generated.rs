@@ -1,4 +1,9 @@
-//! Checks `generated/` against `proto/`. With `GABION_WRITE=1`, it writes the folder instead.
+//! Checks generated files against their sources: `generated/` against `proto/`, and three pages of
+//! the manual against the code. With `GABION_WRITE=1`, the tests write the files instead.
+
+mod alerts;
+mod cli;
+mod metrics;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -7,7 +12,31 @@ use std::path::Path;
 
 use prost::Message as _;
 
-use crate::common::Scratch;
+use crate::common::{Scratch, source};
+
+const OUT_OF_DATE: &str = "run `GABION_WRITE=1 cargo test -p gabion-server generated::`";
+
+fn should_write() -> bool {
+    std::env::var_os("GABION_WRITE").is_some()
+}
+
+/// Checks or rewrites a page. The text between each `<!-- generated: WHAT -->` and the next
+/// `<!-- end -->` must be what `render` returns for `WHAT`.
+fn check_page(path: &str, mut render: impl FnMut(&str) -> String) {
+    let committed = source(path);
+    let mut parts = committed.split("<!-- generated: ");
+    let mut fresh = parts.next().unwrap().to_owned();
+    for part in parts {
+        let (what, rest) = part.split_once(" -->").unwrap();
+        let (_, after) = rest.split_once("<!-- end -->").unwrap();
+        let text = render(what);
+        fresh += &format!("<!-- generated: {what} -->\n\n{text}\n<!-- end -->{after}");
+    }
+    if should_write() {
+        fs::write(gabion_testkit::source_root().join(path), &fresh).unwrap();
+    }
+    assert!(source(path) == fresh, "{path}: {OUT_OF_DATE}");
+}
 
 fn generate(proto: &Path, into: &Path) {
     let files = protox::compile(["envoy/service/ratelimit/v3/rls.proto"], [proto]).unwrap();
@@ -34,12 +63,9 @@ fn contents(folder: &Path) -> BTreeMap<OsString, Vec<u8>> {
 fn the_generated_protocol_code_is_current() {
     let (root, fresh) = (Path::new(env!("CARGO_MANIFEST_DIR")), Scratch::new());
     let (proto, committed) = (root.join("proto"), root.join("generated"));
-    if std::env::var_os("GABION_WRITE").is_some() {
+    if should_write() {
         generate(&proto, &committed);
     }
     generate(&proto, &fresh.0);
-    assert!(
-        contents(&fresh.0) == contents(&committed),
-        "run `GABION_WRITE=1 cargo test -p gabion-server generated::`"
-    );
+    assert!(contents(&fresh.0) == contents(&committed), "{OUT_OF_DATE}");
 }

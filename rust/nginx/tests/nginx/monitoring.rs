@@ -134,3 +134,24 @@ fn the_inputs_of_alerts_follow_traffic_and_reloads() {
         shows(&format!("last_reload_successful {successful}\n"));
     }
 }
+
+/// The page is generated from gabiond's metrics, so this covers the families that only nginx has.
+#[test]
+fn the_manual_has_every_metric_with_its_help() {
+    let (nginx, _gabiond) = pair();
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/metrics.md"
+    );
+    let manual = std::fs::read_to_string(path).unwrap();
+    let page = nginx.get("/metrics").body;
+    let families = Vec::from_iter(page.lines().filter_map(|line| line.strip_prefix("# HELP ")));
+    assert!(families.len() > 50, "{page}");
+    for family in families {
+        let (name, help) = family.split_once(' ').unwrap();
+        let is_listed = manual.lines().any(|line| {
+            line.starts_with(&format!("- `{name}")) && line.ends_with(&format!(": {help}."))
+        });
+        assert!(is_listed, "{family}");
+    }
+}
