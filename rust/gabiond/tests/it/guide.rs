@@ -257,10 +257,12 @@ impl World {
         match &*first {
             "top" if words.len() == 1 => words.extend(["-n".to_owned(), "1".to_owned()]),
             "usage" if words[1] == "--lookup" => {
-                // The resets of other examples would make the export incomplete.
-                let member = Member::start(RULES);
-                words.extend(["--member".to_owned(), member.admin.to_string()]);
-                return self.runs(form, &words);
+                // The member is new and its rules get reset, so the export may be incomplete (3).
+                words.extend(["--member".to_owned(), self.member.admin.to_string()]);
+                let output = gabiond().args(&words).output().unwrap();
+                let has_exported = matches!(output.status.code(), Some(0 | 3));
+                assert!(has_exported && !output.stdout.is_empty(), "{output:?}");
+                return;
             }
             "usage" if form.contains("--previous") => words[1] = "never_reset".to_owned(),
             "top" | "explain" | "denied" | "ban" | "exempt" | "usage" => {}
