@@ -357,6 +357,8 @@ pub(crate) fn misplaced_limits(
     let tops = Vec::from_iter(blocks.map(Level::of));
     let rules = Rules::new(catalog, settings);
     let mut warnings = unapplied::unapplied_rules(&tops, catalog, settings, zones);
+    let bound = catalog.rules.iter();
+    warnings.extend(bound.filter_map(|bound| unapplied::unreadable_flag(&bound.rule)));
     for top in &tops {
         let is_stream = top.block.is("stream");
         for server in &top.children {

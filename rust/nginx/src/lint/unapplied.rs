@@ -130,6 +130,26 @@ pub(super) fn unapplied_rules(
     warnings
 }
 
+/// Warns if a rule cannot read the attribute by which its flag selects a share of the requests.
+/// Without `match: request`, a rule reads only its own keys.
+pub(super) fn unreadable_flag(rule: &Rule) -> Option<String> {
+    let flag = &rule.switch.as_ref()?.flag;
+    let by = flag.by.as_deref()?;
+    if rule.matching == Matching::Request || rule.descriptors.iter().any(|part| part.key == by) {
+        return None;
+    }
+    let keys = rule.descriptors.iter();
+    let keys = Vec::from_iter(keys.map(|part| part.key.escape_ascii().to_string()));
+    Some(format!(
+        "{} has no key {}, so a percentage of the flag {} selects none of its requests; remove \
+         by= from the flag, or name one of these keys: {}",
+        described(rule),
+        by.escape_ascii(),
+        flag.name,
+        keys.join(", ")
+    ))
+}
+
 /// `is_named` says that a directive names the rule or its domain, but is in force nowhere.
 fn warning(
     rule: &Rule,

@@ -57,6 +57,30 @@ fn a_rule_or_zone_that_nothing_applies_is_reported() {
 }
 
 #[test]
+fn a_flag_that_selects_by_a_key_that_its_rule_lacks_is_reported() {
+    for (key, by, part) in [
+        ("$arg_k", "", ""),
+        ("$arg_k", "by=arg_k", ""),
+        ("user:$arg_k", "by=user", ""),
+        ("user:$arg_k", "by=arg_k", "name one of these keys: user"),
+        ("$arg_k", "by=$arg_k", "has no key $arg_k"),
+    ] {
+        let http = format!(
+            "gabion_flag f default=90% {by}; gabion_limit_rule a {key} rate=9r/d if_flag=f;"
+        );
+        let location = "location /a { gabion_limit a; empty_gif; }";
+        expect(
+            &format!("gabion_limit_zone zone=z:1m; {http} server {{ {LISTEN} {location} }}"),
+            part,
+        );
+        let nginx = Nginx::start("1", &site(&http, location));
+        let mut replies = (0..20).map(|n| nginx.get(&format!("/a?k={n}")));
+        let is_limited = replies.any(|reply| reply.header("X-RateLimit-Limit").is_some());
+        assert_eq!(is_limited, part.is_empty(), "{key} {by}");
+    }
+}
+
+#[test]
 fn a_policy_s_other_domain_is_reported_unless_a_peer_may_apply_it() {
     for (gossip, server, part) in [
         ("", "gabion_domain login;", "logins.yaml:4"),
