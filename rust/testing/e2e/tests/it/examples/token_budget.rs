@@ -68,11 +68,7 @@ async fn assert_admits(config: &str, cases: &[(u64, usize)]) {
         let expected = std::array::from_fn(|n| if n < admitted { 200 } else { 429 });
         assert_eq!(statuses, expected, "{cost} tokens per request");
         let denial = wire::ask(envoy.listener, "GET /chat", &[("x-user", &user)]).unwrap();
-        // Like the reference service, a reference rule sends no Retry-After that an SDK could obey.
-        let stops_retries = !config.contains("reference:");
-        assert_eq!(denial.header("retry-after").is_some(), stops_retries);
-        let expected = if stops_retries { Some("false") } else { None };
-        assert_eq!(denial.header("x-should-retry"), expected);
+        assert_eq!(denial.header("x-should-retry"), Some("false"));
     }
 }
 

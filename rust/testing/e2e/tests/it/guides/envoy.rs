@@ -20,6 +20,10 @@ blocks! {
     SECOND_CALL: "reference/envoy", "%RESPONSE_CODE%";
     RUNTIME: "reference/envoy", "layered_runtime:";
     TIMEOUTS: "reference/envoy", "max_stream_duration";
+    COST: "reference/envoy", "hits_addend: {number: 5}";
+    ALL_ATTRIBUTES: "reference/envoy", "skip_if_absent";
+    BUDGET: "reference/envoy", "%RESP(x-tokens-used)%";
+    MODULE_FILTER: "reference/envoy-module", "filter_name: gabion";
     MODULE: "envoy-module", "http_filters:";
     MODULE_PEERS: "envoy-module", "discovery:";
     MODULE_OFF: "envoy-module", "domain: off";
@@ -124,6 +128,55 @@ fn the_route_for_gabiond_holds_slots_and_charges_tokens() {
     }
     await_calls(&proxy, 15);
     assert_eq!(ask(address, "GET /", ANN).status, 429);
+}
+
+#[test]
+fn a_route_s_cost_of_five_admits_a_fifth_of_the_limit() {
+    let backend = Backend::start();
+    let gabiond = Gabiond::start(&FIRST.text());
+    let proxy = calling_twice(COST.text()).start(backend.0.address(), Some(&gabiond));
+    assert_limits_each_address(proxy.envoy.listener, "GET /", 20);
+}
+
+#[test]
+fn a_rule_picks_its_attribute_from_one_descriptor() {
+    let backend = Backend::start();
+    let rule = "{name: r, domain: edge, match: request, descriptors: [{key: user}], rate: 3r/y}";
+    let gabiond = Gabiond::start(&format!("limits: [{rule}]"));
+    let parts = Parts {
+        filters: FILTER.text(),
+        host: ALL_ATTRIBUTES.text(),
+        ..Parts::default()
+    };
+    let proxy = parts.start(backend.0.address(), Some(&gabiond));
+    for user in [ANN, BOB] {
+        assert_eq!(exhaust(proxy.envoy.listener, "GET /", user, 3).status, 429);
+    }
+}
+
+#[test]
+fn a_budget_without_an_estimate_denies_once_it_is_spent() {
+    let rule = "{name: r, domain: edge, descriptors: [{key: user}], rate: 500r/y, overdraft: true}";
+    let gabiond = Gabiond::start(&format!("limits: [{rule}]"));
+    let upstream = Silent::start();
+    let proxy = calling_twice(BUDGET.text()).start(upstream.address(), Some(&gabiond));
+    for calls in [2, 4] {
+        let request = upstream.hold(proxy.envoy.listener, "/");
+        assert_eq!(request.respond("x-tokens-used: 300"), 200);
+        await_calls(&proxy, calls);
+    }
+    assert_eq!(ask(proxy.envoy.listener, "GET /", ANN).status, 429);
+}
+
+#[test]
+fn the_reference_s_filter_limits_each_address() {
+    let backend = Backend::start();
+    let parts = Parts {
+        filters: format!("http_filters:\n{}", MODULE_FILTER.text()).replace("9090", "0"),
+        ..Parts::default()
+    };
+    let proxy = parts.start(backend.0.address(), None);
+    assert_limits_each_address(proxy.envoy.listener, "GET /", 100);
 }
 
 #[test]
