@@ -65,7 +65,8 @@ attributes: {plan: {lookup: {from: ip, values: {1.2.3.4: pro}}}}
 flags: {some: {default: on}}
 json_bind: 127.0.0.1:0
 ";
-const LOG: &str = "192.0.2.1 - - [01/Mar/2026:12:00:00 +0000] \"GET / HTTP/1.1\" 200 5\n";
+const LOG: &str = "192.0.2.1 - - [01/Mar/2026:12:00:00 +0000] \"GET / HTTP/1.1\" 200 5 \
+                   \"-\" \"curl\" \"198.51.100.1\"\n";
 const REFERENCE: &str = "domain: mail
 descriptors:
 - {key: to, rate_limit: {unit: day, requests_per_unit: 3}}
@@ -201,6 +202,7 @@ impl World {
         scratch.file("FILE.toml", "[api.rate_limit]\nglobal_rps = 500\n");
         scratch.file("OLD.yaml", &format!("{}{RULES}", PORTS));
         scratch.file("access.log", LOG);
+        scratch.file("admin.token", "0123456789abcdef");
         World {
             json: member.ports.get("json").unwrap(),
             member,
@@ -217,7 +219,7 @@ impl World {
         match word {
             "CONFIG.yaml" | "OLD.yaml" | "FILE.toml" => self.path(word),
             "access.log" | "LOG..." => self.path("access.log"),
-            "report.html" => self.path(word),
+            "report.html" | "admin.token" => self.path(word),
             "gabiond.yaml" | "policy.yaml" => self.path("CONFIG.yaml"),
             "DIR" | "config" => self.path("ratelimit/config"),
             "FILE" => self.path("ports.json"),
@@ -371,11 +373,16 @@ impl World {
             "gabiond" => forms(command).iter().for_each(|form| self.gabiond(form)),
             "GET" | "POST" => self.request(command),
             "curl" => {
-                let line = command
+                assert!(command.contains("127.0.0.1:9090"), "{command}");
+                // A pipe only selects from the reply.
+                let (request, _) = command.split_once(" | ").unwrap_or((command, ""));
+                let line = request
                     .replace("rule=calls&entry=api_key=", "rule=ip&entry=ip=")
                     .replace("127.0.0.1:9090", &self.member.admin.to_string());
                 let reply = self.shell(&format!("KEY=1.2.3.4; {line} --fail --noproxy '*'"));
-                assert!(reply.contains(r#""key":"1.2.3.4""#), "{command}: {reply}");
+                if command.contains("$KEY") {
+                    assert!(reply.contains(r#""key":"1.2.3.4""#), "{command}: {reply}");
+                }
             }
             "source" => {
                 let known = self.shell(&format!("{command} && complete -p gabiond"));
