@@ -96,7 +96,15 @@ fn send_calls(member: &Member, policy: &Value) {
     let mut keys = texts_under(policy, &["key", "from", "by"]);
     keys.insert("peer".to_owned());
     for client in ["acme", "pro", "203.0.113.7", "198.51.100.1"] {
-        let entries = Vec::from_iter(keys.iter().map(|key| json!({"key": key, "value": client})));
+        let entries = Vec::from_iter(keys.iter().map(|key| {
+            // The example of `capture` reads a project from the path.
+            let value = if key == "path" {
+                format!("/projects/{client}/issues")
+            } else {
+                client.to_owned()
+            };
+            json!({"key": key, "value": value})
+        }));
         for domain in texts_under(policy, &["domain"]) {
             let rules = policy["limits"].as_array().unwrap().iter();
             let rules =
