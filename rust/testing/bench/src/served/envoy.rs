@@ -223,24 +223,28 @@ async fn measure(
     Ok([figures(&variants), memory(&variants)].concat())
 }
 
-/// The resident memory that the filters in Envoy add.
+/// The memory that the filters in Envoy add.
+///
+/// Resident memory includes the module's code. The kernel maps cached pages around those that run,
+/// so that part varies by megabytes with how the file came into the page cache.
 fn memory(variants: &[Variant]) -> Vec<Figure> {
-    let megabytes = |variant: &Variant| {
-        let kib = procfs::status(variant.envoy.process.id(), "VmRSS:");
-        kib.map_or(f64::NAN, |kib| kib as f64 * 1_024.0 / 1e6)
+    let added = |variant: &Variant, field: &str| {
+        let [with, without] = [variant, &variants[0]].map(|each| {
+            let kib = procfs::status(each.envoy.process.id(), field);
+            kib.map_or(f64::NAN, |kib| kib as f64 * 1_024.0 / 1e6)
+        });
+        with - without
     };
-    let figure = |variant: &Variant| {
-        let name = format!("{}: resident memory added", variant.name);
+    let figures = |variant: &Variant| {
+        let name = |kind: &str| format!("{}: {kind} memory added", variant.name);
         let target = (variant.name == MODULE).then_some(Bar::AtMost(MODULE_MB_MAX));
-        Figure::new(
-            name,
-            megabytes(variant) - megabytes(&variants[0]),
-            "MB",
-            target,
-        )
+        [
+            Figure::new(name("resident"), added(variant, "VmRSS:"), "MB", target),
+            Figure::stated(name("private"), added(variant, "RssAnon:"), "MB"),
+        ]
     };
     let inside = (variants.iter()).filter(|variant| [LOCAL, MODULE].contains(&variant.name));
-    inside.map(figure).collect()
+    inside.flat_map(figures).collect()
 }
 
 fn figures(variants: &[Variant]) -> Vec<Figure> {
