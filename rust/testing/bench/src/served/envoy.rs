@@ -225,8 +225,8 @@ async fn measure(
 
 /// The memory that the filters in Envoy add.
 ///
-/// Resident memory includes the module's code. The kernel maps cached pages around those that run,
-/// so that part varies by megabytes with how the file came into the page cache.
+/// Resident memory includes the module's code. The kernel also maps the cached pages near the code
+/// that runs, so the figure varies by megabytes with how the file came into the page cache.
 fn memory(variants: &[Variant]) -> Vec<Figure> {
     let added = |variant: &Variant, field: &str| {
         let [with, without] = [variant, &variants[0]].map(|each| {
@@ -235,7 +235,7 @@ fn memory(variants: &[Variant]) -> Vec<Figure> {
         });
         with - without
     };
-    let figures = |variant: &Variant| {
+    let both_kinds = |variant: &Variant| {
         let name = |kind: &str| format!("{}: {kind} memory added", variant.name);
         let target = (variant.name == MODULE).then_some(Bar::AtMost(MODULE_MB_MAX));
         [
@@ -244,7 +244,7 @@ fn memory(variants: &[Variant]) -> Vec<Figure> {
         ]
     };
     let inside = (variants.iter()).filter(|variant| [LOCAL, MODULE].contains(&variant.name));
-    inside.flat_map(figures).collect()
+    inside.flat_map(both_kinds).collect()
 }
 
 fn figures(variants: &[Variant]) -> Vec<Figure> {
