@@ -407,11 +407,12 @@ impl Membership {
                 continue;
             };
             let silent = now.saturating_sub(link.last_in_ns);
-            if !link.configured && !link.up && silent >= PROVISIONAL_LIFE_NS {
+            let has_timed_out = link.up && silent >= cx.t.peer_timeout_ns * link.slow;
+            if !link.configured && (!link.up || has_timed_out) && silent >= PROVISIONAL_LIFE_NS {
                 self.remove_link(link_id, cx);
                 continue;
             }
-            if link.up && silent >= cx.t.peer_timeout_ns * link.slow {
+            if has_timed_out {
                 self.link_down(link_id, cx);
                 continue;
             }
