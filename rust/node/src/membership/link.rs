@@ -459,6 +459,11 @@ impl Link {
         self.origin().map(|origin| origin.node)
     }
 
+    /// The verified peer's session.
+    pub(crate) fn session(&self) -> Option<u32> {
+        self.peer.as_ref().map(|peer| peer.session)
+    }
+
     /// The release number in the peer's status, which is 0 up to release 0.2.
     pub(crate) fn release(&self) -> Option<u8> {
         self.status.peer().map(Status::release)

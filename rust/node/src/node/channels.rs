@@ -66,11 +66,12 @@ impl Channels {
         channel.is_some_and(|channel| channel.is_overdue(now_ns))
     }
 
-    fn close(&mut self, link_id: usize) {
-        if let Some(channel) = self.by_link.remove(&link_id) {
-            self.link_of.remove(&channel.member);
-            self.events.push_back(Event::Closed(channel.member));
-        }
+    /// Closes a link's channel, if it has one, and returns the member that it led to.
+    fn close(&mut self, link_id: usize) -> Option<u64> {
+        let member = self.by_link.remove(&link_id)?.member;
+        self.link_of.remove(&member);
+        self.events.push_back(Event::Closed(member));
+        Some(member)
     }
 }
 
@@ -261,39 +262,61 @@ impl Node {
         self.membership.links().get(*link_id)
     }
 
+    /// The member at the other end of a link, if the link is fit to have a channel.
+    fn channel_peer(&self, link: &Link) -> Option<u64> {
+        let is_fit = link.is_up()
+            && link.status().peer().is_some_and(|status| status.exact)
+            && !self.membership.has_other_secret(link);
+        link.origin().filter(|_| is_fit).map(origin_weight)
+    }
+
     /// Creates or closes a link's channel, after a change of the link or of its peer's status.
     pub(super) fn review_channel(&mut self, link_id: usize) {
         if !self.channels.is_enabled {
             return;
         }
-        let link = self.membership.links().get(link_id).filter(|link| {
-            link.is_up()
-                && link.status().peer().is_some_and(|status| status.exact)
-                && !self.membership.has_other_secret(link)
-        });
-        let member = link.and_then(Link::origin).map(origin_weight);
-        let channels = &mut self.channels;
-        if channels.by_link.get(&link_id).map(|channel| channel.member) == member {
+        let link = self.membership.links().get(link_id);
+        let member = link.and_then(|link| self.channel_peer(link));
+        let channel = self.channels.by_link.get(&link_id);
+        if channel.map(|channel| channel.member) == member {
             return;
         }
-        channels.close(link_id);
-        if let Some(member) = member {
-            // The member has moved to this link from another address, and has only one channel.
-            if let Some(&other) = channels.link_of.get(&member) {
-                channels.close(other);
-            }
-            let channel = Channel::new(member, &mut channels.generation);
-            channels.by_link.insert(link_id, channel);
-            channels.link_of.insert(member, link_id);
+        let former = self.channels.close(link_id);
+        for member in former.into_iter().chain(member) {
+            self.place_channel(member);
         }
-        self.cx.due.invalidate();
     }
 
     /// Closes the channel of a link that went down, even if it has come back up since. Also drops
     /// the link's unsent parcels, the single messages that travel outside a channel.
     pub(super) fn close_channel(&mut self, link_id: usize) {
         self.parcels.forget(link_id);
-        self.channels.close(link_id);
+        if let Some(member) = self.channels.close(link_id) {
+            self.place_channel(member);
+        }
+    }
+
+    /// Puts a member's one channel on the link to its latest session.
+    ///
+    /// A member that changes its address can be up on two links, because a late frame of its old
+    /// session brings the old link back. The order in which links come up therefore cannot decide.
+    fn place_channel(&mut self, member: u64) {
+        self.cx.due.invalidate();
+        let links = self.membership.links().iter();
+        let links = links.filter(|link| self.channel_peer(link) == Some(member));
+        let Some(link_id) = links.max_by_key(|link| link.session()).map(Link::id) else {
+            return;
+        };
+        let channels = &mut self.channels;
+        if let Some(&current) = channels.link_of.get(&member) {
+            if current == link_id {
+                return;
+            }
+            channels.close(current);
+        }
+        let channel = Channel::new(member, &mut channels.generation);
+        channels.by_link.insert(link_id, channel);
+        channels.link_of.insert(member, link_id);
     }
 
     /// Passes a received *segment*, the part of a frame with a channel's messages and ack, to the

@@ -21,6 +21,7 @@ mod repair;
 mod retention;
 mod rollout;
 mod scenarios;
+mod sessions;
 mod spread;
 mod stops;
 mod time;
