@@ -267,7 +267,10 @@ impl Node {
         let is_fit = link.is_up()
             && link.status().peer().is_some_and(|status| status.exact)
             && !self.membership.has_other_secret(link);
-        link.origin().filter(|_| is_fit).map(origin_weight)
+        if !is_fit {
+            return None;
+        }
+        link.origin().map(origin_weight)
     }
 
     /// Creates or closes a link's channel, after a change of the link or of its peer's status.

@@ -2,10 +2,9 @@
 //! spec: link-21
 
 use gabion_node::internal::Arrival;
-use gabion_node::ownership::{Event, Outgoing};
 use gabion_node::{Config, Input, Note};
+use gabion_wire::decode;
 use gabion_wire::internal::{Answer, LeaseRole, Parcel, read_parcels};
-use gabion_wire::{Message, decode};
 
 use crate::net::{MS, Net, SECOND, addr, config, hour, key, keys, load};
 
@@ -34,29 +33,16 @@ fn cluster(seed: u64, members: usize) -> Net {
     net.introduce();
     net.run(3 * SECOND);
     for member in 0..members {
-        events(&mut net, member);
+        net.channel_events(member);
     }
     net
 }
 
-fn events(net: &mut Net, member: usize) -> Vec<Event> {
-    Vec::from_iter(std::iter::from_fn(|| {
-        net.members[member].node.poll_channels()
-    }))
-}
-
 /// Sends a message from member 0 to member 1, and returns whether it is all that 1 sees in time.
 fn delivers(net: &mut Net, within_ns: u64) -> bool {
-    let message = Message::Full(net.now);
-    let outgoing = Outgoing {
-        to: net.members[1].node.member_id(),
-        message,
-        after_counts: false,
-    };
-    net.members[0].node.send_messages([outgoing].into_iter());
-    net.drain(0);
+    let arrival = net.send_message(0, 1);
     net.run(within_ns);
-    events(net, 1) == [Event::Message(net.members[0].node.member_id(), message)]
+    net.channel_events(1) == [arrival]
 }
 
 fn envelopes_within(net: &mut Net, duration_ns: u64) -> usize {
@@ -122,7 +108,7 @@ fn a_member_that_restarts_behind_a_failed_link_connects() {
         net.restart(1, signed(9));
         open_channels(&mut net, 1);
         net.run(SECOND);
-        events(&mut net, 1);
+        net.channel_events(1);
         assert!(delivers(&mut net, 45 * MS), "{cut:?}");
     }
 }
@@ -132,7 +118,7 @@ fn the_only_member_that_reaches_both_ends_is_found() {
     let mut net = cluster(4, 5);
     net.cut = [(0, 1), (1, 0), (2, 1), (1, 2), (3, 0), (0, 3)].into();
     net.run(15 * SECOND);
-    events(&mut net, 1);
+    net.channel_events(1);
     assert!(delivers(&mut net, 5 * MS));
 }
 

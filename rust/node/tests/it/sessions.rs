@@ -3,9 +3,7 @@
 //! In nginx, a worker that drains can gossip from a temporary port while its successor starts at
 //! the configured port. A peer then has two links to the member, but only one channel.
 
-use gabion_node::ownership::{Event, Outgoing};
 use gabion_node::{Config, Input};
-use gabion_wire::Message;
 
 use crate::net::{MS, Net, SECOND, addr, config, hour};
 
@@ -46,17 +44,9 @@ fn overlap(seed: u64, old: u32, new: u32) -> Net {
 
 /// Whether a message between the peer and the new session arrives within 500 ms.
 fn delivers(net: &mut Net, from: usize, to: usize) -> bool {
-    let message = Message::Full(net.now);
-    let outgoing = Outgoing {
-        to: net.members[to].node.member_id(),
-        message,
-        after_counts: false,
-    };
-    net.members[from].node.send_messages([outgoing].into_iter());
-    net.drain(from);
+    let arrival = net.send_message(from, to);
     net.run(500 * MS);
-    let sent = Event::Message(net.members[from].node.member_id(), message);
-    std::iter::from_fn(|| net.members[to].node.poll_channels()).any(|event| event == sent)
+    net.channel_events(to).contains(&arrival)
 }
 
 fn has_channel(net: &mut Net) -> bool {

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
+use gabion_node::ownership::{Event, Outgoing};
 use gabion_node::{Config, Effect, Input, LimiterSpec, Node, Note, Now, Slot, Tunables};
 use gabion_rule::Key;
-use gabion_wire::{FrameWriter, KeyRing, Section, VERSION, decode};
+use gabion_wire::{FrameWriter, KeyRing, Message, Section, VERSION, decode};
 
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1_000 * MS;
@@ -161,6 +162,26 @@ impl Net {
             .map(|j| self.members[j].addr)
             .collect();
         self.handle(i, Input::Peers(&others));
+    }
+
+    /// Takes the events of member `i`'s channels.
+    pub(crate) fn channel_events(&mut self, i: usize) -> Vec<Event> {
+        Vec::from_iter(std::iter::from_fn(|| self.members[i].node.poll_channels()))
+    }
+
+    /// Sends a unique message over a channel, and returns the event that its arrival causes.
+    pub(crate) fn send_message(&mut self, from: usize, to: usize) -> Event {
+        let message = Message::Full(self.now);
+        let outgoing = Outgoing {
+            to: self.members[to].node.member_id(),
+            message,
+            after_counts: false,
+        };
+        let sender = &mut self.members[from].node;
+        sender.send_messages([outgoing].into_iter());
+        let arrival = Event::Message(sender.member_id(), message);
+        self.drain(from);
+        arrival
     }
 
     pub(crate) fn clock(&self, i: usize) -> Now {
