@@ -5,6 +5,9 @@
 //! lookups (lists such as customers and their plans). Each has a revision number, so the gossip
 //! loop only compares three numbers. If any differs, the loop returns the waiting requests to the
 //! proxy or server that holds them, to be decided again. spec: que-8
+//!
+//! Nothing else may cause that, because a returned request gives up its turns, and a later request
+//! at another member can take them.
 
 use gabion_node::Node;
 use gabion_pump::Counters;
@@ -37,8 +40,105 @@ impl Changes {
     ) -> bool {
         self.due_ns = mono_ns + EVERY_NS;
         let by_hand = table.denied_keys().map_or(0, |keys| keys.manual_changes());
-        let present = [node.orders_head(), by_hand, revision(attributes)];
+        let present = [node.commands_head(), by_hand, revision(attributes)];
         let before = self.seen.replace(present);
         before.is_some_and(|before| before != present)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gabion_node::{Config, Input, Now, Tunables};
+    use gabion_rule::denied::{Dated, Scope};
+    use gabion_rule::manual::{Kind, Manual, Topic};
+    use gabion_rule::{Key, Share};
+    use gabion_table::Table;
+    use gabion_wire::internal::FormerKey;
+    use gabion_wire::{KeyReset, Origin, Retirement, Tombstone};
+
+    use super::*;
+    use crate::tests::rule;
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+    const LATER_MS: u64 = NOW_MS + 60_000;
+    const NOW: Now = Now {
+        mono_ns: 1,
+        cluster_ns: NOW_MS * 1_000_000,
+    };
+    const KEY: Key = Key { a: 7, b: 9 };
+
+    /// Whether waiters are recalled after `change`, which must add an entry to the register log.
+    #[track_caller]
+    fn recalls(change: impl FnOnce(&mut Node)) -> bool {
+        let (sub, limiter) = rule(1, 10);
+        let table = Table::private(1 << 20, &[sub]).unwrap();
+        let config = Config {
+            node: 1,
+            incarnation: 1,
+            session: 1,
+            cluster: 1,
+            keys: None,
+            limiters: vec![limiter],
+            tunables: Tunables::default(),
+        };
+        let mut node = Node::new(config, 0);
+        node.handle(Input::Tick, NOW);
+        let mut changes = Changes::default();
+        let mut look = |node: &Node| changes.look(node, &table, &Attributes::default(), 0);
+        assert!(!look(&node));
+        let before = node.orders_head();
+        change(&mut node);
+        assert!(node.orders_head() > before);
+        look(&node)
+    }
+
+    // spec: que-8
+    #[test]
+    fn resets_flags_bans_and_exemptions_recall_waiters() {
+        assert!(recalls(|node| _ = node.raise_era(1, NOW)));
+        assert!(recalls(|node| _ = node.set_flag(1, Some(Share::OFF), NOW)));
+        let reset = Tombstone::Reset(KeyReset {
+            key: KEY,
+            limiter: 1,
+            epoch: 1,
+            forgiven: 1,
+            at_ms: NOW_MS,
+            until_ms: LATER_MS,
+        });
+        assert!(recalls(|node| node.merge_tombstones(&[reset])));
+        let (scope, term) = (Scope::new(1, 0), Dated::new(NOW_MS, 60));
+        assert!(recalls(|node| node.publish_ban((scope, KEY), term)));
+        let exemption = Manual {
+            topic: Topic::Key,
+            kind: Kind::Exemption,
+            key: KEY,
+            scope,
+            term,
+            sealed: Vec::new(),
+        };
+        assert!(recalls(|node| node.publish_manual(exemption)));
+    }
+
+    // spec: que-8
+    #[test]
+    fn customers_names_former_keys_and_retirements_recall_no_waiter() {
+        assert!(!recalls(|node| node.publish_names(&[0])));
+        let former = FormerKey {
+            lookup: 1,
+            id: KEY,
+            left_s: NOW_MS / 1_000,
+            until_s: LATER_MS / 1_000,
+            sealed: Vec::new(),
+        };
+        assert!(!recalls(|node| node.merge_former_keys(vec![former])));
+        let retirement = Tombstone::Retirement(Retirement {
+            origin: Origin {
+                node: 2,
+                incarnation: 1,
+            },
+            at_ms: NOW_MS,
+            until_ms: LATER_MS,
+        });
+        assert!(!recalls(|node| node.merge_tombstones(&[retirement])));
     }
 }

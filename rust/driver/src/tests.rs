@@ -56,7 +56,7 @@ impl PeerDiscovery for ManualPeers {
     }
 }
 
-fn rule(name: u8, limit: u32) -> (SubSpec, LimiterSpec) {
+pub(crate) fn rule(name: u8, limit: u32) -> (SubSpec, LimiterSpec) {
     let plan = Plan::new(&Algorithm::Window {
         limit,
         window_ns: WINDOW_NS,

@@ -190,6 +190,8 @@ pub(crate) struct Registers {
     /// The position of the latest change that a peer must have before it is sent a snapshot, the
     /// bulk copy of counts for a member that is catching up.
     head_before_bans: u64,
+    /// The position of the latest change that can alter a request's verdict.
+    head_of_commands: u64,
 }
 
 impl Registers {
@@ -216,6 +218,11 @@ impl Registers {
     /// Those do not affect counts, so a snapshot need not wait for them.
     pub(crate) fn head_before_bans(&self) -> u64 {
         self.head_before_bans
+    }
+
+    /// The position of the latest reset, flag change, ban or exemption.
+    pub(crate) fn head_of_commands(&self) -> u64 {
+        self.head_of_commands
     }
 
     /// The number of generations and flags. Other registers are not counted.
@@ -357,6 +364,13 @@ impl Registers {
             Name::Tombstone(tombstone) if ban_of(tombstone).is_some() => {}
             Name::Manual(_) | Name::Former(_) => {}
             _ => self.head_before_bans = self.head,
+        }
+        match &name {
+            Name::Era(_)
+            | Name::Flag(_)
+            | Name::Manual(_)
+            | Name::Tombstone(Tombstone::Reset(_)) => self.head_of_commands = self.head,
+            Name::Former(_) | Name::Tombstone(Tombstone::Retirement(_)) => {}
         }
         self.head
     }

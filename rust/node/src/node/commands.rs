@@ -109,6 +109,15 @@ impl Node {
         self.registers.head()
     }
 
+    /// The register log position of the latest reset, flag change, ban or exemption. Unlike
+    /// [`Node::orders_head`], it ignores bookkeeping such as customers' names and retirements.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn commands_head(&self) -> u64 {
+        self.registers.head_of_commands()
+    }
+
     /// The current values of the generations and flags that changed after log position `place`; all
     /// of them after 0.
     pub fn orders_since(&self, place: u64) -> impl Iterator<Item = Order> + '_ {
