@@ -202,7 +202,7 @@ pub(super) fn catch_up_lists(ready: &Ready) -> bool {
 }
 
 /// What a newer configuration says about a waiter's rule; see
-/// [`crate::evaluate::RequestContext::present`]. The next configuration's limits apply only once
+/// [`crate::evaluate::RequestContext::present`]. A newer configuration's limits apply only once
 /// its workers have offered the entries that belong with them.
 pub(super) fn present(ready: &Ready, counter_name: u64, source: &Source<'_>) -> Option<Present> {
     let zone = ready.first_zone()?;
@@ -211,10 +211,9 @@ pub(super) fn present(ready: &Ready, counter_name: u64, source: &Source<'_>) -> 
         return None;
     }
     NEWER.with_borrow_mut(|(read, newer)| {
-        let is_next = generation == ready.generation.get() + 1;
-        // While the very next generation is starting, nothing is read, so waiters keep their
-        // limits. An incomplete description is read again on the next call.
-        if !(is_next && zone.is_starting()) {
+        // While the latest generation is starting, nothing is read, so waiters keep their limits.
+        // An incomplete description is read again on the next call.
+        if !zone.is_starting() {
             lookups::hand_back(&ready.catalog.table, true);
             if *read != generation
                 && let Some(latest) = Newer::read(&ready.catalog.table)
