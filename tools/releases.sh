@@ -34,12 +34,14 @@ check_out_release() {
 }
 
 # share_features DIRECTORY: makes the gabiond of a release that is checked out there depend on a
-# copy of rust/workspace-hack, so that its third-party crates have this tree's features. That
-# changes its lock file, so build it with --offline rather than --locked.
+# copy of rust/workspace-hack, and gives it this tree's lock file. Its third-party crates then have
+# this tree's features, and its versions where the release accepts them, so few are compiled again.
+# Cargo has to complete that lock file, so build with --offline rather than --locked.
 share_features() {
     local copy="$1-hack"
     cargo fetch --quiet --locked --manifest-path "$ROOT/Cargo.toml"
     cargo fetch --quiet --locked --manifest-path "$1/Cargo.toml"
+    cp "$ROOT/Cargo.lock" "$1"
     rm -rf "$copy"
     mkdir -p "$copy/rust"
     cp "$ROOT/Cargo.toml" "$copy"
@@ -57,8 +59,7 @@ copy_dependencies() {
     (
         cd "$TARGET/$1" || exit
         # Cargo holds this lock while it writes here.
-        flock .cargo-lock find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*gabion*' \
-            \( -type d -o -name 'lib*' \) \
+        flock .cargo-build-lock find build -mindepth 1 -maxdepth 1 ! -name '*gabion*' \
             -exec cp -a --reflink=auto --parents -t "$RELEASE_TARGET/$1" {} +
     )
 }

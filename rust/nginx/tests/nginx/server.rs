@@ -10,30 +10,23 @@ use std::time::Duration;
 pub(crate) use gabion_testkit::AssertText;
 use gabion_testkit::Scratch;
 use gabion_testkit::nginx::{self, TEMP_PATHS};
-use gabion_testkit::process::{Process, signal};
+use gabion_testkit::process::{Process, build_dir, signal};
 pub(crate) use gabion_testkit::procfs::children;
 pub(crate) use gabion_testkit::wait::{PATIENCE, wait_for};
 use gabion_testkit::wait::{avoid_midnight, block_on, poll, until};
 
 use crate::http::{Connection, Response, get_with};
 
-/// Cargo's output folder: the parent of the test binary's folder.
-fn target_dir() -> PathBuf {
-    let test = std::env::current_exe().expect("own path");
-    let folder = test.parent().and_then(Path::parent);
-    folder.expect("target folder").to_owned()
-}
-
 /// The module under test: `GABION_MODULE`, or that of this test's own build.
 pub(crate) fn module() -> PathBuf {
     let given = std::env::var_os("GABION_MODULE").map(PathBuf::from);
-    existing(given.unwrap_or_else(|| target_dir().join("libgabion_nginx.so")))
+    existing(given.unwrap_or_else(|| build_dir().join("libgabion_nginx.so")))
 }
 
 /// Another program of this build: in the folder `GABION_PROGRAMS`, or beside the test.
 pub(crate) fn program(name: &str) -> PathBuf {
     let given = std::env::var_os("GABION_PROGRAMS").map(PathBuf::from);
-    existing(given.unwrap_or_else(target_dir).join(name))
+    existing(given.unwrap_or_else(build_dir).join(name))
 }
 
 fn existing(path: PathBuf) -> PathBuf {

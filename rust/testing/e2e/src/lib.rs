@@ -166,13 +166,8 @@ pub fn gabiond() -> Result<PathBuf, AnyError> {
     if let Some(path) = std::env::var_os("GABIOND") {
         return Ok(PathBuf::from(path));
     }
-    // target/PROFILE/deps/this-test
-    let test = std::env::current_exe()?;
-    let profile_dir = test
-        .ancestors()
-        .nth(2)
-        .ok_or("the test is not in Cargo's target directory; set GABIOND")?;
-    build(profile_dir)?;
+    let profile_dir = gabion_testkit::process::build_dir();
+    build(&profile_dir)?;
     Ok(profile_dir.join("gabiond"))
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use super::process::Process;
+use super::process::{Process, build_dir};
 use super::wait::{PATIENCE, POLL};
 use super::{LocalError, http, source_root};
 
@@ -95,17 +95,9 @@ pub async fn start_text(
     launch(command, dir).await
 }
 
-/// The directory of `libgabion_envoy.so`: Envoy's own variable, or where Cargo put this program.
+/// The directory of `libgabion_envoy.so`: Envoy's own variable, or that of this build.
 pub fn module_dir() -> PathBuf {
-    std::env::var_os(SEARCH_PATH)
-        .map(PathBuf::from)
-        .unwrap_or_else(|| {
-            let program = std::env::current_exe().unwrap_or_default();
-            let mut dirs = program.ancestors().skip(1);
-            dirs.find(|dir| !dir.ends_with("deps"))
-                .map(PathBuf::from)
-                .unwrap_or_default()
-        })
+    std::env::var_os(SEARCH_PATH).map_or_else(build_dir, PathBuf::from)
 }
 
 /// A command that runs Envoy on `config`, and lets it find the module.

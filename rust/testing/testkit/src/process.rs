@@ -14,6 +14,17 @@ use crate::{LocalError, procfs};
 /// Bytes of a log that an error shows.
 const LOG_TAIL_BYTES: usize = 3_000;
 
+/// The folder of this build's programs and modules, such as `target/debug`.
+///
+/// Cargo keeps tests below that folder at a depth that depends on its version, so the folder is
+/// recognised by Cargo's lock file. Outside a Cargo build, it is this program's own folder.
+pub fn build_dir() -> PathBuf {
+    let mut own = std::env::current_exe().unwrap_or_default();
+    own.pop();
+    let locked = own.ancestors().find(|dir| dir.join(".cargo-lock").exists());
+    locked.unwrap_or(&own).to_owned()
+}
+
 /// A command that does not inherit the shell's `GABION_*` variables, which gabiond reads as
 /// settings.
 pub fn without_settings(program: impl AsRef<OsStr>) -> Command {
