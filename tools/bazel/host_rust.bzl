@@ -27,7 +27,7 @@ rust_stdlib_filegroup(
         [
             "lib/rustlib/{triple}/lib/*.a",
             "lib/rustlib/{triple}/lib/*.rlib",
-            # From 1.95 on, a library's metadata is in a file of its own.
+            # A library's metadata is in a file of its own.
             "lib/rustlib/{triple}/lib/*.rmeta",
             "lib/rustlib/{triple}/lib/*.so*",
             "lib/rustlib/{triple}/lib/self-contained/**",

@@ -17,7 +17,7 @@ load("@rules_rust//rust:defs.bzl", "rust_binary", "rust_clippy", "rust_library",
 VERSION = "0.5.0"
 
 # The minimum Rust version, also from there, so that clippy suggests nothing newer.
-_RUST_VERSION = "1.95"
+_RUST_VERSION = "1.100"
 
 # Crates are optimised a little even in quick builds: their tests take millions of steps. All checks
 # stay on.

@@ -46,7 +46,7 @@ impl BodyRoom {
             return None;
         }
         let with_body = |taken: u64| Some(taken + bytes).filter(|sum| *sum <= TOTAL_BYTES_MAX);
-        TAKEN_BYTES.fetch_update(Relaxed, Relaxed, with_body).ok()?;
+        TAKEN_BYTES.try_update(Relaxed, Relaxed, with_body).ok()?;
         host.set_buffer_limit(bytes);
         Some(Box::new(BodyRoom {
             bytes,

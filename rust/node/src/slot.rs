@@ -104,8 +104,7 @@ impl Slot {
     /// The slot that an epoch number stands for; `None` for the epoch of a window.
     pub fn of(epoch: u64) -> Option<Slot> {
         let midpoint = (epoch >> MIDPOINT_SHIFT) & MIDPOINT_MASK;
-        // The lowest set bit: 0b1010 gives 0b0010.
-        let half = midpoint & midpoint.wrapping_neg();
+        let half = midpoint.isolate_lowest_one();
         if epoch >> MARK_BIT != 1 || half == 0 {
             return None;
         }

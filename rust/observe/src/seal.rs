@@ -10,7 +10,7 @@
 //! secret follows from the cluster id, and anyone could decrypt the text. A text that may be a
 //! credential then gets the prefix [`UNSENT`], which tells gossip to keep it on this member.
 
-use aes_gcm_siv::aead::AeadInPlace as _;
+use aes_gcm_siv::aead::AeadInOut as _;
 use aes_gcm_siv::{Aes128GcmSiv, KeyInit as _};
 use arrayvec::ArrayVec;
 use gabion_rule::denied::SEALED_BYTES_MAX;
@@ -48,7 +48,7 @@ pub fn seal(hasher: &KeyHasher, key: Key, text: &str) -> Option<Sealed> {
     let start = sealed.len();
     sealed.extend(name::<TEXT_BYTES_MAX>(text).bytes());
     let nonce = key.to_bytes().into();
-    let tag = cipher(hasher)?.encrypt_in_place_detached(&nonce, b"", &mut sealed[start..]);
+    let tag = cipher(hasher)?.encrypt_inout_detached(&nonce, b"", (&mut sealed[start..]).into());
     sealed.extend(tag.ok()?);
     Some(sealed)
 }
@@ -70,7 +70,7 @@ pub fn unseal(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<String> {
 pub fn encrypt(hasher: &KeyHasher, key: Key, bytes: &[u8]) -> Option<Vec<u8>> {
     let mut sealed = bytes.to_vec();
     let nonce = key.to_bytes().into();
-    let tag = cipher(hasher)?.encrypt_in_place_detached(&nonce, b"", &mut sealed);
+    let tag = cipher(hasher)?.encrypt_inout_detached(&nonce, b"", sealed.as_mut_slice().into());
     sealed.extend(tag.ok()?);
     Some(sealed)
 }
@@ -81,7 +81,7 @@ pub fn decrypt(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
     let mut text = text.to_vec();
     let nonce = key.to_bytes().into();
     cipher(hasher)?
-        .decrypt_in_place_detached(&nonce, b"", &mut text, tag.into())
+        .decrypt_inout_detached(&nonce, b"", text.as_mut_slice().into(), tag.into())
         .ok()?;
     Some(text)
 }

@@ -192,11 +192,11 @@ fn group_hash<'k>(domain: &[u8], keys: impl Iterator<Item = &'k [u8]>) -> u64 {
 #[inline]
 fn mix_text(mut hash: u64, text: &[u8]) -> u64 {
     hash = mix(hash, text.len() as u64);
-    let mut words = text.chunks_exact(8);
-    for word in &mut words {
+    let (words, rest) = text.as_chunks::<8>();
+    for word in words {
         hash = mix(hash, big_endian(word));
     }
-    mix(hash, big_endian(words.remainder()))
+    mix(hash, big_endian(rest))
 }
 
 #[inline(always)]

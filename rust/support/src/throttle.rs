@@ -32,7 +32,7 @@ impl Throttle {
         // Relaxed: the number publishes no other memory.
         let updated = self
             .next_ns
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_ns| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |next_ns| {
                 // A clock that was stepped back must not silence the line for long.
                 let is_due = now_ns >= next_ns || next_ns > later_ns;
                 is_due.then_some(later_ns)

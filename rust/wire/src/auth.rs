@@ -13,7 +13,7 @@
 
 use std::fmt;
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use thiserror::Error;
 
@@ -233,12 +233,12 @@ impl KeyRing {
 }
 
 fn parse_hex(hex: &str) -> Option<Vec<u8>> {
-    if hex.len() % 2 != 0 {
+    let (pairs, []) = hex.as_bytes().as_chunks() else {
         return None;
-    }
-    hex.as_bytes()
-        .chunks_exact(2)
-        .map(|pair| Some(hex_digit(pair[0])? * 16 + hex_digit(pair[1])?))
+    };
+    pairs
+        .iter()
+        .map(|&[high, low]| Some(hex_digit(high)? * 16 + hex_digit(low)?))
         .collect()
 }
 

@@ -408,25 +408,43 @@ macro_rules! fixed_iter {
 
 fixed_iter!(
     /// An iterator over partition sums.
-    SumIter, u32, 4, |c: &mut Cursor<'_>| c.u32(SHORT)
+    SumIter,
+    u32,
+    4,
+    |c: &mut Cursor<'_>| c.u32(SHORT)
 );
 fixed_iter!(
     /// An iterator over node ids.
-    IdIter, u64, 8, |c: &mut Cursor<'_>| c.u64(SHORT)
+    IdIter,
+    u64,
+    8,
+    |c: &mut Cursor<'_>| c.u64(SHORT)
 );
 fixed_iter!(
     /// An iterator over limit entries.
-    LimitsIter, LimitEntry, 16, |c: &mut Cursor<'_>| -> Result<LimitEntry, WireError> {
-        Ok(LimitEntry { limiter: c.u64(SHORT)?, digest: c.u64(SHORT)? })
+    LimitsIter,
+    LimitEntry,
+    16,
+    |c: &mut Cursor<'_>| -> Result<LimitEntry, WireError> {
+        Ok(LimitEntry {
+            limiter: c.u64(SHORT)?,
+            digest: c.u64(SHORT)?,
+        })
     }
 );
 fixed_iter!(
     /// An iterator over reset generations (*eras*), which rise when an operator resets a limiter.
-    EraIter, EraEntry, EraEntry::BYTES, EraEntry::read
+    EraIter,
+    EraEntry,
+    EraEntry::BYTES,
+    EraEntry::read
 );
 fixed_iter!(
     /// An iterator over the settings of flags, by which operators switch rules on and off.
-    FlagIter, FlagEntry, FlagEntry::BYTES, FlagEntry::read
+    FlagIter,
+    FlagEntry,
+    FlagEntry::BYTES,
+    FlagEntry::read
 );
 
 /// Reads a list of peers, and rejects the invalid node id 0.

@@ -63,7 +63,8 @@ pub struct WholeDigest {
 impl<'a> Spread<'a> {
     /// The origins, in index order. The first has index 1.
     pub fn origins(&self) -> impl ExactSizeIterator<Item = Origin> + 'a + use<'a> {
-        self.origins.chunks_exact(ORIGIN_BYTES).map(|bytes| {
+        let (origins, _) = self.origins.as_chunks::<ORIGIN_BYTES>();
+        origins.iter().map(|bytes| {
             let mut c = Cursor::new(bytes);
             // Neither read can fail, because the chunk has both words.
             Origin {

@@ -160,7 +160,7 @@ impl Leases {
         let cost = report.cost.unwrap_or(0);
         let _ = self
             .missed_cost
-            .fetch_update(Relaxed, Relaxed, |sum| Some(sum.saturating_add(cost)));
+            .try_update(Relaxed, Relaxed, |sum| Some(sum.saturating_add(cost)));
         self.count(End::Unknown);
     }
 

@@ -222,7 +222,7 @@ impl Values {
                 // slot.
                 let relaxed = Ordering::Relaxed; // the budget synchronises nothing
                 self.left
-                    .fetch_update(relaxed, relaxed, |left| left.checked_sub(1))
+                    .try_update(relaxed, relaxed, |left| left.checked_sub(1))
                     .ok()?;
                 // Release pairs with the load in `inherit`. The cell was created with the table.
                 match slot

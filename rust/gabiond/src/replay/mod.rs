@@ -128,7 +128,7 @@ fn check_page_path(path: &Path) -> Result<(), String> {
     {
         let _ = file.take(doctype.len() as u64).read_to_end(&mut start);
     }
-    let directory = path.parent().filter(|parent| *parent != "");
+    let directory = path.parent().filter(|parent| !parent.is_empty());
     let problem = if !directory.is_none_or(Path::is_dir) {
         "its directory does not exist"
     } else if !start.is_empty() && !start.eq_ignore_ascii_case(doctype) {

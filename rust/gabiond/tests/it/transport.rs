@@ -193,11 +193,11 @@ async fn a_connection_beyond_the_limit_waits_for_a_free_slot() {
 fn announced(member: &Member) -> Vec<(u16, u32)> {
     const SETTINGS: u8 = 4;
     let body = next_frame(&mut mute(member.envoy, PREFACE), SETTINGS);
-    let setting = |chunk: &[u8]| {
+    let setting = |chunk: &[u8; 6]| {
         let value = u32::from_be_bytes([chunk[2], chunk[3], chunk[4], chunk[5]]);
         (u16::from_be_bytes([chunk[0], chunk[1]]), value)
     };
-    body.chunks_exact(6).map(setting).collect()
+    body.as_chunks().0.iter().map(setting).collect()
 }
 
 #[test]

@@ -333,7 +333,7 @@ impl<'i> Builder<'i> {
     fn next(&mut self) -> Result<(Event<'i>, Span), ParseError> {
         match self.events.next() {
             Some(result) => Ok(result?),
-            None => Ok((Event::StreamEnd, Span::default())),
+            None => Ok((Event::stream_end(), Span::default())),
         }
     }
 
@@ -344,10 +344,13 @@ impl<'i> Builder<'i> {
             let (event, span) = self.next()?;
             let pos = pos_of(&span);
             match event {
-                Event::StreamEnd => break None,
-                Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
+                Event::StreamEnd { .. } => break None,
+                Event::StreamStart { .. }
+                | Event::DocumentStart { .. }
+                | Event::DocumentEnd { .. } => {}
                 // Templates and concatenation leave empty documents around the real one.
-                Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&*text, "" | "~") => {}
+                Event::Scalar { value, style, .. }
+                    if style.is_plain() && matches!(&*value, "" | "~") => {}
                 _ if root.is_some() => break Some(pos),
                 event => root = Some(self.node(event, pos, 0)?),
             }
@@ -379,20 +382,26 @@ impl<'i> Builder<'i> {
             ));
         }
         let (value, anchor) = match event {
-            Event::Alias(id) => return self.alias(id, pos),
-            Event::Scalar(text, style, anchor, tag) => {
-                if style != ScalarStyle::Plain || tag.is_some() {
+            Event::Alias { anchor_id, .. } => return self.alias(anchor_id, pos),
+            Event::Scalar {
+                value,
+                style,
+                anchor_id,
+                tag,
+                ..
+            } => {
+                if !style.is_plain() || tag.is_some() {
                     self.quoted.insert(pos);
                 }
-                (scalar(text, style, tag.as_deref(), pos)?, anchor)
+                (scalar(value, style, tag.as_deref(), pos)?, anchor_id)
             }
-            Event::SequenceStart(_, anchor, tag) => {
+            Event::SequenceStart { anchor_id, tag, .. } => {
                 check_tag(tag.as_deref(), "seq", pos)?;
-                (self.list(depth)?, anchor)
+                (self.list(depth)?, anchor_id)
             }
-            Event::MappingStart(_, anchor, tag) => {
+            Event::MappingStart { anchor_id, tag, .. } => {
                 check_tag(tag.as_deref(), "map", pos)?;
-                (self.map(depth)?, anchor)
+                (self.map(depth)?, anchor_id)
             }
             _ => return Err(ParseError(pos, "expected a value".into())),
         };
@@ -409,7 +418,7 @@ impl<'i> Builder<'i> {
         loop {
             let (event, span) = self.next()?;
             match event {
-                Event::SequenceEnd => return Ok(Value::List(items)),
+                Event::SequenceEnd { .. } => return Ok(Value::List(items)),
                 event => items.push(self.node(event, pos_of(&span), depth + 1)?),
             }
         }
@@ -423,10 +432,8 @@ impl<'i> Builder<'i> {
             let (event, span) = self.next()?;
             let pos = pos_of(&span);
             let (key, plain) = match event {
-                Event::MappingEnd => break,
-                Event::Scalar(text, style, _, _) => {
-                    (text.into_owned(), matches!(style, ScalarStyle::Plain))
-                }
+                Event::MappingEnd { .. } => break,
+                Event::Scalar { value, style, .. } => (value.into_owned(), style.is_plain()),
                 _ => return Err(ParseError(pos, "a key must be a single value".into())),
             };
             let (event, span) = self.next()?;
@@ -553,7 +560,7 @@ fn scalar(
     if !matches!(core, Some("str" | "int" | "float" | "bool" | "null")) {
         check_tag(tag, "str", pos)?;
     }
-    let plain = matches!(style, ScalarStyle::Plain) && core != Some("str");
+    let plain = style.is_plain() && core != Some("str");
     if plain && matches!(text.as_ref(), "" | "~" | "null" | "Null" | "NULL") {
         return Ok(Value::Null);
     }

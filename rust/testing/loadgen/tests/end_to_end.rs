@@ -163,7 +163,7 @@ async fn grpc_counts_what_two_servers_answered() {
             ("tenant", "alice")
         );
         let take = |n: u64| n.checked_sub(1);
-        match left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take) {
+        match left.try_update(Ordering::SeqCst, Ordering::SeqCst, take) {
             Ok(_) => CODE_OK,
             Err(_) => CODE_OVER_LIMIT,
         }

@@ -42,7 +42,7 @@ fn the_first_key_signs_and_all_are_accepted_through_a_rotation() {
 
 #[test]
 fn the_mac_is_hmac_sha256_over_receiver_and_frame() {
-    use hmac::{Hmac, Mac};
+    use hmac::{Hmac, KeyInit, Mac};
     let key: Vec<u8> = (0..32).collect();
     let me = Receiver {
         node: 0x0102_0304_0506_0708,
