@@ -97,7 +97,7 @@ class Guides(unittest.TestCase):
     def setUp(self) -> None:
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
-    def spawn(self, *command: str) -> "subprocess.Popen[bytes]":
+    def spawn(self, *command: str) -> subprocess.Popen[bytes]:
         process = self.enterContext(subprocess.Popen(command, cwd=self.folder, env={}))
         self.addCleanup(process.kill)
         return process

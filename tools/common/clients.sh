@@ -2,12 +2,13 @@
 # shellcheck shell=bash
 
 CLIENTS="$CACHE/clients"
-CLIENTS_NPM=(express@5.3.0 express4@npm:express@4.21.2 @types/express@5.0.6 @types/node@20.19.0)
+CLIENTS_NPM=(express@5.3.0 express4@npm:express@4.22.3 @types/express@5.0.6 @types/node@26.6.13)
 
 # Installs the frameworks into CLIENTS, which is a Python environment and has a node_modules.
 need_frameworks() {
     local requirements="$ROOT/packages/tests/requirements.txt" versions
     versions="$(cat "$requirements") ${CLIENTS_NPM[*]}"
+    need_python
     need_node
     [ "$(cat "$CLIENTS/versions" 2>/dev/null)" != "$versions" ] || return 0
     say "installing FastAPI, Django, Flask and Express into .cache/clients"

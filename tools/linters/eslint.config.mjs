@@ -10,7 +10,7 @@ export default [
   require('@eslint/js').configs.recommended,
   ...require('typescript-eslint').configs.recommended,
   { languageOptions: { globals: { ...globals.browser, ...globals.node } } },
-  // The Node package is CommonJS, so that both `import` and `require` load it in Node 20.
+  // The Node package is CommonJS, which both `import` and `require` load.
   {
     files: ['packages/node/*.js', '**/*.cjs'],
     languageOptions: { sourceType: 'commonjs' },
