@@ -25,7 +25,7 @@ FAILURES = (aiohttp.ClientError, OSError, ValueError)
 
 class OpenSession(NamedTuple):
     session: aiohttp.ClientSession
-    owner: AsyncGenerator[aiohttp.ClientSession, None]
+    owner: AsyncGenerator[aiohttp.ClientSession]
 
 
 class AsyncClient(BaseClient):
@@ -75,7 +75,7 @@ class AsyncClient(BaseClient):
         """A session works in one event loop only, and test clients run a loop for each request."""
         return {}
 
-    async def _own_session(self) -> AsyncGenerator[aiohttp.ClientSession, None]:
+    async def _own_session(self) -> AsyncGenerator[aiohttp.ClientSession]:
         """A generator, because asyncio closes generators when their loop ends."""
         loop = asyncio.get_running_loop()
         # No limit: calls that wait in a queue must not hold up the other calls.
