@@ -7,6 +7,7 @@ import logging
 import os
 import socket
 import subprocess
+import sys
 import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -236,6 +237,12 @@ class Contract:
         self.assert_admits_and_warns_once(self.client(domain="apj"), pattern, has_error=False)
         with self.assertNoLogs(log):
             self.assertTrue(self.client().check({"trial": self.name}).allowed)
+
+
+class Imports(unittest.TestCase):
+    def test_the_blocking_client_does_not_load_aiohttp(self):
+        script = "import sys, gabion.wsgi; gabion.Client(); assert 'aiohttp' not in sys.modules"
+        subprocess.run([sys.executable, "-c", script], check=True)
 
 
 class Blocking(Contract, unittest.TestCase):
