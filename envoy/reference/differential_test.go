@@ -149,7 +149,7 @@ func compare(t *testing.T, seed int) error {
 	}
 	// gabiond leaves out limits that can never match.
 	limits := theirs.page(t, "/rlconfig")
-	for _, line := range strings.Split(strings.TrimSpace(ours.page(t, "/rlconfig")), "\n") {
+	for line := range strings.SplitSeq(strings.TrimSpace(ours.page(t, "/rlconfig")), "\n") {
 		if line == "" || !strings.Contains(limits, line+"\n") {
 			return fmt.Errorf("/rlconfig has %q, which is not in:\n%s", line, limits)
 		}

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"gopkg.in/yaml.v2"
+	"go.yaml.in/yaml/v4"
 )
 
 // The fields are a recipe's filter and route, its cluster's name, gabiond and the upstream.
@@ -55,7 +55,7 @@ func at(value any, path ...any) any {
 		if list, ok := value.([]any); ok {
 			value = list[step.(int)]
 		} else {
-			value = value.(map[any]any)[step]
+			value = value.(map[string]any)[step.(string)]
 		}
 	}
 	return value
@@ -82,7 +82,7 @@ func runRecipe(t *testing.T, name string, users string, want ...int) error {
 	}))
 	defer upstream.Close()
 	// A busy machine must not make Envoy fail open.
-	at(filter, "typed_config").(map[any]any)["timeout"] = "60s"
+	at(filter, "typed_config").(map[string]any)["timeout"] = "60s"
 	grpc := at(filter, "typed_config", "rate_limit_service", "grpc_service", "envoy_grpc")
 	config := fmt.Sprintf(bootstrap, "type.googleapis.com/envoy.extensions",
 		indented(filter, 12), indented(host, 14), at(grpc, "cluster_name"),

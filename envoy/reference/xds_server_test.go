@@ -51,7 +51,8 @@ func startControlPlane(t *testing.T, options ...grpc.ServerOption) *controlPlane
 			response *discovery.DiscoveryResponse) {
 			sent.Store([2]any{stream, response.Nonce}, response.VersionInfo)
 		},
-		StreamRequestFunc: func(stream int64, request *discovery.DiscoveryRequest) error {
+		StreamRequestFunc: func(_ context.Context, stream int64,
+			request *discovery.DiscoveryRequest) error {
 			if version, ok := sent.Load([2]any{stream, request.ResponseNonce}); ok {
 				c.replies.Store(version, request)
 			}
