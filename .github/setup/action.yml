@@ -1,8 +1,9 @@
 name: setup
-description: Installs the minimum Rust and the system packages, so that no later step needs root.
+description: Installs the languages and the system packages, so that no later step needs root.
 runs:
   using: composite
   steps:
+    - uses: ./.github/languages
     - shell: bash
       run: |
         rust="$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
@@ -11,6 +12,6 @@ runs:
         sudo apt-get update
         sudo apt-get install -y --no-install-recommends curl fail2ban libclang-dev \
           libnginx-mod-stream libpcre2-dev libssl-dev lua-cjson nginx-core nginx-dev patchelf \
-          python3-venv python3-yaml redis-server shellcheck strace valgrind wrk zlib1g-dev
+          redis-server shellcheck strace valgrind wrk zlib1g-dev
         # Bazel's sandbox and the image tests use user namespaces.
         sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0

@@ -26,10 +26,10 @@ jobs:
   # These need upstream's sources and rustup's other targets.
   cross-compilation:
     runs-on: ubuntu-24.04
-    container: debian:bookworm
+    container: python:3.15-slim-bookworm
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates curl git
-          build-essential python3 qemu-user-static xz-utils
+          build-essential qemu-user-static xz-utils
       - uses: dtolnay/rust-toolchain@stable
         with: {targets: "x86_64-unknown-linux-musl,aarch64-unknown-linux-gnu"}
       - uses: actions/checkout@v7

@@ -15,15 +15,16 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    container: debian:bookworm # the oldest supported C library
+    container: python:3.15-slim-bookworm # the oldest supported C library
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends build-essential
-          ca-certificates curl git python3 xz-utils
+          ca-certificates curl git xz-utils
       - uses: actions/checkout@v7
       # The checkout belongs to the runner's user, so git would not tell the build its commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: dtolnay/rust-toolchain@stable
+      - uses: ./.github/languages
       - uses: ./.github/zig
       - run: ./tools/release gabiond clients envoy nginx nginx-upstream nginx-musl images
       - uses: actions/upload-artifact@v7
@@ -57,6 +58,7 @@ jobs:
       HAS_CHART: ${{ secrets.CHART_TOKEN != '' }}
     steps:
       - uses: actions/checkout@v7
+      - uses: ./.github/languages
       - uses: actions/download-artifact@v8
         with: {path: target/release-parts, merge-multiple: true}
       - run: ./tools/release checksums
@@ -76,7 +78,7 @@ jobs:
         if: ${{ !cancelled() && steps.draft.outcome == 'success' && env.HAS_PYPI == 'true' }}
         run: |
           python3 -m venv "$RUNNER_TEMP/twine"
-          "$RUNNER_TEMP/twine/bin/pip" install --quiet twine==6.2.0
+          "$RUNNER_TEMP/twine/bin/pip" install --quiet twine==7.0.0
           PATH="$RUNNER_TEMP/twine/bin:$PATH" ./tools/ship/publish target/dist pypi
         env:
           TWINE_USERNAME: __token__

@@ -23,6 +23,8 @@ jobs:
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0
+      - uses: actions/setup-python@v7
+        with: {python-version-file: .python-version}
       - id: select
         shell: bash
         env:
@@ -44,7 +46,7 @@ jobs:
     runs-on: ubuntu-24.04
     # These suites unpack Debian's packages, and so need a Debian host.
     container:
-      image: ${{ contains(fromJSON('["alerts", "arm", "bazel", "bazel-all", "browser", "clients", "http3", "llm", "matrix", "packages", "proxies", "registries"]'), matrix.suite) && 'buildpack-deps:bookworm' || '' }}
+      image: ${{ contains(fromJSON('["alerts", "arm", "bazel", "bazel-all", "browser", "clients", "http3", "llm", "matrix", "packages", "proxies", "registries"]'), matrix.suite) && 'python:3.15-bookworm' || '' }}
       options: --privileged
     env:
       FUZZ_SECONDS: ${{ inputs.fuzz-seconds }}
@@ -57,6 +59,8 @@ jobs:
       - if: job.container.id != ''
         uses: dtolnay/rust-toolchain@stable
         with: {components: "clippy,rustfmt"}
+      - if: job.container.id != ''
+        uses: ./.github/languages
       # The checkout belongs to the runner's user, and the image has no package lists.
       - if: job.container.id != ''
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && apt-get update
