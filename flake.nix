@@ -9,11 +9,20 @@
 {
   description = "A distributed rate limiter for nginx and Envoy";
 
-  # Release 26.05.11045: Rust 1.95, and an importCargoLock that downloads from the crates CDN.
+  # Release 26.05.11045, whose importCargoLock downloads from the crates CDN.
   inputs.nixpkgs.url = "github:NixOS/nixpkgs/774debe7a0d1b496e35677ad955a1011c6ff74f3";
+  # That release's own Rust is too old.
+  inputs.rust-overlay = {
+    url = "github:oxalica/rust-overlay/f88aa8dea8f4136a0897fd7baddb3a07481f29f6";
+    inputs.nixpkgs.follows = "nixpkgs";
+  };
 
   outputs =
-    { self, nixpkgs }:
+    {
+      self,
+      nixpkgs,
+      rust-overlay,
+    }:
     let
       inherit (nixpkgs) lib;
       systems = [
@@ -23,12 +32,16 @@
       forAll = f: lib.genAttrs systems (system: f nixpkgs.legacyPackages.${system});
       version = (builtins.fromTOML (builtins.readFile ./Cargo.toml)).workspace.package.version;
       servers = import ./tools/ship/nix/servers.nix;
+      rustFor = pkgs: (rust-overlay.lib.mkRustBin { } pkgs).stable."1.100.1".default;
     in
     {
       packages = forAll (
         pkgs:
         let
-          gabion = import ./tools/ship/nix/gabion.nix { inherit pkgs version; };
+          gabion = import ./tools/ship/nix/gabion.nix {
+            inherit pkgs version;
+            rust = rustFor pkgs;
+          };
           module = name: server: {
             name = "module-${name}";
             value = gabion.module name server;
@@ -47,6 +60,7 @@
         let
           shells = import ./tools/ship/nix/shells.nix {
             inherit pkgs;
+            rust = rustFor pkgs;
             servers = servers { inherit pkgs; };
           };
         in

@@ -1,6 +1,14 @@
 # gabiond, the Envoy module, and the nginx module for a server of servers.nix.
-{ pkgs, version }:
+{
+  pkgs,
+  rust,
+  version,
+}:
 let
+  rustPlatform = pkgs.makeRustPlatform {
+    cargo = rust;
+    rustc = rust;
+  };
   src = pkgs.lib.cleanSource ../../..;
   common = {
     inherit src version;
@@ -11,7 +19,7 @@ let
   };
 in
 {
-  gabiond = pkgs.rustPlatform.buildRustPackage (
+  gabiond = rustPlatform.buildRustPackage (
     common
     // {
       pname = "gabiond";
@@ -24,7 +32,7 @@ in
   );
 
   # The package builder installs the shared object into lib.
-  envoy-module = pkgs.rustPlatform.buildRustPackage (
+  envoy-module = rustPlatform.buildRustPackage (
     common
     // {
       pname = "gabion-envoy";
@@ -38,7 +46,7 @@ in
 
   module =
     name: server:
-    pkgs.rustPlatform.buildRustPackage (
+    rustPlatform.buildRustPackage (
       common
       // {
         pname = "gabion-module-${name}";

@@ -1,25 +1,25 @@
 # The shells of `nix develop`: one for everyone, one for each server, one for Kubernetes, one for the
 # simulator in a browser.
-{ pkgs, servers }:
+{
+  pkgs,
+  rust,
+  servers,
+}:
 let
   tools = [
     pkgs.bazel_7
     pkgs.bazel-buildtools
-    pkgs.cargo
-    pkgs.clippy
     pkgs.curl
     pkgs.git
     pkgs.libxcrypt
-    pkgs.nodejs
+    pkgs.nodejs_26
     pkgs.openssl
     pkgs.patchelf
     pkgs.pcre2
     pkgs.perl
     pkgs.procps
-    pkgs.python3
+    pkgs.python315
     pkgs.rustPlatform.bindgenHook # sets LIBCLANG_PATH and bindgen's include paths
-    pkgs.rustc
-    pkgs.rustfmt
     pkgs.skopeo
     pkgs.stdenv.cc
     pkgs.strace
@@ -28,6 +28,7 @@ let
     pkgs.util-linux
     pkgs.wrk
     pkgs.zlib
+    (rust.override { targets = [ "wasm32-unknown-unknown" ]; })
   ];
 
   shell =
@@ -65,14 +66,8 @@ builtins.mapAttrs forServer servers
       pkgs.kustomize
     ];
   };
-  # Its rustc has the target wasm32-unknown-unknown. The version is the crate's in Cargo.toml.
   simulator = shell {
     name = "gabion-simulator";
-    packages = [
-      pkgs.binaryen
-      pkgs.lld
-      pkgs.wasm-bindgen-cli_0_2_108
-    ];
-    CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER = "wasm-ld";
+    packages = [ pkgs.binaryen ];
   };
 }

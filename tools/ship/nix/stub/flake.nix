@@ -1,6 +1,6 @@
-# Stands in for nixpkgs where it cannot be had: its packages are links to this machine's programs, and
-# what would be built is an empty folder. So flake.nix can be evaluated and its shells entered; that
-# nixpkgs has an attribute, or what a package of it does, is not seen.
+# Stands in for nixpkgs and rust-overlay where they cannot be had: its packages are links to this
+# machine's programs, and what would be built is an empty folder. So flake.nix can be evaluated and
+# its shells entered; that nixpkgs has an attribute, or what a package of it does, is not seen.
 {
   description = "Offline stand-in for nixpkgs";
 
@@ -48,6 +48,15 @@
               ];
             };
           one = name: programs name [ name ];
+          rust = programs "rust" [
+            "cargo"
+            "cargo-clippy"
+            "cargo-fmt"
+            "clippy-driver"
+            "rustc"
+            "rustdoc"
+            "rustfmt"
+          ];
           build =
             attributes:
             let
@@ -73,8 +82,8 @@
             hostPlatform = { inherit system; };
             mkDerivation = build;
           };
-          rustPlatform = {
-            bindgenHook = empty "bindgen-hook";
+          rustPlatform.bindgenHook = empty "bindgen-hook";
+          makeRustPlatform = { cargo, rustc }: {
             buildRustPackage = attributes: builtins.seq (builtins.readFile attributes.cargoLock.lockFile) (build attributes);
           };
           fetchurl =
@@ -109,11 +118,6 @@
             version = "7.7.1";
           };
           bazel-buildtools = one "buildifier";
-          cargo = one "cargo";
-          clippy = programs "clippy" [
-            "cargo-clippy"
-            "clippy-driver"
-          ];
           curl = one "curl";
           git = one "git";
           kind = one "kind";
@@ -121,9 +125,8 @@
           kubernetes-helm = one "helm";
           kustomize = one "kustomize";
           libxcrypt = empty "libxcrypt";
-          lld = one "wasm-ld";
           nixfmt-tree = one "treefmt";
-          nodejs = one "node";
+          nodejs_26 = one "node";
           openssl = one "openssl";
           patchelf = one "patchelf";
           pcre2 = empty "pcre2";
@@ -132,27 +135,24 @@
             "kill"
             "ps"
           ];
-          python3 = one "python3";
-          rustc = programs "rustc" [
-            "rustc"
-            "rustdoc"
-          ];
-          rustfmt = programs "rustfmt" [
-            "rustfmt"
-            "cargo-fmt"
-          ];
+          python315 = one "python3";
+          rustToolchain = rust // {
+            override = { targets }: rust;
+          };
           skopeo = one "skopeo";
           strace = one "strace";
           umoci = one "umoci";
           util-linux = one "flock";
           valgrind = one "valgrind";
-          wasm-bindgen-cli_0_2_108 = one "wasm-bindgen";
           wrk = one "wrk";
           zlib = empty "zlib";
         };
     in
     {
-      lib = { inherit genAttrs; };
+      lib = {
+        inherit genAttrs;
+        mkRustBin = _: pkgs: { stable."1.100.1".default = pkgs.rustToolchain; };
+      };
       legacyPackages = genAttrs [
         "x86_64-linux"
         "aarch64-linux"
