@@ -3,11 +3,11 @@
 //! Envoy must accept each of them, and then limit as after a start. It must not wait for old
 //! filters to drain.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::envoy_config::route;
-use gabion_testkit::wait::wait_for;
+use gabion_testkit::wait::{until, wait_for};
 use gabion_testkit::{Scratch, port};
 use serde_json::Value;
 
@@ -129,13 +129,16 @@ fn every_drawn_update_is_accepted_and_applies() {
 
 /// The limit in a team's first response from the listener of this update.
 fn first_limit(at: SocketAddr, team: usize, update: u64) -> u64 {
-    let ask = |line: &str| wire::ask(at, line, &[("x-user", "ann")]);
-    wait_for("the new listener", || {
-        let response = ask(&format!("GET /update/{update}/"));
-        response.is_ok_and(|response| response.status == 200)
+    // Envoy updates its workers one by one, so another connection could still get the old listener.
+    let mut connection = until("the new listener", || {
+        let mut connection = wire::Connection::open(at, Ipv4Addr::LOCALHOST).ok()?;
+        let response = connection
+            .ask(&format!("GET /update/{update}/"), &[])
+            .ok()?;
+        (response.status == 200).then_some(connection)
     });
-    let response = ask(&format!("GET /{team}/")).unwrap();
-    response.number("x-ratelimit-limit")
+    let response = connection.ask(&format!("GET /{team}/"), &[("x-user", "ann")]);
+    response.unwrap().number("x-ratelimit-limit")
 }
 
 /// With two limits to draw from, a team often returns to that of a filter which still drains.
