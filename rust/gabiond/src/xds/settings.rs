@@ -128,7 +128,9 @@ fn node() -> Node {
 
 fn header(pair: &str) -> Option<(HeaderName, HeaderValue)> {
     let (name, value) = pair.split_once(':')?;
-    Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
+    // From bytes, because the conversion from text refuses all but ASCII.
+    let value = HeaderValue::from_bytes(value.trim().as_bytes()).ok()?;
+    Some((name.trim().parse().ok()?, value))
 }
 
 /// The error does not quote the value, which usually holds a credential.
@@ -140,4 +142,17 @@ fn headers() -> Result<HeaderMap, String> {
         .map(header)
         .collect();
     headers.ok_or_else(|| invalid(NAME, "expected name:value pairs separated by commas"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_may_have_any_text_but_control_characters() {
+        let (name, value) = header("X-Site: Zürich ").unwrap();
+        assert_eq!(name, "x-site");
+        assert_eq!(value.as_bytes(), "Zürich".as_bytes());
+        assert_eq!(header("x-site: a\nb"), None);
+    }
 }

@@ -54,7 +54,7 @@ async fn send(
 ) -> Result<RateLimitResponse, String> {
     let mut head = hyper::Request::post(format!("http://a/{service}/ShouldRateLimit"));
     for (name, value) in headers {
-        head = head.header(*name, *value);
+        head = head.header(*name, value.as_bytes());
     }
     let mut client = client.clone().ready().await.unwrap();
     let (response, mut stream) = client.send_request(head.body(()).unwrap(), false).unwrap();

@@ -79,7 +79,8 @@ async fn envoy_calls_over_a_unix_socket() {
 /// A certificate for `name` and its key, PEM.
 fn signed(authority: &CertifiedIssuer<'_, KeyPair>, name: &str) -> (String, String) {
     let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
-    let key = KeyPair::generate().unwrap();
+    // By default, Envoy accepts no other curve in a server's certificate.
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params.signed_by(&key, authority).unwrap();
     (certificate.pem(), key.serialize_pem())
 }
