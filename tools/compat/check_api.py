@@ -192,7 +192,7 @@ class Scope:
         scope = Scope(self.api, item[0], {p["name"]: f"T{i}" for i, p in enumerate(declared)})
         return [scope.default(p) if i >= old else "" for i, p in enumerate(declared)]
 
-    def enter(self, inner: Json, fixed: dict[str, str]) -> tuple["Scope", set[str]]:
+    def enter(self, inner: Json, fixed: dict[str, str]) -> tuple[Scope, set[str]]:
         """Adds an item's generic parameters, and returns the bounds on those not `fixed`."""
         free = [p for p in parameters(inner) if not fixed.get(p["name"])]
         free = [p for p in free if not tagged(p["kind"])[1].get("is_synthetic")]
