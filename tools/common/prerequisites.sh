@@ -101,6 +101,12 @@ need_rust_linters() {
     done
 }
 
+# need_rust_target TARGET: installs Rust's standard library for another platform.
+need_rust_target() {
+    [ -d "$(rustc --print target-libdir --target "$1")" ] || rustup target add "$1" ||
+        die "install Rust's standard library for $1, then try again"
+}
+
 # need_cargo_tool NAME WHY: puts a Cargo subcommand into PATH, installing it into .cache if need be.
 need_cargo_tool() {
     PATH="$PATH:$CACHE/tools/bin"
