@@ -36,6 +36,9 @@ limits:
 """
 # Long enough for the scrub to free rows, which it visits once a minute.
 SECONDS = 80
+# The parts of a Rust symbol that differ between builds: a crate's hash, and a back reference, which
+# is an offset and so depends on the lengths of the hashes.
+UNSTABLE = re.compile(r"(?<=Cs)[0-9A-Za-z]{9,11}_|(?<=B)[0-9A-Za-z]{1,2}_")
 # All code stays in .text, since valgrind reads the symbols of no other section.
 HEAD = "/* Written by tools/order-functions. */\nSECTIONS {\n  .text : {\n"
 TAIL = "    *(.text .text.*)\n  }\n} INSERT AFTER .init;\n"
@@ -121,14 +124,14 @@ def record(envoy: str, modules: str, folder: Path) -> str:
 
 
 def functions(profile: str) -> set[str]:
-    """The module's functions that ran. A symbol's hash is cut off, since each build changes it."""
+    """Patterns for the module's functions that ran."""
     names = set()
     is_module = False
     for line in profile.splitlines():
         if line.startswith("ob="):
             is_module = line.endswith("libgabion_envoy.so")
-        elif is_module and (found := re.match(r"fn=([A-Za-z_][\w$.]*)", line)):
-            names.add(re.sub(r"(?<=17h)[0-9a-f]{16}E.*", "", found[1]))
+        elif is_module and (found := re.match(r"fn=([A-Za-z_]\w*)", line)):
+            names.add(UNSTABLE.sub("*_", found[1]))
     return names
 
 
