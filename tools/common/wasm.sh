@@ -1,11 +1,9 @@
 # What compiles Rust for browsers. Source it after tools/common/prerequisites.sh.
 # shellcheck shell=bash
 
-# need_wasm_compiler TARGET: installs Rust's library for TARGET, and puts wasm-bindgen and wasm-opt
-# into PATH.
+# need_wasm_compiler TARGET: installs Rust's library for TARGET, and puts wasm-bindgen into PATH.
 need_wasm_compiler() {
     local version
-    need wasm-opt binaryen "makes the module for browsers smaller"
     need_build
     need_rust_target "$1"
     # The program reads only modules that were built with the same version of the crate.

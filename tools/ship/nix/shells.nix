@@ -66,8 +66,5 @@ builtins.mapAttrs forServer servers
       pkgs.kustomize
     ];
   };
-  simulator = shell {
-    name = "gabion-simulator";
-    packages = [ pkgs.binaryen ];
-  };
+  simulator = shell { name = "gabion-simulator"; };
 }

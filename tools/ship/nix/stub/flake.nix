@@ -113,7 +113,6 @@
               }
             );
           bashInteractive = programs "bash-interactive" [ "bash" ];
-          binaryen = one "wasm-opt";
           bazel_7 = one "bazel" // {
             version = "7.7.1";
           };
