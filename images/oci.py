@@ -82,8 +82,13 @@ class Layer:
             self._add(path, mode, f.read())
 
     def program(self, file, path, strip, root):
-        for name, library in libraries(file, root):
+        found = dict(libraries(file, root))
+        system = next((os.path.dirname(name) for name in found if "/libc.so" in name), None)
+        for name, library in found.items():
             self.file(library, name, 0o755)
+            # An image has no ld.so.cache, so its loader would miss a library in /opt/gcc/lib.
+            if system and not name.startswith(("/lib", "/usr/lib", system)):
+                self.link(name, os.path.join(system, os.path.basename(name)))
         if not strip:
             self.file(file, path, 0o755)
             return

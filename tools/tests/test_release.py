@@ -214,6 +214,23 @@ class Publish(Checkout):
 
 
 class Images(unittest.TestCase):
+    def test_a_library_from_outside_the_system_s_folders_is_found_beside_libc(self):
+        out = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (out / "seven.c").write_text("int seven(void) { return 7; }")
+        (out / "main.c").write_text("int seven(void); int main(void) { return seven(); }")
+        (out / "root").mkdir()
+        for command in [
+            ["cc", "-shared", "-o", "libseven.so", "seven.c"],
+            ["cc", "-o", "main", "main.c", "-L.", "-lseven"],
+            [sys.executable, ROOT / "images/oci.py", "layer", "a.tar", "--program", "main", "main"],
+            ["tar", "-xf", "a.tar", "-C", "root"],
+        ]:
+            subprocess.run(command, cwd=out, env={**os.environ, "LD_LIBRARY_PATH": out}, check=True)
+        (out / "libseven.so").unlink()
+        [libc] = (out / "root").rglob("libc.so.6")
+        ran = subprocess.run(out / "root/main", env={"LD_LIBRARY_PATH": libc.parent}, check=False)
+        self.assertEqual(ran.returncode, 7)
+
     def test_each_image_of_the_build_file_has_its_entry_point_and_its_version(self):
         out = Path(self.enterContext(tempfile.TemporaryDirectory()))
         program = shutil.which("true")
