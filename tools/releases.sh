@@ -33,13 +33,17 @@ check_out_release() {
     share_dev_profile "$2"
 }
 
-# share_features DIRECTORY: makes the gabiond of a release that is checked out there depend on a
-# copy of rust/workspace-hack, so that its third-party crates have this tree's features. That
-# changes its lock file, so build it with --offline rather than --locked.
-share_features() {
+# share_crates DIRECTORY: makes the gabiond of a release that is checked out there depend on a
+# copy of rust/workspace-hack, and gives it this tree's lock file. Its third-party crates then have
+# this tree's features, and its versions where the release accepts them, so few are compiled again.
+# Cargo has to complete that lock file, so build with --offline rather than --locked.
+share_crates() {
     local copy="$1-hack"
     cargo fetch --quiet --locked --manifest-path "$ROOT/Cargo.toml"
     cargo fetch --quiet --locked --manifest-path "$1/Cargo.toml"
+    cp "$ROOT/Cargo.lock" "$1"
+    # Under a release's exact version, Cargo would need an old web-sys that no lock file fetches.
+    sed -i 's/^wasm-bindgen = "=/wasm-bindgen = "/' "$1/Cargo.toml"
     rm -rf "$copy"
     mkdir -p "$copy/rust"
     cp "$ROOT/Cargo.toml" "$copy"
@@ -47,13 +51,6 @@ share_features() {
     sed -i '/^gabion[ -]/d; s/^name = .*/name = "features"/' "$copy/rust/workspace-hack/Cargo.toml"
     printf '\n[dependencies.features]\npath = "%s"\n' "$copy/rust/workspace-hack" \
         >>"$1/rust/gabiond/Cargo.toml"
-}
-
-# share_crates DIRECTORY: also gives the release this tree's versions of third-party crates where it
-# accepts them, so that few are compiled again. Its tests may depend on its own versions.
-share_crates() {
-    share_features "$1"
-    cp "$ROOT/Cargo.lock" "$1"
 }
 
 # copy_dependencies PROFILE: starts the releases' target directory with this tree's compiled
