@@ -11,6 +11,7 @@ pub mod client;
 pub mod files;
 pub mod heap;
 pub mod prose;
+pub mod state_directory;
 pub mod sync;
 pub mod throttle;
 pub mod watch;
