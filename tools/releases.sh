@@ -1,15 +1,8 @@
-# Sources and builds of earlier releases. Source it after tools/lib, and call need_release after a
-# debug build of this tree. Each release is built from git history once and kept in target/previous.
+# Sources and builds of the last release. Source it after tools/lib, and call need_release after a
+# debug build of this tree. The release is built from git history once and kept in target/previous.
 # shellcheck shell=bash
 
-FIRST_RELEASE=bc2c1f8ebf4b0e8cfa91cd8ffcd403f8699646b2 # 0.1.0
-SECOND_RELEASE=b706ed4d59b5407255b2a4aae6376f9b44479cd5
-THIRD_RELEASE=83e4452bf32d70414023662088fb5bf17d7e48f6 # 0.2.0
-FOURTH_RELEASE=9d0f65bae8fe37114e304b12257aff8b3d4b099d # 0.3.0
-FIFTH_RELEASE=5b463578d8d77e9c473b4690d93d8f1ec6c45720 # 0.4.0
-# Oldest first.
-# shellcheck disable=SC2034  # used by the scripts that source this
-RELEASES=("$FIRST_RELEASE" "$SECOND_RELEASE" "$THIRD_RELEASE" "$FOURTH_RELEASE" "$FIFTH_RELEASE")
+LAST_RELEASE=5c2c48a611c8beb650633219b3d6018897cd1b22 # 0.5.0
 RELEASE_WORK="$TARGET/previous/work"
 RELEASE_TARGET="$TARGET/previous/target"
 
@@ -23,14 +16,14 @@ share_dev_profile() {
     awk '/^\[/ { on = /^\[profile\.dev[].]/ } on' "$ROOT/Cargo.toml" >"$1/.cargo/config.toml"
 }
 
-# check_out_release COMMIT DIRECTORY: replaces DIRECTORY with the release's sources.
+# check_out_release DIRECTORY: replaces DIRECTORY with the release's sources.
 check_out_release() {
-    git cat-file -e "$1^{commit}" ||
-        die "commit $1 is not in this clone; run: git fetch --unshallow"
-    rm -rf "$2"
-    mkdir -p "$2"
-    git archive "$1" | tar -x -C "$2"
-    share_dev_profile "$2"
+    git cat-file -e "$LAST_RELEASE^{commit}" ||
+        die "commit $LAST_RELEASE is not in this clone; run: git fetch --unshallow"
+    rm -rf "$1"
+    mkdir -p "$1"
+    git archive "$LAST_RELEASE" | tar -x -C "$1"
+    share_dev_profile "$1"
 }
 
 # share_crates DIRECTORY: makes the gabiond of a release that is checked out there depend on a
@@ -53,7 +46,7 @@ share_crates() {
         >>"$1/rust/gabiond/Cargo.toml"
 }
 
-# copy_dependencies PROFILE: starts the releases' target directory with this tree's compiled
+# copy_dependencies PROFILE: starts the release's target directory with this tree's compiled
 # third-party crates. It cannot be this tree's, because their programs have the same names.
 copy_dependencies() {
     rm -rf "$RELEASE_TARGET"
@@ -66,12 +59,12 @@ copy_dependencies() {
     )
 }
 
-# build_release COMMIT DIRECTORY
+# build_release DIRECTORY
 build_release() {
-    say "building release ${1:0:7}"
+    say "building release ${LAST_RELEASE:0:8}"
     local debug="$RELEASE_TARGET/debug" headers
     headers="$("$ROOT/tools/nginx-module" headers)"
-    check_out_release "$1" "$RELEASE_WORK"
+    check_out_release "$RELEASE_WORK"
     share_crates "$RELEASE_WORK"
     copy_dependencies debug
     (
@@ -81,28 +74,29 @@ build_release() {
     )
     mkdir "$RELEASE_WORK/done"
     cp "$debug"/{gabiond,libgabion_nginx.so} "$RELEASE_WORK/done"
-    mv -T "$RELEASE_WORK/done" "$2"
+    mv -T "$RELEASE_WORK/done" "$1"
     rm -rf "$RELEASE_WORK"{,-hack} "$RELEASE_TARGET"
 }
 
-# release_directory COMMIT: where its builds for this nginx are kept.
+# release_directory: where the builds for this nginx are kept.
 release_directory() {
-    echo "$TARGET/previous/$1-$("$NGINX_BINARY" -V 2>&1 | cksum | cut -d ' ' -f 1)"
+    echo "$TARGET/previous/$LAST_RELEASE-$("$NGINX_BINARY" -V 2>&1 | cksum | cut -d ' ' -f 1)"
 }
 
-# need_release COMMIT: sets RELEASE_BUILD to a directory with its gabiond and nginx module.
+# need_release: exports RELEASE_BUILD, a directory with the release's gabiond and nginx module.
 need_release() {
-    RELEASE_BUILD="$(release_directory "$1")"
-    [ -d "$RELEASE_BUILD" ] || build_release "$1" "$RELEASE_BUILD"
+    RELEASE_BUILD="$(release_directory)"
+    export RELEASE_BUILD
+    [ -d "$RELEASE_BUILD" ] || build_release "$RELEASE_BUILD"
 }
 
-# need_optimised_module COMMIT: sets RELEASE_MODULE to the release's nginx module as it ships. Call
-# it after the same build of this tree.
+# need_optimised_module: sets RELEASE_MODULE to the release's nginx module as it ships. Call it
+# after the same build of this tree.
 need_optimised_module() {
-    RELEASE_MODULE="$(release_directory "$1").so"
+    RELEASE_MODULE="$(release_directory).so"
     [ ! -f "$RELEASE_MODULE" ] || return 0
-    say "building release ${1:0:7}"
-    check_out_release "$1" "$RELEASE_WORK"
+    say "building release ${LAST_RELEASE:0:8}"
+    check_out_release "$RELEASE_WORK"
     ln -s "$CACHE" "$RELEASE_WORK/.cache"
     copy_dependencies module
     CARGO_TARGET_DIR="$RELEASE_TARGET" "$RELEASE_WORK/tools/nginx-module" build

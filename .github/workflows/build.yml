@@ -14,7 +14,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # for the earlier releases
+          fetch-depth: 0 # for the last release
       - uses: ./.github/setup
       - run: ./.ci/run
 

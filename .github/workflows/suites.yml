@@ -53,7 +53,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # for the earlier releases, and for Cargo's git dependency
+          fetch-depth: 0 # for the last release, and for Cargo's git dependency
       - if: job.container.id == ''
         uses: ./.github/setup
       - if: job.container.id != ''

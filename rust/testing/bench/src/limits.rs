@@ -142,8 +142,8 @@ pub(crate) const FLEET_SIZES: [usize; 2] = [16, 2];
 pub(crate) const FLEET_REQUESTS_PER_SECOND: usize = 40_000;
 /// The large fleet's CPU as a multiple of the small one's.
 pub(crate) const FLEET_CPU_RATIO_MAX: f64 = 1.6;
-/// A receiver's CPU per update as a share of release b706ed4's.
-pub(crate) const RECEIVER_CPU_RATIO_MAX: f64 = 0.25;
+/// A receiver's CPU per update as a multiple of the last release's, with room for noise.
+pub(crate) const RECEIVER_CPU_RATIO_MAX: f64 = 1.2;
 /// Requests of the shorter of two counted runs.
 pub const NGINX_COUNTED_REQUESTS: u64 = 1_000;
 

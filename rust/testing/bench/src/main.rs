@@ -122,7 +122,7 @@ struct NginxArguments {
     /// The module, built for it.
     #[arg(long, default_value = "target/nginx/ngx_http_gabion_module.so")]
     module: PathBuf,
-    /// An earlier release's module, to compare a receiver's CPU with.
+    /// The last release's module, to compare a receiver's CPU with.
     #[arg(long, value_name = "MODULE")]
     baseline: Option<PathBuf>,
     /// Turns of each location, one second each.

@@ -89,3 +89,13 @@ pub fn source_root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors().nth(3).unwrap_or(here).to_owned()
 }
+
+/// The folder with the last release's gabiond and nginx module, which `tools/releases.sh` builds.
+///
+/// # Panics
+///
+/// If the test was not started by a script that builds that release.
+pub fn last_release() -> PathBuf {
+    let hint = "RELEASE_BUILD is not set: use ./tools/oracle or ./tools/suite upgrades";
+    std::env::var_os("RELEASE_BUILD").expect(hint).into()
+}

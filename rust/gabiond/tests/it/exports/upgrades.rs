@@ -1,4 +1,4 @@
-//! Exports across an upgrade from release 0.4, which writes no names, and a rollback to it.
+//! Exports across an upgrade from the last release, and a rollback to it.
 
 use super::changes::{on_day, usage};
 use super::names::{await_usage, inline, state_in};
@@ -7,12 +7,10 @@ use super::*;
 const CREDENTIAL: &str = "sk_live_4eC39HqLyjWDarjtT1zdp7dc";
 
 fn earlier() -> Command {
-    let path =
-        std::env::var_os("GABIOND_0_4_0").expect("GABIOND_0_4_0: run ./tools/suite upgrades");
-    gabion_testkit::process::without_settings(path)
+    gabion_testkit::process::without_settings(gabion_testkit::last_release().join("gabiond"))
 }
 
-/// As [`on_day`], with release 0.4.
+/// As [`on_day`], with the last release.
 fn on_earlier_day(home: &Scratch, day: u64, policy: &str, act: impl FnOnce(&Member)) {
     let clock = clock_at(MARCH_S - 30 * DAY_S + day * DAY_S + 60);
     let mut member = launch_program(earlier(), home, &clock, &(state_in(home) + policy));
@@ -22,7 +20,7 @@ fn on_earlier_day(home: &Scratch, day: u64, policy: &str, act: impl FnOnce(&Memb
 
 // spec: use-11, use-12
 #[test]
-#[ignore = "needs release 0.4.0: ./tools/suite upgrades"]
+#[ignore = "needs the last release: ./tools/suite upgrades"]
 fn customers_who_leave_before_during_and_after_an_upgrade_are_exported_also_after_a_rollback() {
     let all = [
         "acme", CREDENTIAL, "before", "during", "after", "unseen", "new",
@@ -62,36 +60,10 @@ fn customers_who_leave_before_during_and_after_an_upgrade_are_exported_also_afte
     });
 }
 
-// spec: use-13
+// spec: use-11
 #[test]
-#[ignore = "needs release 0.4.0: ./tools/suite upgrades"]
-fn values_that_change_with_the_upgrade_are_a_gap_until_they_have_been_loaded() {
-    let [both, one] = ["acme: pro, globex: pro", "acme: pro"].map(inline);
-    let home = Scratch::new();
-    on_earlier_day(&home, 2, &both, |member| {
-        member.hit("d user=acme*7 user=globex*2 user=stranger*1");
-    });
-    on_day(&home, 3, &one, |member| {
-        until("the gap", || {
-            let page = member.json("GET /usage?lookup=plan", 200);
-            assert_eq!(page["complete"], false, "{page}");
-            (page["missing"][0]["reason"] == "unlisted_keys").then_some(())
-        });
-        for policy in [&both, &one] {
-            home.replace(
-                "gabiond.yaml",
-                &format!("{PORTS}{}{policy}", state_in(&home)),
-            );
-            member.post("/reload");
-            await_usage(member, [("acme", 7), ("globex", 2)]);
-        }
-    });
-}
-
-// spec: use-13
-#[test]
-#[ignore = "needs release 0.4.0: ./tools/suite upgrades"]
-fn values_that_change_after_the_upgrade_are_no_gap_even_after_a_rollback() {
+#[ignore = "needs the last release: ./tools/suite upgrades"]
+fn values_that_change_with_the_upgrade_are_no_gap_even_after_a_rollback() {
     let [both, one] = ["acme: pro, globex: pro", "acme: pro"].map(inline);
     let home = Scratch::new();
     let is_whole = |member: &Member| {
@@ -101,14 +73,14 @@ fn values_that_change_after_the_upgrade_are_no_gap_even_after_a_rollback() {
     on_earlier_day(&home, 2, &both, |member| {
         member.hit("d user=acme*7 user=globex*2 user=stranger*1");
     });
-    on_day(&home, 3, &both, is_whole);
-    on_day(&home, 4, &one, is_whole);
-    on_earlier_day(&home, 5, &one, is_whole);
+    on_day(&home, 3, &one, is_whole);
+    on_earlier_day(&home, 4, &one, is_whole);
+    on_day(&home, 5, &one, is_whole);
 }
 
 // spec: use-11, use-12
 #[test]
-#[ignore = "needs release 0.4.0: ./tools/suite upgrades"]
+#[ignore = "needs the last release: ./tools/suite upgrades"]
 fn members_of_both_releases_export_each_other_s_customers() {
     let clock = &clock_at(MARCH_S + DAY_S);
     let all = ["acme", "globex", "hooli", "initech"];

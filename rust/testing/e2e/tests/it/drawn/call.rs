@@ -178,7 +178,7 @@ impl Call {
             own
         };
         if request.repeats.is_none() {
-            // Release 0.2.0 takes a slot only from a descriptor without other entries.
+            // A slot can also come in a descriptor without other entries.
             let alone = descriptor(std::slice::from_ref(&slot), cost);
             return vec![descriptor(&with_cost(cost), None), alone];
         }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::draw::rules::{FEATURES, UNRELEASED, can_share_a_rule};
+use super::draw::rules::{FEATURES, can_share_a_rule};
 use super::draw::steps::{OPERATIONS, operation_of};
 use super::ideal::Ideal;
 use super::policy::Rule;
@@ -58,9 +58,6 @@ impl Coverage {
         for operation in OPERATIONS {
             let each = names.iter().map(|name| (*name, operation.name));
             whole.operations.extend(each);
-        }
-        for name in UNRELEASED {
-            whole.operations.remove(&(name, "roll back"));
         }
         // There is one flag, so no request is decided under both.
         whole.features.remove(&("if_flag", "unless_flag"));

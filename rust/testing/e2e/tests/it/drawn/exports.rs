@@ -102,8 +102,7 @@ impl Reports<'_> {
         let current = current.map(|(user, check)| (user, check.clone(), ideal.used(member, check)));
         let query = format!("rule={name}");
         self.check_page(member, &query, start.unwrap_or(ideal.today), current)?;
-        // Earlier releases do not keep a period that has ended.
-        let Some(start) = start.filter(|_| ideal.earlier.is_none()) else {
+        let Some(start) = start else {
             return Ok(());
         };
         let previous = billed.iter();

@@ -74,7 +74,7 @@ cases! {
     reload_forgets_connections,
     replaced_zone_misses_flag,
     replaced_zone_misses_reset,
-    #[ignore = "needs an earlier release: ./tools/oracle --cases"]
+    #[ignore = "needs the last release: ./tools/oracle --cases"]
     rollback_strands_slots,
     stale_list_is_forgotten,
     stop_after_crash_loses_lease,

@@ -16,14 +16,13 @@
 //! - Changes: lists that change or break, reloads that add, remove, rename or change a rule, and a
 //!   canary.
 //! - Failures: a failed link, an isolated member, a restart with or without state, a crash, a stop
-//!   just after a crash, and a rollback of gabiond to 0.2.0 or 0.3.0.
+//!   just after a crash, and a rollback of gabiond to the last release.
 //! - Date: often the last day of a month or a week. Half of the runs start 30 minutes before
 //!   midnight, and a step runs the cluster through midnight.
 //!
 //! The operations test covers token buckets that refill, refunds, `stream`, paused members and
 //! nginx's binary upgrade, and `module/updates.rs` covers several Envoy filters. Queues on
-//! `gabion_limit_conn` and at the target of a redirect are not drawn. A seed with a rollback draws
-//! no `fair_by`, `notify`, price or queue on a rate, because those releases refuse them.
+//! `gabion_limit_conn` and at the target of a redirect are not drawn.
 //!
 //! No limit refills while a request waits. A request therefore waits for quota only where
 //! reservations fill a limit, or where midnight is within the queue's timeout of an hour. The
@@ -70,7 +69,7 @@ fn sample() -> u64 {
         let setup = draw::scenario(*seed).setup;
         let rules = &setup.policy.rules;
         let kinds = [Member::Nginx, Member::Module, Member::Layer];
-        setup.earlier.is_none()
+        !setup.rolls_back
             && kinds.iter().all(|kind| setup.members.contains(kind))
             && rules.iter().any(|rule| rule.has_queue())
             && rules.iter().any(|rule| !rule.notify.is_empty())

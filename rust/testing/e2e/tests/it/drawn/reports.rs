@@ -13,7 +13,7 @@ use super::ideal::select::{Check, check_of};
 use super::ideal::{Ideal, Outcome};
 use super::policy::{EDGE, Mode, Rule};
 use super::run::{Finding, about};
-use super::scenario::{Client, Member, Release, Request, Standing, word};
+use super::scenario::{Client, Member, Request, Standing, word};
 
 /// What a step can have changed.
 pub(super) enum Scope {
@@ -80,10 +80,6 @@ impl Reports<'_> {
         page.map_err(|error| about("admin")(format!("{member:?}: {error}")))
     }
 
-    fn is_of_0_2(&self, member: Member) -> bool {
-        self.ideal.earlier == Some(Release::V0_2) && self.ideal.rolled_back.contains(&member)
-    }
-
     /// Every member is ready, and reaches exactly the peers whose links work.
     pub(super) fn check_members(&self) -> Result<(), Finding> {
         for &member in &self.ideal.members {
@@ -128,11 +124,8 @@ impl Reports<'_> {
     fn check_other_rules(&self, request: &Request) -> Result<(), Finding> {
         let attributes = self.ideal.attributes(&request.client);
         for rule in self.ideal.rules_at(request.at) {
-            match check_of(rule, &attributes) {
-                Some(check) if !self.is_of_0_2(request.at) => {
-                    self.check_usage(request.at, &check)?
-                }
-                _ => {}
+            if let Some(check) = check_of(rule, &attributes) {
+                self.check_usage(request.at, &check)?;
             }
         }
         Ok(())
@@ -144,19 +137,15 @@ impl Reports<'_> {
             self.check_other_rules(request)?;
         }
         for &member in &self.ideal.members {
-            for (check, client) in self.counters(member) {
+            for (check, _) in self.counters(member) {
                 if !scope.has(&check.rule) {
                     continue;
                 }
-                if self.is_of_0_2(member) {
-                    self.check_explanation(&Request::plain(member, client.clone()))?;
-                } else {
-                    self.check_usage(member, &check)?;
-                    self.check_strikes(member, &check)?;
-                }
+                self.check_usage(member, &check)?;
+                self.check_strikes(member, &check)?;
             }
             self.check_queues(member)?;
-            if matches!(scope, Scope::Everything) && self.ideal.earlier.is_none() {
+            if matches!(scope, Scope::Everything) {
                 self.check_networks(member)?;
             }
         }
@@ -178,10 +167,8 @@ impl Reports<'_> {
             if let Some(client) = client {
                 self.check_explanation(&Request::plain(member, client.clone()))?;
             }
-            if !self.is_of_0_2(member) {
-                self.check_keys(member)?;
-                self.check_console(member)?;
-            }
+            self.check_keys(member)?;
+            self.check_console(member)?;
         }
         Ok(())
     }

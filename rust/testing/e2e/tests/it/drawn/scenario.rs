@@ -28,19 +28,11 @@ pub(super) struct Setup {
     /// The members' Unix time at the start: [`LATE_S`] or at least two hours before midnight.
     pub(super) start: u64,
     pub(super) members: Vec<Member>,
-    /// The release that members roll back to.
-    pub(super) earlier: Option<Release>,
+    /// Whether members may roll back to the last release.
+    pub(super) rolls_back: bool,
     pub(super) policy: Policy,
     pub(super) customers: Customers,
     pub(super) site: Site,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Release {
-    #[serde(rename = "0.2.0")]
-    V0_2,
-    #[serde(rename = "0.3.0")]
-    V0_3,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -89,7 +89,7 @@ impl<R: FnMut(&Scenario) -> Result<(), Finding>> Shrinker<R> {
 
     fn simplify_setup(&mut self) {
         let pointers = [
-            "/earlier",
+            "/rolls_back",
             "/site/stock",
             "/site/limit_conn",
             "/site/admin_inherits",

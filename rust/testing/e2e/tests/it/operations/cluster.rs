@@ -3,7 +3,7 @@
 use std::fs::Permissions;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -34,21 +34,17 @@ pub(crate) fn is_nginx(member: usize) -> bool {
     NGINXES.contains(&member)
 }
 
-/// In the order of `RELEASES` in `tools/releases.sh`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Release {
-    /// 0.1.0, which has no xDS, state file, `gabion_limit_req` or admin API in nginx.
-    First,
-    Second,
-    Third,
-    Fourth,
-    Fifth,
-    Current,
+/// Whether a member is configured with a rule while that is present.
+pub(crate) fn serves(member: usize, rule: &Rule) -> bool {
+    match rule.source {
+        Source::Files | Source::OwnZone => true,
+        Source::LimitReq => is_nginx(member),
+        Source::Xds | Source::Tenant => !is_nginx(member),
+    }
 }
 
 #[derive(Clone)]
 pub(crate) struct Build {
-    pub(crate) release: Release,
     gabiond: PathBuf,
     pub(crate) module: PathBuf,
 }
@@ -56,15 +52,14 @@ pub(crate) struct Build {
 impl Build {
     pub(crate) fn current(programs: &Programs) -> Self {
         Self {
-            release: Release::Current,
             gabiond: programs.gabiond.clone(),
             module: programs.module.clone(),
         }
     }
 
-    pub(crate) fn in_directory(release: Release, directory: &Path) -> Self {
+    pub(crate) fn last_release() -> Self {
+        let directory = gabion_testkit::last_release();
         Self {
-            release,
             gabiond: directory.join("gabiond"),
             module: directory.join("libgabion_nginx.so"),
         }
@@ -83,7 +78,7 @@ pub(crate) struct Cluster {
     processes: [Option<Process>; 4],
     builds: [Build; 4],
     /// The build that every member started with.
-    pub(crate) original: Build,
+    original: Build,
     addresses: [Addresses; 4],
     /// The logs of processes that have ended.
     earlier_logs: [String; 4],
@@ -148,20 +143,6 @@ impl Cluster {
         Client::new(self.addresses, self.envoy.listener, self.clock.clone())
     }
 
-    pub(crate) fn release(&self, member: usize) -> Release {
-        self.builds[member].release
-    }
-
-    /// Whether a member is configured with a rule while that is present.
-    pub(crate) fn serves(&self, member: usize, rule: &Rule) -> bool {
-        match rule.source {
-            Source::Files | Source::OwnZone => true,
-            _ if self.release(member) == Release::First => false,
-            Source::LimitReq => is_nginx(member),
-            Source::Xds | Source::Tenant => !is_nginx(member),
-        }
-    }
-
     fn home(&self, member: usize) -> PathBuf {
         self.dir.path().join(MEMBERS[member])
     }
@@ -184,7 +165,7 @@ impl Cluster {
         );
         let (name, text) = match is_nginx(member) {
             true => ("nginx.conf", shared.nginx(build, at)),
-            false => ("gabiond.yaml", shared.gabiond(build, at)),
+            false => ("gabiond.yaml", shared.gabiond(at)),
         };
         std::fs::create_dir_all(home.join("state"))?;
         std::fs::write(home.join("new"), text)?;
@@ -203,22 +184,20 @@ impl Cluster {
             let mut command = without_settings(&self.builds[member].gabiond);
             self.clock.apply(&mut command);
             command.current_dir(&home).arg("gabiond.yaml");
-            if self.release(member) != Release::First {
-                command.arg("--reference-env").envs([
-                    ("CONFIG_TYPE", "GRPC_XDS_SOTW"),
-                    (
-                        "CONFIG_GRPC_XDS_SERVER_URL",
-                        &self.control_plane.address.to_string(),
-                    ),
-                    ("CONFIG_GRPC_XDS_NODE_ID", MEMBERS[member]),
-                    (
-                        "GABION_ENVOY_BIND",
-                        &self.addresses[member].service.to_string(),
-                    ),
-                    ("GABION_JSON_BIND", "127.0.0.1:0"),
-                    ("USE_STATSD", "false"),
-                ]);
-            }
+            command.arg("--reference-env").envs([
+                ("CONFIG_TYPE", "GRPC_XDS_SOTW"),
+                (
+                    "CONFIG_GRPC_XDS_SERVER_URL",
+                    &self.control_plane.address.to_string(),
+                ),
+                ("CONFIG_GRPC_XDS_NODE_ID", MEMBERS[member]),
+                (
+                    "GABION_ENVOY_BIND",
+                    &self.addresses[member].service.to_string(),
+                ),
+                ("GABION_JSON_BIND", "127.0.0.1:0"),
+                ("USE_STATSD", "false"),
+            ]);
             let ports = home.join("ports.json");
             self.runtime
                 .block_on(member::launch("gabiond", command, &ports))?

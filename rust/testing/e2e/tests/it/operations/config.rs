@@ -8,7 +8,7 @@ use gabion_testkit::envoy_config::{ANY_PORT, bootstrap, cluster, listener, typed
 use gabion_testkit::nginx::TEMP_PATHS;
 use serde_json::{Value, json};
 
-use crate::operations::cluster::{Addresses, Build, Release};
+use crate::operations::cluster::{Addresses, Build};
 use crate::operations::policy::{Rule, Source};
 
 const CLUSTER: &str = "operations";
@@ -31,7 +31,7 @@ impl Shared<'_> {
         present.filter(|rule| matches!(rule.source, Source::Files | Source::OwnZone))
     }
 
-    pub(crate) fn gabiond(&self, build: &Build, at: &Addresses) -> String {
+    pub(crate) fn gabiond(&self, at: &Addresses) -> String {
         let limit = |rule: &Rule| {
             let descriptors = json!([{ "key": rule.name }]);
             let mut limit =
@@ -55,10 +55,8 @@ impl Shared<'_> {
         if self.rules.len() < 10_000 {
             config["storage"]["table_bytes"] = "2m".into();
         }
-        if build.release != Release::First {
-            config["storage"]["state_file"] = "state/counts".into();
-            config["traces"] = json!({"endpoint": format!("http://{}", self.collector)});
-        }
+        config["storage"]["state_file"] = "state/counts".into();
+        config["traces"] = json!({"endpoint": format!("http://{}", self.collector)});
         format!("{config:#}")
     }
 
@@ -82,22 +80,20 @@ impl Shared<'_> {
                 "location = /{name} {{ gabion_limit {name}; empty_gif; }}"
             );
         }
-        if build.release != Release::First {
-            http += "gabion_state_file state/counts; gabion_limit_req_status 429;
-                gabion_limit_req_log_level info;\n";
-            locations += "location /admin/ { gabion_admin token_file=../token; }
-                location = /readyz { gabion_status ready; }\n";
-            let is_zone = |rule: &&Rule| rule.present && rule.source == Source::LimitReq;
-            for rule in self.rules.iter().filter(is_zone) {
-                let (name, rate, burst) = (&rule.name, rule.hits, rule.limit() - 1);
-                let _ = writeln!(
-                    http,
-                    "gabion_limit_req_zone $arg_k zone={name}:1m rate={rate}r/m;"
-                );
-                for (path, burst) in [(name.as_str(), burst), ("unused", 6_000)] {
-                    let limit = format!("gabion_limit_req zone={name} burst={burst} nodelay;");
-                    let _ = writeln!(locations, "location = /{path} {{ {limit} empty_gif; }}");
-                }
+        http += "gabion_state_file state/counts; gabion_limit_req_status 429;
+            gabion_limit_req_log_level info;\n";
+        locations += "location /admin/ { gabion_admin token_file=../token; }
+            location = /readyz { gabion_status ready; }\n";
+        let is_zone = |rule: &&Rule| rule.present && rule.source == Source::LimitReq;
+        for rule in self.rules.iter().filter(is_zone) {
+            let (name, rate, burst) = (&rule.name, rule.hits, rule.limit() - 1);
+            let _ = writeln!(
+                http,
+                "gabion_limit_req_zone $arg_k zone={name}:1m rate={rate}r/m;"
+            );
+            for (path, burst) in [(name.as_str(), burst), ("unused", 6_000)] {
+                let limit = format!("gabion_limit_req zone={name} burst={burst} nodelay;");
+                let _ = writeln!(locations, "location = /{path} {{ {limit} empty_gif; }}");
             }
         }
         // `user` keeps the workers of a root master able to write the state file. For any other

@@ -9,8 +9,7 @@
 //!
 //! - A hit may have happened at any time between its request and its response, give or take 25 ms.
 //! - A bucket may refill early by its replay error, and those that refill during the run by one
-//!   more token. Hits that release 0.1.0 admitted may be dated at the start of their epoch.
-//! - During an upgrade from 0.1.0, a bucket's hit may be dated when it arrives at a member.
+//!   more token.
 //! - A hit of the rule `stream` may be lost if an nginx worker counts it in a zone that a reload
 //!   has just copied.
 //! - An nginx that restarted while a rule was away may catch up after the rule returns.
@@ -31,8 +30,6 @@ pub(crate) struct Entry {
     /// What `counter` holds, so that a refund can take the last back.
     hits: Vec<Range<u64>>,
     is_banned: bool,
-    /// The earliest dates of hits that are not in `counter` yet, because they have no latest one.
-    in_transit: Vec<u64>,
     /// Which members have heard of every hit and reset.
     pub(crate) informed: [bool; 4],
     /// Whether members may still hold hits from before a reset or a refund.
@@ -55,7 +52,6 @@ impl Entry {
             counter: Counter::default(),
             hits: Vec::new(),
             is_banned: false,
-            in_transit: Vec::new(),
             informed: [true; 4],
             is_resetting: false,
         }
@@ -65,7 +61,6 @@ impl Entry {
         self.counter = Counter::default();
         self.hits.clear();
         self.is_banned = false;
-        self.in_transit.clear();
         self.informed = [false; 4];
         self.is_resetting = true;
     }
@@ -99,29 +94,11 @@ impl Entry {
         }
     }
 
-    /// Records a hit that other members may date at its arrival.
-    pub(crate) fn record_in_transit(&mut self, member: usize, earliest_ns: u64) {
-        self.in_transit.push(earliest_ns);
-        self.informed = std::array::from_fn(|other| other == member);
-    }
-
-    /// Records that all hits have arrived by `now_ns`.
-    pub(crate) fn settle(&mut self, now_ns: u64) {
-        for earliest_ns in self.in_transit.drain(..) {
-            self.hits.push(earliest_ns..now_ns);
-            self.counter.record(earliest_ns..now_ns);
-        }
-    }
-
     fn remaining(&self, rule: &Rule, during: Range<u64>) -> RangeInclusive<i64> {
         if self.is_banned {
             return 0..=0;
         }
-        let mut counter = self.counter.clone();
-        for &earliest_ns in &self.in_transit {
-            counter.record(earliest_ns..during.end);
-        }
-        counter.remaining(&rule.ideal, during)
+        self.counter.remaining(&rule.ideal, during)
     }
 
     fn describe(&self, member: usize, rule: &Rule) -> String {

@@ -20,10 +20,17 @@ mod policy;
 mod run;
 mod start;
 
-use cluster::{Build, Release};
+use cluster::Build;
 use gabion_envoy_e2e::doors::Programs;
 use plan::{Plan, Random};
 use run::Run;
+
+/// The build that the members start with.
+#[derive(Clone, Copy)]
+enum Release {
+    Last,
+    Current,
+}
 
 fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect(variable))
@@ -44,12 +51,7 @@ fn check(tenants: u64, from: Release, draw: fn(&mut Random) -> String) {
     let plan: Plan = text.parse().unwrap();
     let first = match from {
         Release::Current => Build::current(&programs),
-        earlier => {
-            let hint = "OPERATIONS_RELEASES lists a directory for each: run tools/operations-test";
-            let directories = std::env::var_os("OPERATIONS_RELEASES").expect(hint);
-            let directory = std::env::split_paths(&directories).nth(earlier as usize);
-            Build::in_directory(earlier, &directory.expect(hint))
-        }
+        Release::Last => Build::last_release(),
     };
     let tenants = number("OPERATIONS_TENANTS", tenants);
     let settings = format!(
@@ -69,7 +71,7 @@ fn operations_leave_every_count_as_an_ideal_limiter_has_it() {
     check(200, Release::Current, plan::everything);
 }
 
-/// Runs that take minutes or need earlier releases; `tools/operations-test` starts them.
+/// Runs that take minutes or need the last release; `tools/operations-test` starts them.
 mod full_run {
     use super::{Release, check, plan};
 
@@ -81,91 +83,19 @@ mod full_run {
 
     #[test]
     #[ignore = "run by tools/operations-test"]
-    fn from_the_first_release() {
-        check(200, Release::First, plan::upgrade);
+    fn from_the_last_release() {
+        check(200, Release::Last, plan::upgrade);
     }
 
     #[test]
     #[ignore = "run by tools/operations-test"]
-    fn from_the_second_release() {
-        check(200, Release::Second, plan::upgrade);
+    fn from_the_last_release_halfway_and_back() {
+        check(200, Release::Last, |random| plan::rollback(random, 1));
     }
 
     #[test]
     #[ignore = "run by tools/operations-test"]
-    fn from_the_third_release() {
-        check(200, Release::Third, plan::upgrade);
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_fourth_release() {
-        check(200, Release::Fourth, plan::upgrade);
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_fifth_release() {
-        check(200, Release::Fifth, plan::upgrade);
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_first_release_halfway_and_back() {
-        check(200, Release::First, |random| plan::rollback(random, 1));
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_second_release_halfway_and_back() {
-        check(200, Release::Second, |random| plan::rollback(random, 1));
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_third_release_halfway_and_back() {
-        check(200, Release::Third, |random| plan::rollback(random, 1));
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_fourth_release_halfway_and_back() {
-        check(200, Release::Fourth, |random| plan::rollback(random, 1));
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_fifth_release_halfway_and_back() {
-        check(200, Release::Fifth, |random| plan::rollback(random, 1));
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_first_release_and_back() {
-        check(200, Release::First, |random| plan::rollback(random, 0));
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_second_release_and_back() {
-        check(200, Release::Second, |random| plan::rollback(random, 0));
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_third_release_and_back() {
-        check(200, Release::Third, |random| plan::rollback(random, 0));
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_fourth_release_and_back() {
-        check(200, Release::Fourth, |random| plan::rollback(random, 0));
-    }
-
-    #[test]
-    #[ignore = "run by tools/operations-test"]
-    fn from_the_fifth_release_and_back() {
-        check(200, Release::Fifth, |random| plan::rollback(random, 0));
+    fn from_the_last_release_and_back() {
+        check(200, Release::Last, |random| plan::rollback(random, 0));
     }
 }

@@ -198,8 +198,8 @@ pub(crate) fn upgrade(random: &mut Random) -> String {
     format!("requests+requests+sweep burst {upgrades} tracestate {afterwards}")
 }
 
-/// An upgrade of all members but the first `kept`, which is then rolled back. Only the current
-/// build's readings are all compared, so a complete upgrade follows.
+/// An upgrade of all members but the first `kept`, which is then rolled back. A complete upgrade
+/// follows.
 pub(crate) fn rollback(random: &mut Random, kept: usize) -> String {
     let members = &random.shuffled(MEMBERS.to_vec())[kept..];
     let each = |verb: &str| Vec::from_iter(members.iter().map(|at| format!("{verb}:{at}")));

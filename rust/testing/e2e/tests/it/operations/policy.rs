@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use gabion_oracle::{Policy, Rule as Ideal};
 
-use crate::operations::cluster::Release;
 use crate::operations::start::month_end_s;
 
 const HOUR_S: u32 = 3_600;
@@ -131,12 +130,6 @@ impl Rule {
         self.is_bucket() && self.period_s < HOUR_S
     }
 
-    /// A bucket's epoch in the first release: a power of two of milliseconds.
-    pub(crate) fn legacy_epoch_ns(&self) -> u64 {
-        let refill_ms = u64::from(self.limit()) * u64::from(self.period_s) * 1_000;
-        refill_ms.div_ceil(self.hits.into()).next_power_of_two() * 1_000_000
-    }
-
     /// The options, which gabiond and nginx name alike.
     pub(crate) fn options(&self) -> Vec<(&'static str, String)> {
         let (_, unit) = UNITS.iter().find(|unit| unit.0 == self.period_s).unwrap();
@@ -175,10 +168,12 @@ fn textbook(algorithm: Algorithm, hits: u32, period_s: u32) -> Policy {
     }
 }
 
-/// The first two releases have no bans and no calendar months.
-pub(crate) fn initial_rules(tenants: u64, release: Release, start_s: u64) -> Vec<Rule> {
+pub(crate) fn initial_rules(tenants: u64, start_s: u64) -> Vec<Rule> {
     let window = |buckets| Algorithm::Window { buckets };
     let bucket = |burst| Algorithm::Bucket { burst };
+    let month = Algorithm::CalendarMonth {
+        end_s: month_end_s(start_s),
+    };
     let mut rules = vec![
         Rule::yearly("marker", Source::Files, 1_000_000),
         Rule::yearly("stream", Source::Files, 1_000_000),
@@ -191,16 +186,11 @@ pub(crate) fn initial_rules(tenants: u64, release: Release, start_s: u64) -> Vec
         Rule::new("paced", Source::LimitReq, 60, 60, bucket(6)),
         Rule::yearly("plans", Source::Xds, 50),
         Rule {
-            bans: release >= Release::Third,
+            bans: true,
             ..Rule::yearly("guarded", Source::Files, 12)
         },
+        Rule::new("monthly", Source::Files, 40, 30 * DAY_S, month),
     ];
-    if release >= Release::Third {
-        let month = Algorithm::CalendarMonth {
-            end_s: month_end_s(start_s),
-        };
-        rules.push(Rule::new("monthly", Source::Files, 40, 30 * DAY_S, month));
-    }
     rules.extend((0..tenants).map(|n| Rule {
         domain: format!("gateway-{}", n % GATEWAYS),
         ..Rule::yearly(&format!("t{n}"), Source::Tenant, 2 + (n % 7) as u32)

@@ -11,7 +11,7 @@ use gabion_testkit::wait::poll;
 
 use crate::operations::background::{Background, Mode};
 use crate::operations::client::{Client, timed};
-use crate::operations::cluster::{Build, Cluster, GABIONDS, MEMBERS, NGINXES, Release};
+use crate::operations::cluster::{Build, Cluster, GABIONDS, MEMBERS, NGINXES, serves};
 use crate::operations::ledger::Entry;
 use crate::operations::plan::{Operation, Plan, Random, Route, Step};
 use crate::operations::policy::{MARKER, Rule, STREAM, Source, initial_rules};
@@ -43,7 +43,7 @@ impl Run {
         seed: u64,
         start_s: u64,
     ) -> Result<Self, AnyError> {
-        let rules = initial_rules(tenants, build.release, start_s);
+        let rules = initial_rules(tenants, start_s);
         let mut entries = Vec::new();
         for (index, rule) in rules.iter().enumerate() {
             match rule.source {
@@ -267,7 +267,7 @@ impl Run {
         // Peers may lack the last hits of a rule that is away, since no check can show them.
         for entry in &mut self.entries {
             let rule = &self.rules[entry.rule];
-            let is_behind = |other| self.cluster.serves(other, rule) && !entry.informed[other];
+            let is_behind = |other| serves(other, rule) && !entry.informed[other];
             entry.informed[member] = !ALL.into_iter().any(is_behind);
         }
         self.restart(&[member], |cluster| cluster.delete_state(member))
@@ -278,9 +278,8 @@ impl Run {
         member: usize,
         change: fn(&mut Cluster, usize),
     ) -> Result<(), AnyError> {
-        let has_state_file = self.cluster.original.release != Release::First;
         for entry in &mut self.entries {
-            entry.informed[member] &= has_state_file && !self.rules[entry.rule].refills();
+            entry.informed[member] &= !self.rules[entry.rule].refills();
         }
         self.restart(&[member], |cluster| {
             change(cluster, member);
@@ -324,7 +323,7 @@ impl Run {
     fn choose_member(&mut self, rule: usize, candidates: [bool; 4]) -> Option<usize> {
         let first = self.random.below(MEMBERS.len());
         let mut members = ALL.into_iter().cycle().skip(first).take(MEMBERS.len());
-        members.find(|&member| candidates[member] && self.cluster.serves(member, &self.rules[rule]))
+        members.find(|&member| candidates[member] && serves(member, &self.rules[rule]))
     }
 
     /// Ends the run, and returns the logs and the steps so far.

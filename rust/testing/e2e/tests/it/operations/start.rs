@@ -20,7 +20,6 @@ pub(crate) fn draw(random: &mut Random) -> (u64, &'static str) {
     let end_s = |period_ms: u64| (any_s * 1_000).next_multiple_of(period_ms) / 1_000;
     match random.below(8) {
         0 => (end_s(EPOCH_MS) - lead_s, "before an epoch ends"),
-        // Later in an epoch, the allowance for hits of release 0.1.0 exceeds the whole burst.
         1 => (end_s(EPOCH_MS) + any_s % (3 * HOUR_S), "early in an epoch"),
         2 => (end_s(EPOCH_MS / 8) - lead_s, "before a slot ends"),
         3 => (end_s(DAY_S * 1_000) - lead_s, "before midnight"),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::ideal::Ideal;
 use super::ideal::counter::day_of_month;
 use super::policy::{Customer, Layout, Policy, SITE, Source};
-use super::scenario::{DAY_S, LATE_S, Member, Release, Scenario, Setup, Site, Stock};
+use super::scenario::{DAY_S, LATE_S, Member, Scenario, Setup, Site, Stock};
 use crate::operations::plan::Random;
 
 /// A user that looks like an API key.
@@ -43,15 +43,6 @@ impl Dice {
         some.retain(|_| self.one_in(count));
         some.sort_by_cached_key(|_| self.below(1 << 30));
         some
-    }
-}
-
-/// The release that a seed rolls back to. Two seeds in eight have one.
-fn earlier(seed: u64) -> Option<Release> {
-    match seed % 8 {
-        0 => Some(Release::V0_2),
-        4 => Some(Release::V0_3),
-        _ => None,
     }
 }
 
@@ -104,7 +95,7 @@ fn site(dice: &mut Dice, policy: &Policy) -> Site {
     }
 }
 
-fn setup(dice: &mut Dice, earlier: Option<Release>) -> Setup {
+fn setup(dice: &mut Dice, rolls_back: bool) -> Setup {
     let mut members = vec![Member::Gabiond1, Member::Gabiond2];
     members.extend(dice.some([Member::Gabiond3, Member::Module, Member::Layer], 2));
     if !dice.one_in(4) {
@@ -121,29 +112,18 @@ fn setup(dice: &mut Dice, earlier: Option<Release>) -> Setup {
                 .into(),
         ],
         nests_queues: dice.one_in(2),
+        groups_ipv4: dice.one_in(2),
+        layout: dice.pick(&[Layout::Plain, Layout::Export, Layout::JsonLines]),
         ..Policy::default()
     };
-    // Earlier releases mix the columns of one file, and look a client up by its network.
-    if earlier.is_some() {
-        policy.omits_columns = false;
-        policy.blocked.retain(|own| own.contains('/'));
-        policy.blocked.resize(1, "2001:db8::/32".into());
-    } else {
-        policy.groups_ipv4 = dice.one_in(2);
-        policy.layout = dice.pick(&[Layout::Plain, Layout::Export, Layout::JsonLines]);
-    }
-    if earlier == Some(Release::V0_2) {
-        policy.source = Source::Values;
-        policy.blocked.clear();
-    }
     for number in 0..3 + dice.below(4) {
-        let rule = rules::draw(dice, &format!("r{number}"), &policy, earlier);
+        let rule = rules::draw(dice, &format!("r{number}"), &policy);
         policy.rules.push(rule);
     }
     Setup {
         start: start(dice),
         members,
-        earlier,
+        rolls_back,
         customers: [USERS[0], USERS[1]]
             .map(|user| (user.into(), customer(dice)))
             .into(),
@@ -152,11 +132,11 @@ fn setup(dice: &mut Dice, earlier: Option<Release>) -> Setup {
     }
 }
 
-/// The same seed gives the same scenario.
+/// The same seed gives the same scenario. Every fourth seed has rollbacks.
 pub(super) fn scenario(seed: u64) -> Scenario {
     let dice = &mut Dice(Random(seed));
     loop {
-        let setup = setup(dice, earlier(seed));
+        let setup = setup(dice, seed.is_multiple_of(4));
         if let Ok(ideal) = Ideal::new(&setup) {
             let steps = steps::draw(dice, ideal);
             return Scenario { setup, steps };

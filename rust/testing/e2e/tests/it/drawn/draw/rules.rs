@@ -7,7 +7,6 @@ use serde_json::json;
 use super::Dice;
 use crate::drawn::policy::{Alternative, Charge, Entry, Mode, Policy, Price, Rule, Term, Tiers};
 use crate::drawn::policy::{EDGE, FLAG, SITE};
-use crate::drawn::scenario::Release;
 
 const RATES: [&str; 4] = ["3r/d", "6r/d", "9r/w", "9r/10d"];
 
@@ -100,21 +99,6 @@ const EXCLUSIONS: &[(&str, &[&str])] = &[
     ("value", &["fallback"]),
     ("match", &["charge", "lookup", "client_address", "capture"]),
 ];
-
-/// What release 0.2.0 lacks, or has only in part.
-const SINCE_0_3: [&str; 4] = ["queue", "lookup", "tiers", "charge"];
-/// No release reads these options, so they never meet a rollback.
-pub(in crate::drawn) const UNRELEASED: [&str; 4] = ["queue_fair_by", "notify", "estimate", "cost"];
-
-/// Whether a release can load a rule with these features.
-fn is_known_to(release: Release, set: &BTreeSet<&str>) -> bool {
-    let waits_for_quota = set.contains("queue") && set.contains("rate");
-    match release {
-        _ if UNRELEASED.iter().any(|own| set.contains(own)) => false,
-        Release::V0_2 => !SINCE_0_3.iter().any(|own| set.contains(own)),
-        Release::V0_3 => !waits_for_quota,
-    }
-}
 
 fn matching(rule: &mut Rule, draw: &mut Draw<'_>) {
     rule.domain = SITE.into();
@@ -309,7 +293,7 @@ pub(in crate::drawn) fn can_share_a_rule(a: &'static str, b: &'static str) -> bo
     })
 }
 
-pub(super) fn draw(dice: &mut Dice, name: &str, policy: &Policy, earlier: Option<Release>) -> Rule {
+pub(super) fn draw(dice: &mut Dice, name: &str, policy: &Policy) -> Rule {
     // Without a head start these would be rare, since so many features exclude them.
     let head_starts: [&[&str]; 12] = [
         &["concurrency"],
@@ -331,10 +315,7 @@ pub(super) fn draw(dice: &mut Dice, name: &str, policy: &Policy, earlier: Option
     wanted.push("rate");
     let mut set = BTreeSet::new();
     for name in wanted {
-        let Some(larger) = with(&set, name) else {
-            continue;
-        };
-        if earlier.is_none_or(|release| is_known_to(release, &larger)) {
+        if let Some(larger) = with(&set, name) {
             set = larger;
         }
     }
@@ -355,10 +336,6 @@ pub(super) fn draw(dice: &mut Dice, name: &str, policy: &Policy, earlier: Option
     let mut draw = Draw { dice, policy };
     for feature in FEATURES.iter().filter(|own| set.contains(own.name)) {
         (feature.add)(&mut rule, &mut draw);
-    }
-    // Earlier releases give the numbers of plans another period than this one.
-    if earlier.is_some() && rule.period_days() == 10 {
-        rule.rate = Some("9r/w".into());
     }
     rule
 }

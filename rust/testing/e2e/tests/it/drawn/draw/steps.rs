@@ -194,7 +194,7 @@ impl Draw<'_> {
     fn addition(&mut self) -> Change {
         self.rules_added += 1;
         let name = format!("new{}", self.rules_added);
-        let new = rules::draw(self.dice, &name, &self.ideal.policy, self.ideal.earlier);
+        let new = rules::draw(self.dice, &name, &self.ideal.policy);
         Change::Add(Box::new(self.dice.any(&self.ideal.removed).unwrap_or(new)))
     }
 
@@ -269,7 +269,6 @@ impl Draw<'_> {
         let client = self.client();
         let has_no_cost = at == Member::Layer || port == Some(Port::ForwardAuth);
         let is_json = port == Some(Port::Json);
-        let takes_numbers = !self.ideal.rolled_back.contains(&at);
         let has_number = is_json && client.user.as_deref() == Some(USERS[2]);
         Request {
             at,
@@ -280,9 +279,8 @@ impl Draw<'_> {
                 false => self.dice.pick(&[1, 1, 2, 3]),
             },
             is_for_site: (is_json || at == Member::Module) && self.dice.one_in(4),
-            has_numeric_user: has_number && self.dice.one_in(2) && takes_numbers,
-            // Earlier releases settle a call's descriptors as one.
-            repeats: match is_json && self.ideal.earlier.is_none() {
+            has_numeric_user: has_number && self.dice.one_in(2),
+            repeats: match is_json {
                 true => self.dice.pick(&[None, None, Some(1), Some(2)]),
                 false => None,
             },
@@ -406,7 +404,7 @@ impl Draw<'_> {
 
     fn operate(&mut self) {
         let mut operations = Vec::from_iter(OPERATIONS);
-        if self.ideal.earlier.is_some() && self.dice.one_in(3) {
+        if self.ideal.rolls_back && self.dice.one_in(3) {
             operations.retain(|own| ["roll back", "restart"].contains(&own.name));
         }
         for _ in 0..ATTEMPTS {

@@ -20,7 +20,7 @@ use gabion_testkit::{Scratch, port};
 use serde_json::{Value, json};
 
 use super::ideal::Ideal;
-use super::scenario::{Member, Port, Release, Request, Scenario, Step, word};
+use super::scenario::{Member, Port, Request, Scenario, Step, word};
 use crate::whole::backend::Backend;
 use crate::whole::nginx::is_draining;
 use files::ListServer;
@@ -57,13 +57,6 @@ pub(super) struct Fleet {
     list_server: ListServer,
     pub(super) webhook: Webhook,
     dir: Scratch,
-}
-
-/// The gabiond of an earlier release, which `tools/oracle` builds.
-fn earlier_gabiond(release: Release) -> Command {
-    let variable = format!("ORACLE_GABIOND_{}", word(&release).replace('.', "_"));
-    let hint = format!("{variable} is not set: run this seed with ./tools/oracle");
-    without_settings(std::env::var_os(variable).expect(&hint))
 }
 
 impl Node {
@@ -116,14 +109,10 @@ impl Node {
             "trusted_proxies": ["127.0.0.1"], "domain": "edge", "headers": {"user": "x-user"},
         });
         settings["runtime"] = json!({"worker_threads": 1});
-        // Beside release 0.2.0, a member waits that long for its requests to end.
-        settings["drain_timeout"] = match ideal.earlier {
-            Some(Release::V0_2) => "10s".into(),
-            _ => "1m".into(),
-        };
-        let mut command = match ideal.earlier {
-            Some(release) if ideal.rolled_back.contains(&self.member) => earlier_gabiond(release),
-            _ => without_settings(&self.programs.gabiond),
+        settings["drain_timeout"] = "1m".into();
+        let mut command = match ideal.rolled_back.contains(&self.member) {
+            true => without_settings(gabion_testkit::last_release().join("gabiond")),
+            false => without_settings(&self.programs.gabiond),
         };
         command.arg(self.dir.file("gabiond.yaml", &settings.to_string()));
         command
@@ -276,9 +265,7 @@ impl Fleet {
     fn write_policy(&self, node: &Node, ideal: &Ideal) {
         let policy = files::policy(ideal, node.member, &node.dir.0, self.list_server.address);
         let mut policy: Value = policy.parse().unwrap();
-        if ideal.earlier.is_none() {
-            policy["events"] = json!({"url": self.webhook.url()});
-        }
+        policy["events"] = json!({"url": self.webhook.url()});
         node.dir.replace("policy.yaml", &policy.to_string());
         if node.member == Member::Nginx {
             let config = nginx::config(node, ideal, self.backend.address);

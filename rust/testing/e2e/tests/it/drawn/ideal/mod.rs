@@ -16,7 +16,7 @@ mod stale;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::policy::{Customers, EDGE, Policy, Rule};
-use super::scenario::{Client, Member, Release, Request, Scenario, Setup, Site, Step};
+use super::scenario::{Client, Member, Request, Scenario, Setup, Site, Step};
 use super::scenario::{DAY_S, LATE_S};
 use counter::{Counter, Span};
 use periods::Departure;
@@ -113,7 +113,7 @@ enum Lease {
 #[derive(Clone, Debug)]
 pub(super) struct Ideal {
     pub(super) members: Vec<Member>,
-    pub(super) earlier: Option<Release>,
+    pub(super) rolls_back: bool,
     pub(super) rolled_back: BTreeSet<Member>,
     pub(super) policy: Policy,
     pub(super) canary: Option<(Member, Policy)>,
@@ -153,7 +153,7 @@ impl Ideal {
         require(setup.policy.is_valid() && !setup.members.is_empty())?;
         let ideal = Ideal {
             members: setup.members.clone(),
-            earlier: setup.earlier,
+            rolls_back: setup.rolls_back,
             rolled_back: BTreeSet::new(),
             policy: setup.policy.clone(),
             canary: None,
@@ -339,13 +339,10 @@ impl Ideal {
     }
 
     /// A bucket holds a key only to the nearest limit that it can count. spec: pol-26
-    ///
-    /// Release 0.3.0 refuses a whole list for one such quota.
     fn require_countable_quotas(&self) -> Result<(), Skip> {
         let mut rules = self.members.iter().flat_map(|own| self.rules_at(*own));
         let has_bucket = rules.any(|rule| rule.burst.is_some() && rule.limit_from.is_some());
-        let is_narrow = has_bucket || !self.rolled_back.is_empty();
-        match is_narrow && self.customers.values().any(|row| row.quota >> 32 > 0) {
+        match has_bucket && self.customers.values().any(|row| row.quota >> 32 > 0) {
             true => Err(Skip::InDoubt),
             false => Ok(()),
         }

@@ -5,7 +5,7 @@ use super::periods::first_day;
 use super::select::{Attributes, Check, applies, check_of};
 use super::{Ideal, Lease, Skip, require};
 use crate::drawn::policy::{Mode, Policy, Rule, Source, Term};
-use crate::drawn::scenario::{Change, Client, Member, Release, Standing, Step};
+use crate::drawn::scenario::{Change, Client, Member, Standing, Step};
 
 /// More nights would refill a hit of the generator's buckets.
 const NIGHTS_MAX: u64 = 2;
@@ -30,7 +30,6 @@ impl Ideal {
                 term,
             } => {
                 self.give_network(network, *standing, *term);
-                require(self.earlier.is_none())?;
                 self.require_member(*at)
             }
             Step::Flag { at, value } => {
@@ -87,7 +86,6 @@ impl Ideal {
         standing: Standing,
         term: Option<Term>,
     ) -> Result<(), Skip> {
-        require(self.earlier != Some(Release::V0_2))?;
         let check = self.target(at, rule, client)?;
         // Members refuse a command that would reach other clients too.
         let attributes = self.attributes(client);
@@ -242,8 +240,7 @@ impl Ideal {
                 *self.site.other_zones.get_or_insert(0) += 2;
             }
             Change::MistypeSource => {
-                // An earlier release drops the entries.
-                require(self.follows_list() && self.rolled_back.is_empty())?;
+                require(self.follows_list())?;
                 policy.is_source_mistyped = true;
             }
         }
@@ -273,8 +270,6 @@ impl Ideal {
             }
             Step::Restart { member } => self.stop(member),
             Step::Replace { member } => {
-                // An earlier release uses no row of a faulty list.
-                require(!self.is_list_broken || self.earlier.is_none())?;
                 self.staleness.may_have_missed |= self.is_list_broken;
                 self.lose_own_counts(member);
                 self.stop(member)
@@ -284,9 +279,7 @@ impl Ideal {
                 then_restart,
             } => self.crash(member, then_restart),
             Step::Rollback { member } => {
-                require(self.earlier.is_some() && member.is_gabiond())?;
-                // Earlier releases read neither this release's copies nor a flag's `false`.
-                require(!self.is_list_broken && !self.policy.flag_is_boolean)?;
+                require(self.rolls_back && member.is_gabiond())?;
                 require(self.rolled_back.insert(member))?;
                 self.stop(member)
             }
@@ -301,9 +294,8 @@ impl Ideal {
     /// gabiond's requests outlive it. The other members stop only when they have none.
     fn stop(&mut self, member: Member) -> Result<(), Skip> {
         self.require_member(member)?;
-        let is_beside_0_2 = self.earlier == Some(Release::V0_2) && !self.rolled_back.is_empty();
         // The peer that takes a lease may lack its rules.
-        let is_doubtful = is_beside_0_2 || self.canary.is_some() || !self.removed.is_empty();
+        let is_doubtful = self.canary.is_some() || !self.removed.is_empty();
         for open in self.open.values_mut() {
             let is_own = open.request.at == member;
             require(!is_own || member.is_gabiond())?;

@@ -51,9 +51,9 @@ impl Ideal {
     pub(super) fn review_departures(&mut self) {
         let policies = Vec::from_iter(self.members.iter().map(|own| self.policy_at(*own).clone()));
         for departure in self.departures.values_mut() {
-            departure.limiters.retain(|name| {
-                self.earlier.is_none() && policies.iter().all(|own| own.limiter(name).is_some())
-            });
+            departure
+                .limiters
+                .retain(|name| policies.iter().all(|own| own.limiter(name).is_some()));
         }
     }
 

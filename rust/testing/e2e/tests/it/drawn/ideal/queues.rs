@@ -461,10 +461,7 @@ impl Ideal {
     ) -> Result<Verdict, Skip> {
         require(self.waiters.len() < WAITERS_MAX)?;
         let ranks = BTreeSet::from_iter(queues.iter().map(|own| rank(&own.rule, &self.policy)));
-        let mut others = self.waiters.iter();
-        let is_simple = queues.len() == 1 && others.all(|own| own.request == open.request);
-        // Earlier releases know neither turns nor an order of queues.
-        if ranks.len() < queues.len() || !(is_simple || self.rolled_back.is_empty()) {
+        if ranks.len() < queues.len() {
             return Err(Skip::InDoubt);
         }
         self.waiters.push(Waiter {
@@ -532,11 +529,6 @@ impl Ideal {
             return Err(Skip::InDoubt);
         }
         self.wake(Order::Any, outcome)?;
-        let places = self.waiters.iter().map(Waiter::place);
-        let has_changed = !places.eq(before.waiters.iter().map(Waiter::place));
-        if has_changed && !self.rolled_back.is_empty() {
-            return Err(Skip::InDoubt); // earlier releases recall nobody
-        }
         for waiter in &self.waiters {
             if !self.is_in_time(waiter)? {
                 return Err(Skip::InDoubt); // whose estimate comes first

@@ -36,7 +36,7 @@ impl Denials {
         let Some((at, rule)) = &self.latest else {
             return Ok(());
         };
-        if ideal.cut.is_some() || !ideal.rolled_back.is_empty() {
+        if ideal.cut.is_some() {
             return Ok(());
         }
         let asked = ideal.members.iter().find(|own| *own != at).unwrap_or(at);

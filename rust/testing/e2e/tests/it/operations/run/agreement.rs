@@ -6,12 +6,11 @@ use gabion_envoy_e2e::AnyError;
 
 use super::{ALL, Run};
 use crate::operations::client::timed;
-use crate::operations::cluster::{MEMBERS, Release};
+use crate::operations::cluster::{MEMBERS, serves};
 use crate::operations::ledger::Difference;
 use crate::operations::policy::{MARKER, STREAM, Source};
 
-/// Only a failing run waits this long. A debt from release 0.1.0 can wait a minute for the scrub
-/// before it is shared as a checkpoint. spec: pmp-7
+/// Only a failing run waits this long.
 const REPLICATION_PATIENCE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(25);
 /// A failure says whether it has passed after this long.
@@ -22,16 +21,10 @@ const TENANTS_PER_CHECK: usize = 1_000;
 const MARKER_ROUNDS: u32 = 3;
 
 impl Run {
-    /// Whether a member's readings of an entry are compared. The first release shows peers' counts
-    /// only near the limit, and the second has faults in buckets.
+    /// Whether a member's readings of an entry are compared.
     fn is_readable(&self, member: usize, entry: usize) -> bool {
         let rule = &self.rules[self.entries[entry].rule];
-        let is_reliable = match self.cluster.release(member) {
-            Release::First => false,
-            Release::Second => !rule.is_bucket(),
-            Release::Third | Release::Fourth | Release::Fifth | Release::Current => true,
-        };
-        is_reliable && rule.present && self.cluster.serves(member, rule)
+        rule.present && serves(member, rule)
     }
 
     /// Reads entries at a member, and returns those that differ.
@@ -182,10 +175,6 @@ impl Run {
     /// cluster `is_undisturbed`, it therefore gets only as long as markers take.
     pub(super) fn agree(&mut self, is_undisturbed: bool) -> Result<(), AnyError> {
         self.exchange_markers()?;
-        let (_, now) = timed(&self.client.clock, || ());
-        for entry in &mut self.entries {
-            entry.settle(now.end);
-        }
         let busy = self.busy_entries();
         let (refilling, others): (Vec<_>, Vec<_>) =
             (0..self.entries.len()).partition(|&i| self.rules[self.entries[i].rule].refills());

@@ -7,7 +7,7 @@ use gabion_envoy_e2e::AnyError;
 
 use super::Run;
 use crate::operations::client::{Answer, timed};
-use crate::operations::cluster::{GABIONDS, MEMBERS, Release};
+use crate::operations::cluster::{GABIONDS, MEMBERS, serves};
 use crate::operations::config::TENANTS_PER_REQUEST;
 use crate::operations::policy::{STREAM, Source};
 
@@ -83,7 +83,7 @@ impl Run {
         entries.retain(|&i| {
             let (entry, rule) = (&self.entries[i], &self.rules[self.entries[i].rule]);
             let is_light = entry.key.starts_with("light") || rule.source == Source::Tenant;
-            is_light && entry.informed[member] && self.cluster.serves(member, rule)
+            is_light && entry.informed[member] && serves(member, rule)
         });
         entries.sort_by_cached_key(|_| self.random.below(1 << 30));
         entries.sort_by_key(|&i| self.rules[self.entries[i].rule].group());
@@ -212,15 +212,7 @@ impl Run {
             entry.ban(member);
         }
         if answer.admitted && rule.present {
-            let mut during = answer.during;
-            if rule.is_bucket() && self.cluster.release(member) == Release::First {
-                // That release replicates one total per epoch, without the times of the hits.
-                during.start -= during.start % rule.legacy_epoch_ns();
-            }
-            match rule.is_bucket() && self.cluster.original.release == Release::First {
-                true => entry.record_in_transit(member, during.start),
-                false => entry.record(member, during),
-            }
+            entry.record(member, answer.during);
         }
         Ok(())
     }
