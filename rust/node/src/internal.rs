@@ -4,7 +4,9 @@
 //! root, keeps them apart from the public API that releases must preserve.
 
 pub use crate::membership::address::canonical;
+pub use crate::node::crashes::LAPSES;
 pub use crate::node::exports::{LOSS_MARK, STOPS, Source, Standing};
+pub use crate::node::lifetime::SavedQuotas;
 pub use crate::node::parcels::{Arrival, CarriesSurveys, Peer, Respondent, SurveyArrival};
 pub use crate::node::reload::Settings;
 pub use crate::ownership::waiting::{Waiter, has_unfair_peer, waiters};

@@ -44,7 +44,7 @@ mod relay;
 pub(crate) mod standing;
 mod status;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use gabion_wire::{KeyRing, Origin};
 
@@ -132,6 +132,9 @@ pub(crate) struct Membership {
     flood: Flood,
     legacy: Legacy,
     events: VecDeque<(usize, LinkEvent)>,
+    /// The incarnations that have gone without a leave message, each with the monotonic time of
+    /// its last frame.
+    vanished: BTreeMap<u64, u64>,
 }
 
 /// This process's first sequence number: the top 24 bits of a multiplicative hash. It is unlikely
@@ -155,6 +158,7 @@ impl Membership {
             flood: Flood::new(config.tunables.unproven_replies_per_second, now_ns),
             legacy: Legacy::default(),
             events: VecDeque::new(),
+            vanished: BTreeMap::new(),
         }
     }
 

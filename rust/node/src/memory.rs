@@ -68,6 +68,12 @@ impl Tunables {
         self.urgent_rows = defaults.urgent_rows.min(cells as usize);
     }
 
+    /// Halves the room for other origins' counts, after [`Tunables::set_cell_budget`]. A member
+    /// without peers has only those of its last run, and the archive of its earlier runs.
+    pub fn size_for_lone_member(&mut self) {
+        self.max_chunks = self.max_cells;
+    }
+
     /// The most shelves that a cell budget allows, however many limiters there are.
     pub(crate) fn most_shelves(cells: u32) -> u32 {
         Tunables::default().max_shelves.max(cells / 4)

@@ -27,8 +27,10 @@ mod bans;
 mod channels;
 mod commands;
 mod counts;
+pub(crate) mod crashes;
 mod detours;
 pub(crate) mod exports;
+pub(crate) mod lifetime;
 pub(crate) mod parcels;
 mod publication;
 mod receive;
@@ -101,6 +103,8 @@ pub struct Node {
     received: counts::Batch,
     /// Whether saved counts are still being restored.
     restoring: bool,
+    /// The earlier run whose hits are all in the state file that this member has loaded.
+    saved_run: Option<u64>,
     /// Whether [`Node::hand_over`] has been called.
     handing_over: bool,
     /// How far this member has come in announcing its final stop.
@@ -152,6 +156,7 @@ impl Node {
             bases: Bases::default(),
             received: counts::Batch::default(),
             restoring: false,
+            saved_run: None,
             handing_over: false,
             stop: Stop::No,
             started_ns: now_ns,

@@ -87,6 +87,11 @@ impl Membership {
     }
 
     pub(super) fn remove_link(&mut self, link_id: usize, cx: &mut Context) {
+        // Discovery can drop a crashed member before its link has timed out.
+        let link = self.links.get(link_id);
+        if link.is_some_and(|link| link.is_silent(cx.now.mono_ns, &cx.t)) {
+            self.note_vanished(link_id);
+        }
         self.link_down(link_id, cx);
         cx.due.invalidate();
         self.links.remove(link_id);
@@ -218,8 +223,11 @@ impl Membership {
         {
             return;
         }
+        if self.links.get(link_id).and_then(Link::origin) != Some(name) {
+            self.note_vanished(link_id);
+        }
         self.link_down(link_id, cx);
-        self.take_down_same_node(link_id, name.node, cx);
+        self.take_down_same_node(link_id, name, cx);
         let above = self.links.unused_seq();
         let Some(link) = self.links.get_mut(link_id) else {
             return;
@@ -260,10 +268,13 @@ impl Membership {
     /// raises the verified link's sequence above every number used on any link. A process that is
     /// still alive answers the next hello and comes back up.
     // defines: link-16
-    fn take_down_same_node(&mut self, link_id: usize, node: u64, cx: &mut Context) {
+    fn take_down_same_node(&mut self, link_id: usize, name: Origin, cx: &mut Context) {
         for other in (0..self.links.len()).filter(|other| *other != link_id) {
             let link = self.links.get(other);
-            if link.is_some_and(|link| link.up && link.node() == Some(node)) {
+            if link.is_some_and(|link| link.up && link.node() == Some(name.node)) {
+                if link.and_then(Link::origin) != Some(name) {
+                    self.note_vanished(other);
+                }
                 self.link_down(other, cx);
             }
         }
@@ -369,6 +380,25 @@ impl Membership {
         self.link_down(link_id, cx);
     }
 
+    /// Records that a link's peer has gone, unless it has announced that. Call it before the link
+    /// goes down. spec: use-16
+    fn note_vanished(&mut self, link_id: usize) {
+        if let Some(link) = self.links.get(link_id)
+            && link.up
+            && !link.presence.has_stopped
+            && let Some(origin) = link.origin()
+            && self.vanished.len() < MAX_PEERS
+        {
+            self.vanished.insert(origin.incarnation, link.last_in_ns);
+        }
+    }
+
+    /// The incarnations that have gone without a leave message since the last call, each with the
+    /// monotonic time of its last frame.
+    pub(crate) fn take_vanished(&mut self) -> BTreeMap<u64, u64> {
+        std::mem::take(&mut self.vanished)
+    }
+
     /// Marks a link as down, because its peer is silent, replaced or removed.
     pub(crate) fn link_down(&mut self, link_id: usize, cx: &mut Context) {
         self.take_down(link_id, false, cx);
@@ -413,6 +443,7 @@ impl Membership {
                 continue;
             }
             if has_timed_out {
+                self.note_vanished(link_id);
                 self.link_down(link_id, cx);
                 continue;
             }

@@ -86,7 +86,7 @@ pub struct Source {
 
 /// The furthest expiry that is accepted for a peer's former key, in seconds from now. No honest
 /// member keeps one for longer.
-const KEPT_MAX_S: u64 = 3 * (MAX_WINDOW_NS / SECOND);
+pub(super) const KEPT_MAX_S: u64 = 3 * (MAX_WINDOW_NS / SECOND);
 
 /// The registers of stops reuse the format of former keys, with this value in place of a lookup's
 /// name.

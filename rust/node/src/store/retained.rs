@@ -69,6 +69,20 @@ impl Cells {
         }
     }
 
+    /// The cluster time after which no count is needed; 0 if there are none.
+    pub(crate) fn last_needed_ns(&self) -> u64 {
+        let mut last_ns = 0;
+        for (&(limiter, epoch), &shelf_id) in &self.by_epoch {
+            if self
+                .shelf(shelf_id)
+                .is_some_and(|shelf| shelf.cell_count > 0)
+            {
+                last_ns = last_ns.max(self.needed_until_ns(limiter, epoch));
+            }
+        }
+        last_ns
+    }
+
     /// The limiters with counts that are still needed at `cluster_ns`, each once.
     pub(crate) fn limiters_counting_at(&self, cluster_ns: u64) -> Vec<u16> {
         let counting = self

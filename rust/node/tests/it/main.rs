@@ -10,6 +10,7 @@ mod capacity;
 mod commands;
 mod compaction;
 mod converge;
+mod crashes;
 mod deferral;
 mod detours;
 mod grants_model;
