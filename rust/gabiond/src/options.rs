@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use gabion::rule::reference::SourceFile;
-use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::environment::{self, boolean, duration, host_name, parsed};
+use crate::environment::{self, boolean, duration, parsed};
+use crate::tls::ClientName;
 
 /// The default of the reference service's `RUNTIME_ROOT`, below which its rules are.
 pub(crate) const DEFAULT_ROOT: &str = "/srv/runtime_data/current";
@@ -46,7 +46,7 @@ pub(crate) struct Options {
     /// Set if the rules come from an xDS server.
     pub(crate) xds: Option<XdsState>,
     /// The name that the certificates of gRPC clients must have.
-    pub(crate) client_name: Option<ServerName<'static>>,
+    pub(crate) client_name: Option<ClientName>,
     /// How long calls may keep a connection open past its maximum age.
     pub(crate) age_grace: Option<Duration>,
     /// Whether a member without rules is unready.
@@ -66,7 +66,7 @@ impl Options {
     pub(crate) fn from_env() -> Result<Self, String> {
         Ok(Self {
             xds: XdsState::from_env()?,
-            client_name: host_name("GRPC_CLIENT_TLS_SAN")?,
+            client_name: parsed("GRPC_CLIENT_TLS_SAN", "a host name", ClientName::parse)?,
             age_grace: duration("GRPC_MAX_CONNECTION_AGE_GRACE")?.filter(|grace| !grace.is_zero()),
             requires_rules: boolean("HEALTHY_WITH_AT_LEAST_ONE_CONFIG_LOADED")?.unwrap_or(false),
         })

@@ -8,6 +8,7 @@
 //! the source for an acceptor at each new connection.
 
 pub(crate) mod client;
+mod client_name;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,12 +21,13 @@ use thiserror::Error;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{self, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use x509_cert::der::Decode as _;
 
+pub(crate) use self::client_name::ClientName;
 use crate::limits::{
     CERTIFICATE_BYTES, CERTIFICATE_LOOK, CERTIFICATE_WARN, CERTIFICATE_WARN_EVERY,
 };
@@ -227,7 +229,7 @@ pub struct Source {
     /// The files' content at start-up, with which the first poll compares them.
     started_with: Content,
     /// The name that client certificates must have.
-    pub(crate) client_name: Option<ServerName<'static>>,
+    pub(crate) client_name: Option<ClientName>,
     current: ArcSwap<Loaded>,
     reloads: AtomicU64,
     refusals: AtomicU64,
@@ -263,9 +265,7 @@ impl Source {
         session: &rustls::ServerConnection,
     ) -> Result<(), rustls::Error> {
         match (&self.client_name, session.peer_certificates()) {
-            (Some(name), Some([leaf, ..])) => {
-                rustls::client::verify_server_name(&ParsedCertificate::try_from(leaf)?, name)
-            }
+            (Some(name), Some([leaf, ..])) => name.verify(leaf),
             _ => Ok(()),
         }
     }

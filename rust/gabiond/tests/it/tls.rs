@@ -31,9 +31,13 @@ impl Authority {
     }
 
     fn sign_until(&self, seconds_from_now: i64) -> (String, String) {
+        self.sign_name("localhost", seconds_from_now)
+    }
+
+    fn sign_name(&self, name: &str, seconds_from_now: i64) -> (String, String) {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
         let now = i64::try_from(now.as_secs()).unwrap();
-        let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+        let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
         params.not_after =
             epoch + std::time::Duration::from_secs(u64::try_from(now + seconds_from_now).unwrap());
@@ -156,6 +160,46 @@ async fn with_a_client_authority_only_its_clients_are_served() {
     assert!(!is_served(&member, &authority, None).await);
     assert!(!is_served(&member, &authority, Some(&untrusted.sign())).await);
     assert!(!is_served(&member, &authority, Some(&clients.sign_until(-60))).await);
+}
+
+#[tokio::test]
+async fn the_drop_in_demands_the_clients_name_even_if_it_is_a_wildcard() {
+    const GATEWAY: &str = "*.envoy-gateway-system";
+    let authority = Authority::new();
+    let (certificate, key) = authority.sign();
+    for (wanted, accepted, refused) in [
+        ("envoy.test", "envoy.test", ["other.test", GATEWAY]),
+        (GATEWAY, GATEWAY, ["envoy.envoy-gateway-system", "*.other"]),
+        (
+            GATEWAY,
+            "*.Envoy-Gateway-System",
+            ["envoy-gateway-system", "localhost"],
+        ),
+    ] {
+        let scratch = directory(&[
+            ("crt", &certificate),
+            ("key", &key),
+            ("ca", &authority.pem()),
+        ]);
+        let variables = format!(
+            "GRPC_HOST=127.0.0.1 GRPC_SERVER_USE_TLS=true GRPC_SERVER_TLS_CERT=crt \
+             GRPC_SERVER_TLS_KEY=key GRPC_CLIENT_TLS_CACERT=ca GRPC_CLIENT_TLS_SAN={wanted}"
+        );
+        let command = crate::reference_process::command(&scratch, "ratelimit", &variables);
+        let member = Member::spawn(command, scratch);
+        let client = authority.sign_name(accepted, 3_600);
+        assert!(
+            is_served(&member, &authority, Some(&client)).await,
+            "{accepted}"
+        );
+        for name in refused {
+            let client = authority.sign_name(name, 3_600);
+            assert!(
+                !is_served(&member, &authority, Some(&client)).await,
+                "{name}"
+            );
+        }
+    }
 }
 
 #[tokio::test]
