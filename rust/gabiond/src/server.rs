@@ -312,7 +312,7 @@ async fn write_logs(member: Arc<Member>) {
 }
 
 fn envoy_gate(config: &Config, process: Option<&Process>) -> Result<Option<Gate>, ServeError> {
-    let Some(bind) = config.grpc_bind() else {
+    let Some(bind) = &config.envoy_bind else {
         return Ok(None);
     };
     let bounds = Bounds::from(&config.server);

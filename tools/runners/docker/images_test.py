@@ -62,7 +62,8 @@ class Images(unittest.TestCase):
     def test_gabiond(self):
         config = self.folder / "gabiond.yaml"
         rule = {"name": "r", "domain": "edge", "descriptors": [{"key": "user"}], "rate": "3r/d"}
-        config.write_text(json.dumps({"json_bind": "0.0.0.0:8080", "limits": [rule]}))
+        settings = {"envoy_bind": "off", "json_bind": "0.0.0.0:8080", "limits": [rule]}
+        config.write_text(json.dumps(settings))
         config.chmod(0o644)
         address = self.start("--volume", f"{config}:/etc/gabion/gabiond.yaml", image("gabiond"))
         call = {"domain": "edge", "descriptors": [{"entries": [{"key": "user", "value": "ann"}]}]}

@@ -1,8 +1,8 @@
 //! `gabiond check`: validates a configuration without serving it, and prints its notes and rules.
 //!
-//! It loads and lays out the configuration as a start would, so it accepts the same files. With
-//! `--diff` it prints what a reload would change instead, and with `--expand` the rules as a native
-//! policy.
+//! It loads and lays out the configuration as a start would, so it accepts the same files, and
+//! also a policy, which names no port. With `--diff` it prints what a reload would change instead,
+//! and with `--expand` the rules as a native policy.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use gabion_observe::masking::{Disclosure, masked_rule, masked_value};
 use super::mistakes::with_file_advice;
 use super::{ReferenceArgs, load, reference_process};
 use crate::config::{
-    Bind, Config, ForwardAuth, FullConfig, WARNING, located_name, startup_settings,
+    Bind, Config, ForwardAuth, FullConfig, Purpose, WARNING, located_name, startup_settings,
 };
 use crate::reference::Alias;
 use crate::reload::changes;
@@ -60,7 +60,13 @@ impl Check {
         let directory = self.reference.as_deref();
         // `process` has envoyproxy/ratelimit's environment variables, if those are in use.
         let process = reference_process(self.reference_env, alias)?;
-        let loaded = load(file, directory, process, &self.how);
+        // The default port of `--reference` is no difference from a policy, which names no port.
+        let purpose = if self.diff.is_some() && file.is_none() {
+            Purpose::Inspect
+        } else {
+            Purpose::Check
+        };
+        let loaded = load(file, directory, process, &self.how, purpose);
         let FullConfig { config, state } = loaded.map_err(|error| with_file_advice(file, error))?;
         // This only validates the xDS variables, and opens no connection.
         crate::xds::Subscription::from_env(process)?;
@@ -70,9 +76,9 @@ impl Check {
         let Prepared { config, memory, .. } = prepare(config, checked)?;
         if let Some(old) = self.diff.as_deref() {
             let before = if old.is_dir() {
-                load(None, Some(old), None, &self.how)?
+                load(None, Some(old), None, &self.how, Purpose::Inspect)?
             } else {
-                load(Some(old), None, None, &self.how)?
+                load(Some(old), None, None, &self.how, Purpose::Inspect)?
             };
             let old = prepare(before.config, old)?.config;
             // The changed settings that a reload cannot apply.
@@ -189,7 +195,7 @@ fn missing_directories<'c>(
     auth: Option<&'c ForwardAuth>,
 ) -> impl Iterator<Item = String> + 'c {
     let binds = [
-        ("envoy_bind", config.grpc_bind()),
+        ("envoy_bind", config.envoy_bind.as_ref()),
         ("admin_bind", config.admin_bind.as_ref()),
         ("json_bind", config.json_bind.as_ref()),
         ("forward_auth_bind", auth.map(|auth| &auth.bind)),

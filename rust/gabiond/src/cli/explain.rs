@@ -102,7 +102,13 @@ impl Explain {
     fn of_configuration(&self) -> Result<(Value, Vec<Listed>), String> {
         let file = self.config.as_deref();
         let directory = self.reference.as_deref();
-        let full = load(file, directory, None, &ReferenceArgs::default())?;
+        let full = load(
+            file,
+            directory,
+            None,
+            &ReferenceArgs::default(),
+            crate::config::Purpose::Inspect,
+        )?;
         // A rule can name an API key, so the list masks what `check` masks.
         let described = descriptions(&full.config.rules, full.state.disclosure);
         let rules = full.config.rules.rules().iter().zip(described);

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use crate::config::{FullConfig, LogFormat, Variables};
+use crate::config::{FullConfig, LogFormat, Purpose, Variables, WARNING};
 
 pub mod check;
 pub mod client;
@@ -75,7 +75,8 @@ struct Serve {
     /// The YAML configuration, given as an option.
     #[arg(long = "config", value_name = "FILE", conflicts_with = "config")]
     config_option: Option<PathBuf>,
-    /// Serve a directory of envoyproxy/ratelimit configuration files.
+    /// Serve a directory of envoyproxy/ratelimit configuration files. Without a YAML configuration
+    /// or GABION_ENVOY_BIND, the gRPC port is 127.0.0.1:8081.
     #[arg(long, value_name = "DIR")]
     reference: Option<PathBuf>,
     /// Read envoyproxy/ratelimit's environment variables, such as RUNTIME_ROOT. This is implied if
@@ -187,15 +188,20 @@ fn reference_process(wanted: bool, alias: &Alias) -> Result<Option<&'static Proc
     Process::from_env(alias).map(Some)
 }
 
+/// Where `--reference` serves gRPC unless it is told otherwise.
+const REFERENCE_BIND: &str = "127.0.0.1:8081";
+
 /// Loads a configuration from a native file, an envoyproxy/ratelimit directory, or both.
 fn load(
     file: Option<&Path>,
     directory: Option<&Path>,
     process: Option<&Process>,
     how: &ReferenceArgs,
+    purpose: Purpose,
 ) -> Result<FullConfig, String> {
     // Options become `GABION_*` variables, so they override the file and are validated like it.
     let mut variables = Variables::of_process();
+    variables.purpose = purpose;
     if let Some(directory) = directory {
         variables.set("GABION_REFERENCE_DIRECTORY", &directory.to_string_lossy());
         for (name, wanted) in [
@@ -212,12 +218,24 @@ fn load(
     let none = Process::default();
     let process = process.unwrap_or(&none);
     process.apply(&mut variables);
+    // `--reference` alone has no file that could state the port.
+    let is_unstated = file.is_none() && !variables.has("GABION_ENVOY_BIND");
+    let has_default_port = is_unstated && purpose != Purpose::Inspect;
+    if has_default_port {
+        variables.set("GABION_ENVOY_BIND", REFERENCE_BIND);
+    }
     let loaded = match file {
         Some(path) => FullConfig::load(path, &variables),
         None => FullConfig::without_file(&variables),
     };
     let mut config = loaded.map_err(|error| process.name_sources(error.to_string()))?;
     config.config.notices.extend_from_slice(&process.notes);
+    if has_default_port {
+        config.config.notices.push(format!(
+            "{WARNING}--reference listens on {REFERENCE_BIND}, which only this host reaches. For \
+             an Envoy on another host or in another container, set GABION_ENVOY_BIND=0.0.0.0:8081"
+        ));
+    }
     Ok(config)
 }
 
@@ -324,7 +342,15 @@ impl Serve {
         let watched = Vec::from_iter(file.clone());
         let directory = self.reference.clone();
         let how = ReferenceArgs::default();
-        let load = move || load(file.as_deref(), directory.as_deref(), process, &how);
+        let load = move || {
+            load(
+                file.as_deref(),
+                directory.as_deref(),
+                process,
+                &how,
+                Purpose::Serve,
+            )
+        };
         let mut origin = Origin::full(watched, Box::new(load));
         origin.process = process;
         origin.load().map(|config| (origin, config))

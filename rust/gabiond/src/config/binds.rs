@@ -1,38 +1,52 @@
-//! The addresses of the four listeners, and warnings about those that are open only by default.
+//! The addresses of the four listeners.
 //!
 //! Each of `envoy_bind`, `admin_bind`, `json_bind` and `forward_auth_bind` is a TCP address, a Unix
-//! socket or `off`. Only the first two have a default. The gRPC port is optional like the others:
-//! readiness, reloads and the graceful shutdown work the same without it. Listeners are bound once,
-//! so a change takes effect at the next start.
+//! socket or `off`. Only `admin_bind` has an address by default. The gRPC port is optional like the
+//! others: readiness, reloads and the graceful shutdown work the same without it. Listeners are
+//! bound once, so a change takes effect at the next start.
 // defines: conf-2
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use gabion::rule::policy::MapReader;
+use gabion::rule::policy::yaml::{Node, Value};
 
 use super::{Bind, WARNING, listen};
 
-const ENVOY_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8081);
 pub(crate) const ADMIN_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
 
-/// Who can connect to a listener, from the fewest to the most.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Reach {
-    SocketFile,
-    Loopback,
-    OneInterface,
-    EveryInterface,
+/// The top-level keys of a policy file, which nginx and Envoy read too, and which names no port.
+const POLICY_KEYS: [&str; 4] = ["limits", "flags", "attributes", "events"];
+
+const ENVOY_BIND_CHOICES: &str = "add the line `envoy_bind: off` if no Envoy or other gRPC client \
+    calls gabiond, `envoy_bind: 127.0.0.1:8081` for callers on this host, or `envoy_bind: \
+    0.0.0.0:8081` to let every host that reaches the port spend any key's quota. The variable \
+    GABION_ENVOY_BIND sets it too";
+
+/// Why a configuration is read, which decides whether it must state `envoy_bind`.
+///
+/// No default is safe for a member that serves. An open port lets anyone spend quota, and a closed
+/// port makes a remote Envoy admit every request.
+// defines: conf-3
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Only the rules or settings are looked at. Without `envoy_bind`, the port is off.
+    #[default]
+    Inspect,
+    /// `gabiond check`: as `Serve`, except that a policy file is accepted with a note.
+    Check,
+    /// A start or a reload, for which a missing `envoy_bind` is an error.
+    Serve,
 }
 
-impl Reach {
-    fn of(bind: &Bind) -> Self {
-        match bind.tcp().map(|address| address.ip().to_canonical()) {
-            None => Self::SocketFile,
-            Some(ip) if ip.is_loopback() => Self::Loopback,
-            Some(ip) if ip.is_unspecified() => Self::EveryInterface,
-            Some(_) => Self::OneInterface,
-        }
-    }
+/// Whether a file holds only a policy, and no setting of gabiond.
+pub(super) fn is_policy(root: &Node) -> bool {
+    let Value::Map(entries) = &root.value else {
+        return false;
+    };
+    entries
+        .iter()
+        .all(|entry| POLICY_KEYS.contains(&entry.key.as_str()))
 }
 
 /// Where each listener is; `None` if it is off. `envoy` is the gRPC port.
@@ -44,54 +58,46 @@ pub(super) struct Binds {
 }
 
 impl Binds {
-    /// Reads the four settings, and applies the defaults.
-    ///
-    /// An operator who restricts one listener may not know that another is open by default. So
-    /// there is a warning if a default has a wider [`Reach`] than every gRPC, JSON and forward-auth
-    /// listener that is set, or than `admin_bind` if none of those is set. For example, `json_bind:
-    /// 127.0.0.1:8080` alone leaves the gRPC port on every interface, and gets the warning.
-    /// `check`, the start and each reload all report it. An environment variable counts as setting
-    /// a listener, as the file does.
-    // defines: conf-3
-    pub(super) fn read(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> Self {
+    /// Reads the four settings. An environment variable states a listener as the file does.
+    pub(super) fn read(
+        map: &mut MapReader<'_, '_>,
+        purpose: Purpose,
+        notices: &mut Vec<String>,
+    ) -> Self {
         let mut binds = Self {
             envoy: listen::bind(map, "envoy_bind"),
             admin: listen::bind(map, "admin_bind"),
             json: listen::bind(map, "json_bind"),
             forward_auth: listen::bind(map, "forward_auth_bind"),
         };
-        // This precedes the defaults, so that it covers only the listeners that are set.
-        let named_reach = binds.reach(map.node("json_tls").is_some());
-        for (key, bind, default, risk) in [
-            (
-                "envoy_bind",
-                &mut binds.envoy,
-                ENVOY_BIND,
-                "whoever reaches that gRPC port can spend any key's quota",
-            ),
-            (
-                "admin_bind",
-                &mut binds.admin,
-                ADMIN_BIND,
-                "every user of this host can reach the admin API",
-            ),
-        ] {
-            if map.node(key).is_some() {
-                continue;
-            }
-            let default = Bind::from(default);
-            if named_reach.is_some_and(|named| Reach::of(&default) > named) {
-                notices.push(format!(
-                    "{WARNING}{key} is not set, and its default of {default} is wider than the \
-                     listeners that are set: {risk}. Set {key} to off, or to an address"
-                ));
-            }
-            *bind = Some(default);
+        if map.node("admin_bind").is_none() {
+            binds.admin = Some(ADMIN_BIND.into());
         }
-        if binds.deciding().next().is_none() {
+        if map.node("envoy_bind").is_none() {
+            match purpose {
+                Purpose::Inspect => {}
+                Purpose::Check => notices.push(format!(
+                    "this file is only a policy. To serve it with gabiond, {ENVOY_BIND_CHOICES}"
+                )),
+                Purpose::Serve => {
+                    map.problem(
+                        "envoy_bind",
+                        format!("this key is required; {ENVOY_BIND_CHOICES}"),
+                    );
+                }
+            }
+        } else if binds.envoy.is_none() && binds.json.is_none() && binds.forward_auth.is_none() {
             notices.push(format!(
                 "{WARNING}envoy_bind is off, and there is no json_bind or forward_auth_bind, so \
                  this member decides no request"
+            ));
+        }
+        if map.node("json_tls").is_some() && binds.json.is_none() {
+            map.problem("json_tls", "it requires json_bind");
+        }
+        if map.node("tls").is_some() && binds.envoy.is_none() {
+            notices.push(format!(
+                "{WARNING}tls has no effect while envoy_bind is off"
             ));
         }
         let all = [
@@ -102,35 +108,5 @@ impl Binds {
         ];
         listen::check_distinct(map, &all);
         binds
-    }
-
-    /// The listeners that decide requests.
-    fn deciding(&self) -> impl Iterator<Item = &Bind> {
-        [&self.envoy, &self.json, &self.forward_auth]
-            .into_iter()
-            .flatten()
-    }
-
-    /// The widest reach of the listeners that decide requests, or that of the admin port if there
-    /// are none. The admin port is only the fallback because one that is open to a metrics scraper
-    /// does not say who may spend quota.
-    ///
-    /// A listener with `json_tls` or `trusted_proxies` is guarded, so it counts as narrower than an
-    /// open one even if it is on every interface.
-    fn reach(&self, has_json_tls: bool) -> Option<Reach> {
-        let mut widest = None;
-        for (bind, is_guarded) in [
-            (&self.envoy, false),
-            (&self.json, has_json_tls),
-            (&self.forward_auth, true), // by its trusted proxies
-        ] {
-            let most = if is_guarded {
-                Reach::OneInterface
-            } else {
-                Reach::EveryInterface
-            };
-            widest = widest.max(bind.as_ref().map(|bind| Reach::of(bind).min(most)));
-        }
-        widest.or(self.admin.as_ref().map(Reach::of))
     }
 }

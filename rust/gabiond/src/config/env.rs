@@ -7,6 +7,7 @@ use gabion::rule::Place;
 use gabion::rule::policy::PolicyError;
 use gabion::rule::policy::yaml::{Entry, Node, Pos, Value, nearest};
 
+use super::Purpose;
 use super::schema::{LISTS, settings, variable};
 
 /// gabiond's variables that do not correspond to a setting.
@@ -18,6 +19,8 @@ pub struct Variables {
     all: Vec<(String, String)>,
     /// The resources from an xDS server, which take the place of `reference.directory`.
     pub(crate) xds: Option<crate::options::Files>,
+    /// Why the configuration is read.
+    pub(crate) purpose: Purpose,
 }
 
 impl Variables {
@@ -28,7 +31,10 @@ impl Variables {
             .filter(|(name, _)| name.starts_with("GABION_"))
             .collect();
         all.sort();
-        Self { all, xds: None }
+        Self {
+            all,
+            ..Self::default()
+        }
     }
 
     /// Sets a variable, replacing any existing value.
@@ -37,9 +43,14 @@ impl Variables {
         self.set_default(name, value);
     }
 
+    /// Whether a variable is set.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.all.iter().any(|(known, _)| known == name)
+    }
+
     /// Sets a variable, unless the environment has it already.
     pub fn set_default(&mut self, name: &str, value: &str) {
-        if !self.all.iter().any(|(known, _)| known == name) {
+        if !self.has(name) {
             self.all.push((name.to_owned(), value.to_owned()));
             self.all.sort();
         }

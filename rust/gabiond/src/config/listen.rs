@@ -31,12 +31,6 @@ pub enum Bind {
 }
 
 impl Bind {
-    /// Stands for `off` in [`Config::envoy_bind`](super::Config::envoy_bind). That field is
-    /// released, and so cannot become an `Option`. No real socket has an empty path.
-    pub(super) fn off() -> Self {
-        Bind::Unix(PathBuf::new())
-    }
-
     /// The TCP address; `None` for a Unix socket.
     pub fn tcp(&self) -> Option<SocketAddr> {
         match self {

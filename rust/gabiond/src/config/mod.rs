@@ -39,7 +39,7 @@ mod state;
 pub use crate::storage::Storage;
 pub use crate::tls::Tls;
 pub use answers::Answers;
-pub(crate) use binds::ADMIN_BIND;
+pub(crate) use binds::{ADMIN_BIND, Purpose};
 pub use env::Variables;
 pub use error::ConfigError;
 pub(crate) use error::lines;
@@ -68,8 +68,8 @@ pub(crate) fn located_name(rule: &Rule) -> String {
 /// gabiond's validated configuration.
 #[derive(Debug)]
 pub struct Config {
-    /// Where the gRPC service listens. For `off`, it is a Unix socket with an empty path.
-    pub envoy_bind: Bind,
+    /// Where the gRPC service listens, if enabled.
+    pub envoy_bind: Option<Bind>,
     /// Where the admin server listens, if enabled.
     pub admin_bind: Option<Bind>,
     /// Where `POST /json` is served, if enabled.
@@ -202,14 +202,6 @@ pub struct Runtime {
 }
 
 impl Config {
-    /// Where the gRPC service listens, if enabled.
-    pub(crate) fn grpc_bind(&self) -> Option<&Bind> {
-        if self.envoy_bind == Bind::off() {
-            return None;
-        }
-        Some(&self.envoy_bind)
-    }
-
     /// As [`FullConfig::load`], without the state file.
     ///
     /// # Errors
@@ -248,13 +240,19 @@ impl FullConfig {
         let name = path.display().to_string();
         // For a TOML file, `named` is the one line `rules_file: 'NAME.toml'`. The conversion then
         // reads the file again, as it does any file of rules.
-        let root = match files::toml_as_yaml(path) {
-            Some(named) => yaml::parse(&name, &named),
+        let named = files::toml_as_yaml(path);
+        let root = match &named {
+            Some(named) => yaml::parse(&name, named),
             None => yaml::parse_bytes(&name, &bytes),
         };
         let root = root.map_err(ConfigError::Faults)?;
         let base = path.parent().unwrap_or(Path::new(""));
-        let mut config = Self::from_tree(&name, base, root, variables)?;
+        let is_policy = named.is_some() || binds::is_policy(&root);
+        let purpose = match variables.purpose {
+            Purpose::Check if !is_policy => Purpose::Serve,
+            purpose => purpose,
+        };
+        let mut config = Self::from_tree(&name, base, root, variables, purpose)?;
         config.config.watched.push(path.to_owned());
         Ok(config)
     }
@@ -273,7 +271,7 @@ impl FullConfig {
     /// As [`FullConfig::load`].
     pub fn parse(name: &str, text: &str, variables: &Variables) -> Result<Self, ConfigError> {
         let root = yaml::parse(name, text).map_err(ConfigError::Faults)?;
-        Self::from_tree(name, Path::new(""), root, variables)
+        Self::from_tree(name, Path::new(""), root, variables, variables.purpose)
     }
 
     /// `name` stands for the file in errors, and relative paths start at `base`.
@@ -282,13 +280,15 @@ impl FullConfig {
         base: &Path,
         mut root: yaml::Node,
         variables: &Variables,
+        purpose: Purpose,
     ) -> Result<Self, ConfigError> {
         let notices = variables.lay_over(&mut root).map_err(ConfigError::Faults)?;
         let problems = Problems::new(name);
         // `xds` has the rule files that an xDS server has sent, if any. They take the place of
         // those in `reference.directory`.
+        let xds = variables.xds.as_ref();
         let read = MapReader::new(&root, "", &problems)
-            .and_then(|map| read::config(map, base, &problems, notices, variables.xds.as_ref()));
+            .and_then(|map| read::config(map, base, &problems, notices, xds, purpose));
         match read {
             Some(config) if problems.is_empty() => Ok(config),
             _ => Err(ConfigError::Faults(

@@ -22,11 +22,10 @@ use gabion::table::SubSpec;
 use gabion_observe::masking::{Disclosure, mask_generated_names};
 
 use super::answers::answers;
-use super::binds::Binds;
+use super::binds::{Binds, Purpose};
 use super::state::{self, FullConfig, StateSettings};
 use super::{
-    Bind, Config, Gossip, Runtime, Storage, WARNING, forward_auth, listen, observe, reference,
-    shortfalls,
+    Config, Gossip, Runtime, Storage, WARNING, forward_auth, listen, observe, reference, shortfalls,
 };
 use crate::options::{Files, source_variable};
 use crate::{limits, overrides};
@@ -47,20 +46,13 @@ pub(super) fn config(
     problems: &Problems,
     mut notices: Vec<String>,
     xds: Option<&Files>,
+    purpose: Purpose,
 ) -> Option<FullConfig> {
-    let binds = Binds::read(&mut map, &mut notices);
+    let binds = Binds::read(&mut map, purpose, &mut notices);
     let server = listen::server(&mut map);
     let tls = listen::tls(&mut map, "tls");
     let admin_tls = listen::tls(&mut map, "admin_tls");
     let json_tls = listen::tls(&mut map, "json_tls");
-    if json_tls.is_some() && binds.json.is_none() {
-        map.problem("json_tls", "it requires json_bind");
-    }
-    if tls.is_some() && binds.envoy.is_none() {
-        notices.push(format!(
-            "{WARNING}tls has no effect while envoy_bind is off"
-        ));
-    }
     let drain_ns = map.duration_ns("drain_timeout", 0..=nanoseconds(limits::DRAIN_MAX));
     let answers = answers(&mut map);
     let (log, observe, disclosure, traces) = observe::read(&mut map);
@@ -87,7 +79,7 @@ pub(super) fn config(
     state.forward_auth = auth.map(Arc::new);
     map.finish();
     let config = Config {
-        envoy_bind: binds.envoy.unwrap_or_else(Bind::off),
+        envoy_bind: binds.envoy,
         admin_bind: binds.admin,
         json_bind: binds.json,
         server,

@@ -152,12 +152,12 @@ fn explain_reads_policy_files_without_a_member() {
 #[test]
 fn check_says_what_a_reload_would_change() {
     let scratch = Scratch::new();
-    let old = scratch.file("old.yaml", LAYERS);
+    let old = scratch.file("old.yaml", &format!("{PORTS}{LAYERS}"));
     let changed = LAYERS.replace("rate: 3r/h", "rate: 5r/h").replace(
         "- {name: other, domain: else, rate: 1r/h, descriptors: [{key: ip}]}\n",
         "",
     );
-    let new = scratch.file("new.yaml", &format!("drain_timeout: 9s\n{changed}"));
+    let new = scratch.file("new.yaml", &format!("{PORTS}drain_timeout: 9s\n{changed}"));
     let output = stdout(&["check", text(&new), "--diff", text(&old)]);
     for word in [
         "rule ip of domain edge: ",

@@ -27,7 +27,7 @@ fn refusal(text: &str) -> String {
 #[test]
 fn the_smallest_file_has_defaults() {
     let config = load(LIMITS).unwrap();
-    assert_eq!(config.envoy_bind.to_string(), "0.0.0.0:8081");
+    assert_eq!(config.envoy_bind, None);
     assert_eq!(config.admin_bind.unwrap().to_string(), "127.0.0.1:9090");
     assert_eq!(config.drain_timeout, Duration::from_secs(5));
     assert_eq!(config.answers, Answers::default());
@@ -239,7 +239,7 @@ fn environment_variables_win_over_the_file_and_are_checked_alike() {
         ],
     )
     .unwrap();
-    assert_eq!(config.envoy_bind.tcp().unwrap().port(), 2);
+    assert_eq!(config.envoy_bind.unwrap().tcp().unwrap().port(), 2);
     assert_eq!(config.storage.table_bytes, 1 << 20);
     let gossip = config.gossip.unwrap();
     assert_eq!(gossip.bind.port(), 3);

@@ -289,7 +289,8 @@ fn check_shows_the_pace_and_rejects_bad_settings() {
     );
     let scratch = Scratch::new();
     for config in [RULES, &reference] {
-        let expanded = stdout(&["check", "--expand", text(&scratch.file("g.yaml", config))]);
+        let file = scratch.file("g.yaml", &format!("{PORTS}{config}"));
+        let expanded = stdout(&["check", "--expand", text(&file)]);
         let exact = |config| check(config).unwrap().matches("pace=exact").count();
         assert!(exact(config) >= 2, "{config}");
         assert_eq!(exact(&expanded), exact(config), "{expanded}");

@@ -303,7 +303,7 @@ fn mistakes_in_the_settings_are_errors_with_a_place() {
         (LISTEN.replace("0.1]", "0.1/8]"), "trusted_proxies"),
         ("\nforward_auth_bind: :80\n".into(), "requires the section"),
         (
-            format!("\n{}", LISTEN.replace(":0", ":8081")),
+            format!("envoy_bind: :8081\n{}", LISTEN.replace(":0", ":8081")),
             "beside envoy_bind",
         ),
     ] {

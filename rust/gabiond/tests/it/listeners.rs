@@ -1,4 +1,4 @@
-//! Listeners that are off, warnings about those that are open by default, and `false` for `off`.
+//! Listeners that are off, the demand for `envoy_bind`, and `false` for `off`.
 
 use gabion_server::config::{FullConfig, Variables};
 
@@ -39,36 +39,64 @@ fn turning_the_grpc_port_on_needs_a_restart() {
     member.log_line("takes effect at the next start only: envoy_bind");
 }
 
-/// The listeners of a file, and the defaults that deserve a warning.
-const DEFAULTS: &str = "
- |
-admin_bind: off |
-json_bind: 127.0.0.1:80 | envoy_bind
-json_bind: '[::1]:80' | envoy_bind
-json_bind: 192.0.2.1:80 | envoy_bind
-json_bind: 0.0.0.0:80 |
-json_bind: '*:80'; admin_bind: 127.0.0.1:90 |
-json_bind: 127.0.0.1:80; admin_bind: 0.0.0.0:90 | envoy_bind
-admin_bind: 127.0.0.1:90 | envoy_bind
-forward_auth_bind: 127.0.0.1:80; forward_auth: {trusted_proxies: [127.0.0.1]} | envoy_bind
-forward_auth_bind: 0.0.0.0:80; forward_auth: {trusted_proxies: [10.0.0.0/8]} | envoy_bind
-json_bind: unix:/json | envoy_bind admin_bind
-envoy_bind: unix:/grpc | admin_bind
-envoy_bind: unix:/grpc; admin_bind: off |
-json_bind: 127.0.0.1:80; envoy_bind: off |
-json_bind: 127.0.0.1:80; envoy_bind: 0.0.0.0:8081 |";
+/// What an operator is told to add to a configuration without `envoy_bind`.
+const LINES_TO_ADD: [&str; 3] = [
+    "`envoy_bind: off`",
+    "`envoy_bind: 127.0.0.1:8081`",
+    "`envoy_bind: 0.0.0.0:8081`",
+];
 
 #[test]
-fn check_warns_of_a_default_that_is_wider_than_the_file_s_listeners() {
-    for row in DEFAULTS.lines().skip(1) {
-        let (listeners, expected) = row.split_once('|').unwrap();
-        let output = check(&format!("{}\n{RULES}", listeners.replace("; ", "\n"))).unwrap();
-        let warned = output.lines().filter_map(|line| {
-            let (key, _) = line.strip_prefix("warning: ")?.split_once(" is not set")?;
-            Some(key)
-        });
-        assert_eq!(Vec::from_iter(warned).join(" "), expected.trim(), "{row}");
+fn a_configuration_without_envoy_bind_is_refused_with_the_line_to_add() {
+    let scratch = Scratch::new();
+    for settings in ["admin_bind: off\n", "admin_bind: off\nenvoy_bind:\n"] {
+        let file = scratch.file("g.yaml", &format!("{settings}{RULES}"));
+        let file = text(&file);
+        let with_directory = [file, "--reference", text(&scratch.0)];
+        for arguments in [&["check", file][..], &[file], &with_directory] {
+            let error = failure(arguments);
+            error.assert_contains_all(&["g.yaml:", "envoy_bind: this key is required"]);
+            error.assert_contains_all(&LINES_TO_ADD);
+        }
     }
+}
+
+#[test]
+fn a_policy_can_be_checked_and_explained_but_not_served() {
+    let scratch = Scratch::new();
+    let file = scratch.file("policy.yaml", RULES);
+    let file = text(&file);
+    let report = stdout(&["check", file]);
+    report.assert_contains_all(&["note: this file is only a policy", "ok, 1 rule"]);
+    report.assert_contains_all(&LINES_TO_ADD);
+    stdout(&["explain", "--config", file, "d", "k=v"]);
+    failure(&[file]).assert_contains("envoy_bind: this key is required");
+}
+
+#[test]
+fn a_reload_that_drops_envoy_bind_is_refused() {
+    let member = Member::start(RULES);
+    member.put(&member.config().replace("envoy_bind: 127.0.0.1:0\n", ""));
+    member.log_line("envoy_bind: this key is required");
+    assert_eq!(member.reloads("done"), 0);
+}
+
+#[test]
+fn reference_alone_listens_on_loopback_and_says_so() {
+    let files = directory(&[("d.yaml", "domain: d\n")]);
+    let check_with = |name: &str, address: &str| {
+        let mut command = gabiond();
+        command.args(["check", "--reference", text(&files.0)]);
+        command.env(name, address).output().unwrap()
+    };
+    // The error for a clash shows the address, without the test opening that port.
+    let clash = ended_with(&check_with("GABION_JSON_BIND", "127.0.0.1:8081"), 1);
+    clash.assert_contains("beside envoy_bind (127.0.0.1:8081)");
+    let note = "--reference listens on 127.0.0.1:8081";
+    stdout(&["check", "--reference", text(&files.0)]).assert_contains(note);
+    let told = check_with("GABION_ENVOY_BIND", "127.0.0.1:0");
+    assert!(told.status.success());
+    assert!(!String::from_utf8_lossy(&told.stdout).contains(note));
 }
 
 #[test]

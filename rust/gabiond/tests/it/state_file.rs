@@ -215,7 +215,7 @@ fn the_file_does_not_undo_the_reset_of_one_key() {
 #[test]
 fn check_and_explain_leave_the_disk_alone() {
     let disk = Scratch::new();
-    let file = disk.file("gabiond.yaml", &config(&disk, "1s"));
+    let file = disk.file("gabiond.yaml", &(PORTS.to_owned() + &config(&disk, "1s")));
     let file = text(&file);
     stdout(&["check", file]);
     stdout(&["explain", "--config", file, "d", "fixed=x"]);

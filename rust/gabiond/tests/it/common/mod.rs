@@ -87,9 +87,16 @@ pub fn failure(arguments: &[&str]) -> String {
     ended_with(&run(arguments), 1)
 }
 
-/// What `check` prints for a configuration in `g.yaml`: its output, or its errors.
+/// What `check` prints for a configuration in `g.yaml`: its output, or its errors. A variable
+/// states `envoy_bind` if the configuration does not, which keeps the numbers of its lines.
 pub fn check(config: &str) -> Result<String, String> {
-    let output = run(&["check", text(&Scratch::new().file("g.yaml", config))]);
+    let scratch = Scratch::new();
+    let mut command = gabiond();
+    command.arg("check").arg(scratch.file("g.yaml", config));
+    if !config.contains("envoy_bind") {
+        command.env("GABION_ENVOY_BIND", "127.0.0.1:0");
+    }
+    let output = command.output().unwrap();
     match output.status.success() {
         true => Ok(String::from_utf8(output.stdout).unwrap()),
         false => Err(ended_with(&output, 1)),
@@ -253,9 +260,15 @@ impl Member {
         self.scratch.replace("gabiond.yaml", config);
     }
 
+    /// Reloads with `config`, after [`PORTS`] unless it states its own.
     #[track_caller]
     pub fn reload(&self, config: &str) {
-        self.put(config);
+        let ports = if config.contains("envoy_bind") {
+            ""
+        } else {
+            PORTS
+        };
+        self.put(&format!("{ports}{config}"));
         self.post("/reload");
     }
 
