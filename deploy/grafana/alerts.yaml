@@ -185,6 +185,16 @@ groups:
       description: >-
         The member drops gossip that is misconfigured or forged. Check that members share the gossip
         key and cluster id, and have different node ids.
+  # A rollout makes a new member unlisted for as long as DNS is stale, which is no fault.
+  - alert: GabionUnlistedSender
+    expr: gabion_gossip_unlisted_senders > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} ignores the gossip of {{ $value }} hosts that it does not list"
+      description: >-
+        The member has no gossip key, and ignores a host that is not among its peers. The log and
+        the console name the address. If it is a member, list it, or give all members a gossip key.
   - alert: GabionExactLapses
     expr: >-
       sum by (instance, result) (increase(gabion_exact_decisions_total{result=~"timeout|no_owner|overloaded"}[15m])) > 0

@@ -44,10 +44,11 @@ mod decree;
 mod key;
 mod reset;
 
+use gabion_driver::internal::GossipStatus;
 use gabion_driver::{DriverHandle, OrderError};
-use gabion_node::Reach;
 use gabion_rule::Share;
 use gabion_rule::manual::Kind;
+use gabion_support::prose::listed;
 
 use crate::reply::FlagChange;
 use crate::service::error::ErrorCode;
@@ -119,17 +120,16 @@ async fn set_flag(
         let share = value.parse::<Share>();
         Some(share.map_err(|error| query.error(&error.to_string()))?)
     };
-    let flags = admin.summary().flags;
-    let reach = controller.set_flag(&flags, name, share).await?;
-    let reason = match reach {
-        Reach::Cluster => "",
-        // A flag can switch limits off, so it is replicated only if gossip is authenticated.
-        Reach::Local => ": gossip has no auth_key_file or is not configured",
-    };
+    let summary = admin.summary();
+    let reach = controller.set_flag(&summary.flags, name, share).await?;
+    let mut message = format!("flag {name} is {value} {}", reach_text(reach));
+    if let Some(peers) = listed(GossipStatus::read(&summary.gossip).peers_ignoring_exemptions()) {
+        message += &format!("; but a member of an earlier release ignores that: {peers}");
+    }
     Ok(Response::reply(FlagChange {
         name: name.to_owned(),
         set: share.map(|share| share.to_string()),
         reach: reach_name(reach).to_owned(),
-        message: format!("flag {name} is {value} {}{reason}", reach_text(reach)),
+        message,
     }))
 }

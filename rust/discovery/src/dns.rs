@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::error::{DiscoveryError, Report};
 use crate::listed::{PeerList, Source};
 use crate::resolve::{ERROR_KINDS, Resolve, Resolver};
-use crate::{Health, PeerAddress, PeerDiscovery, PeerStream, constant};
+use crate::{Directory, Health, PeerAddress, PeerDiscovery, PeerStream, constant};
 
 /// Peers at every A and AAAA address of a name, such as a Kubernetes headless service. The system's
 /// resolver configuration and hosts file apply.
@@ -94,6 +94,10 @@ impl PeerDiscovery for DnsPeers {
 
     fn health(&self) -> Vec<Health> {
         vec![self.source.health.clone()]
+    }
+
+    fn directories(&self) -> Vec<Directory> {
+        vec![self.source.directory.clone()]
     }
 }
 

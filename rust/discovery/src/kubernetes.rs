@@ -16,7 +16,7 @@ use futures_util::stream::{self, SelectAll, StreamExt, select_all};
 
 use crate::error::{DiscoveryError, Report, ThrottledReporter, to_log};
 use crate::limits::{MAX_NAMESPACES, MAX_PEERS, MAX_SERVICES};
-use crate::{Health, PeerDiscovery, PeerSet, PeerStream, canonical};
+use crate::{Directory, Health, PeerDiscovery, PeerSet, PeerStream, canonical};
 
 mod advice;
 mod cache;
@@ -124,6 +124,7 @@ pub struct KubernetesPeers {
     capacity: usize,
     report: Report,
     health: Health,
+    directory: Directory,
     /// Seeds the jitter of retries. Each namespace adds its index, so that they retry apart.
     seed: u64,
 }
@@ -149,6 +150,7 @@ impl KubernetesPeers {
             capacity: MAX_PEERS,
             report: to_log(),
             health: Health::new("kubernetes", &KINDS),
+            directory: Directory::default(),
             seed: retry::random_seed(),
         }
     }
@@ -215,6 +217,7 @@ impl PeerDiscovery for KubernetesPeers {
             portless: reporter(),
             crowded: reporter(),
             health: self.health,
+            directory: self.directory,
             last: None,
         };
         Box::pin(stream::unfold(combined, |mut combined| async move {
@@ -225,6 +228,10 @@ impl PeerDiscovery for KubernetesPeers {
 
     fn health(&self) -> Vec<Health> {
         vec![self.health.clone()]
+    }
+
+    fn directories(&self) -> Vec<Directory> {
+        vec![self.directory.clone()]
     }
 }
 
@@ -243,6 +250,8 @@ struct Watches {
     /// Reports more peers than the capacity.
     crowded: ThrottledReporter,
     health: Health,
+    /// Gets every address of every pod.
+    directory: Directory,
     /// The set that was last yielded.
     last: Option<PeerSet>,
 }
@@ -258,6 +267,7 @@ impl Watches {
                 self.cache.apply(position, update);
             }
             let set = self.cache.peers();
+            self.directory.set_hosts(self.cache.hosts());
             self.report_problems();
             if self.last.as_ref() != Some(&set) {
                 self.health.found(set.len());

@@ -20,6 +20,7 @@ use futures_core::Stream;
 use futures_util::stream::{self, BoxStream, StreamExt};
 
 mod address;
+mod directory;
 mod dns;
 mod error;
 mod file;
@@ -34,6 +35,7 @@ mod own;
 mod resolve;
 
 pub use address::PeerAddress;
+pub use directory::Directory;
 pub use dns::DnsPeers;
 pub use error::{DiscoveryError, Report};
 pub use file::FilePeers;
@@ -67,6 +69,12 @@ pub trait PeerDiscovery: Send {
     fn health(&self) -> Vec<Health> {
         Vec::new()
     }
+
+    /// A handle for each outside directory that the source follows. If there is one, a starting
+    /// member waits up to a minute for its peers. Called before [`PeerDiscovery::peers`].
+    fn directories(&self) -> Vec<Directory> {
+        Vec::new()
+    }
 }
 
 impl PeerDiscovery for Box<dyn PeerDiscovery> {
@@ -76,6 +84,10 @@ impl PeerDiscovery for Box<dyn PeerDiscovery> {
 
     fn health(&self) -> Vec<Health> {
         (**self).health()
+    }
+
+    fn directories(&self) -> Vec<Directory> {
+        (**self).directories()
     }
 }
 

@@ -17,6 +17,8 @@ pub const FILE_SETTLE_MS: u64 = 250;
 pub const FILE_UNFINISHED_MS: u64 = 3_000;
 /// Shortest pause between two resolutions of a name, whatever its time to live.
 pub const DNS_MIN_REFRESH_MS: u64 = 1_000;
+/// Shortest pause before a resolution that gossip from an unknown host brings forward.
+pub const DNS_EARLY_REFRESH_MS: u64 = 2_000;
 /// Longest pause between two resolutions of a name, whatever its time to live.
 pub const DNS_MAX_REFRESH_MS: u64 = 60_000;
 /// First pause after a failed resolution; it doubles up to [`DNS_MAX_RETRY_MS`].

@@ -20,10 +20,16 @@ use tokio::time::{Instant, sleep_until};
 use crate::error::{DiscoveryError, Report, ThrottledReporter, to_log};
 use crate::limits::{DNS_FIRST_ANSWER_MS, MAX_CONCURRENT_RESOLUTIONS, MAX_PEERS};
 use crate::resolve::{ERROR_KINDS, Resolution, Resolve, Resolver, watch};
-use crate::{Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream, canonical, constant, usable};
+use crate::{
+    Directory, Health, PeerAddress, PeerDiscovery, PeerSet, PeerStream, canonical, constant, usable,
+};
 
 /// Peers as they are configured, before names are resolved.
 pub(crate) type PeerList = BTreeSet<PeerAddress>;
+
+fn has_names(list: &PeerList) -> bool {
+    list.iter().any(|peer| peer.socket_addr().is_none())
+}
 
 /// A fixed list of addresses and host names. Names are resolved again as their TTLs expire.
 pub struct ListedPeers {
@@ -35,9 +41,8 @@ impl ListedPeers {
     /// The peers of a list. Addresses that nothing can be sent to are left out.
     pub fn new(peers: impl IntoIterator<Item = PeerAddress>) -> Self {
         let list: PeerList = peers.into_iter().collect();
-        let has_names = list.iter().any(|peer| peer.socket_addr().is_none());
         // Only a list with names can fail to resolve, so only that gets error counters.
-        let health = Health::new("static", if has_names { &ERROR_KINDS } else { &[] });
+        let health = Health::new("static", if has_names(&list) { &ERROR_KINDS } else { &[] });
         let source = Source::new(health);
         Self { list, source }
     }
@@ -63,6 +68,14 @@ impl PeerDiscovery for ListedPeers {
     fn health(&self) -> Vec<Health> {
         vec![self.source.health.clone()]
     }
+
+    fn directories(&self) -> Vec<Directory> {
+        if has_names(&self.list) {
+            vec![self.source.directory.clone()]
+        } else {
+            Vec::new()
+        }
+    }
 }
 
 /// The settings common to every source that accepts host names.
@@ -72,6 +85,8 @@ pub(crate) struct Source {
     pub(crate) permits: Arc<Semaphore>,
     pub(crate) report: Report,
     pub(crate) health: Health,
+    /// Brings requests to resolve the names early.
+    pub(crate) directory: Directory,
     /// Whether a successful resolution resets the reported age of the peer set. Only the DNS source
     /// sets it: a file's age is the time since it was last read, and a fixed list has none.
     pub(crate) ages_with_dns: bool,
@@ -84,6 +99,7 @@ impl Source {
             permits: Arc::new(Semaphore::new(MAX_CONCURRENT_RESOLUTIONS)),
             report: to_log(),
             health,
+            directory: Directory::default(),
             ages_with_dns: false,
         }
     }
@@ -185,6 +201,7 @@ impl State {
                     name.clone(),
                     self.source.resolver.clone(),
                     self.source.permits.clone(),
+                    self.source.directory.clone(),
                     self.source.reporter(),
                     self.sender.clone(),
                 ));

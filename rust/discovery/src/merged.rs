@@ -10,7 +10,7 @@ use futures_util::stream;
 
 use crate::error::{DiscoveryError, Report, ThrottledReporter, to_log};
 use crate::limits::MAX_PEERS;
-use crate::{Health, PeerDiscovery, PeerSet, PeerStream};
+use crate::{Directory, Health, PeerDiscovery, PeerSet, PeerStream};
 
 /// The union of several sources. It is yielded as soon as any source has a set, and again whenever
 /// it changes. Peers beyond [`MAX_PEERS`] are dropped and reported.
@@ -125,5 +125,10 @@ impl PeerDiscovery for MergedPeers {
             .iter()
             .flat_map(|source| source.health())
             .collect()
+    }
+
+    fn directories(&self) -> Vec<Directory> {
+        let sources = self.sources.iter();
+        sources.flat_map(|source| source.directories()).collect()
     }
 }

@@ -12,7 +12,7 @@ use std::task::{Poll, ready};
 
 use futures_util::stream;
 
-use crate::{Health, PeerDiscovery, PeerSet, PeerStream, canonical, usable};
+use crate::{Directory, Health, PeerDiscovery, PeerSet, PeerStream, canonical, usable};
 
 /// The addresses under which peers reach this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +101,10 @@ impl<D: PeerDiscovery + 'static> PeerDiscovery for WithoutSelf<D> {
 
     fn health(&self) -> Vec<Health> {
         self.source.health()
+    }
+
+    fn directories(&self) -> Vec<Directory> {
+        self.source.directories()
     }
 }
 

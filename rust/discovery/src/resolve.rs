@@ -3,9 +3,9 @@
 //! Each host name among the configured peers gets one task, which runs `watch` and sends its
 //! results to the source that lists the name. The submodule `hickory` makes the queries.
 //!
-//! A name is resolved again when its TTL expires, within bounds. After a failure the last addresses
-//! are kept and the lookup is retried within seconds. A failure of one address family does not hide
-//! the other.
+//! A name is resolved again when its TTL expires, within bounds, or sooner if an unknown host sends
+//! gossip. After a failure the last addresses are kept and the lookup is retried within seconds. A
+//! failure of one address family does not hide the other.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -20,10 +20,10 @@ use tokio::time::Instant;
 
 use crate::error::{DiscoveryError, ThrottledReporter};
 use crate::limits::{
-    DNS_MAX_REFRESH_MS, DNS_MAX_RETRY_MS, DNS_MIN_REFRESH_MS, DNS_MIN_RETRY_MS,
-    DNS_NEGATIVE_GRACE_MS, DNS_RESOLVE_TIMEOUT_MS,
+    DNS_EARLY_REFRESH_MS, DNS_MAX_REFRESH_MS, DNS_MAX_RETRY_MS, DNS_MIN_REFRESH_MS,
+    DNS_MIN_RETRY_MS, DNS_NEGATIVE_GRACE_MS, DNS_RESOLVE_TIMEOUT_MS,
 };
-use crate::{PeerAddress, PeerSet, canonical, usable};
+use crate::{Directory, PeerAddress, PeerSet, canonical, usable};
 
 mod hickory;
 
@@ -133,6 +133,7 @@ pub(crate) async fn watch(
     name: PeerAddress,
     resolver: Arc<dyn Resolve>,
     permits: Arc<Semaphore>,
+    directory: Directory,
     reporter: ThrottledReporter,
     results: mpsc::Sender<Resolution>,
 ) {
@@ -142,6 +143,7 @@ pub(crate) async fn watch(
         reporter,
         resolver,
         permits,
+        directory,
         pause: Duration::ZERO,
     };
     while results.send(watch.next().await).await.is_ok() {}
@@ -155,13 +157,20 @@ struct Watch {
     resolver: Arc<dyn Resolve>,
     /// Shared by the names of one source, to bound the lookups that run at the same time.
     permits: Arc<Semaphore>,
+    /// Brings requests to end the pause early.
+    directory: Directory,
     /// The time to sleep before the next lookup.
     pause: Duration,
 }
 
 impl Watch {
     async fn next(&mut self) -> Resolution {
-        tokio::time::sleep(self.pause).await;
+        let least = self.pause.min(Duration::from_millis(DNS_EARLY_REFRESH_MS));
+        tokio::time::sleep(least).await;
+        let rest = self.pause.saturating_sub(least);
+        if !rest.is_zero() {
+            let _ = tokio::time::timeout(rest, self.directory.refresh_requested()).await;
+        }
         let _permit = self.permits.acquire().await;
         let limit = Duration::from_millis(DNS_RESOLVE_TIMEOUT_MS);
         let answer = tokio::time::timeout(limit, self.resolver.resolve(&self.name.host()))

@@ -25,3 +25,8 @@ pub(crate) fn for_family(addr: SocketAddr, local: SocketAddr) -> SocketAddr {
         _ => addr,
     }
 }
+
+/// Whether a socket bound to `local` can send to `addr`. Only `[::]` serves both address families.
+pub(crate) fn can_reach(addr: SocketAddr, local: SocketAddr) -> bool {
+    addr.is_ipv4() == local.ip().to_canonical().is_ipv4() || local.ip() == Ipv6Addr::UNSPECIFIED
+}

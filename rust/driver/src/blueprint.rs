@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use gabion_discovery::PeerDiscovery;
-use gabion_node::{Config, LimiterSpec, Node};
+use gabion_node::{Config, FormerPeer, LimiterSpec, Node};
 use gabion_pump::Pump;
 use gabion_rule::Order;
 use gabion_table::SubSpec;
@@ -52,6 +52,8 @@ pub struct DriverConfig {
     pub rule_names: Vec<String>,
     /// The source of peer addresses.
     pub discovery: Box<dyn PeerDiscovery>,
+    /// The hosts that an earlier driver of this member accepted, and that stay on the allowlist.
+    pub former_peers: Vec<FormerPeer>,
     /// The expected cluster size while no peer is known; 0 counts as 1.
     pub members_hint: u32,
     /// The node's tunables.
@@ -82,6 +84,7 @@ pub(crate) struct Blueprint {
     /// it.
     session: Cell<u32>,
     node: Config,
+    former_peers: Vec<FormerPeer>,
     pub(crate) rules: Vec<SubSpec>,
     pub(crate) members_hint: u32,
     rng_seed: Option<u64>,
@@ -113,6 +116,7 @@ impl Blueprint {
                 limiters,
                 tunables: config.node_tunables,
             },
+            former_peers: config.former_peers,
             rules,
             members_hint: config.members_hint,
             rng_seed: config.rng_seed,
@@ -153,6 +157,9 @@ impl Blueprint {
                 .iter()
                 .find_map(|rule| rule.plan.pacing().place()),
         );
+        for peer in &self.former_peers {
+            node.add_former_peer(*peer);
+        }
         node
     }
 
@@ -193,6 +200,8 @@ impl Blueprint {
             discovered: None,
             sources: Vec::new(),
             peers: Vec::new(),
+            former_peers: Vec::new(),
+            unlisted_senders: Vec::new(),
             bounds: Default::default(),
             node_stats: Default::default(),
             pump_stats: Default::default(),

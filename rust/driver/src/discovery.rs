@@ -7,7 +7,7 @@
 
 use std::future::poll_fn;
 
-use gabion_discovery::{Health, PeerDiscovery, PeerSet};
+use gabion_discovery::{Directory, Health, PeerDiscovery, PeerSet};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -18,6 +18,8 @@ pub(crate) struct Discovery {
     pub(crate) peers: watch::Receiver<Option<PeerSet>>,
     /// The health of each source.
     pub(crate) sources: Vec<Health>,
+    /// The sources that follow DNS or Kubernetes.
+    pub(crate) directories: Vec<Directory>,
     /// Whether the task has ended, and its last peer set has been taken.
     pub(crate) has_ended: bool,
     task: AbortHandle,
@@ -32,6 +34,7 @@ impl Discovery {
     ) -> Self {
         let (sender, peers) = watch::channel(known);
         let sources = source.health();
+        let directories = source.directories();
         let task = runtime.spawn(async move {
             let mut sets = source.peers();
             while let Some(set) = poll_fn(|cx| sets.as_mut().poll_next(cx)).await {
@@ -41,6 +44,7 @@ impl Discovery {
         Discovery {
             peers,
             sources,
+            directories,
             has_ended: false,
             task: task.abort_handle(),
         }

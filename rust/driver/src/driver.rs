@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use gabion_node::{LimiterSpec, Reach};
+use gabion_node::LimiterSpec;
 use gabion_pump::Counters;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::{CounterIdentity, Key, KeyHasher, RuleIdx, Share};
@@ -124,12 +124,11 @@ impl DriverHandle {
         answered.await.unwrap_or(Err(OrderError::NotRunning))
     }
 
-    /// Sets a flag (`gabion_rule::flag_name`), or restores its default with `None`. Returns whether
-    /// the change reaches all members or, because gossip is unsigned, only this one.
+    /// Sets a flag (`gabion_rule::flag_name`) on all members, or restores its default with `None`.
     ///
     /// # Errors
     /// [`OrderError`]; nothing changed.
-    pub async fn set_flag(&self, flag: u64, share: Option<Share>) -> Result<Reach, OrderError> {
+    pub async fn set_flag(&self, flag: u64, share: Option<Share>) -> Result<(), OrderError> {
         let (answer, answered) = oneshot::channel();
         let command = Command::Set {
             flag,
@@ -368,14 +367,6 @@ impl DriverHandle {
         status["lookup_differences"] = json!(**shared.lookup_differences.load());
         status["exports"] = json!(shared.exports.load().as_deref());
         status["largest_limits"] = json!(shared.largest_limits.load().as_deref());
-    }
-
-    /// Whether gossip is authenticated.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn is_signed(&self) -> bool {
-        self.shared.is_signed.load(Ordering::Relaxed)
     }
 
     /// Whether it has been told to stop, and so may not read the table again.

@@ -76,6 +76,7 @@ pub(crate) fn log_note(note: Note, node: &Node, rules: &[RuleName]) {
         }
         Note::ForeignCluster { addr } => warn!("foreign_cluster", "ForeignCluster", %addr),
         Note::BadSignature { addr } => warn!("bad_signature", "BadSignature", %addr),
+        Note::UnlistedSender { addr } => warn!("unlisted_sender", "UnlistedSender", %addr),
         Note::CellsFull => warn!("cells_full", "CellsFull"),
         Note::OriginShareFull { node } => {
             warn!("origin_share_full", "OriginShareFull", node = %hex(node))

@@ -24,7 +24,7 @@ const REPEAT_NS: u64 = 60 * SECOND_NS;
 const LEAVE_SILENCE_NS: u64 = 4 * SECOND_NS;
 const ADDRESSES_SHOWN: usize = 5;
 
-const NO_ANSWER: &str = "check that they run, and that UDP passes both ways";
+const NO_ANSWER: &str = "check that they run and list this member, and that UDP passes both ways";
 /// The counters of dropped frames that explain why a peer is unreachable.
 const REFUSALS: [(Refusal, &[&str]); 3] = [
     (

@@ -15,7 +15,7 @@
 use std::fmt;
 
 use gabion_node::internal::Renumbering;
-use gabion_node::{Node, Now, Reach};
+use gabion_node::{Node, Now};
 use gabion_rule::{Key, Order, RuleIdx, Share};
 use gabion_wire::{EraEntry, FlagEntry};
 use thiserror::Error;
@@ -131,12 +131,11 @@ pub(crate) enum Command {
         limiter: u64,
         answer: oneshot::Sender<Result<u32, OrderError>>,
     },
-    /// Sets a flag, or restores its default with `None`. The answer says whether the change reaches
-    /// all members or, because gossip is unsigned, only this one.
+    /// Sets a flag, or restores its default with `None`.
     Set {
         flag: u64,
         share: Option<Share>,
-        answer: oneshot::Sender<Result<Reach, OrderError>>,
+        answer: oneshot::Sender<Result<(), OrderError>>,
     },
 }
 

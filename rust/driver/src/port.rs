@@ -180,8 +180,7 @@ impl Port {
         tracing::warn!(
             event = "gossip_fallback_port",
             addr = %link.local_addr(), wanted = %self.wanted,
-            "gossip goes through another port until its own is free; until then, peers that \
-             reject unknown senders ignore this member"
+            "gossip goes through another port until its own is free"
         );
         self.on_fallback = true;
         self.link = Some(link);

@@ -53,8 +53,6 @@ pub(crate) struct Shared {
     pub(crate) ticker: ArcSwapOption<Box<dyn Fn() + Send + Sync>>,
     /// Told of each key that an operator has reset.
     pub(crate) reset_listener: ArcSwapOption<ResetListener>,
-    /// Whether gossip is authenticated.
-    pub(crate) is_signed: AtomicBool,
     /// The number of iterations of the loop, for liveness checks.
     pub(crate) turns: AtomicU64,
     /// Whether the table has the counts of the peers that answer, or the wait for them is over.
@@ -88,7 +86,6 @@ impl Shared {
             responder: ArcSwapOption::empty(),
             ticker: ArcSwapOption::empty(),
             reset_listener: ArcSwapOption::empty(),
-            is_signed: AtomicBool::new(false),
             turns: AtomicU64::new(0),
             warm: AtomicBool::new(false),
             ready: AtomicBool::new(false),

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use gabion_discovery::HealthView;
-use gabion_node::{Bounds, NodeStats, PeerView, RuleBound};
+use gabion_node::{Bounds, FormerPeer, NodeStats, PeerView, RuleBound};
 use gabion_pump::PumpStats;
 
 /// A rule's description in logs and status.
@@ -81,6 +81,10 @@ pub struct DriverSnapshot {
     pub sources: Vec<HealthView>,
     /// What is known of each peer.
     pub peers: Vec<PeerView>,
+    /// The hosts that have left the list of peers, and are still on the allowlist.
+    pub former_peers: Vec<FormerPeer>,
+    /// The addresses whose gossip was lately ignored, because they are not on the allowlist.
+    pub unlisted_senders: Vec<SocketAddr>,
     /// For each rule, how many hits the cluster may admit beyond the limit, and how old the peers'
     /// counts may be.
     pub bounds: Bounds,

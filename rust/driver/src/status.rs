@@ -57,6 +57,12 @@ pub struct GossipStatus {
     pub peers_omitted: u64,
     /// The older name of `peers_omitted`, which every release writes.
     pub peers_left_off: u64,
+    /// The hosts that have left the list of peers, each with the milliseconds for which it stays on
+    /// the allowlist.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_peers: BTreeMap<String, u64>,
+    /// The addresses whose gossip was ignored in the last minute, because they are not listed.
+    pub unlisted_senders: Vec<String>,
     /// The rules for which a listed peer has another limit.
     pub differences: Vec<RuleDifference>,
     /// The size of the cluster, including this member.
@@ -98,6 +104,12 @@ impl GossipStatus {
             is_configured: !json.is_null(),
             ..read_leniently(json)
         }
+    }
+
+    /// The addresses of the peers that flags and exemptions do not reach.
+    pub fn peers_ignoring_exemptions(&self) -> impl Iterator<Item = &String> {
+        let peers = self.peers.iter().filter(|peer| peer.ignores_exemptions);
+        peers.map(|peer| &peer.address)
     }
 }
 
@@ -152,6 +164,9 @@ pub struct PeerStatus {
     pub configured: bool,
     /// Whether it receives this member's frames.
     pub hears_us: Option<bool>,
+    /// Whether it drops flags and exemptions, as releases up to 0.5 do without a gossip key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_exemptions: bool,
     /// The smoothed round-trip time; 0 before it is measured.
     pub rtt_ns: u64,
     /// Its cluster clock minus this member's.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use gabion_admit::{Outcome, Plan};
 use gabion_discovery::{PeerDiscovery, PeerSet, PeerStream};
-use gabion_node::{LimiterSpec, PeerView, Reach};
+use gabion_node::{LimiterSpec, PeerView};
 use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, Order, Orders, Share, Sliding};
 use gabion_table::{Charge, RawMem, SubSpec, Table};
 use gabion_wire::KeyRing;
@@ -21,6 +21,7 @@ use crate::replace::{Next, Replacer};
 use crate::socket::{Binder, Link, UdpBinder};
 use crate::{ClusterClock, OrderError, StandingOrders, random_incarnation, random_node_id};
 
+mod allowlist;
 mod reset;
 mod saves;
 mod snapshots;
@@ -99,6 +100,7 @@ fn config(bind: SocketAddr, peers: impl PeerDiscovery + 'static) -> DriverConfig
         keys: None,
         rule_names: Vec::new(),
         discovery: Box::new(peers),
+        former_peers: Vec::new(),
         members_hint: 2,
         node_tunables: gabion_node::Tunables::default(),
         pump_tunables: gabion_pump::Tunables::default(),
@@ -434,10 +436,10 @@ fn a_control_command_applies_locally_on_return_and_then_on_peers() {
     until_true("the other has the era", || now(1).era() == era);
     assert_eq!(block(b.driver.raise_era(5)).unwrap(), era.max(now(1).era()));
     let quarter = Share::percent(25);
-    assert_eq!(block(b.driver.set_flag(6, quarter)), Ok(Reach::Cluster));
+    assert_eq!(block(b.driver.set_flag(6, quarter)), Ok(()));
     assert_eq!(now(1).share(), quarter);
     until_true("the other has the flag", || now(0).share() == quarter);
-    assert_eq!(block(a.driver.set_flag(6, None)), Ok(Reach::Cluster));
+    assert_eq!(block(a.driver.set_flag(6, None)), Ok(()));
     until_true("it is unset", || now(1).share().is_none());
     until_true("registers say so", || {
         a.driver.registers() == b.driver.registers()
@@ -460,7 +462,7 @@ fn control_commands_survive_panics_and_a_new_driver() {
     a.addr();
     let era = block(a.driver.raise_era(5)).unwrap();
     let off = Some(Share::OFF);
-    assert_eq!(block(a.driver.set_flag(6, off)), Ok(Reach::Local));
+    assert_eq!(block(a.driver.set_flag(6, off)), Ok(()));
     let kept = a.driver.registers();
     current.store(0, Ordering::SeqCst);
     let mut orders = StandingOrders {

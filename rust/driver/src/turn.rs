@@ -22,10 +22,11 @@
 //! - The *state thread* loads and saves counts, through closures (*jobs*) that the loop runs on the
 //!   node.
 //!
-//! The submodules have the other methods of `Loop`: `wait` sleeps between turns, `reload` adopts
-//! new rules, `status` publishes health, and `leave` ends the loop.
+//! The submodules have the other methods of `Loop`: `wait` sleeps between turns, `peers` follows
+//! discovery, `reload` adopts new rules, `status` publishes health, and `leave` ends the loop.
 
 mod leave;
+mod peers;
 mod reload;
 mod status;
 mod wait;
@@ -34,8 +35,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use gabion_discovery::SelfAddress;
-use gabion_node::internal::canonical;
 use gabion_node::{Effect, Input, Node, Now};
 use gabion_pipeline::idle::Rest;
 use gabion_pipeline::wake::PollSchedule;
@@ -43,7 +42,6 @@ use gabion_pump::internal::Connection;
 use gabion_pump::{Counters, Pump};
 use tokio::sync::watch;
 
-use crate::address::on_this_host;
 use crate::batch::{Batch, Inbox};
 use crate::blueprint::Blueprint;
 use crate::changes::Changes;
@@ -112,6 +110,8 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     outgoing: Batch,
     /// The number of peers that discovery lists; `None` until it has answered.
     discovered: Option<usize>,
+    /// What the allowlist needs beside the peers.
+    hosts: peers::Hosts,
     /// When the pump next polls the table.
     schedule: PollSchedule,
     /// Suspends frequent polling while requests are rare.
@@ -166,6 +166,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             received: Inbox::new(),
             outgoing: Batch::new(),
             discovered: None,
+            hosts: peers::Hosts::default(),
             schedule: PollSchedule::default(),
             rest: Rest::default(),
             review_due_ns: 0,
@@ -269,6 +270,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let received = self.receive();
         // The datagrams may have brought the commands of peers.
         self.publish_commands();
+        if !self.shared.ready.load(Ordering::Relaxed) {
+            let is_expected = self.expects_late_peers();
+            self.pump.expect_late_peers(is_expected);
+        }
         let has_job = self.state.as_mut().is_some_and(Jobs::has_job);
         // Datagrams may have brought totals for the table, and a job may save the latest hits, so
         // either forces a poll.
@@ -506,40 +511,6 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             count += sent;
         }
         count
-    }
-
-    /// Gives the node discovery's peer set, without this member, if the set has changed.
-    fn take_peers(&mut self) {
-        let discovery = &mut self.kept.discovery;
-        match discovery.peers.has_changed() {
-            Ok(false) => return,
-            Ok(true) => {}
-            Err(_ended) if discovery.has_ended => return,
-            // Discovery has just ended. This is counted once, and its last set is still taken.
-            Err(_ended) => {
-                discovery.has_ended = true;
-                self.kept.stats.discovery_ended += 1;
-            }
-        }
-        let Some(set) = discovery.peers.borrow_and_update().clone() else {
-            return;
-        };
-        let bound = self.port.local_addr().unwrap_or(self.blueprint.bind);
-        let me = SelfAddress::new(bound, self.blueprint.self_addr);
-        let mut others: Vec<SocketAddr> = set
-            .into_iter()
-            .map(canonical)
-            .filter(|peer| !me.is_self(*peer))
-            .collect();
-        self.kept.stats.peer_sets += 1;
-        self.discovered = Some(others.len());
-        if let Some(wanted) = self.port.stands_in_for() {
-            // The address's holder is most likely the instance that this one replaces. Gossiping
-            // with it fetches its counts.
-            others.push(on_this_host(wanted));
-        }
-        let now = self.now();
-        self.node.handle(Input::Peers(&others), now);
     }
 
     /// Advances a gradual correction of the cluster clock, and tells the adapter the new offset.

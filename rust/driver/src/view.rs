@@ -72,6 +72,12 @@ impl DriverSnapshot {
         let omitted = self.peers.len().saturating_sub(peers_max) as u64;
         let fallback_for = self.stands_in_for.map(|addr| addr.to_string());
         let (receive_buffer_bytes, send_buffer_bytes) = self.socket_buffers;
+        let former = self.former_peers.iter().take(peers_max).map(|peer| {
+            let left_ns = peer.until_ns.saturating_sub(self.taken_mono_ns);
+            (peer.host.to_string(), left_ns / 1_000_000)
+        });
+        // Even the shortest status names one, so that a reader knows of the fault.
+        let unlisted = self.unlisted_senders.iter().take(peers_max.max(1));
         let status = GossipStatus {
             node: Some(hex(self.node)),
             incarnation: Some(hex(self.incarnation)),
@@ -88,6 +94,8 @@ impl DriverSnapshot {
             peers_left_off: omitted,
             peers_omitted: omitted,
             peers: peers.clone().map(peer_status).collect(),
+            former_peers: former.collect(),
+            unlisted_senders: unlisted.map(ToString::to_string).collect(),
             differences: peers.flat_map(|peer| self.differences(peer)).collect(),
             members: Some(self.bounds.members),
             unreachable_peers: self.bounds.unreachable,
@@ -186,6 +194,7 @@ fn peer_status(peer: &PeerView) -> PeerStatus {
         up: peer.up,
         configured: peer.configured,
         hears_us: Some(peer.hears_us),
+        ignores_exemptions: peer.ignores_exemptions,
         rtt_ns: peer.rtt_ns,
         clock_offset_ns: peer.offset_ns,
         last_heard_ms_ago: Some(peer.silent_ns / 1_000_000),

@@ -20,7 +20,7 @@ use gabion_driver::{
     ClusterClock, ClusterId, DriverConfig, DriverError, DriverHandle, KeySecret, Persistence,
     Replacer, StandingOrders, StateFile, new_incarnation, node_id_from_seed, random_node_id,
 };
-use gabion_node::Tunables;
+use gabion_node::{FormerPeer, Tunables};
 use gabion_pump::Counters;
 use gabion_rule::KeyHasher;
 use gabion_support::files;
@@ -74,6 +74,9 @@ pub struct Peers {
     /// The peers of a previous driver, used until every source has answered.
     #[doc(hidden)]
     pub remembered: PeerSet,
+    /// The hosts that a previous driver accepted, which stay on the allowlist for a while.
+    #[doc(hidden)]
+    pub former: Vec<FormerPeer>,
 }
 
 impl Peers {
@@ -250,6 +253,7 @@ impl Cluster {
             keys: self.keys,
             rule_names: specs.names.clone(),
             members_hint: self.peers.expected(),
+            former_peers: self.peers.former.clone(),
             discovery: self.peers.discovery(),
             node_tunables: self.tunables,
             pump_tunables: gabion_pump::Tunables::default(),

@@ -196,8 +196,8 @@ pub struct Missing {
     pub cluster_id: Option<&'static str>,
     /// Any source of peers.
     pub peers: Option<&'static str>,
-    /// The gossip keys.
-    pub auth_keys: Option<&'static str>,
+    /// Whether gossip has a key, which lets peers in that are not listed.
+    pub has_keys: bool,
     /// The secret of counter keys.
     pub key_secret: Option<&'static str>,
 }
@@ -205,11 +205,16 @@ pub struct Missing {
 impl Missing {
     /// The notices for a member that gossips on `bind`.
     pub fn notices(self, bind: SocketAddr) -> impl Iterator<Item = String> {
-        // No other host can reach a loopback address, so it needs no secrets.
-        let (auth_keys, key_secret) = if bind.ip().is_loopback() {
-            (None, None)
+        // No other host can reach a loopback address, so it needs no secret.
+        let key_secret = if bind.ip().is_loopback() {
+            None
         } else {
-            (self.auth_keys, self.key_secret)
+            self.key_secret
+        };
+        let (listed_peers, signed_peers) = if self.has_keys {
+            (None, self.peers)
+        } else {
+            (self.peers, None)
         };
         let notices = [
             (
@@ -218,14 +223,14 @@ impl Missing {
                  never share counters",
             ),
             (
-                self.peers,
-                "no peers are configured ({}); this member learns of others only when they send \
-                 to it",
+                listed_peers,
+                "no peers are configured ({}); without a gossip key, this member ignores all \
+                 other hosts",
             ),
             (
-                auth_keys,
-                "gossip is not authenticated: whoever can send UDP to this port can raise counts. \
-                 Set {} on all members, or keep the port inside a trusted network",
+                signed_peers,
+                "no peers are configured ({}); this member learns of others only when they send \
+                 to it",
             ),
             (
                 key_secret,

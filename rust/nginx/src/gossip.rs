@@ -33,7 +33,7 @@ use gabion::specs::TableSpecs;
 use gabion::table::{Mem, SubSpec};
 
 use self::fence::Fence;
-use self::peers::{peers, previous_peers, vacate_port};
+use self::peers::{former_peers, peers, previous_peers, vacate_port};
 use self::renewal::keeping_lease;
 use crate::exact::server::{self, Server};
 use crate::health::hosting;
@@ -321,6 +321,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             node_id_seed: settings.node_id_seed.clone(),
             rng_seed: settings.rng_seed,
         };
+        cluster.peers.former = former_peers(lead);
         if duty == Duty::Drain {
             vacate_port(&mut cluster);
         }

@@ -525,7 +525,7 @@ impl Settings {
         let missing = Missing {
             cluster_id: self.cluster.is_none().then_some("gabion_gossip_cluster"),
             peers: (!discovers && !self.kubernetes.is_on()).then_some(sources),
-            auth_keys: self.keys.is_none().then_some("gabion_auth_key_file"),
+            has_keys: self.keys.is_some(),
             key_secret: self
                 .key_secret
                 .is_none()

@@ -195,6 +195,12 @@ pub enum Note {
         /// The source address.
         addr: SocketAddr,
     },
+    /// Frames from this address are ignored, because gossip has no key and the host is not on the
+    /// allowlist. spec: link-5
+    UnlistedSender {
+        /// The source address.
+        addr: SocketAddr,
+    },
     /// The store of replicated counts, which has one *cell* per key and epoch, is full and is
     /// dropping counts; raise `max_cells`.
     CellsFull,
@@ -233,6 +239,10 @@ impl Note {
                 "frames arrive from another cluster; check cluster ids and peer addresses"
             }
             Note::BadSignature { .. } => "a signature is missing or wrong; compare the key files",
+            Note::UnlistedSender { .. } => {
+                "an address that is not among the peers is ignored; if it is a member, list it \
+                 here, or give all members a gossip key"
+            }
             Note::CellsFull => "the cell store is full; raise the cell budget or shorten windows",
             Note::OriginShareFull { .. } => {
                 "one member has a key flood; check the keys of its rules"
@@ -262,6 +272,8 @@ pub struct PeerView {
     pub configured: bool,
     /// Whether it is up, and has recently acknowledged a frame or only just come up.
     pub hears_us: bool,
+    /// Whether it is up but drops flags and exemptions, as releases up to 0.5 do without a key.
+    pub ignores_exemptions: bool,
     /// Smoothed round trip, nanoseconds; 0 = not measured.
     pub rtt_ns: u64,
     /// Its cluster clock minus this member's, nanoseconds, when measured.

@@ -74,6 +74,7 @@ pub use bound::{Bounds, RuleBound, bound_at_rest_hits};
 pub use differences::Differences;
 pub use incarnation::dated_incarnation;
 pub use limits::{Fanout, Tunables};
+pub use membership::allowlist::FormerPeer;
 pub use membership::standing::Standing;
 pub use node::Node;
 pub use node::saved::Base;

@@ -67,6 +67,12 @@ pub(crate) const MAX_JOBS_PER_LINK: usize = 8;
 pub(crate) const MAX_EFFECTS: usize = 1_024;
 /// Most addresses in a peer set; the rest are ignored and counted.
 pub const MAX_PEERS: usize = 1_024;
+/// How long a host stays on the allowlist after it has left the peer set. spec: link-5
+pub const FORMER_PEER_NS: u64 = 300 * SECOND;
+/// Most hosts that stay on the allowlist in that way.
+pub(crate) const MAX_FORMER_PEERS: usize = 4 * MAX_PEERS;
+/// Most ignored senders that are named at a time. The frames of further ones are only counted.
+pub(crate) const MAX_UNLISTED_SENDERS: usize = 16;
 /// Most peers that this member announces as unreachable. spec: link-12
 pub(crate) const MAX_UNREACHED: usize = 16;
 /// Most differing limiters recorded per peer. As many limiters that only the peer has are recorded
@@ -210,9 +216,6 @@ pub struct Tunables {
     pub clock_step_ns: u64,
     /// How fast a smaller offset is corrected gradually (*slewed*), parts per million.
     pub clock_slew_ppm: u64,
-    /// Whether to accept members whose address is not in the peer set, once they are verified.
-    /// spec: link-5
-    pub accept_unknown_sources: bool,
     /// Most links to addresses outside the peer set.
     pub max_provisional_links: usize,
     /// Most replies per second to unverified sources outside the peer set.
@@ -247,7 +250,6 @@ impl Default for Tunables {
             max_skew_ns: 250 * MS,
             clock_step_ns: 250 * MS,
             clock_slew_ppm: 500,
-            accept_unknown_sources: true,
             max_provisional_links: 64,
             unproven_replies_per_second: 100,
         }

@@ -34,6 +34,7 @@
 
 pub(crate) mod acks;
 pub(crate) mod address;
+pub(crate) mod allowlist;
 mod detour;
 mod flood;
 mod frames;
@@ -51,6 +52,7 @@ use gabion_wire::{KeyRing, Origin};
 use crate::api::{Config, Now};
 use crate::context::Context;
 use crate::membership::acks::Sent;
+use crate::membership::allowlist::Allowlist;
 use crate::membership::flood::Flood;
 use crate::membership::link::Link;
 use crate::membership::links::Links;
@@ -127,6 +129,8 @@ pub(crate) struct Membership {
     /// another secret hashes the same client to another key, so its counts are of no use.
     key_fingerprint: u32,
     links: Links,
+    /// Whose frames are taken while there are no `keys`.
+    pub(crate) allowlist: Allowlist,
     relays: Relays,
     /// The rate limits on unverified senders.
     flood: Flood,
@@ -154,6 +158,7 @@ impl Membership {
             ordinal: None,
             key_fingerprint: 0,
             links: Links::new(first_number(config.incarnation, config.session)),
+            allowlist: Allowlist::default(),
             relays: Relays::default(),
             flood: Flood::new(config.tunables.unproven_replies_per_second, now_ns),
             legacy: Legacy::default(),

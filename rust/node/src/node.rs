@@ -17,12 +17,14 @@
 //! - `commands` and `bans` replicate resets, flags and bans.
 //! - `reload`, `retention` and `retirement` deal with limiters and members that come and go.
 //! - `channels`, `parcels` and `detours` carry messages between two members.
+//! - `allowlist` says whose frames are taken without a gossip key.
 //! - `status` and `exports` report on the node.
 //!
 //! A *limiter* is a rule's set of counters, a *row* is one count, and the *store* (`cx.cells`) has
 //! every count that the node knows. The *bound* is the node's estimate of how many hits the cluster
 //! may admit beyond a limit.
 
+mod allowlist;
 mod bans;
 mod channels;
 mod commands;

@@ -28,7 +28,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::manual::{Kind, Name as ManualName};
+use gabion_rule::manual::Name as ManualName;
 use gabion_rule::{Key, Order, Share};
 use gabion_wire::internal::{FormerKey, ManualBytes, ManualEntry, write_former, write_names};
 use gabion_wire::limits::MAX_FLAG_VERSION;
@@ -144,7 +144,7 @@ pub enum OrderError {
 pub enum Reach {
     /// Every member.
     Cluster,
-    /// This member only, as for a flag without authenticated gossip.
+    /// This member only, because it has no gossip.
     Local,
 }
 
@@ -403,15 +403,12 @@ impl Registers {
         next.is_none_or(|(_, name)| !self.awaits_reset(name, cursor, is_lacked))
     }
 
-    /// One frame's worth of the registers that changed after `cursor`, and the next cursor. Flags
-    /// and exemptions are included only on `signed` links. spec: ord-8, ban-14
+    /// One frame's worth of the registers that changed after `cursor`, and the next cursor.
     ///
-    /// The run ends early at a lifting that must wait for a reset (see `awaits_reset`). The cursor
-    /// moves past the registers that are left out for lack of signing.
+    /// The run ends early at a lifting that must wait for a reset (see `awaits_reset`).
     pub(crate) fn changes_after(
         &self,
         cursor: u64,
-        signed: bool,
         is_lacked: &dyn Fn(u64) -> bool,
     ) -> (Changes, u64) {
         let mut changes = Changes::default();
@@ -447,11 +444,8 @@ impl Registers {
                     limiter: *limiter,
                     era: self.era(*limiter),
                 }),
-                // Flags and exemptions can switch limits off, so they need authenticated gossip.
-                Name::Flag(_) if !signed => {}
                 Name::Flag(flag) => changes.flags.extend(self.flag(*flag)),
                 Name::Tombstone(tombstone) => tombstone.encode(&mut changes.tombstones),
-                Name::Manual((_, Kind::Exemption, _)) if !signed => {}
                 Name::Manual(name) => {
                     if let Some(entry) = self.manual(name) {
                         changes.manual.push(entry);
@@ -549,7 +543,7 @@ mod tests {
         assert_eq!(r.merge_era(era(1, 4)), Merged::Older);
         assert_eq!(r.merge_era(era(1, 499)), Merged::Same);
         assert_eq!(r.len(), 2);
-        let (Changes { eras, flags, .. }, end) = r.changes_after(cursor, true, &|_| false);
+        let (Changes { eras, flags, .. }, end) = r.changes_after(cursor, &|_| false);
         assert_eq!((eras.as_slice(), flags.len()), (&[era(1, 499)][..], 0));
         assert!(!r.has_changes_after(end));
         assert_eq!(r.commands_after(0).count(), 2);
@@ -572,7 +566,7 @@ mod tests {
         let mut seen = 0;
         let mut cursor = 0;
         while r.has_changes_after(cursor) {
-            let (Changes { eras, flags, .. }, end) = r.changes_after(cursor, true, &|_| false);
+            let (Changes { eras, flags, .. }, end) = r.changes_after(cursor, &|_| false);
             assert!(end > cursor && eras.len() + flags.len() <= REGISTERS_PER_FRAME);
             seen += eras.len() + flags.len();
             cursor = end;

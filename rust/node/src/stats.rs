@@ -123,8 +123,6 @@ node_stats! {
     registers_newer,
     /// Reset generations, flags and tombstones rejected for lack of capacity.
     refused_registers,
-    /// Received flags dropped because gossip is not authenticated here.
-    drop_unsigned_flags,
     /// Reset generations and flags held now.
     registers,
     /// Sections of later releases skipped.

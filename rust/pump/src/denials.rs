@@ -196,7 +196,7 @@ impl Exchange {
                 has_changed = true;
             }
             // Bans under a scope that is not shared are ignored. Exemptions are stored under such a
-            // scope, and need signed gossip, so an unsigned ban could otherwise forge one.
+            // scope, so a ban could otherwise imitate one.
             // spec: ban-14
             let bans = node.bans_since(self.register_cursor);
             for (subject, ban) in bans.filter(|((scope, _), _)| scope.is_shared()) {

@@ -18,7 +18,8 @@ use crate::limits::MS;
 const FIRST_PEER_NS: u64 = 2_000 * MS;
 /// How long the other peers are awaited once the first is up, within [`FIRST_PEER_NS`].
 const OTHER_PEERS_NS: u64 = 250 * MS;
-/// How long readiness waits for discovery and for peers that do not answer.
+/// How long readiness waits for discovery and for peers that do not answer, unless the driver
+/// expects them to be late.
 pub const READY_WITHOUT_PEERS_NS: u64 = 5_000 * MS;
 /// How long readiness waits in all.
 pub const READY_AT_LAST_NS: u64 = 60_000 * MS;
@@ -78,6 +79,9 @@ pub(crate) struct Startup {
     pub(crate) has_written: bool,
     /// `None` if the driver does not say. The connection is then open once there are peers.
     pub(crate) connection: Option<Connection>,
+    /// Whether peers may be silent only because they have yet to learn of this member. They are
+    /// then awaited until [`READY_AT_LAST_NS`].
+    pub(crate) expects_late_peers: bool,
     /// When the deadlines began to run. It moves along while the connection is `Held`.
     started_ns: Option<u64>,
     /// How long after the start the first peer was up.
@@ -108,7 +112,7 @@ impl Startup {
             Progress::CaughtUp if !is_open => Progress::Connecting,
             progress => progress,
         };
-        let next = phase(progress, backlog.is_writing, self.first_peer_ns, waited_ns);
+        let next = self.phase_after(waited_ns, progress, backlog.is_writing);
         // A warm member never goes back. Before that, the phase can move either way.
         self.phase = match self.phase {
             Phase::Warm => next.max(Phase::Warm),
@@ -118,31 +122,33 @@ impl Startup {
         self.has_written |=
             self.phase > Phase::Warm || self.phase == Phase::Warm && !backlog.is_writing;
     }
-}
 
-/// The phase of a member that started `waited_ns` ago, and met a peer after `first_peer_ns`.
-///
-/// The first arm that matches wins, so the arms for readiness come first. A transfer that is under
-/// way is awaited for longer than a peer that does not answer, which may be down.
-fn phase(
-    progress: Progress,
-    is_writing: bool,
-    first_peer_ns: Option<u64>,
-    waited_ns: u64,
-) -> Phase {
-    let others_ns = first_peer_ns.map_or(u64::MAX, |first_ns| first_ns + OTHER_PEERS_NS);
-    match progress {
-        Progress::CaughtUp if !is_writing => Phase::Ready(Readiness::CaughtUp),
-        Progress::Connecting if waited_ns >= READY_WITHOUT_PEERS_NS => {
-            Phase::Ready(Readiness::WithoutPeers)
+    /// The phase of a member that started `waited_ns` ago.
+    ///
+    /// The first arm that matches wins, so the arms for readiness come first. A transfer that is
+    /// under way is awaited for longer than a peer that does not answer, which may be down.
+    fn phase_after(&self, waited_ns: u64, progress: Progress, is_writing: bool) -> Phase {
+        let others_ns = self
+            .first_peer_ns
+            .map_or(u64::MAX, |first_ns| first_ns + OTHER_PEERS_NS);
+        let silent_peers_ns = if self.expects_late_peers {
+            READY_AT_LAST_NS
+        } else {
+            READY_WITHOUT_PEERS_NS
+        };
+        match progress {
+            Progress::CaughtUp if !is_writing => Phase::Ready(Readiness::CaughtUp),
+            Progress::Connecting if waited_ns >= silent_peers_ns => {
+                Phase::Ready(Readiness::WithoutPeers)
+            }
+            _ if waited_ns >= READY_AT_LAST_NS => Phase::Ready(Readiness::TimedOut),
+            // The node has all counts, but the table does not yet.
+            Progress::CaughtUp => Phase::Warm,
+            _ if waited_ns < FIRST_PEER_NS.min(others_ns) => Phase::Meeting,
+            Progress::Transferring if waited_ns < WARM_CATCH_UP_NS => Phase::Transferring,
+            // A peer has not answered in time, or the transfer has taken too long.
+            _ => Phase::Warm,
         }
-        _ if waited_ns >= READY_AT_LAST_NS => Phase::Ready(Readiness::TimedOut),
-        // The node has all counts, but the table does not yet.
-        Progress::CaughtUp => Phase::Warm,
-        _ if waited_ns < FIRST_PEER_NS.min(others_ns) => Phase::Meeting,
-        Progress::Transferring if waited_ns < WARM_CATCH_UP_NS => Phase::Transferring,
-        // A peer has not answered in time, or the transfer has taken too long.
-        _ => Phase::Warm,
     }
 }
 
@@ -175,10 +181,26 @@ mod tests {
                 Phase::Ready(Readiness::TimedOut),
             ),
         ] {
-            let first_peer_ns = first_peer_ms.map(|ms| ms * MS);
-            let found = phase(progress, false, first_peer_ns, waited_ms * MS);
+            let startup = Startup {
+                first_peer_ns: first_peer_ms.map(|ms| ms * MS),
+                ..Startup::default()
+            };
+            let found = startup.phase_after(waited_ms * MS, progress, false);
             assert_eq!(found, expected, "{progress:?} after {waited_ms} ms");
         }
-        assert_eq!(phase(CaughtUp, true, None, 0), Phase::Warm);
+        let found = Startup::default().phase_after(0, CaughtUp, true);
+        assert_eq!(found, Phase::Warm);
+    }
+
+    // spec: rep-16
+    #[test]
+    fn late_peers_are_awaited_for_a_minute() {
+        let startup = Startup {
+            expects_late_peers: true,
+            ..Startup::default()
+        };
+        let after_ms = |ms| startup.phase_after(ms * MS, Progress::Connecting, false);
+        assert_eq!(after_ms(59_999), Phase::Warm);
+        assert_eq!(after_ms(60_000), Phase::Ready(Readiness::WithoutPeers));
     }
 }

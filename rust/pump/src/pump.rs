@@ -476,6 +476,12 @@ impl Pump {
         self.startup.connection = Some(connection);
     }
 
+    /// Sets whether silent peers are awaited for a minute, and not only for a few seconds, because
+    /// they may have yet to learn of this member.
+    pub fn expect_late_peers(&mut self, is_expected: bool) {
+        self.startup.expects_late_peers = is_expected;
+    }
+
     /// How far the member has caught up, as of the last turn.
     ///
     /// Unstable.

@@ -57,7 +57,9 @@ pub struct Status {
 
 /// What this release sends as [`Status::release`]. Members compare a peer's number with the
 /// constants below before they use a feature with it.
-pub const RELEASE: u8 = 3;
+pub const RELEASE: u8 = 4;
+/// The first release that takes flags and exemptions from a peer without a gossip key.
+pub const RELEASE_WITH_ALLOWLIST: u8 = 4;
 /// The first release that replicates a customer's name when it counts the customer, so that usage
 /// exports can show the name.
 pub const RELEASE_WITH_NAMES: u8 = 3;
@@ -91,8 +93,8 @@ impl Status {
     /// varints, and the six optional bytes.
     pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 6;
 
-    /// The sender's software release: 0 for 0.2, 1 for 0.3, 2 for 0.4, and 3 for later ones.
-    /// spec: rule-37
+    /// The sender's software release: 0 for 0.2, 1 for 0.3, 2 for 0.4, 3 for 0.5, and 4 for later
+    /// ones. spec: rule-37
     ///
     /// Unstable.
     #[doc(hidden)]

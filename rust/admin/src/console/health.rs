@@ -108,6 +108,12 @@ impl Findings {
             let text = "every rule is disabled, so nothing is limited";
             self.warnings.push(text.to_owned());
         }
+        if let Some(senders) = listed(&gossip.unlisted_senders) {
+            self.warnings.push(format!(
+                "gossip from {senders} is ignored, because the list of peers lacks that address; \
+                 if it is a member, list it, or give all members a gossip key"
+            ));
+        }
         let peers = gossip.peers.iter().filter(|peer| {
             let offset_ns = peer.clock_offset_ns.unwrap_or(0);
             peer.up && offset_ns.unsigned_abs() > CLOCK_OFFSET_MAX_NS

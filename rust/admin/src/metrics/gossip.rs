@@ -162,6 +162,7 @@ pub(super) fn write(
     let differing = status.differences.len() as u64;
     let unreachable = status.unreachable_peers;
     let discovered = status.discovered_peers.unwrap_or(0);
+    let unlisted = status.unlisted_senders.len() as u64;
     #[rustfmt::skip]
     let gauges = [
         ("configured", configured, "1 when gossip is configured"),
@@ -173,6 +174,7 @@ pub(super) fn write(
         ("rule_differences", differing, "Rules that differ on a peer"),
         ("peers_unreachable", unreachable, "Peers that are down, silent, one-way or catching up"),
         ("peers_discovered", discovered, "Peers in the latest discovery result"),
+        ("unlisted_senders", unlisted, "Hosts whose gossip is ignored because they are not listed"),
     ];
     let of_node =
         NODE_GAUGES.map(|(name, field, help)| (name, status.node_counters.get(field), help));

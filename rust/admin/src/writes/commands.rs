@@ -202,13 +202,11 @@ impl<'a> Controller<'a> {
             });
         }
         let name = flag_name(flag);
-        let reach = match self.driver {
+        match self.driver {
             Some(driver) => driver.set_flag(name, share).await?,
-            None => {
-                self.store.apply(Order::Flag { flag: name, share });
-                Reach::Local
-            }
-        };
+            None => self.store.apply(Order::Flag { flag: name, share }),
+        }
+        let reach = self.reach;
         let share = share.map_or_else(|| "default".to_owned(), |share| share.to_string());
         let mut event = Event::now(Kind::FlagSet, "a flag was set", flag.as_bytes());
         event.flag = Some(flag.to_owned());

@@ -199,14 +199,7 @@ impl<'q> Decree<'q> {
         if let Some(driver) = controller.driver {
             driver.rouse();
         }
-        // An exemption switches limits off, so it is replicated only if gossip is authenticated.
-        let is_signed = controller.driver.is_some_and(|driver| driver.is_signed());
-        let (reach, why) = match controller.reach {
-            Reach::Cluster if self.kind == Kind::Exemption && !is_signed => {
-                (Reach::Local, ": gossip has no auth_key_file")
-            }
-            reach => (reach, ""),
-        };
+        let reach = controller.reach;
         let summary = self.summary(noun, was_active);
         let mut change = ManualChange {
             limiter: String::new(),
@@ -215,28 +208,31 @@ impl<'q> Decree<'q> {
             reach: reach_name(reach).to_owned(),
             counters: Vec::new(),
             found: !self.is_lift() || was_active,
-            message: format!("{summary} {}{why}", reach_text(reach)),
+            message: format!("{summary} {}", reach_text(reach)),
             earlier_release: Vec::new(),
             unreachable: Vec::new(),
         };
         if reach == Reach::Cluster {
-            name_exceptions(admin, noun, &mut change);
+            name_exceptions(admin, self.kind, noun, &mut change);
         }
         change
     }
 }
 
 /// Adds the peers at which a command has no effect, or none yet. spec: ban-22
-fn name_exceptions(admin: &impl Admin, noun: Noun, change: &mut ManualChange) {
+fn name_exceptions(admin: &impl Admin, kind: Kind, noun: Noun, change: &mut ManualChange) {
     let needed = match noun {
         Noun::Key => RELEASE_WITH_KEYS,
         Noun::Client => RELEASE_WITH_CLIENTS,
     };
-    let exports = GossipStatus::read(&admin.summary().gossip).exports;
+    let gossip = GossipStatus::read(&admin.summary().gossip);
+    if kind == Kind::Exemption {
+        change.earlier_release = gossip.peers_ignoring_exemptions().cloned().collect();
+    }
     let mut other_secret = Vec::new();
     // The status for usage exports already lists the peers that are down, old or under another
     // secret.
-    for peer in exports.unwrap_or_default().peers_behind {
+    for peer in gossip.exports.unwrap_or_default().peers_behind {
         let list = match (peer.reason, peer.release) {
             (Lag::Unreachable, _) => &mut change.unreachable,
             (_, Some(release)) if release < needed => &mut change.earlier_release,
@@ -244,7 +240,9 @@ fn name_exceptions(admin: &impl Admin, noun: Noun, change: &mut ManualChange) {
             (Lag::OtherSecret, _) if noun == Noun::Key => &mut other_secret,
             _ => continue,
         };
-        list.push(peer.address);
+        if !list.contains(&peer.address) {
+            list.push(peer.address);
+        }
     }
     for (peers, what) in [
         (

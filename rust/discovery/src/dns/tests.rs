@@ -52,6 +52,7 @@ const NOTHING: Answer = Answer::NOTHING;
 
 struct Run {
     sets: PeerStream,
+    directory: Directory,
     lookups: Arc<Mutex<Vec<Instant>>>,
     reports: Arc<Mutex<Vec<String>>>,
 }
@@ -69,6 +70,7 @@ fn run(answers: impl IntoIterator<Item = Answer>) -> Run {
         .resolving(script)
         .reporting(report);
     Run {
+        directory: peers.directories().remove(0),
         sets: Box::new(peers).peers(),
         lookups,
         reports,
@@ -260,4 +262,16 @@ fn texts_are_names_with_a_port_or_refused() {
     ] {
         assert!(DnsPeers::parse(bad).is_err(), "{bad}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refresh_ends_the_time_to_live_early_but_not_within_two_seconds() {
+    let mut run = run([v4(&["10.0.0.1"], 600), v4(&["10.0.0.2"], 600)]);
+    assert_eq!(run.next().await, ["10.0.0.1:7946"]);
+    run.quiet(1).await;
+    run.directory.refresh();
+    run.quiet(4).await;
+    run.directory.refresh();
+    assert_eq!(run.next().await, ["10.0.0.2:7946"]);
+    assert_eq!(run.pauses_ms(), [5_000]);
 }

@@ -165,6 +165,12 @@ impl SliceCache {
         peers
     }
 
+    /// Every address of every pod, including this member's.
+    pub(super) fn hosts(&self) -> BTreeSet<IpAddr> {
+        let endpoints = self.slices().flat_map(|cached| &cached.endpoints);
+        endpoints.map(|end| end.ip.to_canonical()).collect()
+    }
+
     /// Problems with the slices as of the last [`SliceCache::peers`]; none until every namespace is
     /// listed.
     pub(super) fn problems(&self) -> Problems {

@@ -18,6 +18,7 @@ mod real;
 struct Member {
     peers: PeerStream,
     health: Health,
+    directory: Directory,
     reports: Arc<Mutex<Vec<DiscoveryError>>>,
 }
 
@@ -46,6 +47,7 @@ impl Member {
         }));
         let health = source.health.clone();
         Member {
+            directory: source.directory.clone(),
             peers: Box::new(source).peers(),
             health,
             reports,
@@ -160,6 +162,10 @@ async fn one_member_for_several_slices_families_and_services() {
     let mut member = Member::new(&fake, Watched::default());
     let four = ["10.0.0.2:7946", "10.0.0.3:7946", "10.0.0.9:7946"];
     assert_eq!(member.set().await, four);
+    // A pod may send from its other address, and so may this member's predecessor.
+    let hosts = Vec::from_iter(member.directory.hosts().iter().map(ToString::to_string));
+    let all = "10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.9 fd00::1 fd00::2 fd00::3";
+    assert_eq!(hosts.join(" "), all);
 
     // An IPv6 member prefers IPv6 peers. Both Services are configured, in one namespace.
     let own = OwnAddresses::new(addr("[::]:7946"), Some(addr("[fd00::1]:7946")), &[]);

@@ -62,7 +62,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             .check_capacities(&self.node, &self.pump.stats(), mono_ns);
     }
 
-    /// Publishes the lookups whose entries differ at a peer, and whether gossip is authenticated.
+    /// Publishes the lookups whose entries differ at a peer.
     fn compare_with_peers(&mut self, mono_ns: u64) {
         let shared = self.shared;
         let node = &mut self.node;
@@ -70,8 +70,6 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         if **shared.lookup_differences.load() != differences {
             shared.lookup_differences.store(Arc::new(differences));
         }
-        // Relaxed: the flag publishes no other memory.
-        shared.is_signed.store(node.is_signed(), Ordering::Relaxed);
     }
 
     /// Exchanges customers' names between the adapter's store and the node, which replicates and
@@ -139,6 +137,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             ticker();
         }
         self.check_health(mono_ns);
+        self.update_allowlist();
         self.compare_with_peers(mono_ns);
         self.exchange_billing();
         // Replicate which peers have stopped for good, since an export need not wait for their
@@ -182,6 +181,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
                 .map(Health::view)
                 .collect(),
             peers: self.node.peers().collect(),
+            former_peers: self.node.former_peers(self.now()),
+            unlisted_senders: self.node.unlisted_senders(self.now()),
             node_stats: self.node.stats().clone(),
             pump_stats: self.pump.stats(),
             stats: self.kept.stats,

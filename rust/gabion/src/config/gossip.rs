@@ -114,7 +114,7 @@ pub fn gossip(
     let missing = Missing {
         cluster_id: cluster.is_none().then_some("gossip.cluster_id"),
         peers: alone.then_some("discovery.static, dns, file or kubernetes"),
-        auth_keys: keys.is_none().then_some("gossip.auth_key_file"),
+        has_keys: keys.is_some(),
         key_secret: key_secret.is_none().then_some("gossip.key_secret_file"),
     };
     notices.extend(missing.notices(bind));

@@ -128,15 +128,14 @@ fn an_exempt_key_is_counted_past_what_its_row_holds() {
 }
 
 #[test]
-fn an_exemption_stays_on_its_member_without_authentication() {
+fn an_exemption_reaches_every_member_without_a_gossip_key() {
     let members = cluster::<2>(RULES);
     let answer = members[0].post("/exempt?limiter=window&entry=window=a&for=1h");
-    assert_eq!(answer["reach"], "local");
-    // Registers travel in order, so the exemption would have arrived before this ban.
+    assert_eq!(answer["reach"], "cluster");
+    // Registers travel in order, so the exemption arrives before this ban.
     members[0].post("/ban?limiter=window&entry=b&for=1h");
     all_list(&members, "/bans", 1);
-    assert_eq!(members[1].admits("d window=a"), 2);
-    assert_eq!(members[0].admits("d window=a"), 100);
+    assert_eq!(members[1].admits("d window=a"), 100);
 }
 
 #[test]

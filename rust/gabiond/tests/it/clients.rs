@@ -160,17 +160,17 @@ fn no_value_of_its_own_choice_helps_a_client() {
     }
 }
 
-// spec: ban-14, ban-22
+// spec: ban-22
 #[test]
-fn an_exemption_stays_without_authentication_and_a_peer_that_is_down_is_named() {
+fn an_exemption_needs_no_gossip_key_and_a_peer_that_is_down_is_named() {
     let mut members = cluster::<2>(RULES);
     assert_eq!(
         members[0].post("/exempt?client=192.0.2.1&for=1h")["reach"],
-        "local"
+        "cluster"
     );
     members[0].post("/ban?client=192.0.2.2&for=1h");
     wait_until(&members[1], "192.0.2.2", Some("banned"));
-    assert_eq!(members[1].admits("d remote_address=192.0.2.1"), 2);
+    wait_until(&members[1], "192.0.2.1", Some("exempt"));
     let peer = members[0].snapshot()["gossip"]["peers"][0]["address"].clone();
     members[1].shut_down();
     wait_for("the peer to be named", || {

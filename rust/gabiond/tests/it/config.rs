@@ -277,11 +277,11 @@ fn an_empty_or_malformed_configuration_gets_a_clear_error() {
 }
 
 #[test]
-fn unauthenticated_gossip_outside_loopback_gets_a_notice() {
+fn gossip_outside_loopback_without_a_counter_secret_gets_a_notice() {
     let config = |ip| load(&format!("{LIMITS}gossip: {{bind: '{ip}:1'}}")).unwrap();
     let notices = |ip| config(ip).notices.concat();
-    notices("0.0.0.0").assert_contains_all(&["not authenticated", "collisions"]);
-    assert!(!notices("127.0.0.1").contains("not authenticated"));
+    notices("0.0.0.0").assert_contains_all(&["ignores all other hosts", "collisions"]);
+    assert!(!notices("127.0.0.1").contains("collisions"));
 }
 
 #[test]

@@ -122,6 +122,28 @@ fn a_key_that_only_a_peer_has_seen_is_banned_as_listed_whatever_its_text() {
     assert_eq!(state(asked)["keys"]["banned_total"], 0);
 }
 
+// spec: link-5
+#[test]
+fn an_unlisted_member_is_named_in_the_verdict_and_a_metric() {
+    let member = Member::start(&format!("{GOSSIP}{RULES}"));
+    let own = until("its address", || {
+        member.snapshot()["gossip"]["bound"]
+            .as_str()
+            .map(str::to_owned)
+    });
+    let gossip = GOSSIP.replace("127.0.0.1", "127.0.0.9");
+    let _unlisted = Member::start(&format!(
+        "{gossip}discovery: {{static: ['{own}']}}\n{RULES}"
+    ));
+    wait_for("the warning", || {
+        let warnings = page(&member, "/ui/state")[0]["findings"]["warnings"].to_string();
+        warnings.contains("gossip from 127.0.0.9:")
+    });
+    let (_, metrics) = member.get("/metrics");
+    metrics.assert_contains("gabion_gossip_unlisted_senders 1\n");
+    assert_eq!(member.snapshot()["gossip"]["peers"], json!([]));
+}
+
 // spec: srv-3
 #[test]
 fn peers_whose_keys_are_missing_are_named() {

@@ -56,7 +56,7 @@ fn without_an_api_server_a_member_serves_and_reports_the_error() {
         "/nowhere/kubeconfig",
         "namespace_allow: [here], service_allow: [edge]",
     );
-    wait_for("it is ready", || member.get("/readyz").0 == 200);
+    assert_eq!(member.get("/healthz").0, 200);
     until("it says so", || {
         let output = member.log();
         output

@@ -128,7 +128,7 @@ async fn a_reset_at_one_member_resets_all_and_counts_go_on_together() {
 }
 
 #[tokio::test]
-async fn a_flag_reaches_all_members_with_keys_and_only_one_without() {
+async fn a_flag_reaches_all_members_with_or_without_a_gossip_key() {
     let ([a, b], _dir) = &cluster(true);
     assert_eq!(a.set_flag("new", Some(Share::ON)).await, Ok(Reach::Cluster));
     wait_for("b follows", || b.flags()[0].set == Some(Share::ON));
@@ -136,13 +136,8 @@ async fn a_flag_reaches_all_members_with_keys_and_only_one_without() {
     assert_eq!(b.set_flag("new", None).await, Ok(Reach::Cluster));
     wait_for("a follows", || a.flags()[0].set.is_none());
     let ([a, b], _dir) = &cluster(false);
-    assert_eq!(a.set_flag("new", Some(Share::ON)).await, Ok(Reach::Local));
-    b.admits("d k=z");
-    let era = a.reset_limiter("l", Some("d")).await.unwrap()[0].era;
-    assert!(era > 0);
-    // Resets and flags replicate the same way, so the flag would have arrived by the reset.
-    wait_for("b has the reset", || b.code("d k=z") == Code::Ok);
-    assert_eq!(b.flags()[0].set, None);
+    assert_eq!(a.set_flag("new", Some(Share::ON)).await, Ok(Reach::Cluster));
+    wait_for("b follows", || b.flags()[0].set == Some(Share::ON));
     a.leave(PATIENCE);
     let error = a.reset_limiter("l", None).await.unwrap_err();
     assert_eq!(error, OrderFailure::Gossip(OrderError::NotRunning));

@@ -10,6 +10,8 @@ use std::net::SocketAddr;
 use gabion::cluster::{Cluster, Peers};
 use gabion::discovery::{KubernetesPeers, PeerAddress, PeerSet};
 use gabion::driver::internal::GossipStatus;
+use gabion::node::FormerPeer;
+use gabion::node::limits::FORMER_PEER_NS;
 use gabion::table::Mem;
 
 use crate::settings::Settings;
@@ -22,6 +24,24 @@ pub(super) fn previous_peers<M: Mem>(lead: &Zone<M>) -> PeerSet {
     listed
         .filter_map(|peer| peer.address.parse().ok())
         .collect()
+}
+
+/// The hosts that the previous driver accepted. The new settings may not list them any more, so
+/// they stay on the allowlist as if that driver had dropped them at its last status.
+pub(super) fn former_peers<M: Mem>(lead: &Zone<M>) -> Vec<FormerPeer> {
+    let posted = lead.posted(true).unwrap_or_default();
+    let taken_ns = posted["taken_mono_ns"].as_u64().unwrap_or(0);
+    let mut former = Vec::from_iter(previous_peers(lead).iter().map(|peer| FormerPeer {
+        host: peer.ip(),
+        until_ns: taken_ns + FORMER_PEER_NS,
+    }));
+    for (host, left_ms) in GossipStatus::read(&posted).former_peers {
+        if let Ok(host) = host.parse() {
+            let until_ns = taken_ns + left_ms * 1_000_000;
+            former.push(FormerPeer { host, until_ns });
+        }
+    }
+    former
 }
 
 /// The peer sources that the settings name.
@@ -39,6 +59,7 @@ pub(super) fn peers(settings: &Settings, bind: SocketAddr, remembered: PeerSet) 
             Box::new(pods.capacity(max)) as _
         }),
         remembered,
+        former: Vec::new(),
     }
 }
 

@@ -170,3 +170,30 @@ fn an_uncounted_request_is_an_error_that_names_its_cause() {
     }
     assert!(!nginx.errors().contains("no room"));
 }
+
+// spec: link-5
+#[test]
+fn an_unlisted_host_is_an_error_but_a_former_peer_is_heard_through_reloads() {
+    let port = udp_port();
+    let host = |last: u8, listed: u8| {
+        let peers = format!("gabion_peers 127.0.0.{listed}:{port};");
+        let gossip = format!("{RULE} gabion_gossip_bind 127.0.0.{last}:{port}; {peers}");
+        limited(&gossip, "r")
+    };
+    let [one, _two, _unlisted] =
+        [host(2, 3), host(3, 2), host(9, 2)].map(|http| Nginx::start("1", &http));
+    expect_error(&one, &format!("127.0.0.9:{port}"));
+    wait_for_peer(&one);
+    // The second driver after the change has never listed the peer, nor has its predecessor.
+    for _ in 0..2 {
+        let session = || one.state()["gossip"]["session"].as_u64();
+        let before = gabion_testkit::wait::until("a driver", session);
+        one.reload(&host(2, 2));
+        wait_for("the next driver", || session() > Some(before));
+        wait_for_peer(&one);
+    }
+    let ignored = serde_json::json!([format!("127.0.0.9:{port}")]);
+    wait_for("the status", || {
+        one.state()["gossip"]["unlisted_senders"] == ignored
+    });
+}

@@ -26,7 +26,7 @@ status.gossip.driver_counters: bind_failures binds discovery_ended notes peer_se
 status.gossip.node_counters: ack_frames_out bad_count bad_epoch bad_header bad_mac bad_origin
   bad_section bad_varint bad_version bytes_in bytes_out cell_bytes cells cells_max clock_slews
   clock_steps cold_overflow digests_in digests_matched digests_mismatched digests_out
-  drop_future_epoch drop_old_epoch drop_own drop_unknown_limiter drop_unproven drop_unsigned_flags
+  drop_future_epoch drop_old_epoch drop_own drop_unknown_limiter drop_unproven
   effects_dropped empty_section forwarding frames_in frames_lost frames_out heartbeats_out hellos_in
   hellos_out log_overruns news_overflow not_introduced not_kept_in not_kept_out not_signed origins
   other_session own_node packets_built packets_given_up peers_up refused_full refused_origin_share

@@ -8,17 +8,16 @@
 //!
 //! A frame is either an *introduction*, which has only a hello and is outside the link's sequence,
 //! or a *sequenced* frame of a verified session. A verified session's frames are recognised by
-//! (node, incarnation, session) from any source address, and replies go to the link's address. If
+//! (node, incarnation, session) from any accepted source, and replies go to the link's address. If
 //! two addresses reach one member, the second is unused until the first goes down.
 //!
 //! The checks run in the order length, cluster, source, rate limit, signature, decoding, session,
 //! replay. A frame that fails one changes no count, and only increments a statistic.
 //!
-//! Without authentication, a blindly spoofed hello with the right cluster tag costs one reply and a
-//! *provisional* link (one to an address outside the peer set) for 5 s. Other spoofed frames have
-//! no effect unless they carry a member's incarnation and session. An attacker who can observe
-//! traffic or join the cluster can raise counts and so deny requests, which is why operators must
-//! configure keys or keep the port private.
+//! Without a gossip key, the source must be on the allowlist (link-5). A hello that is blindly
+//! spoofed from such a host costs one reply and a *provisional* link (one to an address outside the
+//! peer set) for 5 s. Other spoofed frames have no effect unless they carry a member's incarnation
+//! and session, which only someone who sees the traffic knows.
 // defines: link-6
 
 use std::net::SocketAddr;
@@ -28,6 +27,7 @@ use gabion_wire::{
     WireError, decode, peek_header,
 };
 
+use crate::api::Note;
 use crate::context::Context;
 use crate::frame::{KEEPALIVE_EARLY_PART, Plan};
 use crate::membership::Membership;
@@ -75,10 +75,14 @@ impl Membership {
         if header.node == cx.me.node && header.incarnation == cx.me.incarnation {
             return Err(WireError::OwnNode);
         }
-        let known = self.links.find(from, &header);
-        if known.is_none() && !cx.t.accept_unknown_sources {
+        // This comes before `find`, which recognises a verified session from any address.
+        if !self.is_signed() && !self.allowlist.accepts(from, cx.now.mono_ns) {
+            if let Some(addr) = self.allowlist.on_ignored(from, cx.now.mono_ns) {
+                cx.note(Note::UnlistedSender { addr });
+            }
             return Err(WireError::UnknownSource);
         }
+        let known = self.links.find(from, &header);
         // Free checks come first, so that they do not use up the budget for unverified frames.
         match (header.is_signed(), self.keys.is_some()) {
             (false, true) => return Err(WireError::NotSigned),

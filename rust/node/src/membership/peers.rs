@@ -43,6 +43,7 @@ impl Membership {
     /// Applies a new peer set, adding and removing links.
     pub(crate) fn on_peers(&mut self, set: &[SocketAddr], cx: &mut Context) {
         cx.due.invalidate();
+        self.allowlist.set_peers(set, cx.now.mono_ns);
         let mut wanted: Vec<SocketAddr> = set.iter().map(|a| canonical(*a)).collect();
         wanted.sort_unstable();
         wanted.dedup();
@@ -115,18 +116,13 @@ impl Membership {
         }
     }
 
-    /// Creates a *provisional* link for a source outside the peer set, if allowed.
+    /// Creates a *provisional* link for a source outside the peer set, if there is room.
     ///
-    /// Containers and NAT often change a member's source address, so such sources are accepted.
-    /// There are at most 64 such links, and each is dropped after 5 s unless it is verified.
-    /// Without authentication, anyone who can exchange datagrams with the port and knows the 32-bit
-    /// cluster tag can therefore join. Direct users of this crate can turn off
-    /// `Tunables::accept_unknown_sources`, which drops these frames as `unknown_source`. The
-    /// adapters have no such setting.
-    // defines: link-5
+    /// Such a source has the gossip key, or is another port of a host on the allowlist. There are
+    /// at most 64 such links, and each is dropped after 5 s unless it is verified. spec: link-5
     pub(super) fn provisional(&mut self, from: SocketAddr, cx: &mut Context) -> Option<usize> {
         let others = self.links.iter().filter(|link| !link.configured).count();
-        if !cx.t.accept_unknown_sources || others >= cx.t.max_provisional_links {
+        if others >= cx.t.max_provisional_links {
             cx.stats.refused_provisional += 1;
             cx.stats.drop_frame(WireError::UnknownSource);
             return None;

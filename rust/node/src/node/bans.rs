@@ -23,7 +23,7 @@
 
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
-use gabion_rule::manual::{Kind, Manual};
+use gabion_rule::manual::Manual;
 use gabion_wire::internal::ManualEntry;
 use gabion_wire::origin_weight;
 
@@ -121,23 +121,12 @@ impl Node {
         self.registers.manual_after(position)
     }
 
-    /// Whether gossip is authenticated, so that exemptions are replicated.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn is_signed(&self) -> bool {
-        self.membership.is_signed()
-    }
-
     /// Merges a peer's entries. An entry from a clock that is far ahead is dropped, since it would
-    /// beat every later command. An exemption disables limits, so it needs authenticated gossip.
-    /// The entries are merged so that they are not sent back to that peer. spec: ban-14
+    /// beat every later command. The entries are merged so that they are not sent back to that
+    /// peer.
     pub(super) fn on_manual(&mut self, link_id: usize, mut entries: Vec<ManualEntry>) {
         let now_ms = self.cx.now.cluster_ns / MS;
-        entries.retain(|ManualEntry { manual, .. }| {
-            let is_credible = manual.term.credible(now_ms) == manual.term;
-            is_credible && (manual.kind == Kind::Ban || self.is_signed())
-        });
+        entries.retain(|ManualEntry { manual, .. }| manual.term.credible(now_ms) == manual.term);
         self.merge_without_echo(link_id, |node| node.merge_manual(entries));
     }
 }

@@ -24,7 +24,7 @@ use gabion_wire::{EraEntry, EraIter, FlagEntry, FlagIter, KeyReset, Tombstone};
 
 use crate::api::{Note, Now};
 use crate::node::Node;
-use crate::registers::{Merged, OrderError, Reach};
+use crate::registers::{Merged, OrderError};
 use crate::resets::Counter;
 use crate::retirement::Subject;
 
@@ -50,20 +50,14 @@ impl Node {
     /// Sets a flag (`gabion_rule::flag_name`) to be on for a `share` of the keys; `None` restores
     /// its declared default.
     ///
-    /// Flags can disable limits, so they replicate only over authenticated gossip. Without signing
-    /// keys, a change applies to this member only, and the result says so. The change then lasts
-    /// until a restart, unless there is a state file, and received flags are dropped
-    /// (`drop_unsigned_flags`).
-    ///
     /// # Errors
     /// [`OrderError`]; nothing changed.
-    // spec: ord-8
     pub fn set_flag(
         &mut self,
         flag: u64,
         share: Option<Share>,
         now: Now,
-    ) -> Result<Reach, OrderError> {
+    ) -> Result<(), OrderError> {
         self.advance_to(now);
         let version = self
             .registers
@@ -77,8 +71,7 @@ impl Node {
         self.merged(merged);
         match merged {
             Merged::Refused => Err(OrderError::Full),
-            _ if self.membership.is_signed() => Ok(Reach::Cluster),
-            _ => Ok(Reach::Local),
+            _ => Ok(()),
         }
     }
 
@@ -145,11 +138,6 @@ impl Node {
     }
 
     pub(super) fn on_flags(&mut self, link_id: usize, flags: FlagIter<'_>) {
-        if !self.membership.is_signed() {
-            // A forged flag could disable limits.
-            self.cx.stats.drop_unsigned_flags += flags.count() as u64;
-            return;
-        }
         self.merge_without_echo(link_id, |node| {
             for entry in flags {
                 let merged = node.registers.merge_flag(entry);

@@ -132,9 +132,6 @@ impl Node {
 
     /// Applies the tunables and signing keys of a reload.
     fn retune(&mut self, tunables: Tunables, keys: Option<KeyRing>) {
-        if keys.is_some() != self.membership.is_signed() {
-            self.replication.resend_registers(); // flags pass only over signed links
-        }
         self.ack_delay_ns = tunables.ack_delay_ns;
         self.cx.t = tunables;
         let cx = &mut self.cx;

@@ -11,7 +11,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::internal::LookupDigest;
+use gabion_wire::internal::{LookupDigest, RELEASE_WITH_ALLOWLIST};
 
 use crate::api::{Now, PeerView};
 use crate::bound::{Bounds, Estimate};
@@ -126,7 +126,25 @@ impl Node {
 
     /// Whether a configured peer has yet to be reached in both directions.
     fn awaits_contact(&self, link: &Link) -> bool {
-        link.is_configured() && !(link.is_confirmed() && Membership::is_two_way(link, &self.cx))
+        link.is_configured() && !self.has_contact(link)
+    }
+
+    fn has_contact(&self, link: &Link) -> bool {
+        link.is_confirmed() && Membership::is_two_way(link, &self.cx)
+    }
+
+    /// The configured peers that have yet to be reached in both directions.
+    pub fn awaited_peers(&self) -> impl Iterator<Item = SocketAddr> + '_ {
+        let links = self.membership.links().primary();
+        links
+            .filter(|link| self.awaits_contact(link))
+            .map(Link::addr)
+    }
+
+    /// Whether any peer is reached in both directions.
+    pub fn has_met_peer(&self) -> bool {
+        let mut links = self.membership.links().primary();
+        links.any(|link| self.has_contact(link))
     }
 
     /// Whether this node has the counts that its predecessor and its peers had, or has waited long
@@ -154,6 +172,9 @@ impl Node {
             up: link.is_up(),
             configured: link.is_configured(),
             hears_us: link.is_up() && link.hears_us(now, &self.cx.t),
+            ignores_exemptions: link.is_up()
+                && !self.is_signed()
+                && link.release().is_some_and(|n| n < RELEASE_WITH_ALLOWLIST),
             rtt_ns: link.tx().srtt_ns,
             offset_ns: link
                 .node()

@@ -25,7 +25,8 @@
 //! | ready | May take traffic | Never |
 //!
 //! The warm phase ends 5 s after the start if the member waits only for discovery or for silent
-//! peers. A member that becomes ready by a timeout logs a warning.
+//! peers, unless DNS or Kubernetes names those peers. A member that becomes ready by a timeout logs
+//! a warning.
 //!
 //! A member is ready at once when discovery has returned, every configured peer has acknowledged a
 //! frame, clocks have been compared, no snapshot is running, and the totals have reached the table.

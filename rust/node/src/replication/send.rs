@@ -123,14 +123,6 @@ impl Replication {
         registers.has_next(cursor, &|pos| link.tx().has_registers_in_flight(pos))
     }
 
-    /// Sends all registers again on every link, after a reload has turned authentication on or off.
-    /// Flags and exemptions are left out of frames that are not signed.
-    pub(crate) fn resend_registers(&mut self) {
-        for stream in self.streams.iter_mut() {
-            stream.register_cursor = 0;
-        }
-    }
-
     /// Adds the registers that changed after the link's cursor. spec: ord-10
     pub(crate) fn plan_registers(
         &mut self,
@@ -146,10 +138,9 @@ impl Replication {
             return;
         }
         let stream = &mut self.streams[link_id];
-        let (changes, end) =
-            registers.changes_after(stream.register_cursor, membership.is_signed(), &|pos| {
-                link.tx().has_registers_in_flight(pos)
-            });
+        let (changes, end) = registers.changes_after(stream.register_cursor, &|pos| {
+            link.tx().has_registers_in_flight(pos)
+        });
         plan.free_bytes -= changes.bytes();
         // The frame remembers the old cursor, to which its loss rewinds the link.
         plan.register_cursor = Some(std::mem::replace(&mut stream.register_cursor, end));

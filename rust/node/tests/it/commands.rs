@@ -1,9 +1,9 @@
 //! Reset generations and flags reach every member, and then cause no further traffic.
 
 use crate::net::*;
-use gabion_node::{Note, OrderError, Reach};
+use gabion_node::{Note, OrderError};
 use gabion_rule::{Order, Share, flag_name, limiter_name};
-use gabion_wire::{EraEntry, FlagEntry};
+use gabion_wire::EraEntry;
 
 const KEYS: &str = "1:000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f\n";
 
@@ -18,12 +18,11 @@ fn raise(net: &mut Net, i: usize, limiter: u64) -> u32 {
     era
 }
 
-fn set(net: &mut Net, i: usize, flag: &str, percent: Option<u8>) -> Reach {
+fn set(net: &mut Net, i: usize, flag: &str, percent: Option<u8>) {
     let (now, share) = (net.clock(i), percent.and_then(Share::percent));
     let node = &mut net.members[i].node;
-    let reach = node.set_flag(flag_name(flag), share, now).unwrap();
+    node.set_flag(flag_name(flag), share, now).unwrap();
     net.drain(i);
-    reach
 }
 
 fn era(net: &Net, i: usize, limiter: u64) -> u32 {
@@ -177,7 +176,7 @@ fn the_flag_that_was_set_last_wins_on_every_member() {
     let mut net = signed(6, 4);
     net.loss_pct = 20;
     net.run(3 * SECOND);
-    assert_eq!(set(&mut net, 0, "canary", Some(10)), Reach::Cluster);
+    set(&mut net, 0, "canary", Some(10));
     net.run(3 * SECOND);
     for a in 0..2 {
         net.cut.extend([(a, 2), (2, a), (a, 3), (3, a)]);
@@ -196,57 +195,12 @@ fn the_flag_that_was_set_last_wins_on_every_member() {
 }
 
 #[test]
-fn without_keys_a_flag_is_local_and_flags_of_others_are_dropped() {
+fn a_flag_reaches_a_peer_without_a_gossip_key() {
     let mut net = Net::mesh(7, 2, &[minute()]);
     net.run(3 * SECOND);
-    assert_eq!(set(&mut net, 0, "canary", Some(0)), Reach::Local);
-    net.run(3 * SECOND);
-    assert_eq!(percent(&net, 0, "canary"), Some(Some(0)));
-    assert_eq!(percent(&net, 1, "canary"), None);
-    assert_eq!(registers_out(&net), 0);
-    // Another implementation might send one anyway.
-    let flag = FlagEntry {
-        flag: 1,
-        version: 5,
-        node: 1,
-        percent: Some(0),
-    };
-    forge(&mut net, &[flag], &[]);
-    assert_eq!(percent(&net, 1, "canary"), None);
-    assert_eq!(net.members[1].node.flags().count(), 0);
-    assert_eq!(net.members[1].node.stats().drop_unsigned_flags, 1);
-    // Without keys, a forged frame can reset counters, as SECURITY.md documents.
-    forge(&mut net, &[], &[EraEntry { limiter: 9, era: 3 }]);
-    assert_eq!(era(&net, 1, 9), 3);
-}
-
-/// Sends member 1 a forged frame in member 0's name.
-fn forge(net: &mut Net, flags: &[FlagEntry], eras: &[EraEntry]) {
-    let seq = 1 + last_seq(net);
-    let header = gabion_wire::Header {
-        seq,
-        ..gabion_wire::Header::new(7, 1, 1_000, 1)
-    };
-    let mut buf = [0u8; 1_200];
-    let mut w = gabion_wire::FrameWriter::new(&mut buf, &header, None).unwrap();
-    if !flags.is_empty() {
-        w.flags(flags).unwrap();
-    }
-    if !eras.is_empty() {
-        w.eras(eras).unwrap();
-    }
-    let len = w.finish();
-    net.post(addr(0), addr(1), &buf[..len]);
-    net.run(2 * MS);
-}
-
-fn last_seq(net: &Net) -> u64 {
-    let to_1 = net
-        .tap
-        .iter()
-        .filter(|(from, to, _)| (*from, *to) == (addr(0), addr(1)));
-    let seq = |bytes: &[u8]| gabion_wire::peek_header(bytes).unwrap().seq;
-    to_1.map(|(_, _, bytes)| seq(bytes)).max().unwrap()
+    set(&mut net, 0, "canary", Some(0));
+    net.run(SECOND);
+    assert_eq!(percent(&net, 1, "canary"), Some(Some(0)));
 }
 
 #[test]

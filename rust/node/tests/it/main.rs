@@ -4,6 +4,7 @@
 #[path = "../net/mod.rs"]
 mod net;
 
+mod allowlist;
 mod batching;
 mod bound;
 mod capacity;

@@ -1,5 +1,7 @@
 //! Which frames and peers are accepted: signatures, replays, forgeries, floods and addresses.
 
+use std::net::SocketAddr;
+
 use crate::net::{MS, Net, SECOND, addr, config, key, keys, minute};
 use gabion_node::{Config, Input, Note};
 use gabion_wire::{Header, Section, WireError, decode};
@@ -242,7 +244,7 @@ fn an_unproven_source_gets_at_most_three_times_what_it_sent() {
     let mut net = Net::mesh(6, 2, &[minute()]);
     net.run(SECOND);
     let mut r = crate::net::Rng(3);
-    let (mut sent, victim) = (0, addr(99));
+    let (mut sent, victim) = (0, SocketAddr::new(addr(1).ip(), 99));
     net.tap.clear();
     for i in 0..2_000u64 {
         let bytes = if r.below(2) == 0 {
@@ -295,7 +297,7 @@ fn a_flood_of_introductions_is_bounded_in_links_and_answers() {
     let mut net = Net::mesh(7, 2, &[minute()]);
     net.run(SECOND);
     for i in 0..5_000u64 {
-        let from = addr(1_000 + i as usize);
+        let from = SocketAddr::new(addr(1).ip(), 10_000 + i as u16);
         net.handle(
             0,
             Input::Datagram {
@@ -312,30 +314,6 @@ fn a_flood_of_introductions_is_bounded_in_links_and_answers() {
     net.run(10 * SECOND);
     assert_eq!(net.members[0].node.peers().count(), 1);
     assert_eq!(net.members[0].node.peers_up(), 1, "the real peer stays");
-}
-
-#[test]
-fn a_member_that_only_knows_others_is_accepted_unless_that_is_switched_off() {
-    for accept in [true, false] {
-        let mut net = Net::new(8);
-        let mut first = config(1, 1, &[minute()]);
-        first.tunables.accept_unknown_sources = accept;
-        net.add(first);
-        net.add(config(2, 2, &[minute()]));
-        // Only the second member lists the first, as with NAT or a stale peer list.
-        net.handle(1, Input::Peers(&[addr(0)]));
-        net.run(2 * SECOND);
-        let e = net.epoch(&minute());
-        net.own(0, 0, key(1), e, 40);
-        net.own(1, 0, key(1), e, 5);
-        net.run(SECOND);
-        assert_eq!(net.all_see(0, key(1), e, 45), accept);
-        let drops = net.members[0]
-            .node
-            .stats()
-            .dropped(WireError::UnknownSource);
-        assert_eq!(drops > 0, !accept);
-    }
 }
 
 #[test]

@@ -57,6 +57,7 @@ pub(crate) fn driver(bind: SocketAddr, peers: &[SocketAddr]) -> DriverConfig {
         cluster: 1,
         keys: None,
         rule_names: Vec::new(),
+        former_peers: Vec::new(),
         members_hint: peers.len().try_into().unwrap_or(2).max(2),
         discovery: Box::new(ListedPeers::new(peers)),
         node_tunables: Default::default(),

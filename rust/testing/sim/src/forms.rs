@@ -231,7 +231,6 @@ tunables! {
         max_skew_ns: u64,
         clock_step_ns: u64,
         clock_slew_ppm: u64,
-        accept_unknown_sources: bool,
         max_provisional_links: usize,
         unproven_replies_per_second: u64,
     }

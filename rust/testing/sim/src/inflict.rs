@@ -34,6 +34,11 @@ impl World {
         self.wake(index, now_ns + BATCH_NS);
     }
 
+    /// Makes a running member wait for silent peers as it does under DNS or Kubernetes.
+    pub fn expect_late_peers(&mut self, member: usize) {
+        self.members[member].pump.expect_late_peers(true);
+    }
+
     /// Injects a fault now.
     pub fn apply(&mut self, fault: Fault) {
         self.last_fault_ns = self.now_ns;

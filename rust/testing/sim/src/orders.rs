@@ -55,7 +55,6 @@ impl World {
             return;
         }
         let now = self.members[member].now(self.now_ns);
-        let authenticated = self.config.authenticated;
         let state = &mut self.members[member];
         let what = match order {
             Order::Raise { limiter, .. } => {
@@ -70,8 +69,7 @@ impl World {
                     return;
                 }
                 let set = state.node.flags().find(|entry| entry.flag == flag);
-                // Without authentication, a flag is not replicated.
-                set.filter(|_| authenticated).map(Value::Flag)
+                set.map(Value::Flag)
             }
         };
         let life = state.life;
@@ -82,10 +80,9 @@ impl World {
 
     /// `orders`: all members agree, and no command given at a running member is lost.
     pub(crate) fn compare_commands(&mut self) {
-        let authenticated = self.config.authenticated;
         let view = |member: &Member| {
             let eras: Vec<EraEntry> = member.node.eras().collect();
-            let flags: Vec<FlagEntry> = member.node.flags().filter(|_| authenticated).collect();
+            let flags: Vec<FlagEntry> = member.node.flags().collect();
             (eras, flags)
         };
         let there: Vec<&Member> = self.members.iter().filter(|m| !m.gone).collect();

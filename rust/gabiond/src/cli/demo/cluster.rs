@@ -43,7 +43,7 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Returns when every member exchanges counts with all others.
     pub(super) async fn start() -> Fallible<Self> {
-        // Members pass on the console's bans and resets only if their gossip is signed.
+        // The gossip key keeps the other processes of this host out of the cluster.
         // The first of the two new keys is the signing key.
         let [(_, _, keys), _] = new_keys()?;
         let mut members = Vec::new();

@@ -50,8 +50,8 @@ pub(super) async fn two_adapters_one_limit(
     let fresh = lab.load(&nginx, ("own", one("k")), 40.0, 2.0).await?;
     checks.none("a fresh key is not denied", fresh.denied);
     for i in &all {
-        let said = lab.log(*i).matches("gossip is not authenticated").count();
-        let what = format!("member {} says once that gossip has no keys", i + 1);
+        let said = lab.log(*i).matches("collisions are computable").count();
+        let what = format!("member {} says once that it has no counter secret", i + 1);
         checks.holds(what, said == 1, said);
     }
     let errors = [one_adapter, two_door, fresh].map(|load| load.error_count);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use gabion_node::Note;
+use gabion_pump::internal::Phase;
 use gabion_sim::World;
 use gabion_sim::config::{Fault, MS, SECOND, WorldConfig};
 use gabion_sim::swarm::fixed;
@@ -115,6 +116,8 @@ fn updates_for_unknown_rules_and_from_unlisted_members_are_handled() {
     let mut config = WorldConfig::calm(1, 3, vec![fixed(1_000, HOUR), fixed(500, HOUR)]);
     config.rules_at = vec![(2, vec![0])];
     config.no_peers = vec![1];
+    // Only a gossip key lets a member accept peers that it does not list.
+    config.authenticated = true;
     let mut world = World::new(config);
     world.run_for(2 * SECOND);
     for _ in 0..30 {
@@ -209,6 +212,44 @@ fn no_peers_at_start_serves_at_once_and_joins_in_seconds() {
     world.run_for(2 * SECOND);
     assert_eq!(world.known(1, 0, 1), 31);
     settled(&mut world);
+}
+
+/// Replaces the only member, which counted 30 hits and learns of its successor 30 s late. It stops
+/// as soon as the successor is ready. Returns the hits that the successor then knows.
+fn rollout_with_stale_dns(waits: bool) -> u64 {
+    let mut config = WorldConfig::calm(1, 2, vec![fixed(100, HOUR)]);
+    config.later = vec![1];
+    config.no_peers = vec![0];
+    let mut world = World::new(config);
+    assert_eq!(hits(&mut world, 0, 30), 30);
+    world.run_for(10 * SECOND);
+    world.apply(Fault::Join { member: 1 });
+    if waits {
+        world.expect_late_peers(1);
+    }
+    let listed_ns = world.now_ns() + 30 * SECOND;
+    while world.member(1).pump.phase() <= Phase::Warm {
+        world.run_for(100 * MS);
+        if world.now_ns() == listed_ns {
+            let (member, none) = (0, false);
+            world.apply(Fault::Peers { member, none });
+        }
+    }
+    assert!(world.now_ns() < listed_ns + 3 * SECOND);
+    world.apply(Fault::Leave { member: 0 });
+    world.run_for(SECOND);
+    world.known(1, 0, 1)
+}
+
+// spec: link-5, rep-16
+#[test]
+fn a_rollout_loses_no_count_when_dns_is_thirty_seconds_stale() {
+    assert_eq!(rollout_with_stale_dns(true), 30);
+    assert_eq!(
+        rollout_with_stale_dns(false),
+        0,
+        "the wait is what saves them"
+    );
 }
 
 #[test]

@@ -206,6 +206,9 @@ fn no_alert_fires_on_a_healthy_cluster() {
 
     let (mut scrapes, dir) = run(&all[0].1);
     scrapes[0][1].insert("gabion_gossip_peers_up".to_owned(), 1.0);
+    let unlisted = scrapes[0][1].get_mut("gabion_gossip_unlisted_senders");
+    *unlisted.unwrap() = 1.0;
     let alerts = firing(&scrapes, &dir).unwrap();
     assert!(alerts.contains("GabionPeersMissing"), "{alerts}");
+    assert!(alerts.contains("GabionUnlistedSender"), "{alerts}");
 }
