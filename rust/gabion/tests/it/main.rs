@@ -5,6 +5,7 @@ mod common;
 mod exact;
 mod layer;
 mod limiter;
+mod manual;
 mod proxy;
 mod queues;
 mod runtime;
