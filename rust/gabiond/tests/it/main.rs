@@ -64,6 +64,7 @@ mod replay_many;
 mod resets_and_flags;
 mod slots;
 mod state_file;
+mod stored;
 mod terminal;
 mod tls;
 mod traces;

@@ -1,0 +1,9 @@
+envoy_bind: 127.0.0.1:0
+admin_bind: 127.0.0.1:0
+json_bind: 127.0.0.1:0
+admin_token_file: admin.token
+storage: {table_bytes: 2m, state_file: state}
+attributes:
+  plan: {lookup: {from: key, column: org, file: plans.csv}}
+limits:
+- {name: calls, domain: d, match: request, descriptors: [{key: plan}], rate: 9r/d}

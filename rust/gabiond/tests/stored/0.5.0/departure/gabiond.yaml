@@ -1,0 +1,10 @@
+envoy_bind: 127.0.0.1:0
+admin_bind: 127.0.0.1:0
+json_bind: 127.0.0.1:0
+admin_token_file: admin.token
+storage: {table_bytes: 2m, state_file: state}
+attributes:
+  plan: {lookup: {from: user, file: plans.txt}}
+limits:
+- {name: calls, domain: d, match: request, descriptors: [{key: user}], rate: 10r/mo,
+   window: calendar_month, tiers: {by: plan, rates: {pro: 1000r/mo}}}
