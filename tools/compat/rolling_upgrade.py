@@ -1,7 +1,7 @@
 """Upgrades two gabiond and two nginx members one by one, under load, and checks every counter.
 
-Usage: rolling_upgrade.py OLD NEW [--from-0.1.0 | --from-before-exact]
-OLD and NEW are directories with gabiond and libgabion_nginx.so.
+Usage: rolling_upgrade.py OLD NEW (keyed | keyless)
+OLD and NEW are directories with gabiond and libgabion_nginx.so. A keyed cluster has a gossip key.
 
 A ledger records every admitted request. At each stage, every member spends most of a new key's
 limit under each algorithm, and then every member must agree with the ledger on all keys so far.
@@ -9,6 +9,7 @@ limit under each algorithm, and then every member must agree with the ledger on 
 
 import contextlib
 import http.client
+import itertools
 import json
 import math
 import os
@@ -27,22 +28,16 @@ from pathlib import Path
 LIMIT = 200
 SPENT = 130
 TIMEOUT_S = 90
-START = time.time()
-FROM_0_1_0 = sys.argv[3:] == ["--from-0.1.0"]
-OLD_LACKS_EXACT = FROM_0_1_0 or sys.argv[3:] == ["--from-before-exact"]
-# Release 0.1.0 replicates a bucket as one total per epoch of 2^n ms, and a member that first
-# sees a total dates its hits to the epoch's start. An epoch that began recently keeps that small.
-EPOCH_S = min(((1 << n) / 1000 for n in range(20, 35)), key=lambda s: (START % s + 120) / s)
 WEEK_S = 7 * 86_400
-TOKENS_PER_WEEK = math.ceil(LIMIT * WEEK_S / EPOCH_S)
+TOKENS_PER_WEEK = LIMIT
 RULES = {
     "fixed": {"rate": f"{LIMIT}r/y"},
-    "sliding": {"rate": f"{LIMIT}r/d", "bucket": "6h"},
+    "sliding": {"rate": f"{LIMIT}r/d", "bucket": "6h", "pace": "exact"},
     "bucket": {"rate": f"{TOKENS_PER_WEEK}r/w", "burst": str(LIMIT)},
 }
-RULES["exact_bucket"] = RULES["bucket"]
-# Members that have `pace: exact` give it to these, and still share them with the others.
-EXACT = ("sliding", "exact_bucket")
+RULES["exact_bucket"] = RULES["bucket"] | {"pace": "exact"}
+# Each member gossips from an address of its own, because a keyless member judges peers by that.
+GOSSIP_HOSTS = (f"127.0.0.{n}" for n in itertools.count(2))
 
 
 def fetch(port: int, path: str, body: str | None = None) -> tuple[http.client.HTTPResponse, bytes]:
@@ -62,6 +57,7 @@ class Member:
         directory.mkdir()
         self.directory = directory
         self.is_new = False
+        self.is_keyed = (directory.parent / "keys").exists()
         self.process: subprocess.Popen[bytes] | None = None
         # Bound but not listening, this keeps the port from others while the member is down.
         reserved = cleanup.enter_context(socket.socket())
@@ -69,16 +65,16 @@ class Member:
         reserved.bind(("127.0.0.1", 0))
         self.port: int = reserved.getsockname()[1]
         self.placeholder = socket.socket(type=socket.SOCK_DGRAM)
-        self.placeholder.bind(("127.0.0.1", 0))
-        self.gossip = f"127.0.0.1:{self.placeholder.getsockname()[1]}"
+        self.placeholder.bind((next(GOSSIP_HOSTS), 0))
+        host, port = self.placeholder.getsockname()
+        self.gossip = f"{host}:{port}"
         cleanup.callback(self.kill)
 
     def __str__(self) -> str:
         return f"{'new' if self.is_new else 'old'} {self.directory.name}"
 
     def rules(self) -> dict[str, dict[str, str]]:
-        exact = {"pace": "exact"} if self.is_new or not OLD_LACKS_EXACT else {}
-        return {rule: RULES[rule] | (exact if rule in EXACT else {}) for rule in RULES}
+        return RULES
 
     def configure(self, build: Path, peers: list[str]) -> list[str]:
         """Writes the configuration and returns the command."""
@@ -91,6 +87,7 @@ class Member:
     def start(self, build: Path, peers: list[str]) -> None:
         command = self.configure(build, peers)
         env = {k: v for k, v in os.environ.items() if not k.startswith(("GABION", "KUBERNETES"))}
+        env["STATE_DIRECTORY"] = str(self.directory)
         self.placeholder.close()
         with (self.directory / "log").open("a") as log:
             self.process = subprocess.Popen(command, stderr=log, env=env, start_new_session=True)
@@ -117,13 +114,15 @@ class Member:
 
 class Gabiond(Member):
     def configure(self, build: Path, peers: list[str]) -> list[str]:
-        keys = str(self.directory.parent / "keys")
+        gossip = {"bind": self.gossip, "cluster_id": "upgrade"}
+        if self.is_keyed:
+            gossip["auth_key_file"] = str(self.directory.parent / "keys")
         config = {
             "envoy_bind": "127.0.0.1:0",
             "admin_bind": "off",
             "json_bind": f"127.0.0.1:{self.port}",
             "storage": {"table_bytes": "4m"},
-            "gossip": {"bind": self.gossip, "cluster_id": "upgrade", "auth_key_file": keys},
+            "gossip": gossip,
             "discovery": {"static": peers},
             "limits": [
                 {"name": rule, "domain": "edge", "descriptors": [{"key": rule}], **options}
@@ -149,7 +148,7 @@ class Nginx(Member):
             words = " ".join(f"{name}={value}" for name, value in options.items())
             rules += f"gabion_limit_rule {rule} {rule}:$arg_k domain=edge {words};\n"
             locations += f"location /{rule} {{ gabion_limit {rule}; empty_gif; }}\n"
-        probe = "" if FROM_0_1_0 and not self.is_new else "ready"
+        keys = "gabion_auth_key_file ../keys;" if self.is_keyed else ""
         kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
         (self.directory / "nginx.conf").write_text(f"""
             load_module "{build}/libgabion_nginx.so";
@@ -158,10 +157,10 @@ class Nginx(Member):
                 access_log off; {" ".join(f"{kind}_temp_path {kind};" for kind in kinds)}
                 gabion_limit_zone zone=z:4m; {rules}
                 gabion_gossip_bind {self.gossip}; gabion_gossip_cluster upgrade;
-                gabion_auth_key_file ../keys; gabion_peers {" ".join(peers)};
+                {keys} gabion_peers {" ".join(peers)};
                 server {{
                     listen 127.0.0.1:{self.port}; {locations}
-                    location /healthcheck {{ gabion_status {probe}; }}
+                    location /healthcheck {{ gabion_status ready; }}
                 }}
             }}""")
         nginx = os.environ.get("NGINX_BINARY", "nginx")
@@ -193,7 +192,7 @@ class Counter:
         missing = min(self.admitted, LIMIT) - (LIMIT - remaining)
         assert missing >= 0, f"{member} counts {-missing} hits too many for {self}"
         if "burst" in RULES[self.rule]:
-            missing -= refill(START - START % EPOCH_S if FROM_0_1_0 else self.created)
+            missing -= refill(self.created)
         return max(missing, 0)
 
 
@@ -260,10 +259,17 @@ class Rollout:
         print(f"{stage}: agree on {hits} hits in {len(self.ledger)} counters", flush=True)
 
 
-def main(old: Path, new: Path) -> None:
-    with contextlib.ExitStack() as cleanup:
-        root = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="gabion-upgrade-")))
+def cluster_directory(cleanup: contextlib.ExitStack, cluster: str) -> Path:
+    """Makes the parent of the members' directories, with a gossip key if `cluster` is "keyed"."""
+    root = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="gabion-upgrade-")))
+    if cluster == "keyed":
         (root / "keys").write_text(f"1:{os.urandom(32).hex()}\n")
+    return root
+
+
+def main(old: Path, new: Path, cluster: str) -> None:
+    with contextlib.ExitStack() as cleanup:
+        root = cluster_directory(cleanup, cluster)
         members: list[Member] = [
             kind(root / f"{kind.__name__.lower()}{n}", cleanup)
             for n in (1, 2)
@@ -292,6 +298,6 @@ def main(old: Path, new: Path) -> None:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3 + OLD_LACKS_EXACT:
+    if sys.argv[3:] not in (["keyed"], ["keyless"]):
         sys.exit(__doc__)
-    main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve())
+    main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve(), sys.argv[3])

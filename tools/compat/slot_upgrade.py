@@ -1,19 +1,17 @@
-"""Checks that gabiond shares slots and reservations with an earlier release.
+"""Checks that gabiond shares slots and reservations with the last release.
 
-Usage: slot_upgrade.py OLD NEW
+Usage: slot_upgrade.py OLD NEW (keyed | keyless)
 OLD and NEW are directories with gabiond. Each member releases the slot ids that the other issued.
 """
 
 import contextlib
 import json
-import os
 import sys
-import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
-from rolling_upgrade import TIMEOUT_S, Gabiond, fetch
+from rolling_upgrade import TIMEOUT_S, Gabiond, cluster_directory, fetch
 
 TOKENS = 10_000
 
@@ -67,10 +65,9 @@ def check(issuer: Holder, other: Holder) -> None:
     print(f"the {other} released the slots of the {issuer}, once", flush=True)
 
 
-def main(builds: list[Path]) -> None:
+def main(builds: list[Path], cluster: str) -> None:
     with contextlib.ExitStack() as cleanup:
-        root = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="gabion-upgrade-")))
-        (root / "keys").write_text(f"1:{os.urandom(32).hex()}\n")
+        root = cluster_directory(cleanup, cluster)
         old, new = members = [Holder(root / f"gabiond{n}", cleanup) for n in (1, 2)]
         new.is_new = True
         try:
@@ -86,6 +83,6 @@ def main(builds: list[Path]) -> None:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
+    if sys.argv[3:] not in (["keyed"], ["keyless"]):
         sys.exit(__doc__)
-    main([Path(directory).resolve() for directory in sys.argv[1:]])
+    main([Path(directory).resolve() for directory in sys.argv[1:3]], sys.argv[3])
