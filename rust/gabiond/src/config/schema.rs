@@ -172,7 +172,8 @@ mod tests {
         let root = yaml::parse("g", &text).unwrap();
         let problems = Problems::new("g");
         let map = MapReader::new(&root, "", &problems).unwrap();
-        crate::config::read::config(map, "".as_ref(), &problems, Vec::new(), None);
+        let purpose = crate::config::Purpose::Inspect;
+        crate::config::read::config(map, "".as_ref(), &problems, Vec::new(), None, purpose);
         problems.accepted_keys()
     }
 
