@@ -355,6 +355,8 @@ impl DriverHandle {
     pub fn set_billing(&self, billing: Box<dyn Billing>) {
         let shared = self.shared.billing.lock();
         *shared.unwrap_or_else(std::sync::PoisonError::into_inner) = Some(billing);
+        // This brings the next review forward, so that exports soon know their gaps.
+        self.poll_snapshot();
     }
 
     /// Adds the lookup differences, the state of exports and the largest limits to the JSON of a

@@ -19,7 +19,7 @@
 //! For each peer this keeps the time up to which its counts have arrived. For a rule's previous
 //! period, such as yesterday for a daily quota, a peer is missing only if it was not caught up at
 //! any time from 750 ms after the period's end. The hits that a crashed member had neither
-//! published nor saved are not known to be missing.
+//! published nor saved are a gap of another kind (spec: use-16).
 // defines: use-5
 
 use std::collections::BTreeMap;
@@ -63,10 +63,10 @@ pub struct KnownKeys {
 }
 
 /// What a member's state file could not restore.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct StateLoss {
-    /// Whether the file was rejected or could not be read.
-    pub is_rejected: bool,
+    /// Whether the member has started without a usable file, and this may not be its first start.
+    pub has_no_counts: bool,
     /// The time from the file's last save to a later save that failed, in seconds since 1970. The
     /// hits of that time are not in the file.
     pub unsaved_s: Option<RangeInclusive<u64>>,

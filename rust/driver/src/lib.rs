@@ -58,7 +58,9 @@ pub use gabion_pipeline::wake::HitWeight;
 pub use memory::{default_max_cells, memory_bound, size_tunables};
 pub use orders::{OrderError, Registers, StandingOrders};
 pub use replace::{Next, Replacer};
-pub use state::{KeySecret, Persistence, StateFile, StateMetric, StateStatus, StatusWords};
+pub use state::{
+    KeySecret, Persistence, StateFault, StateFile, StateMetric, StateStatus, StatusWords,
+};
 pub use stats::{DriverSnapshot, DriverStats, RuleName, RuleNames};
 pub use view::{bound_json, unpacked};
 pub use wake::HitWaker;

@@ -14,8 +14,11 @@
 //! specifies, and [`store`] the file operations.
 
 mod access;
+mod expiry;
 mod format;
 mod handoff;
+mod runs;
+mod secret;
 mod status;
 pub(crate) mod store;
 #[cfg(test)]
@@ -24,13 +27,13 @@ mod transfer;
 mod worker;
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use gabion_rule::KeyHasher;
+use gabion_rule::{KeyHasher, flag_name};
 
 pub(crate) use access::{Jobs, PumpState, StateLink};
-pub use status::{StateMetric, StateStatus, StatusWords};
+pub use status::{StateFault, StateMetric, StateStatus, StatusWords};
 pub(crate) use worker::start;
 
 /// How long a stopping driver may spend collecting the counter table's last hits for the final
@@ -38,6 +41,9 @@ pub(crate) use worker::start;
 pub(crate) const FLUSH_MAX_NS: u64 = 10_000_000_000;
 /// How long a shutdown waits for the final save.
 pub(crate) const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Follows the state file's name in the names of the files in which gabiond saves leases.
+pub const LEASES_INFIX: &str = ".leases-";
 
 /// Where the state is saved, and how often.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +53,9 @@ pub struct StateFile {
     pub path: PathBuf,
     /// The time between two saves.
     pub interval: Duration,
+    /// Whether no setting names the file. It is then written only if there is something worth
+    /// keeping, and deleted once that has expired.
+    is_default: bool,
 }
 
 impl StateFile {
@@ -58,7 +67,34 @@ impl StateFile {
         Self {
             path: path.into(),
             interval: interval_ns.map_or(Duration::from_secs(10), Duration::from_nanos),
+            is_default: false,
         }
+    }
+
+    /// The file of a member whose configuration names none. `identity`, such as the path of that
+    /// configuration, tells the members of one `program` apart, and must be the same at each start.
+    pub fn by_default(directory: &Path, program: &str, identity: &str) -> Self {
+        let name = format!(
+            "{program}-{:016x}{}",
+            flag_name(identity),
+            expiry::EXTENSION
+        );
+        Self {
+            is_default: true,
+            ..Self::new(directory.join(name), None)
+        }
+    }
+
+    /// The same file, which is saved at this interval if there is one.
+    #[must_use]
+    pub fn with_interval(mut self, interval_ns: Option<u64>) -> Self {
+        self.interval = interval_ns.map_or(self.interval, Duration::from_nanos);
+        self
+    }
+
+    /// Whether no setting names the file.
+    pub fn is_default(&self) -> bool {
+        self.is_default
     }
 
     /// A warning for configuration checks if the path names a directory, a device or the like.
@@ -70,12 +106,6 @@ impl StateFile {
         }
         Some(format!("state file {} {problem}", path.display()))
     }
-
-    /// The generated key secret that an earlier run stored. A member without a shared secret must
-    /// reuse it, or the saved keys would match no client.
-    pub fn stored_secret(&self) -> Option<[u8; 16]> {
-        store::stored_secret(&self.path)
-    }
 }
 
 /// The secret that counter keys are hashed with, also called the *counter secret*.
@@ -84,8 +114,9 @@ impl StateFile {
 /// counter secret generates a secret, stores it in the file and reuses it. Any other secret is
 /// stored as a fingerprint only. Without a counter secret file, the secret changes with the cluster
 /// id, and when gossip is turned on or off. Keys cannot be rehashed, so a file under another secret
-/// is reported as `foreign`. At a start or reload it is renamed to `FILE.old1`, or the next free
-/// number.
+/// is reported as `foreign`. If it has quotas, [`StateFile::check_secret`] refuses the change, and a
+/// member that starts all the same leaves the file in place. Otherwise it is renamed to
+/// `FILE.old1`, or the next free number.
 // defines: state-5
 #[derive(Clone)]
 #[non_exhaustive]
@@ -106,18 +137,13 @@ impl KeySecret {
     }
 }
 
-#[derive(Clone)]
-enum Medium {
-    /// A state file, which outlasts restarts.
-    Disk(StateFile),
-    /// An anonymous file in memory, which outlasts only reloads.
-    Memory(handoff::Handoff),
-}
-
 /// Where a driver keeps its counts beyond a reload: in a state file, or in memory.
 #[derive(Clone)]
 pub struct Persistence {
-    medium: Medium,
+    /// The state file, which outlasts restarts.
+    file: Option<StateFile>,
+    /// An anonymous file in memory, which outlasts only reloads.
+    handoff: Option<handoff::Handoff>,
     /// A file that was written under another secret is rejected.
     pub secret: KeySecret,
     /// Receives load progress and metrics.
@@ -130,7 +156,8 @@ impl Persistence {
     /// Keeps counts in a state file.
     pub fn new(file: StateFile, secret: KeySecret, status: StateStatus, standalone: bool) -> Self {
         Self {
-            medium: Medium::Disk(file),
+            file: Some(file),
+            handoff: None,
             secret,
             status,
             standalone,
@@ -143,15 +170,21 @@ impl Persistence {
     /// The system provides no anonymous file.
     pub fn in_memory(secret: KeySecret) -> std::io::Result<Self> {
         Ok(Self {
-            medium: Medium::Memory(handoff::Handoff::new()?),
+            file: None,
+            handoff: Some(handoff::Handoff::new()?),
             secret,
             status: StateStatus::default(),
             standalone: false,
         })
     }
 
+    /// Falls back on the memory of `in_memory` at a reload, if the state file cannot be saved.
+    pub fn fall_back_on(&mut self, in_memory: &Persistence) {
+        self.handoff.clone_from(&in_memory.handoff);
+    }
+
     /// Whether there is a state file.
     pub fn is_durable(&self) -> bool {
-        matches!(self.medium, Medium::Disk(_))
+        self.file.is_some()
     }
 }

@@ -98,10 +98,8 @@ impl Findings {
                  this and reload again: {refusal}"
             ));
         }
-        if summary.state_file.is_failing() {
-            let text = "the state file was rejected or cannot be saved, so a restart loses \
-                        counts; search the log for state_";
-            self.warnings.push(text.to_owned());
+        if let Some(fault) = summary.state_file.fault() {
+            self.warnings.push(fault.to_string());
         }
         let mut enforced = instance.rules().rules().iter();
         if enforced.len() > 0 && enforced.all(|rule| rule.mode == Mode::Disabled) {

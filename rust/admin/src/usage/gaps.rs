@@ -10,8 +10,9 @@
 //! history has each rule's *coverage*, which is the time since when it has been counted, and its
 //! *lapses*, which are times whose hits may be missing.
 //!
-//! A rule with a fixed or calendar window has *periods*. The previous period is what gets invoiced,
-//! so most findings are gaps only there. For the current period they just move `counted_since`.
+//! A rule with a fixed or calendar window has *periods*. Lost hits are a gap in any period. A reset
+//! or a change of the rule is a gap only in the previous period, which is what gets invoiced: the
+//! running usage is exact from that moment on, and `counted_since` says so.
 
 use std::ops::Range;
 
@@ -62,7 +63,10 @@ fn lapses_of<'i, I: Instance>(
     };
     let lookups = inputs_of(instance.rules(), rule).map(|attribute| &*attribute.name);
     let mut all = Vec::new();
-    for lapse in lookups.map(Lapse::WithoutList).chain([Lapse::Unsaved]) {
+    for lapse in lookups
+        .map(Lapse::WithoutList)
+        .chain([Lapse::Unsaved, Lapse::Crash])
+    {
         for span in events.history().rules.lapses(lapse) {
             all.push((
                 lapse,
@@ -101,11 +105,25 @@ impl Gaps {
     }
 
     fn add(&mut self, reason: GapReason, member: Option<&str>, message: String) {
-        let gap = UsageGap {
+        self.push(UsageGap {
             reason,
             member: member.map(str::to_owned),
             message,
-        };
+        });
+    }
+
+    /// Adds a gap whose seconds are known. `cause` is followed by them in the message.
+    fn add_time(&mut self, reason: GapReason, cause: &str, time: Range<u64>) {
+        let from = text_of(time.start / SECOND_NS * SECOND_NS).unwrap_or_default();
+        let until = text_of(time.end.div_ceil(SECOND_NS) * SECOND_NS).unwrap_or_default();
+        self.push(UsageGap {
+            reason,
+            member: None,
+            message: format!("{cause}, so hits between {from} and {until} may be missing"),
+        });
+    }
+
+    fn push(&mut self, gap: UsageGap) {
         if !self.found.contains(&gap) {
             self.found.push(gap);
         }
@@ -161,59 +179,78 @@ impl Gaps {
         for (lapse, time) in lapses_of(instance, limit) {
             self.of_lapse(limit, lapse, time);
         }
-        if let Some(coverage) = coverage_of(instance, limit) {
-            self.of_coverage(limit, coverage);
-        }
-    }
-
-    /// Adds the gap of a lapse within the previous period. For current usage, it only moves
-    /// `counted_since` to the lapse's end.
-    fn of_lapse(&mut self, limit: &Limit<'_, impl Mem>, lapse: Lapse<'_>, time: Range<u64>) {
-        let since_ns = self.period.since_ns(limit, self.now_ns);
-        if self.period == Period::Current {
-            if time.end > since_ns {
-                self.counted_since_ns = self.counted_since_ns.max(Some(time.end));
+        match coverage_of(instance, limit) {
+            Some(coverage) => self.of_coverage(limit, coverage),
+            // Members share no start of a rule that no lookup bills, so any peer is taken to have
+            // brought its counts.
+            None if self.summary.state_file.may_have_lost_counts() && !self.has_met_peer() => {
+                self.of_lost_start(limit, table.counting_since_ns());
             }
-            return;
+            None => {}
         }
-        let span = self.period.span_ns(limit, self.now_ns).unwrap_or_default();
-        let overlap = time.start.max(span.start)..time.end.min(span.end);
-        if overlap.is_empty() {
-            return;
-        }
-        let from = text_of(overlap.start).unwrap_or_default();
-        let until = text_of(overlap.end).unwrap_or_default();
-        let (reason, message) = match lapse {
-            Lapse::Unsaved => (
-                GapReason::NoState,
-                format!(
-                    "a state file could not be saved before all members stopped, so hits between \
-                     {from} and {until} are lost, unless a peer has saved them"
-                ),
-            ),
-            Lapse::WithoutList(lookup) => (
-                GapReason::LookupMissing,
-                format!(
-                    "between about {from} and {until}, a member lacked the whole or the present \
-                     list of lookup {lookup}, so rule {} may have missed or mispriced requests",
-                    limit.name
-                ),
-            ),
-        };
-        self.add(reason, None, message);
     }
 
-    /// Adds the gaps of a rule that has not been counted for the whole period. A new state file is
-    /// taken for a first start. spec: use-9
-    ///
-    /// So a late start is a gap only if the rule replaced another, if a state file was lost, or if
-    /// this member keeps no state file and may thus have forgotten earlier counts.
+    fn has_met_peer(&self) -> bool {
+        let mut exports = self.gossip.exports.iter();
+        self.gossip.peers.iter().any(|peer| peer.up)
+            || exports.any(|exports| exports.last_departure.is_some())
+    }
+
+    /// The part of `time` whose hits belong to the page's usage of a rule, if there is any.
+    fn overlap(&self, limit: &Limit<'_, impl Mem>, time: Range<u64>) -> Option<Range<u64>> {
+        let span = self.period.span_ns(limit, self.now_ns);
+        let span = span.unwrap_or_else(|| self.period.since_ns(limit, self.now_ns)..self.now_ns);
+        let overlap = time.start.max(span.start)..time.end.min(span.end);
+        (!overlap.is_empty()).then_some(overlap)
+    }
+
+    fn of_lapse(&mut self, limit: &Limit<'_, impl Mem>, lapse: Lapse<'_>, time: Range<u64>) {
+        let Some(time) = self.overlap(limit, time) else {
+            return;
+        };
+        match lapse {
+            Lapse::Unsaved => {
+                let cause = "a state file could not be saved before all members stopped";
+                self.add_time(GapReason::NoState, cause, time);
+            }
+            Lapse::Crash => {
+                let cause = "a member crashed, or was cut off and has not returned";
+                self.add_time(GapReason::NoState, cause, time);
+            }
+            Lapse::WithoutList(lookup) => {
+                let cause = format!(
+                    "a member lacked the whole or the present list of lookup {lookup}, which rule \
+                     {} needs to count and price requests",
+                    limit.name
+                );
+                self.add_time(GapReason::LookupMissing, &cause, time);
+            }
+        }
+    }
+
+    /// Adds the gap before `since_ns`, when a member began to count without any earlier counts.
+    fn of_lost_start(&mut self, limit: &Limit<'_, impl Mem>, since_ns: u64) {
+        if let Some(time) = self.overlap(limit, 0..since_ns) {
+            let cause = "a member started with neither a usable state file nor a peer's counts";
+            self.add_time(GapReason::NoState, cause, time);
+        }
+    }
+
+    /// Adds the gaps of a rule that has not been counted for the whole period. A first installation
+    /// has lost nothing, so it only moves `counted_since`. spec: use-9
     fn of_coverage(&mut self, limit: &Limit<'_, impl Mem>, coverage: Coverage) {
         // The gossip thread has yet to find out why counting began when it did.
         if coverage.origin.is_none() && self.has_loaded_state() {
             return self.add(GapReason::CatchingUp, None, LOADING.to_owned());
         }
         let since_ns = coverage.since_s.saturating_mul(SECOND_NS);
+        let is_lost = match coverage.origin {
+            Some(origin) => origin == Origin::StateLost,
+            None => self.summary.state_file.may_have_lost_counts(),
+        };
+        if is_lost {
+            self.of_lost_start(limit, since_ns);
+        }
         let Some(span) = self.period.span_ns(limit, self.now_ns) else {
             // This rule has no periods, so no later export will report an interruption or a reset.
             // Its usage counts from the later of the two; a generation is the second of its reset.
@@ -254,25 +291,13 @@ impl Gaps {
             return;
         }
         self.counted_since_ns = self.counted_since_ns.max(Some(since_ns));
-        if self.period == Period::Current {
-            return;
-        }
-        let since = text_of(since_ns).unwrap_or_default();
-        if coverage.origin == Some(Origin::RuleChanged) {
+        if self.period == Period::Previous && coverage.origin == Some(Origin::RuleChanged) {
             let message = format!(
-                "rule {rule} has been counted only since {since}, in place of one with another \
-                 name, key or window"
+                "rule {rule} has been counted only since {}, in place of one with another name, \
+                 key or window",
+                text_of(since_ns).unwrap_or_default()
             );
             self.add(GapReason::RuleChanged, None, message);
-        } else if coverage.origin == Some(Origin::StateLost) {
-            let message = format!("rule {rule} lost its counts with a state file at {since}");
-            self.add(GapReason::NoState, None, message);
-        } else if !self.has_loaded_state() && !self.summary.state_file.has_saved() {
-            let message = format!(
-                "no member is known to have counted rule {rule} before {since}, and this one has \
-                 no state file"
-            );
-            self.add(GapReason::NoState, None, message);
         }
     }
 

@@ -14,7 +14,7 @@
 //! 5. An 8-byte checksum of all that. It detects corruption, not tampering.
 
 use std::hash::Hasher as _;
-use std::io::{self, BufRead, Read, Seek, Write};
+use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 
 use gabion_node::Count;
 use gabion_rule::{CounterIdentity, Key};
@@ -45,6 +45,9 @@ const FORMER: u8 = 6;
 const LATER_MANUAL: u8 = 7;
 /// Encrypted names of customers, for usage exports. There can be several such records.
 const NAMES: u8 = 8;
+/// The second after which the file has no effect. It is the last record, so that it can be read
+/// without the others.
+const EXPIRY: u8 = 9;
 /// Stored in place of the percentage of a flag that has its declared default.
 const DEFAULT_SHARE: u8 = 255;
 
@@ -60,6 +63,8 @@ pub(super) enum Rejection {
          or off, or with the cluster id or the key secret file"
     )]
     OtherSecret,
+    #[error("it is foreign: it has quotas under another counter secret")]
+    QuotasUnderOtherSecret,
     #[error("it is from a newer release: format version {0}, and this release reads {VERSION}")]
     Newer(u32),
     #[error("it is dated {0} s in the future; check this host's clock")]
@@ -176,6 +181,17 @@ pub(super) fn verify(input: &mut (impl BufRead + Seek), length: u64) -> Result<H
     }
     input.rewind()?;
     Header::read(input)
+}
+
+/// The time in a file's `EXPIRY` record, which is not verified. Release 0.5 writes no such record.
+pub(super) fn read_expiry(input: &mut (impl Read + Seek)) -> Option<u64> {
+    Header::read(input).ok()?;
+    // The tag, the length, the time and the checksum.
+    input.seek(SeekFrom::End(-(1 + 8 + 8 + 8))).ok()?;
+    if array(input).ok()? != [EXPIRY] || read_u64(input).ok()? != 8 {
+        return None;
+    }
+    read_u64(input).ok()
 }
 
 /// Consecutive records of a file.
@@ -322,10 +338,11 @@ pub(super) struct Encoder<W> {
     output: W,
     /// The bytes that have yet to be added to the checksum and written.
     pending: Vec<u8>,
-    /// This and the next two fields belong in the trailer, so they are held until `finish`.
+    /// This and the next three fields belong in the trailer, so they are held until `finish`.
     manual: ManualBytes,
     former: Vec<u8>,
     pub(super) names: Vec<Vec<u8>>,
+    pub(super) needed_until_s: Option<u64>,
     checksum: SipHasher13,
 }
 
@@ -346,6 +363,7 @@ impl<W: Write> Encoder<W> {
             manual: ManualBytes::default(),
             former: Vec::new(),
             names: Vec::new(),
+            needed_until_s: None,
             checksum: SipHasher13::new(),
         }
     }
@@ -421,6 +439,9 @@ impl<W: Write> Encoder<W> {
             if !bytes.is_empty() {
                 self.record(tag, &[bytes.len() as u64], &bytes);
             }
+        }
+        if let Some(until_s) = self.needed_until_s {
+            self.record(EXPIRY, &[8, until_s], &[]);
         }
         self.flush()?;
         self.output.write_all(&self.checksum.finish().to_le_bytes())

@@ -1,4 +1,4 @@
-//! Carries counts over a reload of nginx when there is no state file.
+//! Carries counts over a reload of nginx when there is no state file, or it cannot be saved.
 //!
 //! In nginx one worker, the *leader*, runs gossip. Its *node*, the gossip state machine, holds each
 //! member's counts in the worker's private memory.
@@ -19,7 +19,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::access::Access;
 use super::format::{Header, Rejection};
-use super::transfer::{self, POLL};
+use super::transfer::{self, pause_after};
 
 /// Empty except during a reload. Child processes share it with their parent.
 #[derive(Clone)]
@@ -43,19 +43,27 @@ impl Handoff {
     /// This runs on the state thread, and `Access::call` runs a closure on the node in the gossip
     /// loop. While the node is marked as restoring, it compacts no counts of departed members.
     pub(super) fn serve(&self, header: &Header, node: &mut Access) {
-        let _ = self.locked(|file| take(file, header, node));
+        self.take_over(header, node);
         let _ = node.call(|node, _| node.set_restoring(false));
-        // In nginx the previous leader may still be writing when this one starts. That becomes less
-        // likely with time, so the pause grows from 100 ms to 1 s.
         let started = Instant::now();
-        while !node.ends_within((started.elapsed() / 10).clamp(POLL, POLL * 10)) {
-            let _ = self.locked(|file| take(file, header, node));
+        while !node.ends_within(pause_after(started.elapsed())) {
+            self.take_over(header, node);
         }
+        self.leave(header, node);
+    }
+
+    /// Merges what earlier leaders have left into `node`.
+    pub(super) fn take_over(&self, header: &Header, node: &mut Access) {
+        let _ = self.locked(|file| take(file, header, node));
+    }
+
+    /// Writes the node's counts for the next leader.
+    pub(super) fn leave(&self, header: &Header, node: &mut Access) {
         let left = self.locked(|mut file| {
             // Merge first, or the write would replace what another leader has left.
             take(file, header, node)?;
             file.rewind()?;
-            transfer::write(file, header, node)
+            transfer::write(file, header, 0, node)
         });
         // `Interrupted` means that the loop has panicked, so there is no node to write.
         if let Some(error) = left.err().filter(|error| error.kind() != Interrupted) {

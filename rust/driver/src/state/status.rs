@@ -38,8 +38,8 @@ pub(super) enum Word {
     Loading,
     /// 1 if the process that this one replaces is still running.
     HasPredecessor,
-    /// 1 while a rejected file exists or the last save has failed.
-    Failing,
+    /// A [`StateFault`] while a rejected file exists or the last save has failed, and otherwise 0.
+    Fault,
     /// The number of completed saves.
     Saves,
     /// When the file was last known to be current, in seconds since 1970.
@@ -58,13 +58,47 @@ pub(super) enum Word {
     Read,
     /// A save failed.
     Write,
-    /// 1 if a file was read at the start.
-    Loaded,
+    /// A [`Start`], or 0 without a state file and until the state thread has looked for it.
+    Start,
     /// When the newest file that was loaded had been written, in seconds since 1970.
     LoadedUntil,
     /// When a save had last failed before the start, in seconds since 1970; 0 if none had, or if a
     /// later save succeeded.
     UnsavedUntil,
+}
+
+/// Why a member's counts may not survive a restart, or have not survived the last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StateFault {
+    /// The file cannot be loaded.
+    #[error(
+        "the state file cannot be loaded, so its counts are missing; search the log for \
+         state_load_failed"
+    )]
+    Rejected = 1,
+    /// The last save has failed.
+    #[error(
+        "the state file cannot be saved, so a restart loses counts; search the log for \
+         state_save_failed"
+    )]
+    Unwritable,
+    /// The file has quotas under another counter secret.
+    #[error(
+        "the state file has quotas under another counter secret, so they have started again; the \
+         file is kept, and state_load_failed in the log says how to get them back"
+    )]
+    OtherSecret,
+}
+
+/// What a member has found at its start.
+#[derive(Clone, Copy)]
+pub(super) enum Start {
+    /// It has read a file.
+    Loaded = 1,
+    /// There was no sign of an earlier run, although such a run could have left a file.
+    First,
+    /// The file has gone, or no earlier run could have written it.
+    Lost,
 }
 
 /// One Prometheus metric family.
@@ -147,11 +181,11 @@ impl StateStatus {
                     .map(|(cause, word)| (Some(cause), self.get(word)))
                     .into(),
             },
-            self.unlabelled_metric(
-                "gabion_state_file_failing",
-                "1 while a rejected state file exists or the last save failed",
-                Word::Failing,
-            ),
+            StateMetric {
+                name: "gabion_state_file_failing",
+                help: "1 while a rejected state file exists or the last save failed",
+                series: vec![(None, self.fault().is_some().into())],
+            },
             self.unlabelled_metric(
                 "gabion_state_file_saves_total",
                 "Completed saves of the state file",
@@ -183,23 +217,29 @@ impl StateStatus {
     /// Unstable.
     #[doc(hidden)]
     pub fn has_loaded(&self) -> bool {
-        self.get(Word::Loaded) > 0
+        self.get(Word::Start) == Start::Loaded as u64
     }
 
-    /// Whether a state file has been written.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn has_saved(&self) -> bool {
-        self.get(Word::Saves) > 0
+    /// Whether this member may have run before and lost its counts, for lack of a usable file.
+    pub fn may_have_lost_counts(&self) -> bool {
+        let is_usable = self.has_loaded() || self.get(Word::Start) == Start::First as u64;
+        !is_usable || self.has_failed_to_load()
     }
 
-    /// Whether a rejected state file exists, or the last save failed.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn is_failing(&self) -> bool {
-        self.get(Word::Failing) > 0
+    /// Whether the state thread has found out what the start had.
+    pub(crate) fn has_looked(&self) -> bool {
+        self.get(Word::Start) != 0
+    }
+
+    /// What is wrong with the state file now.
+    pub fn fault(&self) -> Option<StateFault> {
+        let all = [
+            StateFault::Rejected,
+            StateFault::Unwritable,
+            StateFault::OtherSecret,
+        ];
+        let word = self.get(Word::Fault);
+        all.into_iter().find(|fault| *fault as u64 == word)
     }
 
     /// Whether a state file was rejected or could not be read. A file that is dated in the future
@@ -217,7 +257,7 @@ impl StateStatus {
     pub(crate) fn loss(&self) -> StateLoss {
         let span = self.get(Word::LoadedUntil)..=self.get(Word::UnsavedUntil);
         StateLoss {
-            is_rejected: self.has_failed_to_load(),
+            has_no_counts: self.may_have_lost_counts(),
             unsaved_s: (*span.end() > 0 && !span.is_empty()).then_some(span),
         }
     }

@@ -8,6 +8,7 @@
 //! - `FILE.lock` excludes other writers, and records when a save has failed.
 //! - `FILE.recovery` and `FILE.recovery2` receive the saves while `FILE` cannot be loaded, so that
 //!   a damaged or foreign file is not overwritten.
+//! - `FILE.run-` and two numbers marks a process that uses the file; see [`super::runs`].
 //! - `FILE.old1` and so on are files that were written under another *counter secret*, the secret
 //!   with which keys are hashed, and so match no client.
 
@@ -18,10 +19,10 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use rustix::fs::{FlockOperation, Mode, OFlags, flock};
+use rustix::fs::{Access, AtFlags, CWD, FlockOperation, Mode, OFlags, accessat, flock};
 use rustix::io::Errno;
 
-use super::format::Header;
+use super::format::{Header, read_expiry};
 
 /// How long a save waits for another writer before it fails.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -41,9 +42,60 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-fn directory(path: &Path) -> &Path {
+pub(super) fn directory(path: &Path) -> &Path {
     let parent = path.parent().filter(|parent| *parent != Path::new(""));
     parent.unwrap_or(Path::new("."))
+}
+
+/// Creates the directory of `path`, unless it exists.
+///
+/// # Errors
+/// The directory cannot be created.
+pub fn create_directory(path: &Path) -> io::Result<()> {
+    // The mode is explicit, since a daemon may run without a umask.
+    let mut folders = DirBuilder::new();
+    folders.recursive(true).mode(0o755).create(directory(path))
+}
+
+/// Some file systems cannot sync a directory, so this reports no error.
+pub(super) fn sync_directory(path: &Path) {
+    let _ = File::open(directory(path)).and_then(|directory| directory.sync_all());
+}
+
+/// Checks that this process could create `path` and its missing directories, and writes nothing.
+pub(super) fn check_writable(path: &Path) -> io::Result<()> {
+    let mut ancestors = directory(path).ancestors();
+    let existing = ancestors.find(|ancestor| ancestor.exists());
+    let existing = existing.unwrap_or(Path::new("."));
+    if !existing.is_dir() {
+        return Err(io::ErrorKind::NotADirectory.into());
+    }
+    let access = Access::WRITE_OK | Access::EXEC_OK;
+    Ok(accessat(CWD, existing, access, AtFlags::empty())?)
+}
+
+/// The files whose names consist of the name of `path`, `infix` and anything else.
+pub fn companions(path: &Path, infix: &str) -> Vec<PathBuf> {
+    let prefix = with_suffix(Path::new(path.file_name().unwrap_or_default()), infix);
+    let prefix = prefix.as_os_str().as_encoded_bytes();
+    let entries = fs::read_dir(directory(path))
+        .into_iter()
+        .flatten()
+        .flatten();
+    entries
+        .filter(|entry| entry.file_name().as_encoded_bytes().starts_with(prefix))
+        .map(|entry| entry.path())
+        .collect()
+}
+
+/// The second since 1970 after which a file has no effect, if it says so.
+pub(super) fn needed_until_s(path: &Path) -> Option<u64> {
+    read_expiry(&mut BufReader::with_capacity(64, open(path).ok()?))
+}
+
+/// Whether some process has ever begun to save `path`.
+pub(super) fn has_lock_file(path: &Path) -> bool {
+    with_suffix(path, ".lock").exists()
 }
 
 /// The header of a file, which is not verified.
@@ -115,12 +167,7 @@ pub(super) fn lock(path: &Path) -> io::Result<File> {
     if let Ok(existing) = fs::metadata(path) {
         require_regular(&existing)?;
     }
-    // The mode is explicit, since a daemon may run without a umask.
-    let mut folders = DirBuilder::new();
-    folders
-        .recursive(true)
-        .mode(0o755)
-        .create(directory(path))?;
+    create_directory(path)?;
     // A run under another user may have left a lock file that this user cannot open. The lock files
     // of the recovery files are used in that case.
     let [_, recovery @ ..] = candidates(path);
@@ -159,8 +206,7 @@ pub(super) fn replace(path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -
         let _ = fs::remove_file(&temporary);
         return Err(error);
     }
-    // Some file systems cannot sync a directory; the file is complete either way.
-    let _ = File::open(directory(path)).and_then(|directory| directory.sync_all());
+    sync_directory(path);
     Ok(())
 }
 

@@ -19,9 +19,15 @@ use super::format::{Batch, Encoder, Header, Rejection, Trailer, verify};
 use crate::orders::Registers;
 
 /// Counts per job, which bounds how long the driver's loop is occupied.
-const BATCH: usize = 2_048;
-/// How often the file is checked for a save by another process.
+pub(super) const BATCH: usize = 2_048;
+/// The shortest pause between two checks for a save by another process.
 pub(super) const POLL: Duration = Duration::from_millis(100);
+
+/// The pause before the next such check. In nginx the previous leader may still be writing when a
+/// new leader starts. That becomes less likely with time, so the pause grows to 1 s.
+pub(super) fn pause_after(elapsed: Duration) -> Duration {
+    (elapsed / 10).clamp(POLL, POLL * 10)
+}
 
 /// Verifies a file and merges it into the node. Returns its header, its number of counts, and how
 /// many of those the node has accepted.
@@ -82,7 +88,7 @@ pub(super) fn read(
 /// That record holds the output of `Node::file_tombstones`, if there was any. It describes the
 /// rules that have counts, so that a member without one of those rules can keep its counts. It must
 /// therefore be loaded before the counts.
-fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejection> {
+pub(super) fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejection> {
     let start = input.stream_position()?;
     let mut last = Vec::new();
     loop {
@@ -100,8 +106,14 @@ fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejec
 /// tombstones that have appeared since the last.
 ///
 /// `orders_head` is the position of the latest entry in the node's log, which has the tombstones.
-/// `export` returns a batch of counts, and the cursor of the next unless it was the last.
-pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
+/// `export` returns a batch of counts, and the cursor of the next unless it was the last. The file does
+/// not expire before `least_until_s`.
+pub(super) fn write(
+    file: &File,
+    header: &Header,
+    least_until_s: u64,
+    node: &mut Access,
+) -> io::Result<()> {
     let mut encoder = Encoder::new(file, header);
     let mut cursor = Some(0);
     // The position in the node's log up to which tombstones have been written.
@@ -129,5 +141,7 @@ pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Resu
     encoder
         .names
         .extend(source.map(|source| source.for_state_file()));
+    let needed_until_s = node.call(|node, _| node.needed_until_s())?;
+    encoder.needed_until_s = Some(needed_until_s.max(least_until_s));
     encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
 }

@@ -14,6 +14,9 @@
 //! been replaced lacks the latest hits, so it does not advance
 //! `gabion_state_file_saved_timestamp_seconds`.
 //!
+//! A default file is saved only while something in it would last for [`LASTING_S`], and otherwise
+//! only at the end. A member with short limits alone therefore does not write while it runs.
+//!
 //! Several processes may share a file, so a save first locks it and merges what the others have
 //! saved (spec: state-6).
 //!
@@ -21,8 +24,8 @@
 //! sets `gabion_state_file_failing` while it lasts, and is logged at most once a minute per cause.
 //! The checksum is verified before anything is merged. A rejected file stays in place: saves go to
 //! `FILE.recovery`, or to `FILE.recovery2` if that is rejected too, and move back once the rejected
-//! file is removed. Only a file under another secret is moved aside (see [`super::KeySecret`]).
-//! These are the causes:
+//! file is removed. Only a file under another secret that has no quotas is moved aside (see
+//! [`super::KeySecret`]). These are the causes:
 //!
 //! - `corrupt` (truncated, or a wrong checksum), `foreign` (not a state file, or under another
 //!   secret) and `newer` (a higher version) are retried when the file changes.
@@ -31,12 +34,12 @@
 //!   the timeout at start-up) and `write` (an I/O error such as a full disk, after which the
 //!   previous file stays) are retried at each interval.
 //!
-//! While processes share a file, each checks it every 100 ms. In a binary upgrade of nginx, the new
+//! While processes share a file, each checks it at least once a second. In a binary upgrade of nginx, the new
 //! workers wait up to 5 s for the old workers' answering save. Without gossip, the two then
 //! exchange counts at each interval and when the old workers exit.
 // defines: state-3, state-7, state-9
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
 use std::io::{self, ErrorKind::Interrupted};
@@ -46,10 +49,12 @@ use std::time::{Duration, Instant};
 
 use super::access::{Access, Moment, PumpState, Revision, StateLink};
 use super::format::{Header, Rejection};
-use super::status::Word;
+use super::handoff::Handoff;
+use super::runs::{self, Marker};
+use super::status::{Start, StateFault, Word};
 use super::store::{self, Stamp};
-use super::transfer::{self, POLL};
-use super::{Medium, Persistence, StateStatus};
+use super::transfer::{self, POLL, pause_after};
+use super::{LEASES_INFIX, Persistence, StateFile, StateStatus, expiry, secret};
 
 /// How long a start waits for the process that it replaces to save its newer counts.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,6 +65,13 @@ const FUTURE_MAX_S: u64 = 3_600;
 /// Bounds the set of other writers, which starts afresh when it is full.
 const WRITERS_MAX: usize = 4_096;
 const SECOND_NS: u64 = 1_000_000_000;
+/// What expires sooner than this is not worth a write at every interval. It is longer than the two
+/// minutes for which a limit per minute keeps its counts.
+const LASTING_S: u64 = 300;
+/// What expires sooner than this is gone by the time that a restart is over.
+const RESTART_S: u64 = 10;
+/// For how long a file is kept for the sake of the leases beside it, whose keys need its secret.
+const LEASES_KEPT_S: u64 = 35 * 86_400;
 
 /// Starts the thread. The receiver disconnects after the last save.
 ///
@@ -84,15 +96,19 @@ pub(crate) fn start(
         for node in &nodes {
             // After several quick reloads only the last node matters: it has the table's counts.
             let mut node = nodes.try_iter().last().unwrap_or(node);
-            match &persistence.medium {
-                Medium::Disk(file) => {
-                    Worker::new(&persistence, &file.path, header, node).run(file.interval)
-                }
-                Medium::Memory(handoff) => handoff.serve(&header, &mut node),
+            if let Some(file) = &persistence.file {
+                Worker::new(&persistence, file, header, node).run(file.interval);
+            } else if let Some(handoff) = &persistence.handoff {
+                handoff.serve(&header, &mut node);
             }
         }
     })?;
     Ok((link, ended))
+}
+
+/// The second before which a save at `moment` has every hit. The pump may lack the very latest.
+fn saved_s(moment: Moment) -> u64 {
+    (moment.now.cluster_ns / SECOND_NS).saturating_sub(1)
 }
 
 /// The state file or one of its recovery files, as last seen.
@@ -125,6 +141,16 @@ struct Worker {
     /// The node's revision that is on disk, by which a save without changes is skipped. `None`
     /// forces the next save.
     saved: Option<Revision>,
+    /// Whether no setting names the file, so that it is written only if that is worth it.
+    is_default: bool,
+    /// Whether the next save must write, because another process waits for the file.
+    is_awaited: bool,
+    /// Shows a later start whether this run has crashed. `None` while there is no file.
+    marker: Option<Marker>,
+    /// The markers of crashed runs, which stay until the file has the notes about them.
+    dead_markers: BTreeSet<PathBuf>,
+    /// Carries the counts over a reload if the last save fails.
+    handoff: Option<Handoff>,
     /// Whether this worker has completed a save.
     has_saved: bool,
     save_failed: bool,
@@ -139,12 +165,17 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(persistence: &Persistence, path: &Path, header: Header, node: Access) -> Self {
+    fn new(persistence: &Persistence, file: &StateFile, header: Header, node: Access) -> Self {
         Self {
             node,
             header,
             status: persistence.status.clone(),
-            files: store::candidates(path).map(Candidate::unseen),
+            files: store::candidates(&file.path).map(Candidate::unseen),
+            is_default: file.is_default,
+            is_awaited: false,
+            marker: None,
+            dead_markers: BTreeSet::new(),
+            handoff: persistence.handoff.clone(),
             saved: None,
             has_saved: false,
             save_failed: false,
@@ -162,23 +193,140 @@ impl Worker {
             self.status.set(Word::Loading, 0);
         }
         // The first save is due at once. `ends_within` sleeps, and is true once the loop has ended.
-        let mut due = Instant::now();
-        while !self
-            .node
-            .ends_within(POLL.min(due.saturating_duration_since(Instant::now())))
-        {
+        let started = Instant::now();
+        let mut due = started;
+        loop {
+            let until_due = due.saturating_duration_since(Instant::now());
+            let pause = pause_after(started.elapsed()).min(until_due);
+            if self.node.ends_within(pause) {
+                break;
+            }
+            if let Some(handoff) = &self.handoff {
+                handoff.take_over(&self.header, &mut self.node);
+            }
             // A new writer may be this process's successor, which waits for a save with this
             // process's newer counts. So save at once, even if nothing has changed.
-            if self.finds_new_writer() {
-                self.saved = None;
+            if self.finds_new_writer() || self.is_requested() {
+                self.is_awaited = true;
                 due = Instant::now();
             }
             if Instant::now() >= due {
                 due = Instant::now() + interval;
-                self.save();
+                let _ = self.note_crashes();
+                self.save(LASTING_S);
+            } else if !self.has_saved && !self.save_failed {
+                // The first quota is saved without delay, so that a check of the configuration
+                // finds it, and a crash leaves a marker.
+                self.save(LASTING_S);
             }
         }
-        self.save();
+        self.finish();
+    }
+
+    /// Saves for the last time, and says that this run has not crashed.
+    fn finish(&mut self) {
+        self.is_awaited |= self.has_leases();
+        let is_saved = self.save(RESTART_S);
+        if self.save_failed
+            && let Some(handoff) = &self.handoff
+        {
+            handoff.leave(&self.header, &mut self.node);
+        }
+        // The lock file records a failed save, which a peer may make up for. After a panic of the
+        // gossip loop the marker stays, until the next worker has saved the table's counts.
+        let is_recorded = self.save_failed && store::unsaved_s(&self.files[0].path).is_some();
+        if (is_saved || is_recorded)
+            && let Some(marker) = self.marker.take()
+        {
+            marker.remove();
+        }
+    }
+
+    fn has_leases(&self) -> bool {
+        !store::companions(&self.files[0].path, LEASES_INFIX).is_empty()
+    }
+
+    /// Whether a successor waits for the first file, to read this member's secret from it.
+    fn is_requested(&self) -> bool {
+        let path = &self.files[0].path;
+        self.files[0].stamp.is_none() && !self.save_failed && secret::request_of(path).exists()
+    }
+
+    /// Gives the node a note for each run of this file that has ended without its last save.
+    fn note_crashes(&mut self) -> io::Result<()> {
+        let mut crashes = BTreeMap::new();
+        for run in runs::open_runs(&self.files[0].path) {
+            if run.is_alive || !self.dead_markers.insert(run.path) {
+                continue;
+            }
+            self.saved = None;
+            // A killed worker of this nginx has left its hits in the shared table.
+            if run.incarnation != self.header.writer {
+                let from_s = crashes.entry(run.incarnation).or_insert(u64::MAX);
+                *from_s = run.saved_until_s.min(*from_s);
+            }
+        }
+        for (incarnation, from_s) in crashes {
+            tracing::warn!(
+                event = "state_not_closed",
+                "state file {}: an earlier run did not stop in good order, so its hits since its \
+                 last save are lost, unless a peer has them",
+                self.files[0].path.display()
+            );
+            self.node
+                .call(move |node, _| node.note_crash(incarnation, from_s))?;
+        }
+        Ok(())
+    }
+
+    /// Creates this run's marker, unless it has one.
+    fn mark_run(&mut self, moment: Moment) -> io::Result<()> {
+        if !self.marker.as_ref().is_some_and(Marker::exists) {
+            let path = &self.files[0].path;
+            self.marker = Some(Marker::create(path, self.header.writer, saved_s(moment))?);
+        }
+        Ok(())
+    }
+
+    /// Finds out how the previous run has ended, and whether this run can save. Usage exports
+    /// report both.
+    fn examine_start(&mut self, moment: Moment) -> io::Result<()> {
+        let path = self.files[0].path.clone();
+        let is_start = self.status.is_loading();
+        let had_file = is_start && store::has_lock_file(&path);
+        if had_file && self.merges == 0 {
+            // Another member may be writing the first file at this moment.
+            let _lock = store::lock(&path);
+            let _ = self.merge_changed_files();
+        }
+        // Release 0.5 writes no expiry, and no marker either, so its peers know better than its
+        // file whether it has crashed.
+        if is_start
+            && self.merges > 0
+            && self.files[0].rejection.is_none()
+            && store::needed_until_s(&path).is_some()
+            && let Some(Header { writer, .. }) = store::header(&path)
+            && runs::open_runs(&path).is_empty()
+        {
+            self.node.call(move |node, _| node.note_saved_run(writer))?;
+        }
+        self.note_crashes()?;
+        let writable = if self.merges > 0 {
+            self.mark_run(moment)
+        } else {
+            store::check_writable(&path)
+        };
+        if !self.status.has_looked() || is_start {
+            let start = if self.merges > 0 {
+                Start::Loaded
+            } else if is_start && (had_file || writable.is_err()) {
+                Start::Lost
+            } else {
+                Start::First
+            };
+            self.status.set(Word::Start, start as u64);
+        }
+        Ok(())
     }
 
     /// Merges what other processes have saved, and returns whether one of them is new.
@@ -201,7 +349,12 @@ impl Worker {
     /// the process being replaced still runs, a save prompts it to answer with its newer counts,
     /// which are awaited for at most [`PREDECESSOR_TIMEOUT`].
     fn load(&mut self) -> io::Result<()> {
+        let moment = self.node.call(|_, moment| moment)?;
+        if self.is_default {
+            expiry::sweep(&self.files[0].path, moment.now.cluster_ns / SECOND_NS);
+        }
         let _ = self.merge_changed_files();
+        self.examine_start(moment)?;
         // The previous run may have failed to save its last hits, which usage exports report.
         if self.status.is_loading() {
             let unsaved_s = store::unsaved_s(&self.files[0].path);
@@ -211,7 +364,8 @@ impl Worker {
             self.status.is_loading() && self.status.get(Word::HasPredecessor) != 0;
         // There is no wait unless a file was merged. Any further merge is taken as the answer.
         if has_predecessor && self.merges > 0 {
-            self.save();
+            self.is_awaited = true;
+            self.save(LASTING_S);
             let merges = self.merges;
             let started = Instant::now();
             while self.merges == merges
@@ -221,6 +375,9 @@ impl Worker {
                 std::thread::sleep(POLL / 10);
                 let _ = self.merge_changed_files();
             }
+        }
+        if let Some(handoff) = &self.handoff {
+            handoff.take_over(&self.header, &mut self.node);
         }
         // The node has all saved counts now, so it may compact those of departed members again.
         self.node.call(|node, _| node.set_restoring(false))?;
@@ -254,6 +411,9 @@ impl Worker {
                 // file.
                 Err(Rejection::Unreadable(error)) if error.kind() == Interrupted => {
                     return Err(error);
+                }
+                Err(Rejection::OtherSecret) if secret::has_quotas(&path) => {
+                    Some(Rejection::QuotasUnderOtherSecret)
                 }
                 Err(rejection) => Some(rejection),
                 Ok(()) => None,
@@ -294,7 +454,6 @@ impl Worker {
         }
         self.merges += 1;
         if self.status.is_loading() {
-            self.status.set(Word::Loaded, 1);
             let known_s = self.status.get(Word::LoadedUntil);
             self.status.set(
                 Word::LoadedUntil,
@@ -311,8 +470,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Saves if anything has changed, and logs a failure or the recovery from one.
-    fn save(&mut self) {
+    /// Saves if anything has changed, and logs a failure or the recovery from one. A default file
+    /// is written only if something in it lasts for `least_s`. Returns whether there was no error.
+    fn save(&mut self, least_s: u64) -> bool {
         for file in &mut self.files {
             // These can clear up while the file stays the same.
             if let Some(Rejection::Unreadable(_) | Rejection::Future(_)) = file.rejection {
@@ -322,7 +482,7 @@ impl Worker {
             }
         }
         let path = self.files[0].path.clone();
-        match self.save_if_changed() {
+        match self.save_if_changed(least_s) {
             Ok(moment) => {
                 if std::mem::take(&mut self.save_failed) {
                     tracing::info!(
@@ -336,14 +496,20 @@ impl Worker {
                 // current.
                 if let PumpState::Busy | PumpState::Idle = moment.pump {
                     self.status.set(Word::SavedAt, moment.wall_ns / SECOND_NS);
+                    if self.saved == Some(moment.revision) {
+                        self.record_progress(moment);
+                    }
                 }
+                return true;
             }
             // The gossip loop ended during the save, which is no failure of the disk.
             Err(error) if error.kind() == Interrupted => {}
             Err(error) => {
                 self.save_failed = true;
+                self.update_health();
                 let advice = "Any previous file is kept and requests are served. Check that the \
-                              directory has free space and is writable by this process's user";
+                              directory has free space and is writable by this process's user, or \
+                              name another state file, or turn it off";
                 self.report(
                     Word::Write,
                     &path,
@@ -351,20 +517,57 @@ impl Worker {
                 );
             }
         }
+        false
     }
 
-    /// Returns the moment whose counts the file now holds.
-    fn save_if_changed(&mut self) -> io::Result<Moment> {
+    /// Records in the markers that the file has every hit and every crash up to `moment`.
+    fn record_progress(&mut self, moment: Moment) {
+        if let Some(marker) = &self.marker {
+            marker.set_saved_until(saved_s(moment));
+        }
+        // A marker that cannot be removed stays in the set, so that it is not noted again.
+        self.dead_markers.retain(|path| {
+            fs::remove_file(path).is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
+        });
+    }
+
+    /// Whether the node has something that lasts for `least_s`, or the file is needed anyway.
+    fn is_worth_saving(&mut self, least_s: u64, moment: Moment) -> io::Result<bool> {
+        if !self.is_default || self.is_awaited || self.files[0].rejection.is_some() {
+            return Ok(true);
+        }
+        let needed_until_s = self.node.call(|node, _| node.needed_until_s())?;
+        if needed_until_s > moment.now.cluster_ns / SECOND_NS + least_s {
+            return Ok(true);
+        }
+        // The operator should learn of a read-only directory before there are quotas to lose.
+        if self.node.call(|node, _| node.longest_window_ns())? > LASTING_S * SECOND_NS {
+            store::check_writable(&self.files[0].path)?;
+        }
+        Ok(false)
+    }
+
+    /// Returns the moment up to which the file now has all counts that are worth saving.
+    fn save_if_changed(&mut self, least_s: u64) -> io::Result<Moment> {
         let moment = self.node.call(|_, moment| moment)?;
-        if self.saved == Some(moment.revision) {
+        let is_current = self.saved == Some(moment.revision) && !self.is_awaited;
+        if is_current || !self.is_worth_saving(least_s, moment)? {
             return Ok(moment);
         }
+        self.is_awaited = false;
+        self.saved = None;
         let path = self.files[0].path.clone();
         let lock = store::lock(&path)?;
         self.merge_changed_files()?;
         if !self.has_saved {
             self.set_other_secrets_aside()?;
         }
+        let marked = self.mark_run(moment);
+        let least_until_s = if self.is_default && self.has_leases() {
+            moment.now.cluster_ns / SECOND_NS + LEASES_KEPT_S
+        } else {
+            0
+        };
         let mut usable = self
             .files
             .iter_mut()
@@ -373,8 +576,10 @@ impl Worker {
             .next()
             .ok_or_else(|| io::Error::other("its recovery files are rejected too"))?;
         self.header.written_ns = moment.now.cluster_ns;
-        let written = store::replace(&target.path, |file| {
-            transfer::write(file, &self.header, &mut self.node)
+        let written = marked.and_then(|()| {
+            store::replace(&target.path, |file| {
+                transfer::write(file, &self.header, least_until_s, &mut self.node)
+            })
         });
         if written
             .as_ref()
@@ -420,24 +625,40 @@ impl Worker {
     }
 
     fn update_health(&self) {
-        let failing = self.save_failed || self.files[0].rejection.is_some();
-        self.status.set(Word::Failing, failing.into());
+        let rejection = &self.files[0].rejection;
+        let fault = if let Some(Rejection::QuotasUnderOtherSecret) = rejection {
+            StateFault::OtherSecret as u64
+        } else if self.save_failed {
+            StateFault::Unwritable as u64
+        } else if rejection.is_some() {
+            StateFault::Rejected as u64
+        } else {
+            0
+        };
+        self.status.set(Word::Fault, fault);
     }
 
     /// Counts and logs a file that cannot be loaded, with advice for its cause.
     fn report_rejection(&mut self, path: &Path, rejection: &Rejection) {
         let cause = match rejection {
             Rejection::Corrupt => Word::Corrupt,
-            Rejection::Foreign | Rejection::OtherSecret => Word::Foreign,
+            Rejection::Foreign | Rejection::OtherSecret | Rejection::QuotasUnderOtherSecret => {
+                Word::Foreign
+            }
             Rejection::Newer(_) => Word::Newer,
             Rejection::Future(_) => Word::Future,
             Rejection::Unreadable(_) => Word::Read,
         };
+        let remedy;
         let advice = match rejection {
-            Rejection::OtherSecret if !self.has_saved => {
-                "Quotas start from zero and the file is moved aside. To keep quotas through such \
-                 changes, configure a key secret file from the start"
+            Rejection::QuotasUnderOtherSecret => {
+                remedy = format!(
+                    "The file is kept, and requests are counted from zero. {}",
+                    secret::remedy(path, "the key secret file")
+                );
+                &remedy
             }
+            Rejection::OtherSecret if !self.has_saved => "It has no quotas, and is moved aside",
             _ if !path.is_file() => "Nothing is saved until the setting names a regular file",
             _ => {
                 "The file is kept and requests are served. Until it is removed or replaced, counts \
@@ -452,7 +673,6 @@ impl Worker {
     }
 
     fn report(&mut self, cause: Word, path: &Path, problem: fmt::Arguments<'_>) {
-        self.status.set(Word::Failing, 1);
         self.status.increment(cause);
         let logged = &mut self.logged[cause as usize];
         if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {

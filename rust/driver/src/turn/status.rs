@@ -23,6 +23,7 @@ use crate::exports::{Circumstances, earlier_peers};
 use crate::health::log_readiness;
 use crate::limits::{SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS};
 use crate::socket::Binder;
+use crate::state::{Persistence, StateStatus};
 use crate::stats::DriverSnapshot;
 use crate::view::hex;
 
@@ -77,20 +78,18 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// and how many peers run a release that records no names. That number is unknown while counts
     /// still arrive.
     pub(super) fn exchange_billing(&mut self) {
-        let status = self
-            .kept
-            .state
-            .as_ref()
-            .map(|state| &state.persistence.status);
+        let persistence = self.kept.state.as_ref().map(|state| &state.persistence);
+        let status = persistence.map_or_else(StateStatus::default, |found| found.status.clone());
         // Until the state file has loaded, the node lacks the saved records of earlier runs, and
         // the store would take this for the member's first start.
-        if status.is_some_and(|status| status.is_loading()) {
+        let has_file = persistence.is_some_and(Persistence::is_durable);
+        if has_file && (status.is_loading() || !status.has_looked()) {
             return;
         }
         let now = self.now();
         let circumstances = Circumstances {
             cluster_ns: now.cluster_ns,
-            loss: status.map(|status| status.loss()).unwrap_or_default(),
+            loss: status.loss(),
             earlier_peers: earlier_peers(&self.node, now).filter(|_| !self.is_loading()),
         };
         let mut billing = self
@@ -139,6 +138,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         self.check_health(mono_ns);
         self.update_allowlist();
         self.compare_with_peers(mono_ns);
+        self.node.review_crashes();
         self.exchange_billing();
         // Replicate which peers have stopped for good, since an export need not wait for their
         // counts.

@@ -15,7 +15,6 @@ use gabion_wire::internal::FormerKey;
 
 use crate::limits::SECOND;
 use crate::node::Node;
-use crate::node::exports::KEPT_MAX_S;
 
 /// Stands in place of a lookup's name in every note about a time whose hits may be missing.
 pub const LAPSES: u64 = u64::from_be_bytes(*b"a lapse ");
@@ -118,17 +117,13 @@ impl Node {
 
     fn store_crash(&mut self, crash: Crash) {
         let now_s = self.cx.now.cluster_ns / SECOND;
-        // An export covers the running and the previous period. The extra eighth allows for long
-        // months. A token bucket's history can last longer than its epochs say.
-        let period_s = self.longest_window_ns() / SECOND;
-        let needed_s = (now_s + 2 * period_s + period_s / 8).max(self.counts_needed_until_s());
         // A note that expired before the note which it replaces would let that come back.
         let replaced_s = self.former_key(crash.id).map_or(0, |note| note.until_s);
         self.merge_former_keys(vec![FormerKey {
             lookup: LAPSES,
             id: crash.id,
             left_s: 0,
-            until_s: (needed_s + 1).max(replaced_s).min(now_s + KEPT_MAX_S),
+            until_s: replaced_s.max(now_s + self.export_horizon_s()),
             sealed: [crash.until_s.to_be_bytes(), crash.from_s.to_be_bytes()].concat(),
         }]);
     }

@@ -10,7 +10,7 @@ use crate::api::Count;
 use crate::limits::SECOND;
 use crate::node::Node;
 use crate::node::crashes::LAPSES;
-use crate::node::exports::STOPS;
+use crate::node::exports::{KEPT_MAX_S, STOPS};
 use crate::retirement::{RetainedLimiter, Subject};
 use crate::slot::Slot;
 
@@ -27,7 +27,18 @@ impl Node {
             .fold(0, u64::max)
     }
 
-    pub(super) fn counts_needed_until_s(&self) -> u64 {
+    /// For how long from now a usage export can still be about the present moment.
+    pub fn export_horizon_s(&self) -> u64 {
+        // An export covers the running and the previous period. The extra eighth allows for long
+        // months. A token bucket's history can last longer than its epochs say.
+        let period_s = self.longest_window_ns() / SECOND;
+        let now_s = self.cx.now.cluster_ns / SECOND;
+        let counted_s = self.counts_needed_until_s().saturating_sub(now_s);
+        // A peer refuses a note that lasts too long, also after a margin has been added to it.
+        (2 * period_s + period_s / 8).clamp(counted_s.min(KEPT_MAX_S / 2), KEPT_MAX_S * 3 / 4) + 1
+    }
+
+    fn counts_needed_until_s(&self) -> u64 {
         self.cx.cells.last_needed_ns().div_ceil(SECOND)
     }
 

@@ -9,8 +9,8 @@
 //! Each rule has up to three registers, each with a pair of numbers. The greater pair wins a merge,
 //! so a time is inverted (`!`) where the earliest must win.
 //!
-//! - The *start* has the inverted second since which the rule is counted, and 1 if a state file had
-//!   failed to load then, or else 0.
+//! - The *start* has the inverted second since which the rule is counted, and 1 if the member
+//!   that began then had no usable state file, or else 0.
 //! - The *interruption* exists once another rule has replaced this rule at some member. It has the
 //!   start of that successor, and the inverted second at which a member with the old rule first saw
 //!   that. The old rule lacks hits between the two.
@@ -68,8 +68,10 @@ pub(super) struct Registers<'a> {
     pub(super) notes: &'a RuleNotes,
     /// Reads and merges the node's registers.
     pub(super) pairs: Pairs<'a>,
-    /// Whether this member's state file failed to load.
+    /// Whether this member has started without a usable state file.
     pub(super) has_lost_state: bool,
+    /// When this member started.
+    pub(super) started_s: u64,
 }
 
 impl Registers<'_> {
@@ -133,7 +135,9 @@ impl Registers<'_> {
             .notes
             .coverage(rule)
             .map_or(self.pairs.now_s, |coverage| coverage.since_s);
-        let local = (!noted_s.min(self.pairs.now_s), self.has_lost_state.into());
+        // An earlier time has come from a peer, whose counts make up for this member's.
+        let is_lost = self.has_lost_state && noted_s >= self.started_s;
+        let local = (!noted_s.min(self.pairs.now_s), is_lost.into());
         let (inverted_s, lost) =
             self.pairs
                 .raise(tracked.kept_s, name_of(tracked), start_id(rule), local);

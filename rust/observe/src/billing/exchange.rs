@@ -29,10 +29,10 @@ use super::lapses::{Misses, exchange_lost_names, exchange_unsaved};
 use super::pairs::Pairs;
 use super::sealing::Sealer;
 use super::store::{Names, Word};
-use super::tracked::{Tracked, longest_kept_s};
+use super::tracked::Tracked;
 use super::upgrade::Versions;
 use super::{coverage, departures};
-use crate::history::{History, SECOND_NS};
+use crate::history::{History, Lapse, SECOND_NS};
 
 /// How often the registers are looked at while nothing changes.
 const REVIEW_S: u64 = 60;
@@ -52,6 +52,8 @@ struct Exchange {
     /// The node's count of changes to its registers, after the last review. Another count means
     /// that a register has changed since, as by a peer's update.
     revision: u64,
+    /// The same, when the losses of all rules were last published.
+    losses_revision: Option<u64>,
     /// When the next review is due even if nothing changes.
     due_s: u64,
 }
@@ -80,6 +82,7 @@ pub(crate) fn exchange(
         changes: 0,
         digests: Vec::new(),
         revision: 0,
+        losses_revision: None,
         due_s: 0,
     })
 }
@@ -99,6 +102,7 @@ impl Billing for Exchange {
         }
         // A node that is new to this source needs every name, not only the changes.
         let is_new_node = node.set_name_source(Arc::clone(&sealer) as _);
+        self.exchange_losses(node, now);
         let known = match sealer.lookups[..] {
             [] => Some(Vec::new()),
             _ => self.review_if_due(node, now),
@@ -112,6 +116,20 @@ impl Billing for Exchange {
 }
 
 impl Exchange {
+    /// Publishes the times whose hits were lost under every rule, whether or not a lookup bills it.
+    fn exchange_losses(&mut self, node: &mut Node, now: &Circumstances) {
+        if self.losses_revision == Some(node.former_keys_revision()) {
+            return;
+        }
+        let kept_s = node.export_horizon_s();
+        let now_s = now.cluster_ns / SECOND_NS;
+        let unsaved_s = now.loss.unsaved_s.as_ref();
+        exchange_unsaved(&mut Pairs { node, now_s }, unsaved_s, kept_s, &self.history);
+        let crashes = node.crashes().collect();
+        self.history.rules.set_lapses(Lapse::Crash, crashes);
+        self.losses_revision = Some(node.former_keys_revision());
+    }
+
     /// Each lookup whose list is complete, with the digest of its entries.
     fn loaded(&self) -> impl Iterator<Item = (&Tracked, u64)> {
         let lookups = self.sealer.lookups.iter();
@@ -190,18 +208,16 @@ impl Exchange {
             .map(|lookup| departures::exchange(sealer, lookup, node));
         let known = Vec::from_iter(known);
         let mut pairs = Pairs { node, now_s };
-        let kept_s = longest_kept_s(lookups);
-        exchange_unsaved(&mut pairs, now.loss.unsaved_s.as_ref(), kept_s, history);
         for misses in &mut self.misses {
             misses.exchange(&mut pairs, lookups, notes);
         }
-        let has_lost_state = now.loss.is_rejected;
         // Works out since when each rule has been counted.
         coverage::Registers {
             lookups,
             notes,
             pairs,
-            has_lost_state,
+            has_lost_state: now.loss.has_no_counts,
+            started_s: history.started_ns() / SECOND_NS,
         }
         .run();
         self.digests = digests;

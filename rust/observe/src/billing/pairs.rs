@@ -10,6 +10,7 @@
 //! which the earliest must win is therefore stored inverted.
 
 use gabion_node::Node;
+pub(super) use gabion_node::internal::LAPSES;
 use gabion_rule::Key;
 use gabion_wire::internal::FormerKey;
 
@@ -21,8 +22,6 @@ pub(super) const INTERRUPTED: u64 = u64::from_be_bytes(*b"replaced");
 pub(super) const VERSIONS: u64 = u64::from_be_bytes(*b"versions");
 /// A lookup's new entries, which only release 0.4 writes.
 pub(super) const ARRIVALS: u64 = u64::from_be_bytes(*b"arrivals");
-/// The spans of time whose hits may be missing from the counts.
-pub(super) const LAPSES: u64 = u64::from_be_bytes(*b"a lapse ");
 
 /// Decodes the pair of a register.
 pub(super) fn pair_of(register: &FormerKey) -> Option<(u64, u64)> {

@@ -77,7 +77,7 @@ pub enum Origin {
     FirstStart = 1,
     /// The earlier requests were counted by another rule, which has since been replaced.
     RuleChanged,
-    /// A state file could not be loaded.
+    /// The member had no usable state file, so it may have lost earlier counts.
     StateLost,
 }
 

@@ -28,6 +28,8 @@ pub enum Lapse<'a> {
     /// A member could not save its counts to its state file, and no other member kept running to
     /// hold them.
     Unsaved,
+    /// A member ended without saving its hits or handing them over.
+    Crash,
 }
 
 impl Lapse<'_> {
@@ -36,6 +38,7 @@ impl Lapse<'_> {
         match self {
             Lapse::WithoutList(lookup) => flag_name(&format!("missed by {lookup}")),
             Lapse::Unsaved => flag_name("not saved"),
+            Lapse::Crash => flag_name("crashed"),
         }
     }
 }
