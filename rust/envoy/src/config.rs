@@ -14,9 +14,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::Path;
 use std::sync::Arc;
 
 use gabion::config::{RuleFiles, When, address, file_of, response_headers, unknown};
+use gabion::driver::StateFile;
 use gabion::http_request::Field;
 use gabion::rule::on_off::is_off;
 use gabion::rule::policy::yaml::{self, Node, Value};
@@ -24,6 +26,7 @@ use gabion::rule::policy::{MapReader, PolicyError, Problems};
 use gabion::{Families, proxy};
 
 use crate::admin::Admin;
+use crate::command_line;
 use crate::costs::{self, Costs, Prices};
 use crate::ffi;
 use crate::source::{Purpose, Source};
@@ -129,6 +132,14 @@ fn parse<T>(
     Err(lines(problems.into_errors()))
 }
 
+/// The state file of the member `name`, if its filters name none. The bootstrap file tells the
+/// Envoys of one machine apart.
+fn default_state_file(name: &str) -> StateFile {
+    let bootstrap = command_line::bootstrap_file();
+    let sources = Vec::from_iter(bootstrap.iter().map(Path::new));
+    gabion::config::default_state_file("envoy", name, &sources)
+}
+
 fn lines(errors: Vec<PolicyError>) -> String {
     Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n")
 }
@@ -183,7 +194,7 @@ impl Config {
         parse(&origin(name), text, |root, mut map, problems| {
             // The token is read only to reject a file that is unusable.
             file_of(&mut map, "admin_token_file", gabion::files::admin_token);
-            Self::read(root, map, problems, RuleFiles::new())
+            Self::read(name, root, map, problems, RuleFiles::new())
         })
     }
 
@@ -191,24 +202,25 @@ impl Config {
     /// reads the token itself.
     pub(crate) fn reread(name: &str, text: &[u8], files: RuleFiles) -> Result<Self, String> {
         parse(&origin(name), text, |root, map, problems| {
-            Self::read(root, map, problems, files)
+            Self::read(name, root, map, problems, files)
         })
     }
 
     /// Reads the member's settings from an accepted text, with the key files as they are now.
     pub(crate) fn settings(name: &str, text: &[u8]) -> Result<proxy::Config, String> {
         parse(&origin(name), text, |_, mut map, _| {
-            proxy::Config::read_settings(&mut map)
+            proxy::Config::read_settings(&mut map, Some(default_state_file(name)))
         })
     }
 
     fn read(
+        name: &str,
         root: &Node,
         mut map: MapReader<'_, '_>,
         problems: &Problems,
         mut files: RuleFiles,
     ) -> Self {
-        let mut member = proxy::Config::read_settings(&mut map);
+        let mut member = proxy::Config::read_settings(&mut map, Some(default_state_file(name)));
         // Drop the notices about the settings. Each reload gets those afresh from
         // `Config::settings`, since a key file's permissions can change.
         member.notices.clear();

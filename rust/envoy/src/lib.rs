@@ -14,6 +14,7 @@
 mod admin;
 mod background;
 mod body_room;
+mod command_line;
 mod config;
 mod costs;
 #[allow(unsafe_code)] // the C ABI

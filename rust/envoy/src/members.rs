@@ -33,6 +33,7 @@ use gabion_support::watch::Watch;
 
 use crate::admin::Admin;
 use crate::background::Task;
+use crate::command_line::is_hot_restart;
 use crate::config::{Config, Route};
 use crate::ffi::{self, HostFilter, Scheduler};
 use crate::stats::{Reported, Stats};
@@ -161,7 +162,7 @@ impl Filter {
                 Err(error) => started = Err(error),
             }
         } else if started.is_ok() && !is_running {
-            started = log_notices(&version);
+            started = validate(&version);
         }
         // This comes before the error is returned, or a rejected filter would keep an unused member
         // running for ever.
@@ -267,10 +268,11 @@ fn version_of(name: &str, text: &[u8]) -> Result<Arc<Version>, String> {
     Ok(version)
 }
 
-/// Logs a configuration's warnings while Envoy only validates. A member logs them when it starts,
-/// but validation starts none.
-fn log_notices(version: &Arc<Version>) -> Result<(), String> {
+/// Checks a configuration while Envoy only validates, and logs the warnings that a member would log
+/// at its start. It refuses to lose quotas, which a start cannot do, since Envoy must then serve.
+fn validate(version: &Arc<Version>) -> Result<(), String> {
     let config = Selection::of([version]).join()?;
+    config.check_counter_secret()?;
     for notice in config.notices.iter().chain(&config.check_lookups()) {
         tracing::warn!(event = "config_warning", "{notice}");
     }
@@ -288,8 +290,8 @@ fn start(name: &str, version: &Arc<Version>) -> Result<Member, String> {
     keeper::start().map_err(no_thread)?;
     let has_predecessor = is_hot_restart();
     if has_predecessor && !config.keeps_counts() {
-        let text = "counts start from zero; to keep them over a hot restart, set gossip.bind or \
-                    storage.state_file";
+        let text = "counts start from zero; to keep them over a hot restart, set gossip.bind, or \
+                    remove storage.state_file: off";
         tracing::warn!(event = "counts_not_handed_over", "{text}");
     }
     // `source` builds the configuration at each reload. `false` says that the member runs this
@@ -306,10 +308,4 @@ fn start(name: &str, version: &Arc<Version>) -> Result<Member, String> {
 
 fn no_thread(error: std::io::Error) -> String {
     format!("no thread could be started: {error}")
-}
-
-/// Whether Envoy was started with a `--restart-epoch` above zero.
-fn is_hot_restart() -> bool {
-    let mut rest = std::env::args_os().skip_while(|word| word != "--restart-epoch");
-    rest.nth(1).is_some_and(|epoch| epoch != "0")
 }

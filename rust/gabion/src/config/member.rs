@@ -33,19 +33,20 @@ impl Storage {
     pub fn read(
         document: &mut MapReader<'_, '_>,
         base: &Path,
+        default_state_file: Option<StateFile>,
         notices: &mut Vec<String>,
         read_adapter_keys: impl FnOnce(&mut MapReader<'_, '_>, &mut Vec<String>),
     ) -> Storage {
         let mut storage = Storage {
             table_bytes: TABLE_BYTES_DEFAULT,
-            state_file: None,
+            state_file: default_state_file,
             tuning: Tuning::default(),
         };
         if let Some(mut map) = document.map("storage") {
             let table_bytes = map.size_bytes("table_bytes", TABLE_BYTES);
             storage.table_bytes = table_bytes.unwrap_or(TABLE_BYTES_DEFAULT);
             read_adapter_keys(&mut map, notices);
-            storage.state_file = config::state_file(&mut map, base, notices);
+            storage.state_file = config::state_file(&mut map, base, storage.state_file, notices);
             storage.tuning = config::tuning(&mut map, "storage.", notices);
             map.finish();
         }
@@ -63,8 +64,10 @@ impl StartupSettings {
         let cluster = gossip.map(|gossip| format!("{:?}", gossip.cluster));
         let key_secret = gossip.map(|gossip| gossip.key_secret);
         let self_addr = gossip.map(|gossip| gossip.discovery.self_addr);
+        // A default path follows the configuration's, which differs in `gabiond check --diff`.
+        let path = file.map(|file| (!file.is_default()).then_some(&file.path));
         StartupSettings::default()
-            .with("storage.state_file", file.map(|file| &file.path))
+            .with("storage.state_file", path)
             .with("storage.state_interval", file.map(|file| file.interval))
             .with("gossip", gossip.is_some())
             .with("gossip.bind", gossip.map(|gossip| gossip.bind))

@@ -25,6 +25,7 @@ use gabion_driver::StateFile;
 use gabion_rule::Rule;
 use gabion_rule::on_off::is_off;
 use gabion_rule::policy::MapReader;
+use gabion_support::state_directory;
 pub use gossip::{Gossip, gossip, tuning};
 pub use headers::{FAMILIES, When, response_headers, unknown};
 pub use rules_file::policy;
@@ -98,18 +99,16 @@ pub fn exact_timeout(map: &mut MapReader<'_, '_>, default_min_ns: u64) -> Option
 }
 
 /// Reads the state file's settings. A relative path starts at `base`. The state file keeps the
-/// counts over a restart. Returns `None` if it is not set, or is `off`.
+/// counts over a restart. Returns `default` if it is not set, and `None` if it is `off`.
 pub fn state_file(
     storage: &mut MapReader<'_, '_>,
     base: &Path,
+    default: Option<StateFile>,
     notices: &mut Vec<String>,
 ) -> Option<StateFile> {
     let interval_ns = storage.duration_ns("state_interval", StateFile::INTERVALS_NS);
     let Some(path) = storage.text("state_file") else {
-        if interval_ns.is_some() {
-            notices.push("storage.state_interval has no effect without state_file".to_owned());
-        }
-        return None;
+        return default.map(|file| file.with_interval(interval_ns));
     };
     if path.is_empty() || path.ends_with('/') {
         storage.problem(
@@ -118,11 +117,42 @@ pub fn state_file(
         );
     }
     if is_off(path) {
+        if interval_ns.is_some() {
+            notices.push("storage.state_interval has no effect with state_file: off".to_owned());
+        }
         return None;
     }
     let file = StateFile::new(base.join(path), interval_ns);
     notices.extend(file.warning());
     Some(file)
+}
+
+/// The state file of a member of `program` whose configuration names none. It is named after the
+/// paths of that configuration, and after a `name` if one process can have several members.
+pub fn default_state_file(program: &str, name: &str, sources: &[&Path]) -> StateFile {
+    let mut identity = name.to_owned();
+    for source in sources {
+        // Symbolic links stay as they are, since Kubernetes points them elsewhere at each update.
+        let source = std::path::absolute(source).unwrap_or_else(|_| source.into());
+        identity.push('\0');
+        identity.push_str(&source.to_string_lossy());
+    }
+    StateFile::by_default(&state_directory::path(), program, &identity)
+}
+
+/// Checks that a member with these settings can use the quotas in its state file.
+///
+/// # Errors
+/// The file has quotas under another counter secret. The text says what to do.
+pub fn check_counter_secret(
+    gossip: Option<&Gossip>,
+    file: Option<&StateFile>,
+) -> Result<(), String> {
+    let Some(file) = file else {
+        return Ok(());
+    };
+    let shared = gossip.map(|gossip| crate::cluster::hasher(&gossip.cluster, gossip.key_secret));
+    file.check_secret(shared.as_ref(), "gossip.key_secret_file")
 }
 
 /// Reads `member_place` from the section `runtime`. That is the member's *ordinal*: its index, from

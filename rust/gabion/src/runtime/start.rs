@@ -56,7 +56,7 @@ pub enum Error {
     /// The system gave no random bytes for the key secret.
     #[error("no source of randomness: {0}")]
     Random(String),
-    /// The state file's path names something else.
+    /// The state file's path names something else, or its quotas would be lost.
     #[error("{0}")]
     StateFile(String),
     /// The admin token's file cannot be used.
@@ -140,6 +140,12 @@ impl<P: Policy> Runtime<P> {
         };
         if let Some(counters) = &counters {
             counters.mark_started(clock.now_ns()); // strict rules lack earlier hits. spec: pace-7
+        }
+        if options.has_predecessor
+            && options.shared_hasher.is_none()
+            && let Some(file) = &options.state_file
+        {
+            file.request_from_predecessor();
         }
         let random = random_secret()?;
         let secret = key_secret(options.shared_hasher, options.state_file.as_ref(), random);

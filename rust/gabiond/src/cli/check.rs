@@ -67,7 +67,11 @@ impl Check {
             Purpose::Check
         };
         let loaded = load(file, directory, process, &self.how, purpose);
-        let FullConfig { config, state } = loaded.map_err(|error| with_file_advice(file, error))?;
+        let full = loaded.map_err(|error| with_file_advice(file, error))?;
+        if !self.expand {
+            full.check_counter_secret()?;
+        }
+        let FullConfig { config, state } = full;
         // This only validates the xDS variables, and opens no connection.
         crate::xds::Subscription::from_env(process)?;
         let checked = file.or(directory).unwrap_or(Path::new("environment"));
@@ -96,6 +100,9 @@ impl Check {
         lines.extend(receiver_problem(&config.rules).map(|why| format!("warning: {why}")));
         lines.extend(missing_directories(&config, state.forward_auth.as_deref()));
         lines.extend(descriptions(&config.rules, state.disclosure));
+        if let Some(file) = &state.file {
+            lines.push(format!("state file: {}", file.path.display()));
+        }
         lines.push(memory.to_string());
         let count = config.rules.rules().len();
         let noun = if count == 1 { "rule" } else { "rules" };

@@ -11,6 +11,8 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use gabion::driver::StateFile;
+use gabion::files;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{Api, ListParams, PostParams};
 
@@ -24,6 +26,10 @@ pub(super) struct Keygen {
     /// The directory for gossip.keys and counters.secret, which get mode 0640.
     #[arg(required_unless_present = "secret", conflicts_with = "secret")]
     directory: Option<PathBuf>,
+    /// Take the counter secret from the state file of a member that has run without gossip, so that
+    /// its quotas survive when it joins a cluster.
+    #[arg(long, value_name = "FILE", requires = "directory")]
+    from_state: Option<PathBuf>,
     /// From inside a pod, create this Kubernetes Secret instead.
     #[arg(long, value_name = "NAME", requires = "cluster")]
     secret: Option<String>,
@@ -39,7 +45,7 @@ pub(super) struct Keygen {
 impl Keygen {
     pub(super) fn run(self) -> Result<String, String> {
         if let Some(directory) = &self.directory {
-            return write_files(directory).map_err(|error| {
+            return write_files(directory, self.from_state.as_deref()).map_err(|error| {
                 format!("cannot create keys in {}: {error}", directory.display())
             });
         }
@@ -77,10 +83,35 @@ pub(super) fn new_keys() -> Fallible<[(&'static str, &'static str, String); 2]> 
     ])
 }
 
-fn write_files(directory: &Path) -> Fallible<String> {
+/// The content for `secret_file` that keeps the counts of a state file.
+fn secret_of_state(state_file: &Path, secret_file: &Path) -> Fallible<String> {
+    let state_name = state_file.display();
+    File::open(state_file).map_err(|error| format!("{state_name}: {error}"))?;
+    let secret = StateFile::new(state_file, None).stored_secret().ok_or_else(|| {
+        format!(
+            "{state_name} has no counter secret; only the state file of a member without gossip \
+             and without a secret file has one"
+        )
+    })?;
+    if secret_file.try_exists()? && files::named(secret_file, files::key_secret)? != secret {
+        let text = format!(
+            "{} has another secret than {state_name}; remove it first, unless members count with it",
+            secret_file.display()
+        );
+        return Err(text.into());
+    }
+    Ok(format!("{:032x}\n", u128::from_be_bytes(secret)))
+}
+
+fn write_files(directory: &Path, state_file: Option<&Path>) -> Fallible<String> {
+    let mut keys = new_keys()?;
+    if let Some(state_file) = state_file {
+        let [_, (_, name, content)] = &mut keys;
+        *content = secret_of_state(state_file, &directory.join(name))?;
+    }
     fs::create_dir_all(directory)?;
     let mut report = String::new();
-    for (_, name, content) in new_keys()? {
+    for (_, name, content) in keys {
         let path = directory.join(name);
         if path.try_exists()? {
             report += &format!("kept {}\n", path.display());

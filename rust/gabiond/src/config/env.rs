@@ -3,6 +3,9 @@
 //! Values are inserted into the parsed YAML tree, so they are validated like the file's own. An
 //! unknown variable is an error if it looks like a misspelt setting, and a notice otherwise.
 
+use std::path::Path;
+
+use gabion::driver::StateFile;
 use gabion::rule::Place;
 use gabion::rule::policy::PolicyError;
 use gabion::rule::policy::yaml::{Entry, Node, Pos, Value, nearest};
@@ -19,6 +22,8 @@ pub struct Variables {
     all: Vec<(String, String)>,
     /// The resources from an xDS server, which take the place of `reference.directory`.
     pub(crate) xds: Option<crate::options::Files>,
+    /// The state file, unless the configuration names another.
+    pub(crate) default_state_file: Option<StateFile>,
     /// Why the configuration is read.
     pub(crate) purpose: Purpose,
 }
@@ -67,6 +72,24 @@ impl Variables {
         }))
     }
 
+    /// The paths of rules that variables give.
+    fn rule_sources(&self) -> impl Iterator<Item = &Path> {
+        let names = ["GABION_RULES_FILE", "GABION_REFERENCE_DIRECTORY"];
+        let all = self.all.iter();
+        all.filter(move |(name, _)| names.contains(&name.as_str()))
+            .map(|(_, path)| Path::new(path))
+    }
+
+    /// Gives the member a state file by default. That is named after its configuration file, or
+    /// after its rules if there is no such file.
+    pub(crate) fn keep_state_by_default(&mut self, file: Option<&Path>) {
+        let sources = match file {
+            Some(file) => vec![file],
+            None => self.rule_sources().collect(),
+        };
+        self.default_state_file = Some(gabion::config::default_state_file("gabiond", "", &sources));
+    }
+
     /// Inserts the variables into the file's tree. Returns a notice for each ignored variable.
     ///
     /// A tree's nodes have only a line and a column, so each inserted node gets a placeholder
@@ -75,8 +98,7 @@ impl Variables {
         let mut notices = Vec::new();
         let mut errors = Vec::new();
         // An empty file is reported as empty, unless a variable says where the rules are.
-        let sources = ["GABION_RULES_FILE", "GABION_REFERENCE_DIRECTORY"];
-        let has_rules = self.all.iter().any(|(name, _)| sources.contains(&&**name));
+        let has_rules = self.rule_sources().next().is_some();
         let is_empty = root.value == Value::Null && !has_rules;
         for (index, (name, value)) in self.all.iter().enumerate() {
             match setting_of(name) {

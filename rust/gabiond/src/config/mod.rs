@@ -284,11 +284,8 @@ impl FullConfig {
     ) -> Result<Self, ConfigError> {
         let notices = variables.lay_over(&mut root).map_err(ConfigError::Faults)?;
         let problems = Problems::new(name);
-        // `xds` has the rule files that an xDS server has sent, if any. They take the place of
-        // those in `reference.directory`.
-        let xds = variables.xds.as_ref();
         let read = MapReader::new(&root, "", &problems)
-            .and_then(|map| read::config(map, base, &problems, notices, xds, purpose));
+            .and_then(|map| read::config(map, base, &problems, notices, variables, purpose));
         match read {
             Some(config) if problems.is_empty() => Ok(config),
             _ => Err(ConfigError::Faults(

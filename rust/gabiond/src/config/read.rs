@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion::config::{check_ordinal, discovery, file_of, gossip, member, ordinal};
+use gabion::driver::StateFile;
 use gabion::files;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::policy::{MapReader, Policy, Problems};
@@ -25,7 +26,8 @@ use super::answers::answers;
 use super::binds::{Binds, Purpose};
 use super::state::{self, FullConfig, StateSettings};
 use super::{
-    Config, Gossip, Runtime, Storage, WARNING, forward_auth, listen, observe, reference, shortfalls,
+    Config, Gossip, Runtime, Storage, Variables, WARNING, forward_auth, listen, observe, reference,
+    shortfalls,
 };
 use crate::options::{Files, source_variable};
 use crate::{limits, overrides};
@@ -35,8 +37,8 @@ const HOUR_NS: u64 = 3_600_000 * MS_NS;
 
 /// Reads the whole file. The result is valid only if `problems` stays empty.
 ///
-/// Relative paths of rules and of the state file start at `base`. `xds` has the resources that
-/// replace the directory of the section `reference`, if rules come from an xDS server.
+/// Relative paths of rules and of the state file start at `base`. `variables.xds` has the resources
+/// that replace the directory of the section `reference`, if rules come from an xDS server.
 ///
 /// `check_ordinal` requires this member's ordinal if a rule has `pace: strict`, since the ordinal
 /// selects the member's share of that limit.
@@ -45,9 +47,10 @@ pub(super) fn config(
     base: &Path,
     problems: &Problems,
     mut notices: Vec<String>,
-    xds: Option<&Files>,
+    variables: &Variables,
     purpose: Purpose,
 ) -> Option<FullConfig> {
+    let xds = variables.xds.as_ref();
     let binds = Binds::read(&mut map, purpose, &mut notices);
     let server = listen::server(&mut map);
     let tls = listen::tls(&mut map, "tls");
@@ -57,7 +60,12 @@ pub(super) fn config(
     let answers = answers(&mut map);
     let (log, observe, disclosure, traces) = observe::read(&mut map);
     let (policy, mut watched) = policy(&mut map, base, xds, disclosure, problems, &mut notices);
-    let storage = storage(&mut map, base, &mut notices);
+    let storage = storage(
+        &mut map,
+        base,
+        variables.default_state_file.clone(),
+        &mut notices,
+    );
     let runtime = runtime(&mut map);
     let admin_token = admin_token(&mut map, &mut watched);
     let discovery = discovery(&mut map, storage.tuning.peers_max);
@@ -208,7 +216,7 @@ struct StorageRead {
     settings: Storage,
     /// The capacities of gossip, in counts and in peers.
     tuning: Tuning,
-    state_file: Option<gabion::driver::StateFile>,
+    state_file: Option<StateFile>,
 }
 
 impl StorageRead {
@@ -222,7 +230,10 @@ impl StorageRead {
         } else {
             gossip
         };
-        let sized = driver.map(|driver| self.size(driver, rules));
+        let mut sized = driver.map(|driver| self.size(driver, rules));
+        if standalone && let Some(driver) = &mut sized {
+            driver.tunables.size_for_lone_member();
+        }
         let state = StateSettings {
             file,
             standalone,
@@ -248,7 +259,12 @@ impl StorageRead {
     }
 }
 
-fn storage(map: &mut MapReader<'_, '_>, base: &Path, notices: &mut Vec<String>) -> StorageRead {
+fn storage(
+    map: &mut MapReader<'_, '_>,
+    base: &Path,
+    default_state_file: Option<StateFile>,
+    notices: &mut Vec<String>,
+) -> StorageRead {
     let mut settings = Storage {
         table_bytes: limits::TABLE_BYTES_DEFAULT,
         override_cardinality: None,
@@ -258,7 +274,7 @@ fn storage(map: &mut MapReader<'_, '_>, base: &Path, notices: &mut Vec<String>) 
     };
     // The keys that other adapters also have are read by shared code, and the closure reads
     // gabiond's own.
-    let shared = member::Storage::read(map, base, notices, |map, notices| {
+    let shared = member::Storage::read(map, base, default_state_file, notices, |map, notices| {
         request_limits(map, &mut settings, notices);
     });
     settings.table_bytes = shared.table_bytes;

@@ -60,6 +60,16 @@ impl From<Config> for FullConfig {
 }
 
 impl FullConfig {
+    /// Checks that it would not start the quotas in its state file again.
+    pub(crate) fn check_counter_secret(&self) -> Result<(), String> {
+        let gossip = if self.state.standalone {
+            None
+        } else {
+            self.config.gossip.as_ref()
+        };
+        gabion::config::check_counter_secret(gossip, self.state.file.as_ref())
+    }
+
     /// Reduces this to a [`Config`], with a notice for the settings that are lost.
     pub(crate) fn without_state(self) -> Config {
         let Self { mut config, state } = self;

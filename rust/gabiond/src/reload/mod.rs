@@ -73,7 +73,9 @@ impl Origin {
     /// # Errors
     /// Every problem in the configuration.
     pub fn load(&mut self) -> Result<Config, String> {
-        let FullConfig { mut config, state } = (self.load)()?;
+        let full = (self.load)()?;
+        full.check_counter_secret()?;
+        let FullConfig { mut config, state } = full;
         let xds = self.process.and_then(|p| p.options.xds.as_ref());
         if xds.is_some_and(|xds| xds.files.load().is_none()) {
             // No rules have come from the xDS server yet. Without counters for the limits that

@@ -71,7 +71,7 @@ pub(crate) struct Started {
 impl Config {
     /// Reads its keys from a larger document. The result means nothing if there are `problems`.
     pub fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
-        let mut config = Self::read_settings(map);
+        let mut config = Self::read_settings(map, None);
         config.read_policy(map, problems, &mut RuleFiles::new());
         config
     }
@@ -80,14 +80,23 @@ impl Config {
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn read_settings(map: &mut MapReader<'_, '_>) -> Self {
+    pub fn read_settings(
+        map: &mut MapReader<'_, '_>,
+        default_state_file: Option<StateFile>,
+    ) -> Self {
         let mut notices = Vec::new();
         let mut watched = Vec::new();
         let Storage {
             table_bytes,
             state_file,
             tuning,
-        } = Storage::read(map, Path::new(""), &mut notices, |_, _| {});
+        } = Storage::read(
+            map,
+            Path::new(""),
+            default_state_file,
+            &mut notices,
+            |_, _| {},
+        );
         let mut ordinal = None;
         if let Some(mut runtime) = map.map("runtime") {
             ordinal = config::ordinal(&mut runtime);
@@ -177,6 +186,14 @@ impl Config {
         self.gossip.is_some() || self.state_file.is_some()
     }
 
+    /// Checks that it would not start the quotas in its state file again.
+    ///
+    /// # Errors
+    /// The file has quotas under another counter secret. The text says what to do.
+    pub fn check_counter_secret(&self) -> Result<(), String> {
+        config::check_counter_secret(self.gossip.as_ref(), self.state_file.as_ref())
+    }
+
     fn settings(&self) -> Settings {
         Settings {
             memory: usize::try_from(self.table_bytes).unwrap_or(usize::MAX),
@@ -222,6 +239,10 @@ impl Config {
         let mut settings = self.settings();
         let next = self.started();
         let changed = started.fixed.differences(&next.fixed);
+        // A proxy's next start serves whatever its state file has, so this is the time to refuse.
+        if changed.iter().any(|name| is_of_gossip(name)) {
+            self.check_counter_secret().map_err(Error::StateFile)?;
+        }
         if !changed.is_empty() {
             let names = changed.join(", ");
             self.notices.push(format!(
