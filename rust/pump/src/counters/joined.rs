@@ -81,7 +81,8 @@ impl<M: Mem> Joined<M> {
     /// them twice. In nginx one worker at a time, the *leader*, holds a lease to run gossip. Its
     /// pump is therefore fenced once that lease has been acquired again. It is also fenced in a
     /// zone that a reload has replaced, whose hits are relayed to the new zone (spec: slt-14).
-    /// Until its gossip thread ends, it still reads single keys, for resets and exact grants.
+    /// Until its gossip thread ends, it still reads single keys, for resets and exact grants, but
+    /// it announces no hits of a token bucket.
     // defines: pmp-17
     #[doc(hidden)]
     #[must_use]

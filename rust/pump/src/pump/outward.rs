@@ -253,13 +253,14 @@ impl Pump {
 mod tests {
     use std::sync::Arc;
 
-    use gabion_admit::Plan;
+    use gabion_admit::{GcraPlan, Plan};
     use gabion_node::{Config, LimiterSpec, Now};
     use gabion_rule::{Algorithm, CounterIdentity, Mode, Sliding};
     use gabion_table::{Charge, SubSpec, Table};
 
     use super::*;
     use crate::Joined;
+    use crate::buckets::Buckets;
     use crate::pump::resets::export;
 
     const HOUR_NS: u64 = 3_600_000_000_000;
@@ -269,6 +270,54 @@ mod tests {
         cluster_ns: EPOCH * HOUR_NS,
     };
     const KEY: Key = Key { a: 7, b: 7 };
+
+    fn node(rule: &SubSpec) -> Node {
+        let config = Config {
+            node: 12,
+            incarnation: 11,
+            session: 2,
+            cluster: 1,
+            keys: None,
+            limiters: vec![LimiterSpec {
+                short: rule.identity.short(),
+                digest: 1,
+                epoch_ns: rule.plan.epoch_ns(),
+                live_epochs: rule.plan.live_epochs(),
+                limit: 100,
+                error_budget_ppm: 1_000,
+            }],
+            tunables: Default::default(),
+        };
+        Node::new(config, 1)
+    }
+
+    // spec: pmp-17
+    #[test]
+    fn a_superseded_pump_announces_no_hits_of_a_bucket_when_it_reads_single_keys() {
+        let plan = GcraPlan::new(10, HOUR_NS, 100, 10 * HOUR_NS).with_lineage(Some(7));
+        let rules = [SubSpec {
+            identity: CounterIdentity([1; 16]),
+            plan: Plan::Gcra(plan),
+            cardinality: None,
+        }];
+        for (is_superseded, announced) in [(false, 3), (true, 0)] {
+            let table = Arc::new(Table::private(1 << 16, &rules).unwrap());
+            let joined = Joined::new([(Arc::clone(&table), 1)]).fenced(move |_| is_superseded);
+            let mut node = node(&rules[0]);
+            let mut pump = Pump::new(&rules, 1, Default::default());
+            pump.turn(&joined, &mut node, NOW);
+            let mut charges = [Charge::new(0, KEY, 3, Mode::Enforce, 0)];
+            table.decide(&mut charges, NOW.cluster_ns);
+            let m = &mut Member {
+                table: &joined,
+                node: &mut node,
+                now: NOW,
+            };
+            let (_, rows) = export(m, 0, KEY);
+            pump.absorb_all(m, &rows);
+            assert_eq!(Buckets::recorded_hits(&node, 0, KEY), announced);
+        }
+    }
 
     #[test]
     fn a_row_that_a_fence_hid_from_the_first_pass_is_announced_once() {
@@ -285,23 +334,7 @@ mod tests {
         let table = Arc::new(Table::private(1 << 16, &rules).unwrap());
         let mut charges = [Charge::new(0, KEY, 3, Mode::Enforce, 0)];
         table.decide(&mut charges, NOW.cluster_ns);
-        let config = Config {
-            node: 12,
-            incarnation: 11,
-            session: 2,
-            cluster: 1,
-            keys: None,
-            limiters: vec![LimiterSpec {
-                short: rules[0].identity.short(),
-                digest: 1,
-                epoch_ns: HOUR_NS,
-                live_epochs: 1,
-                limit: 100,
-                error_budget_ppm: 1_000,
-            }],
-            tunables: Default::default(),
-        };
-        let mut node = Node::new(config, 1);
+        let mut node = node(&rules[0]);
         let mut pump = Pump::new(&rules, 1, Default::default());
         // A reload has replaced the table before the pump could read it.
         let fenced = Joined::new([(Arc::clone(&table), 1)]).fenced(|_| true);

@@ -268,5 +268,11 @@ pub(super) fn export<T: Counters + ?Sized>(
     let used = m
         .table
         .export_key(rule, key, m.now.cluster_ns, &mut |row| rows.push(row));
+    // The hits in a table that a reload has replaced are relayed to the new table. Under a new rate
+    // they go into other slots of the bucket's history, so announcing them here too would double
+    // them. The reload may come during the read, so this is checked after it. spec: pmp-17
+    if m.table.is_superseded() {
+        rows.retain(|row| !row.is_replayed());
+    }
     (used, rows)
 }
