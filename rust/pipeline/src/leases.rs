@@ -11,8 +11,9 @@
 //!   by closing its connection or resetting its stream before the answer is written. A call that is
 //!   decided within 100 ms of that is still answered, since the caller may only have stopped
 //!   sending.
-//! - It expires, after the longest `expiry` of its rules, and frees its slots. A lease that holds
-//!   nothing but has a reservation stays as a *record*, which takes a cost for 24 hours.
+//! - It expires, after the longest `expiry` of its rules. It then frees its slots and pays its
+//!   estimates. A lease with a reservation stays as a *record* for 24 hours, so that a late cost
+//!   can correct what it has paid.
 //!
 //! A member has at most 1,048,576 leases, and further requests hold nothing. Beyond 131,072 records
 //! it drops the oldest. [`LeaseBook`] is the bounded collection.
@@ -27,9 +28,10 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 use gabion_admit::exact::Claim;
-use gabion_rule::in_flight::{Part, Transfer};
+use gabion_rule::in_flight::{Part, Report, Transfer};
 
 use super::lifecycle::{Catalog as _, Charging, Host, Lifecycle};
 use super::standing_of;
@@ -45,8 +47,10 @@ pub struct Lease<T> {
     pub request: T,
     /// When it expires.
     pub expiry_ns: u64,
-    /// Whether it only waits for a cost, and holds nothing.
+    /// Whether it only waits for a cost, so that its expiry has nothing to free or to charge.
     pub is_record: bool,
+    /// The cluster time at which a record has paid its estimates.
+    pub paid_ns: Option<NonZeroU64>,
     /// How this member came by it.
     pub custody: Custody,
 }
@@ -59,9 +63,44 @@ pub enum Custody {
     Issued,
     /// It was taken over, so its release arrives only from peers that ask all members.
     Adopted,
-    /// It was taken over, and some peer asks only the issuer. It has freed its slots, and is
-    /// charged its estimate if it expires.
+    /// It was taken over, and some peer asks only the issuer. It has freed its slots.
     Unreachable,
+}
+
+/// Whether the expiry of a request's lease would free or charge anything.
+#[inline]
+pub fn awaits_expiry(request: &Lifecycle) -> bool {
+    request.holds_any() || request.owes_estimate()
+}
+
+/// Frees what the request of an expired lease holds, and charges its estimates. Returns the time of
+/// that charge, if it had any to pay.
+pub fn expire(
+    request: &mut Lifecycle,
+    host: &impl Host,
+    charging: &mut Charging<'_>,
+) -> Option<NonZeroU64> {
+    if !request.owes_estimate() {
+        request.expire(host.slots());
+        return None;
+    }
+    request.pay_estimates(host, charging);
+    NonZeroU64::new(charging.now_ns)
+}
+
+/// Ends the request of a lease by its caller's report. `paid_ns` is [`Lease::paid_ns`].
+#[inline]
+pub fn release(
+    request: &mut Lifecycle,
+    paid_ns: Option<NonZeroU64>,
+    host: &impl Host,
+    report: &Report,
+    charging: &mut Charging<'_>,
+) {
+    match paid_ns {
+        Some(paid_ns) => request.correct(host, report, paid_ns.get(), charging),
+        None => request.settle(host, report, charging),
+    }
 }
 
 /// Ends a request that another member has taken over. The `moved` parts cost nothing here, since
@@ -106,13 +145,22 @@ impl Lease<Lifecycle> {
     pub fn adopt(transfer: &Transfer, host: &impl Host, now_ns: u64) -> (Self, Vec<Claim>) {
         let (mut request, mut claims) = Lifecycle::adopt(&transfer.parts, host);
         // It has expired on the way. Its grants were never registered, so no owner is told.
-        if transfer.expiry_ns <= now_ns {
+        if transfer.is_paid || transfer.expiry_ns <= now_ns {
             request.expire(host.slots());
             request.endings().for_each(drop);
             claims.clear();
         }
+        let paid_ns = if transfer.is_paid {
+            NonZeroU64::new(transfer.expiry_ns)
+        } else {
+            None
+        };
+        // An expiry of 0 marks a record. Release 0.5 charged those nothing, and up to a day of
+        // their estimates must not fall into the present window.
+        let has_expired = transfer.is_paid || transfer.expiry_ns == 0;
         let lease = Lease {
-            is_record: !request.holds_any(),
+            is_record: has_expired || !awaits_expiry(&request),
+            paid_ns,
             request,
             expiry_ns: transfer.expiry_ns.max(now_ns),
             custody: Custody::Adopted,
@@ -209,8 +257,12 @@ impl<T> LeaseBook<T> {
     }
 
     /// Calls `expire` for each lease that is due, and drops the records that are too old or too
-    /// many. If `expire` returns the request, that still takes a cost, and stays as a record.
-    pub fn expire(&mut self, now_ns: u64, mut expire: impl FnMut(u64, Lease<T>) -> Option<T>) {
+    /// many. If `expire` returns the lease, that still takes a cost, and stays as a record.
+    pub fn expire(
+        &mut self,
+        now_ns: u64,
+        mut expire: impl FnMut(u64, Lease<T>) -> Option<Lease<T>>,
+    ) {
         while let Some(&(expiry_ns, lease)) = self.open.first() {
             if expiry_ns > now_ns {
                 break;
@@ -218,14 +270,8 @@ impl<T> LeaseBook<T> {
             let Some(entry) = self.remove(lease) else {
                 break;
             };
-            let custody = entry.custody;
-            if let Some(request) = expire(lease, entry) {
-                let record = Lease {
-                    request,
-                    expiry_ns,
-                    is_record: true,
-                    custody,
-                };
+            if let Some(mut record) = expire(lease, entry) {
+                record.is_record = true;
                 self.insert(lease, record);
             }
         }
@@ -257,12 +303,13 @@ mod tests {
                 request: lease != 4,
                 expiry_ns: lease,
                 is_record: false,
+                paid_ns: None,
                 custody: Custody::Issued,
             };
             book.insert(lease, entry);
         }
         assert!(!book.has_room(5));
-        book.expire(4, |_, entry| entry.request.then_some(true));
+        book.expire(4, |_, entry| entry.request.then_some(entry));
         assert!(book.is_idle() && book.has_room(5) && !book.has_room(3));
         assert!(book.remove(1).is_none(), "the oldest made room");
         assert!(book.remove(4).is_none(), "it takes no cost");
@@ -287,6 +334,7 @@ mod tests {
                 request: "held",
                 expiry_ns: 10,
                 is_record,
+                paid_ns: None,
                 custody,
             };
             book.insert(lease, entry);

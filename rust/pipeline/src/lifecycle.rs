@@ -31,6 +31,7 @@
 
 mod claims;
 mod delay;
+mod expiry;
 mod host;
 mod late;
 mod queue;
@@ -329,7 +330,7 @@ impl Lifecycle {
     }
 
     /// Frees the slots and returns the grants, but a later `finish` still charges the reservations.
-    /// This is for a request whose time is up while its cost may yet be reported. spec: slt-9
+    /// This is for a request whose cost may yet be reported. spec: slt-9
     pub fn expire(&mut self, slots: Option<&dyn Slots>) {
         self.claims.end(slots, |_| Some(Ending::Unused));
         for slot in self.slots.drain(..) {

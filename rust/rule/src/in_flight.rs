@@ -105,9 +105,11 @@ impl Report {
 pub struct Transfer {
     /// The lease's random number.
     pub lease: u64,
-    /// When its slots are freed, by the clock that the members share. Its cost can still be
-    /// reported and charged for a while after that.
+    /// When its slots are freed and its estimates charged, by the clock that the members share. Its
+    /// cost can still be reported for a while after that. It is 0 if the lease only awaits a cost.
     pub expiry_ns: u64,
+    /// Whether it has paid its estimates, at `expiry_ns`, so that a cost only corrects them.
+    pub is_paid: bool,
     /// At most [`Transfer::PARTS_MAX`].
     pub parts: Vec<Part>,
 }

@@ -195,9 +195,58 @@ fn entries_of(parts: &[Part]) -> Vec<Part> {
     entries
 }
 
+/// The entries of a lease that has paid its estimates. Release 0.5 would charge a late cost in full
+/// on top of those, so all entries are named like plans, which it ignores without a part before
+/// them. Each part takes two entries, and the second has its name and its plan. Parts that do not
+/// fit keep their estimates.
+fn paid_entries_of(parts: &[Part]) -> Vec<Part> {
+    let mut entries = Vec::new();
+    for part in parts.iter().take(Transfer::PARTS_MAX / 2) {
+        let first = Part {
+            name: PLAN_NAME,
+            ..*part
+        };
+        let second = Part {
+            hits: part.name,
+            limit: part.plan.map(Plan::to_bits),
+            ..first
+        };
+        entries.extend([first, second]);
+    }
+    entries
+}
+
+/// The inverse of [`paid_entries_of`].
+fn paid_parts_of(entries: &[Part]) -> Vec<Part> {
+    let (pairs, _) = entries.as_chunks();
+    let parts = pairs.iter().map(|[first, second]| Part {
+        name: second.hits,
+        plan: second.limit.and_then(Plan::from_bits),
+        ..*first
+    });
+    parts.collect()
+}
+
+/// The inverse of [`entries_of`]. A plan that follows no part with its key is ignored.
+fn parts_of(entries: &[Part]) -> Vec<Part> {
+    let mut parts: Vec<Part> = Vec::new();
+    for entry in entries {
+        if entry.name != PLAN_NAME {
+            parts.push(*entry);
+        } else if let Some(part) = parts.last_mut().filter(|part| part.key == entry.key) {
+            part.plan = u32::try_from(entry.hits).ok().and_then(Plan::from_bits);
+        }
+    }
+    parts
+}
+
 /// Writes an offer: the lease, when it expires, and its entries.
 fn write_transfer(transfer: &Transfer, out: &mut Sink<'_>) {
-    let entries = entries_of(&transfer.parts);
+    let entries = if transfer.is_paid {
+        paid_entries_of(&transfer.parts)
+    } else {
+        entries_of(&transfer.parts)
+    };
     out.u64(transfer.lease);
     out.varint(transfer.expiry_ns);
     out.varint(entries.len() as u64);
@@ -209,32 +258,32 @@ fn write_transfer(transfer: &Transfer, out: &mut Sink<'_>) {
     }
 }
 
-/// Reads an offer, and folds each plan's entry into the part before it. A plan that follows no part
-/// with its key is ignored.
 fn read_transfer(lease: u64, input: &mut Cursor<'_>) -> Result<Transfer, WireError> {
     let expiry_ns = input.varint()?;
     let count = input.varint()?;
     if count > Transfer::PARTS_MAX as u64 {
         return Err(BAD);
     }
-    let mut parts: Vec<Part> = Vec::new();
+    let mut entries = Vec::new();
     for _ in 0..count {
-        let entry = Part {
+        entries.push(Part {
             name: input.u64(BAD)?,
             key: Key::from_bytes(input.array(BAD)?),
             hits: input.varint()?,
             limit: read_option(input)?,
             plan: None,
-        };
-        if entry.name != PLAN_NAME {
-            parts.push(entry);
-        } else if let Some(part) = parts.last_mut().filter(|part| part.key == entry.key) {
-            part.plan = u32::try_from(entry.hits).ok().and_then(Plan::from_bits);
-        }
+        });
     }
+    let is_paid = entries.len() > 1 && entries.iter().all(|entry| entry.name == PLAN_NAME);
+    let parts = if is_paid {
+        paid_parts_of(&entries)
+    } else {
+        parts_of(&entries)
+    };
     Ok(Transfer {
         lease,
         expiry_ns,
+        is_paid,
         parts,
     })
 }
@@ -371,12 +420,20 @@ mod tests {
             Parcel::Offer(Transfer {
                 lease: 5,
                 expiry_ns: u64::MAX,
+                is_paid: false,
                 parts: vec![part; Transfer::PARTS_MAX],
             }),
             Parcel::Offer(Transfer {
                 lease: 6,
                 expiry_ns: 1,
+                is_paid: false,
                 parts: [planned, part, planned].repeat(4),
+            }),
+            Parcel::Offer(Transfer {
+                lease: 7,
+                expiry_ns: u64::MAX,
+                is_paid: true,
+                parts: [planned, part].repeat(Transfer::PARTS_MAX / 4),
             }),
             Parcel::Answer(9, Answer::Ended),
             Parcel::Answer(9, Answer::Refused),
@@ -399,6 +456,18 @@ mod tests {
     }
 
     #[test]
+    fn a_reader_that_knows_no_paid_leases_finds_nothing_to_charge_in_one() {
+        let part = Part {
+            name: 7,
+            key: Key::new(1, 2),
+            hits: 3,
+            limit: Some(4),
+            plan: Plan::from_bits(5),
+        };
+        assert_eq!(parts_of(&paid_entries_of(&[part, part])), []);
+    }
+
+    #[test]
     fn plans_give_way_to_rules_in_a_full_offer() {
         let planned = Part {
             name: 7,
@@ -411,6 +480,7 @@ mod tests {
             Parcel::Offer(Transfer {
                 lease: 1,
                 expiry_ns: 2,
+                is_paid: false,
                 parts,
             })
         };

@@ -3,7 +3,7 @@
 //!
 //! gabiond's caller is another process, so it cannot keep a guard. It gets a lease id instead, and
 //! passes that back in a *release*, which frees the request's slots and reports its cost. The
-//! expiry frees the slots if the caller never does. This file has only the storage and the
+//! expiry ends the lease if the caller never does. This file has only the storage and the
 //! statistics, and `runtime::leases` issues and ends leases. The store is sharded by lease number,
 //! so that requests seldom share a lock. spec: slt-9
 
@@ -171,8 +171,8 @@ impl Leases {
             End::Expired if throttle.pass(monotonic_ns()) => tracing::warn!(
                 event = "slot_expired",
                 total,
-                "a slot was not released before its expiry; check that the caller releases it, or \
-                 raise the rule's expiry"
+                "a slot was not released before its expiry, so its request pays any estimate; \
+                 check that the caller releases it, or raise the rule's expiry"
             ),
             End::Unknown if throttle.pass(monotonic_ns()) => tracing::warn!(
                 event = "slot_unknown",

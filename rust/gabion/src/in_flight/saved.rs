@@ -122,6 +122,7 @@ mod tests {
         let transfer = Transfer {
             lease: 7,
             expiry_ns: 9,
+            is_paid: false,
             parts: Vec::new(),
         };
         let release = Release {

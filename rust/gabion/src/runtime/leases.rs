@@ -5,13 +5,13 @@
 //! *release*, which can report the request's real cost. It may send that to any member of the
 //! cluster, so a release that finds no lease here is passed on through the gossip thread.
 //!
-//! If no release comes, the lease expires and frees its slots. A lease that holds nothing but can
-//! still take a cost is a *record*. spec: slt-9
+//! If no release comes, the lease expires, frees its slots and pays its estimates. A lease that can
+//! then still take a cost is a *record*. spec: slt-9
 
 use std::time::Duration;
 
 use gabion_driver::monotonic_ns;
-use gabion_pipeline::leases::{Custody, Lease};
+use gabion_pipeline::leases::{self, Custody, Lease};
 use gabion_rule::in_flight::Report;
 use gabion_wire::internal::Release;
 
@@ -19,7 +19,6 @@ use super::engine::Engine;
 use super::policy::Policy;
 use crate::in_flight::Held;
 use crate::in_flight::leases::{End, LeaseId};
-use crate::pipeline::Store as _;
 use crate::stats::Cause;
 
 impl<P: Policy> Engine<P> {
@@ -37,7 +36,8 @@ impl<P: Policy> Engine<P> {
             return None;
         }
         let entry = Lease {
-            is_record: !flight.life.holds_any(),
+            is_record: !leases::awaits_expiry(&flight.life),
+            paid_ns: None,
             request: flight.into(),
             expiry_ns: monotonic_ns().saturating_add(life_ns),
             // `Issued` is a lease of this member's own, as opposed to one taken over from a member
@@ -101,31 +101,31 @@ impl<P: Policy> Engine<P> {
         let Some(entry) = self.leases.shard(lease).remove(lease) else {
             return false;
         };
-        self.settle(&mut entry.request.into_flight(), report);
+        let mut flight = entry.request.into_flight();
+        self.step(&mut flight, |life, policy, charging| {
+            leases::release(life, entry.paid_ns, policy.ruleset(), report, charging);
+        });
         self.leases.count(End::Released);
         true
     }
 
-    /// Frees the slots of the leases that have expired. The gossip thread calls it.
+    /// Frees the slots of the leases that have expired, and charges their estimates. The gossip
+    /// thread calls it.
     pub(super) fn expire_leases(&self, mono_ns: u64) {
-        let policy = self.policy();
-        let slots = policy.ruleset().slots();
         for mut shard in self.leases.shards() {
             shard.expire(mono_ns, |_, entry| {
                 let mut flight = entry.request.into_flight();
-                // This lease came from a member that stopped, and a peer of release 0.2 sends
-                // releases only to that member. The release may never arrive, so the estimate is
-                // charged now.
-                if entry.custody == Custody::Unreachable {
-                    self.settle(&mut flight, &Report::default());
-                    return None;
-                }
-                flight.life.expire(slots);
-                // This tells the owners of exact keys that the request no longer holds their quota.
-                flight.send_endings(slots);
+                let mut paid_ns = None;
+                self.step(&mut flight, |life, policy, charging| {
+                    paid_ns = leases::expire(life, policy.ruleset(), charging);
+                });
                 self.leases.count(End::Expired);
-                // The slots are free. A reservation stays as a record, since its cost may yet come.
-                flight.life.awaits_cost().then(|| flight.into())
+                // A reservation stays as a record, since its cost may yet come.
+                flight.life.awaits_cost().then(|| Lease {
+                    request: flight.into(),
+                    paid_ns,
+                    ..entry
+                })
             });
         }
     }

@@ -98,6 +98,7 @@ impl<P: Policy> Lessor<P> {
             // `adopt` never gives an expiry before `now_ns`, so the difference is not negative.
             expiry_ns: monotonic_ns().saturating_add(adopted.expiry_ns - now_ns),
             is_record: adopted.is_record,
+            paid_ns: adopted.paid_ns,
             custody: adopted.custody,
         };
         shard.insert(transfer.lease, entry);
@@ -179,7 +180,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
     }
 
     /// Sets all leases aside in `packed`, and describes each for a peer. They keep their slots
-    /// until `unpack`. A lease that is past its expiry gets the expiry 0.
+    /// until `unpack`.
     fn pack(&mut self) -> Vec<Transfer> {
         let Some(engine) = self.engine.upgrade() else {
             return Vec::new();
@@ -191,10 +192,12 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let now_ns = engine.clock.now_ns();
         let transfers = self.packed.iter().map(|(lease, entry)| Transfer {
             lease: *lease,
-            expiry_ns: match entry.expiry_ns.checked_sub(mono_ns) {
-                Some(left_ns) => now_ns.saturating_add(left_ns),
-                None => 0,
+            expiry_ns: match entry.paid_ns {
+                Some(paid_ns) => paid_ns.get(),
+                None if entry.is_record && entry.expiry_ns <= mono_ns => 0,
+                None => now_ns.saturating_add(entry.expiry_ns.saturating_sub(mono_ns)),
             },
+            is_paid: entry.paid_ns.is_some(),
             parts: entry.request.parts(),
         });
         transfers.collect()

@@ -119,24 +119,57 @@ fn a_call_with_0_hits_holds_nothing_and_can_still_report_a_cost() {
     );
 }
 
+// spec: slt-9
 #[test]
-fn a_slot_expires_uncharged_and_its_cost_is_taken_later_once() {
+fn a_lease_that_expires_pays_its_estimate_and_a_late_cost_corrects_that_once() {
     let member = Member::start(RULES);
-    let ids = ["d brief=a", "d guess=a*100"].map(|text| slot(&member.hit(text)).unwrap());
-    member.wait_state("/slots/leases/expired", 2);
+    let requests = ["d brief=a", "d guess=a*60", "d guess=b*60", "d guess=c*60"];
+    let [_, ids @ ..] = requests.map(|text| slot(&member.hit(text)).unwrap());
+    member.wait_state("/slots/leases/expired", 4);
     member.log_line("a slot was not released before its expiry");
-    assert_eq!(
-        (member.code("d brief=a"), member.left("d guess=a*0")),
-        (OK, 100)
-    );
-    assert_eq!(
-        [0; 2].map(|_| release(&member, &ids[1], "*50")),
-        [true, false]
-    );
-    assert_eq!(member.left("d guess=a*0"), 50);
+    assert_eq!(member.code("d brief=a"), OK);
+    let left = || ["a", "b", "c"].map(|key| member.left(&format!("d guess={key}*0")));
+    assert_eq!(left(), [40; 3]);
+    for (id, cost) in ids.iter().zip(["*50", "*75", ""]) {
+        assert_eq!([0; 2].map(|_| release(&member, id, cost)), [true, false]);
+    }
+    assert_eq!(left(), [50, 25, 40]);
     member
         .log_line("slot_unknown")
         .assert_contains("total_cost=50");
+}
+
+// spec: slt-9, state-11
+#[test]
+fn an_expired_lease_pays_once_through_a_restart() {
+    let disk = Scratch::new();
+    let path = disk.0.join("state");
+    let config = format!("storage: {{state_file: {path:?}}}\n{RULES}");
+    let mut member = Member::start(&config);
+    let paid = slot(&member.hit("d guess=a*60")).unwrap();
+    member.wait_state("/slots/leases/expired", 1);
+    // This lease is saved while it is open, unless the stop is slow, and expires after that.
+    slot(&member.hit("d guess=b*30")).unwrap();
+    member.shut_down();
+    let member = Member::start(&config);
+    slot(&member.hit("d brief=a")).unwrap();
+    wait_for("a later lease's expiry", || member.code("d brief=a") == OK);
+    all_see([&member], "d guess=b", 70);
+    assert_eq!(member.left("d guess=a*0"), 40);
+    assert!(release(&member, &paid, "*75"));
+    assert_eq!(member.left("d guess=a*0"), 25);
+}
+
+// spec: slt-9, slt-12
+#[test]
+fn the_heir_of_an_expired_lease_refunds_what_its_estimate_exceeded() {
+    let [mut issuer, heir] = connected("");
+    let id = slot(&issuer.hit("d guess=a*60")).unwrap();
+    issuer.wait_state("/slots/leases/expired", 1);
+    issuer.shut_down();
+    all_see([&heir], "d guess=a", 40);
+    assert!(release(&heir, &id, "*10"));
+    assert_eq!(heir.left("d guess=a*0"), 90);
 }
 
 // spec: slt-12, state-11

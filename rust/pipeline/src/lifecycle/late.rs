@@ -124,13 +124,23 @@ impl Lifecycle {
         if let Some(status) = report.status {
             self.respond_with(host, status, |_| None, charging);
         }
+        let cost = self.reported_costs(host, report);
+        self.finish(host, cost, report.is_unserved, charging);
+    }
+
+    /// Gives the cost of each reservation by a report. Call the result once for each.
+    pub(super) fn reported_costs<'r, H: Host>(
+        &self,
+        host: &'r H,
+        report: &'r Report,
+    ) -> impl Fn(&Check) -> Option<u64> + use<'r, H> {
         // A total can only be among the costs that the report gives for single rules or keys.
         let shared = if report.costs.is_empty() {
             Vec::new()
         } else {
             self.shared_keys()
         };
-        let cost = |check: &Check| {
+        move |check: &Check| {
             let name = host.catalog().counter_name(check.rule)?;
             let shared = shared.iter().find(|shared| is_kin(shared.key, check.key));
             let total = shared
@@ -144,8 +154,7 @@ impl Lifecycle {
             } else {
                 total
             })
-        };
-        self.finish(host, cost, report.is_unserved, charging);
+        }
     }
 
     /// The counters that have more than one pending check.

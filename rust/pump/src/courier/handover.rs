@@ -36,8 +36,6 @@
 //! - A member that stops first waits for its leases to end. It saves no lease, and charges the
 //!   estimates of the leases that no peer accepts.
 //! - A member frees the slots of the leases that it has taken over, within 100 ms, and logs that.
-//!   Such a lease is charged its cost if its release arrives before its expiry, and otherwise its
-//!   estimate.
 // defines: slt-15
 
 use std::collections::BTreeSet;

@@ -112,6 +112,7 @@ fn lease(lease: u64, names: &[u64]) -> Transfer {
     Transfer {
         lease,
         expiry_ns: u64::MAX,
+        is_paid: false,
         parts: names.iter().map(part).collect(),
     }
 }

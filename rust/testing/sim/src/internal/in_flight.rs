@@ -4,7 +4,8 @@
 //!
 //! Every request reserves under a key of its own, so that its charges can be told from all others.
 //!
-//! - `twice`: no cost is charged more than once, and none is another than the caller reported.
+//! - `twice`: no cost is charged more than once, and none is another than the caller reported. A
+//!   lease that expires pays its estimate, and then only the difference.
 //! - `lost`: every cost is charged, unless a member crashed before it was, or packets are lost and
 //!   the peer that its lease was offered to stopped without an answer.
 //! - `held`: at the end no member has a slot or a grant, or believes that a peer has one.
@@ -77,9 +78,27 @@ impl fmt::Display for Tally {
 struct Admitted {
     visit: Visit,
     issuer: u64,
-    charges: Vec<u64>,
+    /// A refund is negative.
+    charges: Vec<i64>,
     /// Whether a member crashed before it was charged.
     is_excused: bool,
+}
+
+impl Admitted {
+    fn cost(&self) -> i64 {
+        self.visit.cost.unwrap_or(ESTIMATE).cast_signed()
+    }
+
+    /// Whether it has yet to pay its cost, or what that exceeds its estimate by.
+    fn owes(&self) -> bool {
+        self.charges.is_empty() || self.charges.iter().sum::<i64>() < self.cost()
+    }
+
+    fn is_charged_wrongly(&self) -> bool {
+        let estimate = ESTIMATE.cast_signed();
+        let after_expiry = [estimate, self.cost() - estimate];
+        self.charges != [self.cost()] && !after_expiry.starts_with(&self.charges)
+    }
 }
 
 struct Run {
@@ -210,6 +229,7 @@ impl Run {
                     request: request.life,
                     expiry_ns: member.clock.cluster_ns(now_ns) + visit.expiry_ns,
                     is_record: false,
+                    paid_ns: None,
                     custody: Custody::Issued,
                 };
                 let leases = member.leases.get_or_insert_default();
@@ -298,7 +318,7 @@ impl Run {
         self.parked
             .retain(|_, (request, _)| request.member != index);
         for own in self.admitted.values_mut() {
-            own.is_excused |= own.charges.is_empty();
+            own.is_excused |= own.owes();
         }
     }
 
@@ -377,11 +397,8 @@ impl Run {
             member,
             detail,
         };
-        let is_wrong = |own: &&Admitted| {
-            let cost = own.visit.cost.unwrap_or(ESTIMATE);
-            !own.charges.is_empty() && own.charges != [cost]
-        };
-        let is_lost = |own: &&Admitted| own.charges.is_empty() && !own.is_excused;
+        let is_wrong = |own: &&Admitted| own.is_charged_wrongly();
+        let is_lost = |own: &&Admitted| own.owes() && !own.is_excused;
         let all = || self.admitted.values();
         let found = all().find(is_wrong).map(|own| ("twice", own));
         if let Some((checker, own)) = found.or(all().find(is_lost).map(|own| ("lost", own))) {
@@ -397,7 +414,7 @@ impl Run {
                 return Err(violation("held", member.index, format!("{held:?}")));
             }
         }
-        let lost = all().filter(|own| own.charges.is_empty()).count() as u64;
+        let lost = all().filter(|own| own.owes()).count() as u64;
         Ok(Tally {
             charged: self.admitted.len() as u64 - lost,
             lost,

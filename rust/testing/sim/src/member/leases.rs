@@ -1,9 +1,10 @@
 //! The leases of a simulated gabiond.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use gabion_node::Now;
-use gabion_pipeline::leases::{Lease, LeaseBook};
+use gabion_pipeline::leases::{Lease, LeaseBook, expire, release};
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_pipeline::{Finding, Store as _};
 use gabion_pump::Command;
@@ -27,8 +28,8 @@ pub(crate) struct Leases {
     pub(crate) loaded_releases: Vec<Release>,
     /// The leases that were offered to a peer which never answered.
     pub(crate) unanswered: Vec<u64>,
-    /// Every late charge, until the campaign takes it.
-    pub(crate) charges: Vec<(Key, u64)>,
+    /// Every late charge, until the campaign takes it. A refund is negative.
+    pub(crate) charges: Vec<(Key, i64)>,
     /// The releases that found no lease.
     pub(crate) misses: u64,
     pub(crate) adopted: u64,
@@ -68,11 +69,16 @@ impl Member {
         };
         let adapter = Adapter(&self.table, &self.asking);
         let instructions = &mut leases.instructions;
-        leases.book.expire(now.cluster_ns, |lease, entry| {
-            let mut life = entry.request;
-            life.expire(adapter.slots());
+        let charges = &mut leases.charges;
+        let charging = &mut Charging {
+            now_ns: now.cluster_ns,
+            record: &mut |found: Finding<'_>| charges.push(charge_of(found)),
+        };
+        leases.book.expire(now.cluster_ns, |lease, mut entry| {
+            let life = &mut entry.request;
+            entry.paid_ns = expire(life, &adapter, charging);
             instructions.extend(life.endings().map(|ended| instruction(lease, ended)));
-            life.awaits_cost().then_some(life)
+            life.awaits_cost().then_some(entry)
         });
         let mut desk = Desk {
             leases,
@@ -85,6 +91,14 @@ impl Member {
             self.grants.instruct(instruction);
         }
     }
+}
+
+fn charge_of(found: Finding<'_>) -> (Key, i64) {
+    let hits = found.check.hits.cast_signed();
+    (
+        found.check.key,
+        if found.check.refund { -hits } else { hits },
+    )
 }
 
 impl Desk<'_> {
@@ -102,9 +116,15 @@ impl Lessor for Desk<'_> {
         let charges = &mut self.leases.charges;
         let charging = &mut Charging {
             now_ns: self.now_ns,
-            record: &mut |found: Finding<'_>| charges.push((found.check.key, found.check.hits)),
+            record: &mut |found: Finding<'_>| charges.push(charge_of(found)),
         };
-        entry.request.settle(&self.adapter, report, charging);
+        release(
+            &mut entry.request,
+            entry.paid_ns,
+            &self.adapter,
+            report,
+            charging,
+        );
         self.tell(lease, &mut entry.request);
         true
     }
@@ -134,7 +154,8 @@ impl Lessor for Desk<'_> {
         self.leases.packed.extend(self.leases.book.drain());
         let transfer = |(lease, entry): (&u64, &Lease<Lifecycle>)| Transfer {
             lease: *lease,
-            expiry_ns: entry.expiry_ns,
+            expiry_ns: entry.paid_ns.map_or(entry.expiry_ns, NonZeroU64::get),
+            is_paid: entry.paid_ns.is_some(),
             parts: entry.request.parts(),
         };
         self.leases.packed.iter().map(transfer).collect()
