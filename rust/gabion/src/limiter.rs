@@ -182,6 +182,9 @@ impl Limiter {
 
     /// Hands its counts to its peers and leaves the cluster. Blocks for up to `timeout`, then for
     /// the state file's last save, and returns whether it left in time. Later checks count locally.
+    ///
+    /// So do the charges of requests that end later. Drop the guards of the running requests first,
+    /// which charges their estimates.
     pub fn shutdown(&self, timeout: Duration) -> bool {
         self.0.runtime.shutdown(timeout)
     }

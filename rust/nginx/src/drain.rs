@@ -5,6 +5,9 @@
 //! stays until all other workers have exited, and replicates their last hits. In an upgrade it
 //! moves to a temporary port, which frees the configured one for the new master.
 //!
+//! In a fast stop, the leader waits only until the other workers have charged the requests that the
+//! stop cuts off (`ffi::unsettled`).
+//!
 //! Reloads, stops and upgrades must lose no counts. Other files do their part of that:
 //!
 //! - `gossip::ending` passes on the hits that come after the leader has resigned.
@@ -20,11 +23,12 @@
 
 use std::sync::Arc;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use gabion::driver::monotonic_ns;
 use gabion::table::RawMem;
 
-use crate::limits::LEASE_LOOK_MS;
+use crate::limits::{FAST_STOP_PATIENCE_MS, LEASE_LOOK_MS};
 use crate::presence::Role;
 use crate::zone::Zone;
 
@@ -38,6 +42,10 @@ pub(crate) struct Drain {
     zones: Vec<Arc<Zone<RawMem>>>,
     /// When the worker began to drain.
     since_ns: OnceLock<u64>,
+    /// When the worker began to wait in a fast stop.
+    stopping_ns: OnceLock<u64>,
+    /// Whether the zones have all the hits that this worker waits for.
+    is_finished: AtomicBool,
 }
 
 impl Drain {
@@ -45,6 +53,8 @@ impl Drain {
         Drain {
             zones,
             since_ns: OnceLock::new(),
+            stopping_ns: OnceLock::new(),
+            is_finished: AtomicBool::new(false),
         }
     }
 
@@ -74,5 +84,28 @@ impl Drain {
     /// Whether a worker that has finished its own requests must stay for those of others.
     pub(crate) fn is_needed(&self) -> bool {
         !self.has_successor() && self.is_leader() && Role::Running.has_other() == Some(true)
+    }
+
+    /// Whether a fast stop must wait, because other workers have yet to charge their requests.
+    pub(crate) fn awaits_last_charges(&self) -> bool {
+        let waited_ns = self
+            .stopping_ns
+            .get_or_init(monotonic_ns)
+            .abs_diff(monotonic_ns());
+        self.is_leader()
+            && waited_ns < FAST_STOP_PATIENCE_MS * 1_000_000
+            && Role::Counting.has_other() == Some(true)
+    }
+
+    /// Notes that this worker waits for no more hits.
+    pub(crate) fn finish(&self) {
+        // Release: pairs with `has_last_charges_ahead`, whose caller then replicates those hits.
+        self.is_finished.store(true, Ordering::Release);
+    }
+
+    /// Whether this worker must keep gossip running in a fast stop.
+    pub(crate) fn has_last_charges_ahead(&self) -> bool {
+        // Acquire: pairs with `finish`.
+        self.is_leader() && !self.is_finished.load(Ordering::Acquire)
     }
 }

@@ -102,8 +102,6 @@ pub(crate) enum Warning<'a> {
     NeverMatched(RuleIdx),
     /// A cost or an estimate has this value, which is not a number.
     NotANumber(&'a Bound, &'a [u8]),
-    /// The request was counted in memory that a reload has replaced.
-    RetiredZone,
 }
 
 /// The request inside nginx.
@@ -248,8 +246,6 @@ pub(crate) struct Evaluator<'a, R> {
     pub(crate) bytes: Cell<u64>,
     /// Whether a value exceeded `gabion_storage_max_key_bytes`.
     pub(crate) too_long: Cell<bool>,
-    /// Whether `Warning::RetiredZone` was given, so that one evaluation gives it only once.
-    pub(crate) counted_in_retired_zone: Cell<bool>,
     /// The client of a sampled request, if its rules have derived that.
     pub(crate) client: Cell<Option<IpAddr>>,
 }
@@ -420,9 +416,6 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         if finding.recorded_hits(denied) > 0 {
             lifecycle::divert(finding.check, self);
         }
-        if !denied && !self.counted_in_retired_zone.replace(true) {
-            self.request.warn(Warning::RetiredZone);
-        }
     }
 
     /// Counts a finding in its rule's statistics, with `denial` in place of [`Counter::Denied`]. A
@@ -543,10 +536,9 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
         self.zone(check.zone).is_some_and(|zone| zone.is_retired())
     }
 
-    /// Relays a charge that is made after the response, once a reload has begun to copy its zone.
-    /// Returns false if the charge must be counted in this worker's zone.
+    /// Relays a charge whose zone a reload has replaced. Returns false if the charge must be
+    /// counted in this worker's zone.
     fn diverts(&self, check: &Check, part: &Part) -> bool {
-        let is_outdated = self.zone(check.zone).is_some_and(|zone| zone.is_outdated());
-        is_outdated && relay::send(part)
+        self.has_moved(check) && relay::send(part)
     }
 }

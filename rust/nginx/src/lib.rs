@@ -51,6 +51,8 @@ mod network;
 mod newer_limits;
 pub mod orders;
 #[cfg(feature = "ngx-module")]
+mod pause;
+#[cfg(feature = "ngx-module")]
 mod presence;
 pub mod prometheus;
 #[cfg(feature = "ngx-module")]

@@ -76,6 +76,22 @@ pub(crate) const EXACT_CLOSE_MS: u64 = 250;
 /// Linux allows any user by default.
 #[cfg(feature = "ngx-module")]
 pub(crate) const RELAY_BYTES: i32 = 1 << 20;
+/// The most keys whose hits a worker keeps while that pipe is full.
+#[cfg(feature = "ngx-module")]
+pub(crate) const RELAY_BACKLOG_KEYS_MAX: usize = 1 << 18;
+/// How long an exiting worker waits for newer workers to read that pipe.
+#[cfg(feature = "ngx-module")]
+pub(crate) const RELAY_PATIENCE_MS: u64 = 5_000;
+/// How long the master waits for all workers to pause. Those that have paused wait meanwhile.
+#[cfg(feature = "ngx-module")]
+pub(crate) const PAUSE_PATIENCE_MS: u64 = 500;
+/// How long a worker pauses for a master that stands still.
+#[cfg(feature = "ngx-module")]
+pub(crate) const PAUSE_MAX_MS: u64 = 5_000;
+/// How long the leader of a fast stop waits for the other workers' last charges. nginx kills its
+/// workers about 1.5 s into such a stop.
+#[cfg(feature = "ngx-module")]
+pub(crate) const FAST_STOP_PATIENCE_MS: u64 = 300;
 /// Bytes of one read from the socket between a worker and the leader.
 pub(crate) const EXACT_READ_BYTES: usize = 4 << 10;
 /// When this many bytes wait to be sent to the leader, a worker decides further requests on local

@@ -2,7 +2,8 @@
 //!
 //! nginx does not tell a worker about its siblings. `drain` needs to know about them, to decide
 //! whether an exiting worker can leave gossip to another, or must stay for the others' last hits.
-//! The master calls `open` before it forks, and each worker takes both roles when it starts.
+//! `pause` uses further roles, so that the master and the workers can wait for each other. The
+//! master calls `open` before it forks.
 //!
 //! Each worker holds a shared lock on anonymous files of the master. The kernel drops its locks
 //! when it ends, so a crash leaves nothing behind.
@@ -17,15 +18,19 @@ use std::sync::OnceLock;
 use rustix::fs::{FlockOperation, MemfdFlags, fcntl_lock, memfd_create};
 use rustix::process::{FlockType, fcntl_getlk};
 
-static FILES: OnceLock<[OwnedFd; 2]> = OnceLock::new();
+static FILES: OnceLock<[OwnedFd; 4]> = OnceLock::new();
 
-/// What a worker can be doing.
+/// What a process can be doing.
 #[derive(Clone, Copy)]
 pub(crate) enum Role {
     /// It has not exited.
     Running,
     /// It still takes new requests.
     Serving,
+    /// It may charge a zone at any moment.
+    Counting,
+    /// It is the master, and wants the workers to stop counting for a moment.
+    Pausing,
 }
 
 /// Makes the files, once. For the master.
@@ -34,6 +39,8 @@ pub(crate) fn open() -> io::Result<()> {
         let files = [
             memfd_create("gabion-running", MemfdFlags::CLOEXEC)?,
             memfd_create("gabion-serving", MemfdFlags::CLOEXEC)?,
+            memfd_create("gabion-counting", MemfdFlags::CLOEXEC)?,
+            memfd_create("gabion-pausing", MemfdFlags::CLOEXEC)?,
         ];
         FILES.get_or_init(|| files);
     }
@@ -43,7 +50,7 @@ pub(crate) fn open() -> io::Result<()> {
 impl Role {
     fn lock(self, operation: FlockOperation) {
         if let Some(files) = FILES.get() {
-            // A worker without its lock only makes others hand gossip over sooner or later.
+            // Without its lock, a process only fails to make the others wait for it.
             let _ = fcntl_lock(&files[self as usize], operation);
         }
     }

@@ -5,20 +5,21 @@
 //! copies its counts into new memory, and any hit that an old worker counts after that would be
 //! lost.
 //!
-//! Old workers finish their requests after a reload, but cannot reach the new memory. Once their
-//! zone is being copied, they write their late charges (those made after a response) to a pipe,
-//! each with the limit and the *plan* (the tier or rate of a token bucket) that its request had.
-//! Once the new configuration is active, they also write every hit that they count.
+//! Old workers finish their requests after a reload, but cannot reach the new memory. Once the copy
+//! is complete and their zone is *retired*, they write every hit that they count to a pipe, and
+//! also their late charges (those made after a response). Each charge has the limit and the *plan*
+//! (the tier or rate of a token bucket) that its request had.
 //!
 //! The master opens the pipe, and all workers inherit it. Each record is written and read whole.
 //! New workers read the pipe every 250 ms, and a new leader reads it before it starts its driver. A
-//! hit counts from the time when it is read. If the pipe is full (1 MiB, or 26,112 charges), a
-//! worker counts its charges in the old zone, and says so when it exits.
+//! hit counts from the time when it is read. While the pipe is full (1 MiB, or 26,112 charges), a
+//! worker adds its charges up by key in a *backlog*, which it sends later.
 //!
 //! The *leader* is the one worker that runs gossip, on a thread called the *driver*. A `Part` is
 //! one charge: the hits of one request on one key of a rule.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::{Arc, OnceLock};
@@ -35,17 +36,26 @@ use gabion_observe::events::Decided;
 use rustix::io::ioctl_fionbio;
 
 use crate::catalog::Catalog;
+use crate::limits::RELAY_BACKLOG_KEYS_MAX;
+use crate::pause;
 use crate::zone::Zone;
 
 /// One charge: the name of a rule's counters, two words of a key, the hits, and a word with a limit
 /// in its high half and a plan in its low half. Either half is 0 if the charge has none.
 type Record = [[u8; 8]; 5];
 
+/// The words of a [`Record`] other than its hits.
+type Target = [u64; 4];
+
 static PIPE: OnceLock<(PipeReader, PipeWriter)> = OnceLock::new();
 
 thread_local! {
     /// See `take_has_sent`.
     static HAS_SENT: Cell<bool> = const { Cell::new(false) };
+    /// The hits for which the pipe had no room.
+    static BACKLOG: RefCell<BTreeMap<Target, u64>> = const { RefCell::new(BTreeMap::new()) };
+    /// The charges for which the backlog had no room either.
+    static DROPPED: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Opens the pipe, once, and passes it to `enlarge`, which raises its capacity. Only the master
@@ -61,18 +71,53 @@ pub(crate) fn open(enlarge: impl FnOnce(BorrowedFd<'_>)) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes a charge to the pipe, and returns whether there was room.
+/// Passes a charge on, and returns whether the pipe or the backlog had room for it.
 pub(crate) fn send(part: &Part) -> bool {
     let limit = u64::from(part.limit.unwrap_or(0));
     let rate = limit << 32 | u64::from(part.plan.map_or(0, Plan::to_bits));
-    let record: Record = [part.name, part.key.a, part.key.b, part.hits, rate].map(u64::to_ne_bytes);
+    let target = [part.name, part.key.a, part.key.b, rate];
+    HAS_SENT.set(true);
+    if write(target, part.hits) {
+        return true;
+    }
+    BACKLOG.with_borrow_mut(|backlog| {
+        if backlog.len() >= RELAY_BACKLOG_KEYS_MAX && !backlog.contains_key(&target) {
+            DROPPED.set(DROPPED.get() + 1);
+            return false;
+        }
+        let hits = backlog.entry(target).or_default();
+        *hits = hits.saturating_add(part.hits);
+        true
+    })
+}
+
+/// Writes a charge to the pipe, and returns whether there was room.
+fn write([name, a, b, rate]: Target, hits: u64) -> bool {
+    let record: Record = [name, a, b, hits, rate].map(u64::to_ne_bytes);
     let Some((_, writer)) = PIPE.get() else {
         return false;
     };
     let mut writer: &PipeWriter = writer;
-    HAS_SENT.set(true);
     // A pipe writes so small a record whole or not at all, so records never interleave.
     writer.write(record.as_flattened()).is_ok()
+}
+
+/// Writes as much of the backlog as the pipe takes, and returns whether that was all.
+pub(crate) fn send_backlog() -> bool {
+    BACKLOG.with_borrow_mut(|backlog| {
+        while let Some(first) = backlog.first_entry() {
+            if !write(*first.key(), *first.get()) {
+                return false;
+            }
+            first.remove();
+        }
+        true
+    })
+}
+
+/// The number of charges that this worker has dropped, or still has in its backlog.
+pub(crate) fn unsent() -> u64 {
+    DROPPED.get() + BACKLOG.with_borrow(BTreeMap::len) as u64
 }
 
 /// Whether this thread has sent a charge since the last call. If so, the caller asks the leader,
@@ -120,14 +165,16 @@ impl Sink {
         self.zones.get(usize::from(zone))?.as_deref()
     }
 
-    /// Counts what older workers have relayed, and returns true. If another reload is replacing
-    /// this worker's zones too, it leaves the pipe to the newer workers and returns false.
+    /// Counts what older workers have relayed, and returns true. If another reload has replaced one
+    /// of this worker's zones too, it leaves the pipe to the newer workers and returns false.
     pub(crate) fn collect(&self) -> bool {
-        let is_current = !self.zones.iter().flatten().any(|zone| zone.is_outdated());
-        if is_current {
-            receive(|part| self.charge(part));
-        }
-        is_current
+        pause::between_pauses(|| {
+            let is_current = !self.zones.iter().flatten().any(|zone| zone.is_retired());
+            if is_current {
+                receive(|part| self.charge(part));
+            }
+            is_current
+        })
     }
 
     /// Counts a charge, unless the reload has removed its rule.

@@ -92,9 +92,6 @@ const AT_SLOTS: usize = 19;
 const AT_HAS_DELAYS: usize = 20;
 /// The incarnation that has caught up with its peers.
 const AT_READY: usize = 21;
-/// Set just before a reload copies the rows to a new zone. See `Zone::set_outdated`.
-#[cfg(feature = "ngx-module")]
-const AT_COPIED: usize = 22;
 /// One counter for each [`Cause`].
 const AT_CAUSES: usize = 24; // to 43
 /// The zone's requests as of the last save of the state file by a leaving worker.
@@ -322,22 +319,6 @@ impl<M: Mem> Zone<M> {
     #[inline]
     pub fn is_retired(&self) -> bool {
         self.head.load(AT_RETIRED) != 0
-    }
-
-    /// Marks that a reload is about to copy this zone, and will then retire it.
-    ///
-    /// The two marks keep a hit from being lost or counted twice. From this one on, old workers
-    /// send charges made after a response to the new workers, and not to this zone. Once the copy
-    /// is done and the zone is retired, they send their other hits too.
-    #[cfg(feature = "ngx-module")]
-    pub(crate) fn set_outdated(&self) {
-        self.store(AT_COPIED, 1);
-    }
-
-    /// Whether new workers may miss what is counted here from now on.
-    #[cfg(feature = "ngx-module")]
-    pub(crate) fn is_outdated(&self) -> bool {
-        self.head.load(AT_COPIED) != 0
     }
 
     /// The buffer in which the gossip status is published.

@@ -15,8 +15,8 @@
 //! keys (those without quota) go first, and keep the mark of a recent denial. After that the
 //! predecessor is no longer consulted, and can be dropped.
 //!
-//! No hit is lost or counted twice, provided that the old table is no longer charged. Hits charged
-//! there after a row was copied, as by an nginx worker of the previous configuration, are lost.
+//! No hit is lost or counted twice, provided that the old table is no longer charged. nginx's old
+//! workers do charge it meanwhile, and `changes` then completes the copy.
 //!
 //! A `Sub` describes the rows of one rule, and a `Spot` is a row with its head as last read. An
 //! *epoch* is one time bucket, and a row's *ring* has its counts of earlier epochs. A token
@@ -24,6 +24,8 @@
 //! keeps its *previous period*, the count of its last epoch, for usage exports. A row's `Worth` is
 //! `dead` if nothing in it counts any more, and *spent* if it has no previous period either.
 // defines: adm-31
+
+mod changes;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,6 +44,8 @@ use crate::types::{FailOpen, SubSpec};
 use crate::word::{
     Spot, TAT_MASK, epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of, tat_ahead,
 };
+use crate::worth::Worth;
+pub use changes::{Fingerprints, carry_changes};
 use gabion_admit::GcraPlan;
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 
@@ -97,6 +101,21 @@ impl<M: Mem> Table<M> {
     /// copied on first use, as long as the caller keeps `old` alive; [`Table::take_over`] copies
     /// the rest.
     pub fn inherit(&mut self, rules: &[SubSpec], old: &Arc<Table<M>>, old_rules: &[SubSpec]) {
+        self.link_to(rules, old, old_rules);
+        // The header's state outlives the table. In order: the start of counting and the membership
+        // that shares depend on, whether release 0.1 is in the cluster, the identity under which
+        // counts are replicated, the epochs with lost counts, the number of the last rebuild after
+        // a reset, and the rules that have had refunds.
+        self.inherit_shares(old);
+        self.set_legacy_peers(old.has_legacy_peers());
+        self.set_renewal(old.renewal());
+        self.inherit_losses(old);
+        self.set_rebuilds(old.rebuilds());
+        self.mem.fetch_or(AT_REFUNDS, old.mem.load(AT_REFUNDS));
+    }
+
+    /// Makes `old` the predecessor, and pairs each rule with its counterpart there.
+    fn link_to(&mut self, rules: &[SubSpec], old: &Arc<Table<M>>, old_rules: &[SubSpec]) {
         debug_assert_eq!(
             (rules.len(), old_rules.len()),
             (self.layout.subs.len(), old.layout.subs.len())
@@ -115,16 +134,19 @@ impl<M: Mem> Table<M> {
             old: Arc::downgrade(old),
             is_complete: AtomicBool::new(false),
         });
-        // The header's state outlives the table. In order: the start of counting and the membership
-        // that shares depend on, whether release 0.1 is in the cluster, the identity under which
-        // counts are replicated, the epochs with lost counts, the number of the last rebuild after
-        // a reset, and the rules that have had refunds.
-        self.inherit_shares(old);
-        self.set_legacy_peers(old.has_legacy_peers());
-        self.set_renewal(old.renewal());
-        self.inherit_losses(old);
-        self.set_rebuilds(old.rebuilds());
-        self.mem.fetch_or(AT_REFUNDS, old.mem.load(AT_REFUNDS));
+    }
+
+    /// The rules that inherit, by the index of their counterpart in the predecessor.
+    fn successors(&self) -> BTreeMap<RuleIdx, &Sub> {
+        let all = self.layout.all();
+        all.filter_map(|sub| Some((sub.inherits_from?, sub)))
+            .collect()
+    }
+
+    /// The live rows of each set.
+    fn sets(&self) -> impl Iterator<Item = impl Iterator<Item = Row<'_>>> {
+        let pools = self.layout.pools.iter();
+        pools.flat_map(move |pool| (0..pool.sets).map(move |set| self.rows_in(pool, set)))
     }
 
     /// Adds the statistics of `old`, so that exported counters never decrease. Call it once, when
@@ -146,24 +168,23 @@ impl<M: Mem> Table<M> {
         pause: &mut dyn FnMut(),
     ) -> Carried {
         let mut carried = Carried::default();
-        let successors = self
-            .layout
-            .all()
-            .filter_map(|sub| Some((sub.inherits_from?, sub)));
-        let successors: BTreeMap<RuleIdx, &Sub> = successors.collect();
+        let successors = self.successors();
         if successors.is_empty() {
             return carried;
         }
         // Exhausted keys go first, so that they get a row if space is short.
         for exhausted in [true, false] {
-            let pools = old.layout.pools.iter();
-            let rows = pools.flat_map(|pool| (0..pool.sets).flat_map(|set| old.rows_in(pool, set)));
-            for (seen, row) in (1usize..).zip(rows) {
+            for (seen, row) in (1usize..).zip(old.sets().flatten()) {
                 if seen % CARRY_ROWS_PER_PAUSE == 0 {
                     pause();
                 }
-                if let Some(sub) = successors.get(&row.sub.rule) {
-                    self.take_over_row(sub, old, row, exhausted, now, &mut carried);
+                let Some(sub) = successors.get(&row.sub.rule) else {
+                    continue;
+                };
+                let now_ns = now();
+                let worth = old.worth(row.sub, row.sub.format, row.spot, now_ns);
+                if worth.exhausted == exhausted {
+                    self.take_over_row(sub, row.key, worth, now_ns, &mut carried);
                 }
             }
         }
@@ -175,26 +196,12 @@ impl<M: Mem> Table<M> {
         carried
     }
 
-    /// Migrates one row, if it belongs to this pass (`exhausted` or not), and records the result.
-    fn take_over_row(
-        &self,
-        sub: &Sub,
-        old: &Table<M>,
-        row: Row<'_>,
-        exhausted: bool,
-        now: &dyn Fn() -> u64,
-        carried: &mut Carried,
-    ) {
-        let Row {
-            sub: from,
-            key,
-            spot,
-        } = row;
-        let now_ns = now();
-        let worth = old.worth(from, from.format, spot, now_ns);
-        if worth.is_spent() || worth.exhausted != exhausted {
+    /// Migrates the row of one key, which has this `worth` so far, and records the result.
+    fn take_over_row(&self, sub: &Sub, key: Key, worth: Worth, now_ns: u64, carried: &mut Carried) {
+        if worth.is_spent() {
             return;
         }
+        let exhausted = worth.exhausted;
         let inherited = self.inherit_row(sub, key, now_ns);
         // Record each epoch whose count found no row, so that a usage export can say that it is
         // incomplete. `Loss::Here` means that peers may still have the count.
@@ -298,7 +305,7 @@ impl<M: Mem> OldRow<M> {
         layout.any(self.rule).unwrap_or(&layout.subs[0])
     }
 
-    fn worth(&self, now_ns: u64) -> crate::worth::Worth {
+    fn worth(&self, now_ns: u64) -> Worth {
         let sub = self.sub();
         self.old.worth(sub, sub.format, self.spot, now_ns)
     }

@@ -66,7 +66,7 @@ mod word;
 mod worth;
 
 pub use bucket::Level;
-pub use carry::{Carried, carry};
+pub use carry::{Carried, Fingerprints, carry, carry_changes};
 pub use inspect::{RowState, RowView};
 pub use layout::Geometry;
 pub use mem::{Fault, Mem};

@@ -13,7 +13,6 @@
 
 use std::cell::Cell;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use gabion::pipeline::Batch;
 use gabion::pipeline::lifecycle;
@@ -26,14 +25,6 @@ use crate::answer::Answer;
 use crate::catalog::Bound;
 use crate::evaluate::{Evaluation, Evaluator, RequestContext, Stage, Variable, Warning};
 use crate::newer_limits::Source;
-
-/// See [`counted_late`]. Relaxed: only one thread uses it, for a log line.
-static COUNTED_LATE: AtomicU64 = AtomicU64::new(0);
-
-/// Requests that this process counted in memory that a reload had replaced.
-pub(super) fn counted_late() -> u64 {
-    COUNTED_LATE.load(Ordering::Relaxed)
-}
 
 /// A request or session that is being decided, with its location and configuration.
 pub(super) struct Context<'r, R = Request<'r>> {
@@ -170,10 +161,6 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
             Warning::UntrustedPeer(peer) => self.report_untrusted(peer),
             Warning::NeverMatched(rule) => self.report_never_matched(rule),
             Warning::NotANumber(bound, text) => self.report_cost(bound, text),
-            // A reload has replaced the zone. The total is logged once, when the worker exits.
-            Warning::RetiredZone => {
-                COUNTED_LATE.fetch_add(1, Ordering::Relaxed);
-            }
         }
     }
 }
@@ -193,7 +180,6 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             samples: self.ready.shared.get().map(|shared| &shared.samples),
             bytes: Cell::new(0),
             too_long: Cell::new(false),
-            counted_in_retired_zone: Cell::new(false),
             client: Cell::new(None),
         })
     }

@@ -9,13 +9,16 @@
 //! the events of a connection off those lists when it closes the connection. The module's own
 //! events last as long as the process, or are [disarmed](Event::disarm) when they are dropped.
 
+use std::os::fd::RawFd;
+
 use ngx::ffi::{
-    ngx_add_timer, ngx_del_timer, ngx_delete_posted_event, ngx_event_t, ngx_handle_read_event,
-    ngx_handle_write_event, ngx_log_t, ngx_post_event, ngx_posted_events,
+    ngx_add_timer, ngx_connection_t, ngx_del_timer, ngx_delete_posted_event, ngx_event_t,
+    ngx_handle_read_event, ngx_handle_write_event, ngx_log_t, ngx_post_event, ngx_posted_events,
 };
 
 use super::code;
-use super::handle::{Handle, Hook, raw};
+use super::cycle::Cycle;
+use super::handle::{Handle, Hook, Owned, raw};
 
 /// nginx compares timers as signed numbers, which have 32 bits on some platforms.
 const TIMER_MAX_MS: u64 = i32::MAX as u64;
@@ -85,5 +88,34 @@ impl Event<'_> {
             }
         };
         (result == code::OK).then_some(())
+    }
+}
+
+/// The structure through which nginx's event loop watches one of the module's own descriptors. It
+/// is not one of nginx's `worker_connections`, and lasts as long as the process.
+pub(super) type Connection = Handle<'static, ngx_connection_t>;
+
+impl Connection {
+    /// A connection with its two events, which have no handlers yet.
+    pub(super) fn leak() -> Self {
+        let read = Owned::<ngx_event_t>::leak();
+        let write = Owned::<ngx_event_t>::leak();
+        write.edit(|event| event.set_write(1));
+        let connection = Owned::<ngx_connection_t>::leak();
+        connection.edit(|raw| {
+            raw.read = read.as_ptr();
+            raw.write = write.as_ptr();
+        });
+        connection
+    }
+
+    pub(super) fn set_descriptor(self, fd: RawFd) {
+        self.edit(|raw| raw.fd = fd);
+        // With `use poll`, nginx finds a descriptor's connection in `files`.
+        let at = fd.unsigned_abs() as usize;
+        if let Some(cycle) = Cycle::active().filter(|cycle| at < cycle.get().files_n) {
+            // SAFETY: with `use poll`, `files` has `files_n` entries, one for each descriptor.
+            unsafe { cycle.get().files.add(at).write(self.as_ptr()) };
+        }
     }
 }

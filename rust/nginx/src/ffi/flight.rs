@@ -38,6 +38,7 @@ use super::leader::with_leader;
 use super::log::{self, LineThrottle};
 use super::request::monotonic_ns;
 use super::subject::Subject;
+use super::unsettled::Link;
 use super::{caught, upkeep};
 use crate::evaluate::{RequestContext as _, Stage, Variable};
 use crate::limits::EXACT_RETRY_MS;
@@ -81,8 +82,11 @@ impl TicketedLifecycle {
 
 impl Drop for TicketedLifecycle {
     fn drop(&mut self) {
-        self.life.abandon(None);
-        self.send_endings();
+        // Only a request that was parked has grants.
+        if self.ticket.is_some() {
+            self.life.abandon(None);
+            self.send_endings();
+        }
     }
 }
 
@@ -100,6 +104,8 @@ pub(super) struct Flight<'r> {
     pub(super) is_of_error_page: bool,
     /// What its costs need from before internal redirects.
     pub(super) reported: RefCell<Reported>,
+    /// Its place among the requests that a fast stop must charge.
+    link: Link,
 }
 
 impl Flight<'_> {
@@ -386,14 +392,17 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             has_late_cost: batch.checks.iter().any(|check| self.has_late_cost(check)),
             is_of_error_page: self.r.is_error_page(),
             reported: Reported::after(self.r.upstream(), self.copy_inputs(batch)).into(),
+            link: Link::default(),
         };
         flight.step(|life| life.conclude(batch, host, decided));
         if flight.ticketed.borrow().life.is_over() {
             return;
         }
-        if self.r.pool().keep_flight(flight).is_none() {
-            self.report_internal_error();
-        }
+        let Some(flight) = self.r.pool().keep_flight(flight) else {
+            return self.report_internal_error();
+        };
+        // SAFETY: the link is new, and the request's pool drops it in place.
+        unsafe { flight.link.insert(self.r.address(), self.loc.is_stream) };
     }
 
     /// Reads now the inputs of costs that an internal redirect would change. nginx caches some of

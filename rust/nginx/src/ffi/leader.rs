@@ -18,19 +18,16 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 
-use ngx::ffi::{ngx_connection_t, ngx_event_t};
+use ngx::ffi::ngx_event_t;
 use socket2::{Domain, SockRef, Socket, Type};
 
 use super::caught;
 use super::cycle::Cycle;
-use super::event::{Direction, Event};
-use super::handle::{Handle, Owned};
+use super::event::{Connection, Direction, Event};
 use super::request::monotonic_ns;
 use crate::exact::listener;
 use crate::exact::tickets::Tickets;
 use crate::limits::{EXACT_READ_BYTES, EXACT_RETRY_MS};
-
-type Connection = Handle<'static, ngx_connection_t>;
 
 thread_local! {
     static CONNECTION: Connection = new_connection();
@@ -64,18 +61,9 @@ pub(super) fn with_leader<T>(body: impl FnOnce(&mut Leader) -> T) -> T {
 
 /// Creates the structures through which nginx's event loop watches the socket.
 fn new_connection() -> Connection {
-    let read = Owned::<ngx_event_t>::leak();
-    let write = Owned::<ngx_event_t>::leak();
-    write.edit(|event| {
-        event.set_write(1);
-        // A cancelable timer does not keep an exiting worker alive.
-        event.set_cancelable(1);
-    });
-    let connection = Owned::<ngx_connection_t>::leak();
-    connection.edit(|raw| {
-        raw.read = read.as_ptr();
-        raw.write = write.as_ptr();
-    });
+    let connection = Connection::leak();
+    // A cancelable timer does not keep an exiting worker alive.
+    connection.write().edit(|event| event.set_cancelable(1));
     connection
 }
 
@@ -110,14 +98,7 @@ fn connect() -> io::Result<UnixStream> {
     let listener = SockRef::from(listener().ok_or(ErrorKind::NotConnected)?);
     let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
     socket.connect(&listener.local_addr()?)?;
-    let fd = socket.as_raw_fd();
-    connection().edit(|raw| raw.fd = fd);
-    // With `use poll`, nginx finds a descriptor's connection in `files`, so it is entered there.
-    let at = fd.unsigned_abs() as usize;
-    if let Some(cycle) = Cycle::active().filter(|cycle| at < cycle.get().files_n) {
-        // SAFETY: with `use poll`, `files` has `files_n` entries, one for each descriptor.
-        unsafe { cycle.get().files.add(at).write(connection().as_ptr()) };
-    }
+    connection().set_descriptor(socket.as_raw_fd());
     Ok(socket.into())
 }
 

@@ -10,10 +10,9 @@
 //! hits that come while nginx retries a busy port, and would have to be undone if the reload
 //! failed.
 //!
-//! Old workers keep serving meanwhile, so an old zone passes through two states. It is *outdated*
-//! from before the copy, and workers then [relay](crate::relay) its late charges (those made after
-//! a response) to the new workers instead of counting them there. It is *retired* after the copy,
-//! and workers then also relay every hit that they count.
+//! Old workers keep serving during the copy. The master then [pauses](crate::pause) them, copies
+//! again the rows that they have changed meanwhile, and *retires* the old zone. From then on, they
+//! [relay](crate::relay) every hit to the new workers.
 //!
 //! A zone's *plan* describes it, and has a *sub* (a `SubSpec`) for each rule in its table. A *row*
 //! is one key's entry in a table.
@@ -23,30 +22,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use gabion::driver::monotonic_ns;
 use gabion::specs::counter_name;
 use gabion::stats::RuleCounts;
-use gabion::table::{RawMem, SubSpec, Table, carry};
+use gabion::table::{Fingerprints, RawMem, SubSpec, Table, carry, carry_changes};
 
 use super::conf::{Ready, SharedZone};
 use super::log;
 use super::shm::same_keys;
 use crate::catalog::ZonePlan;
 use crate::orders;
+use crate::pause::with_workers_paused;
 use crate::zone::Zone;
 
 /// Fills the new zones of the configuration that becomes active, and retires those that it drops.
 pub(super) fn migrate(old: Option<&Ready>, new: Option<&Ready>) {
     let replaced = old.map_or_else(Vec::new, |old| replaced_zones(old, new));
-    // This comes before the copy. A late charge then goes to the relay in place of the zone, so it
-    // is neither lost nor copied as well.
-    for zone in &replaced {
-        zone.set_outdated();
+    let source = old.filter(|old| new.is_some_and(|new| same_keys(old, new)));
+    let mut copies = new.map_or_else(Vec::new, |new| fill_zones(source, new));
+    if !replaced.is_empty() {
+        with_workers_paused(|| {
+            for copy in &mut copies {
+                copy.complete();
+            }
+            for zone in &replaced {
+                zone.retire();
+            }
+        });
     }
-    if let Some(new) = new {
-        fill_zones(old.filter(|old| same_keys(old, new)), new);
-    }
-    // This comes after the copy. Other hits go to both the old zone and the relay, so relaying them
-    // any sooner could count them twice.
-    for zone in &replaced {
-        zone.retire();
+    for copy in &copies {
+        copy.report();
     }
 }
 
@@ -64,48 +66,96 @@ fn replaced_zones<'c>(old: &'c Ready, new: Option<&Ready>) -> Vec<&'c SharedZone
 
 /// Copies into each new zone. `old` is `None` at a start, and if the secret that hashes keys has
 /// changed, since no request would find the old rows then.
-fn fill_zones(old: Option<&Ready>, new: &Ready) {
+fn fill_zones<'c>(old: Option<&'c Ready>, new: &'c Ready) -> Vec<ZoneCopy<'c>> {
     let mut inherited = None;
-    for (index, mut table) in new.empty_tables.take() {
+    let mut copies = Vec::new();
+    for (index, table) in new.empty_tables.take() {
         let Some(zone) = new.zones[index].get() else {
             continue;
         };
-        // Tables use the cluster's time, which is monotonic time plus the zone's offset.
-        let now_ns = monotonic_ns().saturating_add_signed(zone.offset_ns());
         if let Some(old) = old {
             let plan = &new.catalog.zones[index];
             let inherited = inherited.get_or_insert_with(|| Inherited::of(old));
-            copy_counts(old, inherited.sources(plan), plan, &mut table, now_ns);
+            let mut copy = ZoneCopy {
+                zone,
+                plan,
+                table,
+                sources: Vec::new(),
+                rows: 0,
+                lost: 0,
+            };
+            for at in inherited.sources(plan) {
+                if let Some(source) = old.zones[at].get() {
+                    copy.add(source, &old.catalog.zones[at]);
+                }
+            }
+            copies.push(copy);
             inherited.write(zone, plan);
         }
         // `pace: strict` must know since when the counts are complete. This comes after the copy,
         // because it does nothing to a table that has inherited such a time.
-        table.mark_started(now_ns);
+        zone.table.mark_started(now_ns(zone));
     }
+    copies
 }
 
-/// Copies the rows of `plan`'s rules from the old zones with the indices `sources`, and logs the
-/// result.
-fn copy_counts(
-    old: &Ready,
-    sources: BTreeSet<usize>,
-    plan: &ZonePlan,
-    table: &mut Table<RawMem>,
-    now_ns: u64,
-) {
-    let mut rows = 0;
-    let mut lost = 0;
-    for at in sources {
-        let Some(zone) = old.zones[at].get() else {
-            continue;
-        };
-        let from = &old.catalog.zones[at];
-        let carried = carry((&zone.table, &from.subs), (table, &plan.subs), now_ns);
-        rows += carried.rows;
-        lost += carried.left_rows;
+/// Tables use the cluster's time, which is monotonic time plus the zone's offset.
+fn now_ns(zone: &SharedZone) -> u64 {
+    monotonic_ns().saturating_add_signed(zone.offset_ns())
+}
+
+/// A new zone that is being filled.
+struct ZoneCopy<'c> {
+    zone: &'c SharedZone,
+    plan: &'c ZonePlan,
+    /// The zone's table, in a form that can be borrowed mutably.
+    table: Table<RawMem>,
+    sources: Vec<Source<'c>>,
+    /// The keys that were copied.
+    rows: u64,
+    /// The keys that found no room.
+    lost: u64,
+}
+
+/// An old zone that has rules of a new one.
+struct Source<'c> {
+    zone: &'c SharedZone,
+    plan: &'c ZonePlan,
+    /// Its rows just before they were copied.
+    before: Fingerprints,
+}
+
+impl<'c> ZoneCopy<'c> {
+    /// Copies the rows of an old zone, which workers still charge.
+    fn add(&mut self, zone: &'c SharedZone, plan: &'c ZonePlan) {
+        let before = Fingerprints::of(&zone.table);
+        let carried = carry(
+            (&zone.table, &plan.subs),
+            (&mut self.table, &self.plan.subs),
+            now_ns(self.zone),
+        );
+        self.rows += carried.rows;
+        self.lost += carried.left_rows;
+        self.sources.push(Source { zone, plan, before });
     }
-    // A key is lost if it found no room, or was evicted by a later one during the copy.
-    report_migration(plan, rows, lost + table.evicted_rows());
+
+    /// Copies the rows that have changed since. The workers must be paused.
+    fn complete(&mut self) {
+        for source in &self.sources {
+            let carried = carry_changes(
+                (&source.zone.table, &source.plan.subs),
+                (&mut self.table, &self.plan.subs),
+                &source.before,
+                now_ns(self.zone),
+            );
+            self.lost += carried.left_rows;
+        }
+    }
+
+    fn report(&self) {
+        // A key is lost if it found no room, or was evicted by a later one during the copy.
+        report_migration(self.plan, self.rows, self.lost + self.table.evicted_rows());
+    }
 }
 
 fn report_migration(plan: &ZonePlan, rows: u64, lost: u64) {

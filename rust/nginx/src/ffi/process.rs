@@ -18,7 +18,7 @@ use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::ptr;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ngx::core::{CoreModuleMainConf as _, NgxCoreModule};
 use ngx::ffi::ngx_int_t;
@@ -26,14 +26,15 @@ use ngx::ffi::ngx_int_t;
 use super::conf::Ready;
 use super::cycle::{Cycle, Process};
 use super::{
-    caught, code, context, events, log, lookups, mapping, migration, planted, reloads, upkeep,
+    caught, code, events, log, lookups, mapping, migration, pauses, planted, reloads, unsettled,
+    upkeep,
 };
 use crate::drain::Drain;
 use crate::gossip::{Duty, Leader, Part, Say, Stop};
-use crate::limits::RELAY_BYTES;
+use crate::limits::{RELAY_BYTES, RELAY_PATIENCE_MS};
 use crate::presence::{self, Role};
 use crate::settings::Settings;
-use crate::{lock, relay};
+use crate::{lock, pause, relay};
 
 /// How often a leader that has finished its requests checks whether the other workers have exited.
 const LINGER: Duration = Duration::from_millis(10);
@@ -102,7 +103,8 @@ fn open_channels(ready: Option<&Ready>) {
         let text = format!("reloads will drop peers' counts: {error}");
         log::say(log::ERROR, &text, "handoff_unavailable");
     }
-    if let Err(error) = presence::open().and_then(|()| relay::open(enlarge_pipe)) {
+    let opened = presence::open().and_then(|()| pause::open());
+    if let Err(error) = opened.and_then(|()| relay::open(enlarge_pipe)) {
         let text = format!("workers that drain may lose the costs of their requests: {error}");
         log::say(log::ERROR, &text, "drain_unavailable");
     }
@@ -136,6 +138,7 @@ pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
                 // Old workers wait for this worker's lists before their queues follow the new
                 // limits.
                 upkeep::catch_up_lists(ready);
+                pauses::follow(cycle);
             }
         }
         code::OK
@@ -152,30 +155,52 @@ pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
             None
         };
         if let Some(ready) = ready {
-            // A fast stop frees no request's pool, so the slots of open requests are released here.
-            upkeep::abandon_requests(ready);
+            // A fast stop ends no request, so the open ones are charged and their slots freed here.
+            unsettled::charge_all();
+            upkeep::release_own(ready);
         }
+        relay::send_backlog();
+        pause::leave();
         Role::Serving.give_up();
         // The next workers get the keys that requests have sought in lists whose source has failed.
         lookups::hand_over();
         collect_charges(ready);
         stop(|drain| {
-            while !Process::now().is_terminating && drain.is_needed() {
+            while must_linger(drain) {
                 std::thread::sleep(LINGER);
                 collect_charges(ready);
             }
             collect_charges(ready);
+            drain.finish();
         });
+        finish_relaying();
         events::finish();
-        let late = context::counted_late();
-        if late > 0 {
-            let text = format!(
-                "{late} requests were counted in memory that a reload had replaced; their hits \
-                 were passed on, but those that came while it was copied may be missing"
-            );
-            log::say(log::NOTICE, &text, "counted_in_replaced_zone");
-        }
     });
+}
+
+fn must_linger(drain: &Drain) -> bool {
+    if Process::now().is_terminating {
+        drain.awaits_last_charges()
+    } else {
+        drain.is_needed()
+    }
+}
+
+/// Waits until newer workers have made room for this worker's backlog, and logs what is lost.
+fn finish_relaying() {
+    let deadline = Instant::now() + Duration::from_millis(RELAY_PATIENCE_MS);
+    let has_reader = || Role::Running.has_other() == Some(true);
+    while !relay::send_backlog() && has_reader() && Instant::now() < deadline {
+        std::thread::sleep(LINGER);
+    }
+    let unsent = relay::unsent();
+    if unsent > 0 {
+        let text = format!(
+            "the reload lost {unsent} charges of this worker, since no newer worker took them in \
+             time"
+        );
+        log::say(log::ERROR, &text, "reload_lost_counts");
+    }
 }
 
 fn collect_charges(ready: Option<&Ready>) {
@@ -273,7 +298,12 @@ fn log_event(what: &Say<'_>, event: &str) {
 fn duty(drain: &Drain, settings: &Settings) -> Duty {
     planted("gossip");
     let process = Process::now();
-    if process.is_terminating || (process.is_leaving && drain.has_successor()) {
+    let resigns = if process.is_terminating {
+        !drain.has_last_charges_ahead()
+    } else {
+        process.is_leaving && drain.has_successor()
+    };
+    if resigns {
         Duty::Resign
     } else if process.is_leaving && settings.bind.is_some() && settings.is_upgrading() {
         Duty::Drain

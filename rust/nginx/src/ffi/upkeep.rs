@@ -2,7 +2,8 @@
 //! spec: slt-10, slt-14, que-8
 //!
 //! - It releases the slots of workers that have crashed.
-//! - It counts the hits that older workers have [relayed](crate::relay) since a reload.
+//! - It counts the hits that older workers have [relayed](crate::relay) since a reload, or sends
+//!   its own backlog of such hits.
 //! - It has its queued requests (*waiters*) follow changes. A worker notices a reload, or a change
 //!   of its own copy of a lookup, on the timer or when it queues a request. It then asks the leader
 //!   to *recall* the waiters of all workers, which selects their rules again.
@@ -40,7 +41,7 @@ use crate::exact::Collect;
 use crate::limits::SLOT_REAP_MS;
 use crate::newer_limits::{self, Enforced, Newer, Source};
 use crate::orders;
-use crate::relay::Sink;
+use crate::relay::{self, Sink};
 
 /// The versions of everything that can change a waiter's limit in this worker.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -63,25 +64,10 @@ thread_local! {
     static COMMANDS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Releases what is recorded under this process id, at the start or the end of a worker. Returns
-/// the number of slots, and their total weight: 1 for each slot of a concurrency limit, and the
-/// estimate for each reservation.
-pub(super) fn release_own(ready: &Ready) -> (usize, u64) {
-    match ready.slots.get() {
-        Some(zone) => zone.reap(|pid| pid == std::process::id()),
-        None => (0, 0),
-    }
-}
-
-/// Releases the slots of the requests that a fast stop cuts off, and logs it if costs are lost.
-pub(super) fn abandon_requests(ready: &Ready) {
-    let (slots, weight) = release_own(ready);
-    if slots > 0 && ready.catalog.reserves() {
-        let text = format!(
-            "the stop has cut requests with {slots} slots and reservations, which weighed \
-             {weight}, so their costs are lost; let nginx -s quit finish"
-        );
-        log::say(log::ERROR, &text, "slots_abandoned");
+/// Releases the slots that are recorded under this process id, at the start or the end of a worker.
+pub(super) fn release_own(ready: &Ready) {
+    if let Some(zone) = ready.slots.get() {
+        zone.reap(|pid| pid == std::process::id());
     }
 }
 
@@ -91,7 +77,8 @@ pub(super) fn start(cycle: Cycle<'_>, ready: &Ready) {
     timer.bind(on_timer, timer.as_ptr(), cycle.error_log().as_ptr());
     // A cancelable timer does not keep an exiting worker alive.
     timer.edit(|event| event.set_cancelable(1));
-    if (ready.slots.get().is_some() || ready.collects_charges) && !timer.is_armed() {
+    let relays = ready.mapped_zones().any(|zone| zone.is_retired());
+    if (ready.slots.get().is_some() || ready.collects_charges || relays) && !timer.is_armed() {
         timer.arm(SLOT_REAP_MS);
     }
 }
@@ -273,6 +260,7 @@ extern "C" fn on_timer(_: Event<'_>) {
     // The timer is armed again first, so that it goes on after an early return or a panic.
     start(cycle, ready);
     caught((), || {
+        relay::send_backlog();
         collect(ready);
         if ready.catalog.table.any_queues() {
             recall_waiters(ready);

@@ -298,12 +298,50 @@ fn an_exact_slot_has_one_holder_through_reloads_that_move_the_lease() {
     );
 }
 
+// spec: slt-14
 #[test]
-fn a_fast_stop_logs_the_reservations_whose_costs_it_loses() {
+fn a_fast_stop_charges_the_requests_that_it_cuts_off() {
     let backend = Backend::new();
-    let nginx = start_budget(&backend, PLANS);
-    let _running = ["/?k=a", "/?k=b"].map(|path| backend.open(nginx.port, path).unwrap());
-    signal_to(nginx.master_pid(), "TERM");
-    nginx.log_line("with 2 slots and reservations");
-    nginx.log_line("event=slots_abandoned");
+    let peers = [(); 2].map(|()| format!("127.0.0.1:{}", udp_port()));
+    let config = |own: &str, more: &str| {
+        let http = format!(
+            "gabion_gossip_bind {own}; gabion_peers {}; {more}
+            gabion_limit_rule tokens $arg_k rate=100000r/w reserve=100 cost=$upstream_http_x_used;",
+            peers.join(" ")
+        );
+        let locations = format!(
+            "location /admin/ {{ gabion_admin token_file=token; }}
+            location / {{ gabion_limit tokens; proxy_pass http://{}; }}",
+            backend.address()
+        );
+        site(&http, &locations)
+    };
+    let [stopping, peer] = peers.each_ref().map(|own| {
+        let folder = Folder::new();
+        folder.write("token", TOKEN);
+        Nginx::start_in(folder, "2", &config(own, ""))
+    });
+    let open = || backend.open(stopping.port, "/?k=a").unwrap();
+    let authorization = format!("Authorization: Bearer {TOKEN}\r\n");
+    let used = || {
+        let page = peer.get_with("/admin/usage?rule=tokens&entry=a", &authorization);
+        let page: serde_json::Value = serde_json::from_str(&page.body).unwrap();
+        page["usage"][0]["used"].as_u64().unwrap()
+    };
+    // The first two stay with workers whose zone is replaced, and one request ends in time.
+    let _before = [open(), open()];
+    stopping.reload_while_busy(&config(&peers[0], OTHER));
+    let [_first, ending, _last] = [open(), open(), open()];
+    ending.finish("X-Used: 7\r\n", "");
+    wait_for("the new leader's link", || {
+        stopping.state()["gossip"]["peers"][0]["hears_us"] == true && used() == 407
+    });
+    signal_to(stopping.master_pid(), "TERM");
+    wait_for("the stop", || stopping.workers().is_empty());
+    wait_for("charges in place of the reservations", || {
+        peer.get("/metrics")
+            .body
+            .contains("gabion_gossip_peers_up 0\n")
+            && used() == 407
+    });
 }

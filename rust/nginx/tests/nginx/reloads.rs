@@ -216,3 +216,20 @@ fn hits_count_while_a_reload_that_replaces_their_zone_retries_a_busy_port() {
     wait_for("the reload", || !nginx.workers().contains(&old_worker));
     assert_eq!(nginx.left("/?k=x"), 29);
 }
+
+// spec: slt-14
+#[test]
+fn reloads_that_copy_a_zone_under_load_count_each_hit_once() {
+    const LIMIT: u64 = 100_000_000;
+    let http = |megabytes: u32| http("").replace("z:1m", &format!("z:{megabytes}m"));
+    let nginx = Nginx::start("2", &http(8));
+    let answered = AtomicU64::new(0);
+    under_load(&nginx, &answered, || {
+        for megabytes in [9, 8, 9, 8] {
+            let before = answered.load(Ordering::Relaxed);
+            wait_for("requests", || answered.load(Ordering::Relaxed) > before + 1);
+            nginx.reload(&http(megabytes));
+        }
+    });
+    nginx.wait_for_remaining("/?c=last", LIMIT - answered.into_inner());
+}

@@ -148,7 +148,7 @@ fn counts_come_back_from_a_peer() {
 }
 
 #[test]
-fn hits_counted_in_replaced_memory_are_passed_on_and_logged() {
+fn hits_counted_in_replaced_memory_are_passed_on() {
     let old_port = udp_port();
     let nginx = Nginx::start("1", &member(old_port, ""));
     assert_eq!(nginx.statuses("/?k=x", 4), [200; 4]);
@@ -172,8 +172,6 @@ fn hits_counted_in_replaced_memory_are_passed_on_and_logged() {
     wait_for("the old worker's end", || {
         nginx.workers().iter().all(|pid| !old.contains(pid))
     });
-    let message = "1 requests were counted in memory that a reload had replaced";
-    wait_for("the line", || nginx.log().contains(message));
     nginx.wait_for_remaining("/?k=x", 95);
 }
 

@@ -286,3 +286,30 @@ fn nothing_is_admitted_twice_while_threads_charge_and_one_walks() {
         }
     }
 }
+
+#[test]
+fn hits_that_arrive_during_a_copy_are_carried_once() {
+    let rules = [window(1, 20, 1), window(2, 20, 6), bucket(3, 1, 20)];
+    let (old, mut new) = tables(&rules, &rules, 1 << 21);
+    let hit_all = |keys: &[u64], hits| {
+        for rule in 0..3 {
+            for i in keys {
+                hit(&old, rule, key(*i), hits, NOW_NS);
+            }
+        }
+    };
+    hit_all(&[0, 1, 2], 2);
+    let before = Fingerprints::of(&old);
+    hit_all(&[1], 3);
+    carry((&old, &rules), (&mut new, &rules), NOW_NS);
+    hit_all(&[2, 3], 4);
+    assert_eq!(old.refund(0, key(2), (1, 20), NOW_NS), 1);
+    let carried = carry_changes((&old, &rules), (&mut new, &rules), &before, NOW_NS);
+    // Three keys of three rules, the refund, and the mark that the rule has refunds.
+    assert_eq!(carried.rows, 3 * 3 + 2);
+    assert_eq!(new.refunded(0, key(2), NOW_NS), 1);
+    for rule in 0..3 {
+        let used = [0, 1, 2, 3].map(|i| new.read(rule, key(i), NOW_NS).used);
+        assert_eq!(used, [2, 5, 6, 4], "rule {rule}");
+    }
+}

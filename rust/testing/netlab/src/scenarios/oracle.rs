@@ -175,8 +175,8 @@ pub(super) async fn policy(programs: &Programs, checks: &mut Checks) -> Result<(
             member.change_limits(&dir, tighter.limits).await?;
         }
         traffic.changed(start_ns..unix_ns(), &limits(1));
-        // Old workers count in the zone that the reload replaced, and log that. spec: adm-31
-        if lab.log(0).contains("counted_in_replaced_zone") {
+        // Old workers count in the zone that the reload replaced. spec: slt-14
+        if lab.log(0).contains("zone_migrated") {
             traffic.relayed(0, start_ns);
         }
         Ok(())

@@ -91,8 +91,7 @@ impl Traffic {
     }
 
     /// Records that an nginx may have admitted its hits since `from_ns` in a replaced zone. Such a
-    /// hit counts from the time when a new worker reads it, and is lost if it came during the copy.
-    /// spec: slt-14
+    /// hit counts from the time when a new worker reads it. spec: slt-14
     pub(super) fn relayed(&self, member: usize, from_ns: u64) {
         let requests = &mut self.history.borrow_mut().requests;
         let affected = |r: &&mut Request| r.member == member && r.answered_ns >= from_ns;
