@@ -43,6 +43,7 @@ cases! {
     boolean_flag_is_refused,
     bucket_rescales_usage,
     columns_are_mixed,
+    copied_zone_loses_hits,
     credential_is_shown,
     delay_is_ignored,
     delayed_waiter_keeps_replacement,

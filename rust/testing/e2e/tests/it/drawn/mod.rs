@@ -14,7 +14,7 @@
 //!   and stock directives.
 //! - Commands: resets, bans, exemptions, flags and exports.
 //! - Changes: lists that change or break, reloads that add, remove, rename or change a rule, and a
-//!   canary.
+//!   canary. Reloads also resize nginx's zone, and each reload of nginx happens under load.
 //! - Failures: a failed link, an isolated member, a restart with or without state, a crash, a stop
 //!   just after a crash, and a rollback of gabiond to the last release.
 //! - Date: often the last day of a month or a week. Half of the runs start 30 minutes before
@@ -40,6 +40,7 @@
 //!   customer has left. The export is complete unless a fault explains its gap.
 //! - The receiver of events gets each threshold that a key has certainly reached, and no threshold
 //!   that the key cannot have reached. An event's id changes only with a reset or a reload.
+//! - Each request of the load during a reload counts once, under a window and a token bucket.
 //! - A member that is cut off reports a bound that covers the excess, and its console names a peer.
 
 mod call;

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::call::entries;
 use super::draw::CREDENTIAL;
 use super::fleet::Fleet;
-use super::fleet::files::PROBE_LIMIT;
+use super::fleet::files::{LOAD_BUCKET, LOAD_WINDOW, PROBE_LIMIT};
 use super::ideal::select::{Check, check_of};
 use super::ideal::{Ideal, Outcome};
 use super::policy::{EDGE, Mode, Rule};
@@ -320,7 +320,10 @@ impl Reports<'_> {
         let used = row["used"].as_u64().unwrap_or(0);
         let is_by_id = row["key"].as_str().is_some_and(|key| key.contains('#'));
         let Some(check) = check else {
-            let is_right = used == 0 || is_by_id || *rule == "probe";
+            let is_unmodelled = ["probe", LOAD_WINDOW, LOAD_BUCKET]
+                .iter()
+                .any(|own| rule == own);
+            let is_right = used == 0 || is_by_id || is_unmodelled;
             ensure!(
                 is_right,
                 "keys",

@@ -1,6 +1,7 @@
 //! Takes a scenario's steps in a real cluster, beside the ideal limiter.
 
 mod history;
+mod load;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ use super::policy::{FLAG, Rule};
 use super::reports::{self, Reports, Scope};
 use super::scenario::{DAY_S, Member, Port, Request, Scenario, Standing, Step, word};
 use history::Denials;
+use load::Load;
 
 /// How much too early a delayed request may go on.
 const TIMER_SLACK: Duration = Duration::from_millis(50);
@@ -341,11 +343,24 @@ impl Run {
     }
 
     fn reload(&mut self, canary: Option<Member>) -> Result<(), Finding> {
+        let mut load = None;
         for member in canary.map_or(self.ideal.members.clone(), |canary| vec![canary]) {
-            let reloaded = self.fleet.reload(member, &self.ideal);
-            reloaded.map_err(about("reload"))?;
+            let reload = || {
+                self.fleet
+                    .reload(member, &self.ideal)
+                    .map_err(about("reload"))
+            };
+            if member == Member::Nginx {
+                let user = format!("load{}", self.steps_taken);
+                load = Some(Load::during(self.fleet.nodes[&member].load, user, reload)?);
+            } else {
+                reload()?;
+            }
         }
-        Ok(())
+        match load {
+            Some(load) => self.await_that(|reports| load.check(reports)),
+            None => Ok(()),
+        }
     }
 
     fn change_list(&mut self, step: &Step) -> Result<(), Finding> {

@@ -78,6 +78,8 @@ pub(super) struct Site {
     pub(super) limit_conn: Option<u64>,
     /// Unused zones of `gabion_limit_conn`, as other sites of the instance would have.
     pub(super) other_zones: Option<usize>,
+    /// How often the zone of the rules has been resized.
+    pub(super) resizes: Option<u64>,
     pub(super) stock: BTreeSet<Stock>,
     /// Whether the admin API's location lacks `gabion off`.
     pub(super) admin_inherits: bool,
@@ -175,10 +177,18 @@ pub(super) enum Change {
     Nothing,
     Add(Box<Rule>),
     Remove(String),
-    Limit { rule: String, number: u64 },
-    Mode { rule: String, mode: Mode },
+    Limit {
+        rule: String,
+        number: u64,
+    },
+    Mode {
+        rule: String,
+        mode: Mode,
+    },
     Rename(String),
     MoreZones,
+    /// Replaces nginx's zone, and changes the rate of the token bucket that counts the load.
+    ResizeZone,
     MistypeSource,
 }
 

@@ -90,6 +90,7 @@ fn site(dice: &mut Dice, policy: &Policy) -> Site {
         target: dice.some(limiters, 4),
         limit_conn: dice.any(&[Some(2), Some(4), None, None]).flatten(),
         other_zones: None,
+        resizes: None,
         stock: BTreeSet::from_iter(dice.some(stock, 3)),
         admin_inherits: dice.one_in(2),
     }

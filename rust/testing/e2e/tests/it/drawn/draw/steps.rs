@@ -75,7 +75,9 @@ pub(in crate::drawn) fn operation_of(step: &Step) -> Option<&'static str> {
         Step::Export { .. } => "export",
         Step::Reload { canary, .. } if canary.is_some() => "canary",
         Step::Reload { change, .. } => match change {
-            Change::Nothing | Change::MoreZones | Change::MistypeSource => "reload",
+            Change::Nothing | Change::MoreZones | Change::ResizeZone | Change::MistypeSource => {
+                "reload"
+            }
             Change::Add(_) => "add a rule",
             Change::Remove(_) => "remove a rule",
             Change::Limit { .. } | Change::Mode { .. } | Change::Rename(_) => "change a rule",
@@ -186,7 +188,12 @@ impl Draw<'_> {
     }
 
     fn harmless_change(&mut self) -> Change {
-        let changes = [Change::Nothing, Change::MoreZones, Change::MistypeSource];
+        let changes = [
+            Change::Nothing,
+            Change::MoreZones,
+            Change::ResizeZone,
+            Change::MistypeSource,
+        ];
         self.dice.pick(&changes)
     }
 

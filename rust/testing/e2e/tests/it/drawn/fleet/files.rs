@@ -15,6 +15,10 @@ use crate::drawn::scenario::Member;
 pub(in crate::drawn) const LIST: &str = "customers.csv";
 /// The limit of the rule `probe`, which is used up on both sides of a partition.
 pub(in crate::drawn) const PROBE_LIMIT: u64 = 5;
+/// The rules that count the requests that keep nginx busy during a reload, and their limit.
+pub(in crate::drawn) const LOAD_WINDOW: &str = "load_window";
+pub(in crate::drawn) const LOAD_BUCKET: &str = "load_bucket";
+pub(in crate::drawn) const LOAD_LIMIT: u64 = 10_000;
 
 pub(in crate::drawn) fn list(ideal: &Ideal) -> String {
     let layout = ideal.policy.layout;
@@ -83,6 +87,19 @@ fn nest_queue(rule: &mut Value) {
     }
 }
 
+/// The bucket takes about a quarter of an hour to refill one hit.
+fn load_rules(ideal: &Ideal) -> [Value; 2] {
+    let rule = |name: &str, per_day: u64| {
+        json!({
+            "name": name, "domain": "load", "match": "request", "rate": format!("{per_day}r/d"),
+            "descriptors": [{"key": "user"}],
+        })
+    };
+    let mut bucket = rule(LOAD_BUCKET, 100 + 10 * ideal.site.resizes.unwrap_or(0));
+    bucket["burst"] = LOAD_LIMIT.into();
+    [rule(LOAD_WINDOW, LOAD_LIMIT), bucket]
+}
+
 /// A member's policy file. `server` has the list, if its source is a URL.
 pub(in crate::drawn) fn policy(
     ideal: &Ideal,
@@ -105,6 +122,9 @@ pub(in crate::drawn) fn policy(
             "name": "probe", "domain": "probe", "rate": format!("{PROBE_LIMIT}r/d"),
             "descriptors": [{"key": "user"}],
         }));
+    }
+    if member.is_gabiond() || member == Member::Nginx {
+        limits.extend(load_rules(ideal));
     }
     let mut attributes = json!({
         "client": {"client_address": {"trusted_proxies": ["127.0.0.1"], "ipv6_prefix": 64}},

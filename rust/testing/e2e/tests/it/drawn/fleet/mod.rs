@@ -40,6 +40,8 @@ pub(super) struct Node {
     grpc: SocketAddr,
     pub(super) json: SocketAddr,
     forward_auth: SocketAddr,
+    /// nginx's server for the requests that keep it busy during a reload.
+    pub(super) load: SocketAddr,
     gossip: SocketAddr,
     peers: Vec<SocketAddr>,
     process: Option<Process>,
@@ -61,8 +63,8 @@ pub(super) struct Fleet {
 
 impl Node {
     fn new(member: Member) -> Self {
-        let [web, admin, grpc, json, forward_auth, gossip] =
-            [(); 6].map(|()| port::reserve().unwrap());
+        let [web, admin, grpc, json, forward_auth, load, gossip] =
+            [(); 7].map(|()| port::reserve().unwrap());
         let dir = Scratch::new();
         dir.file("gossip.keys", KEYS);
         dir.file("token", TOKEN);
@@ -74,6 +76,7 @@ impl Node {
             grpc,
             json,
             forward_auth,
+            load,
             gossip,
             peers: Vec::new(),
             process: None,

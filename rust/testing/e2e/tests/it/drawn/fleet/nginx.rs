@@ -126,7 +126,7 @@ pub(super) fn config(node: &Node, ideal: &Ideal, backend: SocketAddr) -> String 
             access_log off; {TEMP_PATHS} proxy_read_timeout 1h; gabion_log_level info;
             limit_req_zone $server_port zone=stock_req:1m rate=10000r/s;
             limit_conn_zone $server_port zone=stock_conn:1m;
-            gabion_limit_zone zone=counters:4m; gabion_rules_file policy.yaml;
+            gabion_limit_zone zone=counters:{megabytes}m; gabion_rules_file policy.yaml;
             gabion_bind user $http_x_user; gabion_limit_conn_status 429;
             gabion_exact_timeout min={min}ms max={max}ms;
             gabion_gossip_bind {gossip}; {peers}
@@ -134,8 +134,11 @@ pub(super) fn config(node: &Node, ideal: &Ideal, backend: SocketAddr) -> String 
             gabion_limit_rule closed $server_port rate=1r/d mode=deny;
             {bindings}
             {server}
+            server {{ listen {load}; location / {{ gabion_domain load; empty_gif; }} }}
         }}",
         module = node.programs.module.display(),
+        megabytes = 4 + ideal.site.resizes.unwrap_or(0) % 2,
+        load = node.load,
         gossip = node.gossip,
         dir = node.dir.0.display(),
         bindings = bindings(ideal),

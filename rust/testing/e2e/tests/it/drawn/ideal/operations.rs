@@ -239,6 +239,10 @@ impl Ideal {
                 self.require_member(Member::Nginx)?;
                 *self.site.other_zones.get_or_insert(0) += 2;
             }
+            Change::ResizeZone => {
+                self.require_member(Member::Nginx)?;
+                *self.site.resizes.get_or_insert(0) += 1;
+            }
             Change::MistypeSource => {
                 require(self.follows_list())?;
                 policy.is_source_mistyped = true;
