@@ -5,7 +5,8 @@ use gabion_testkit::wait::wait_for;
 use gabion_testkit::{Scratch, port};
 
 use crate::module::cluster::joining;
-use crate::module::proxy::{Backend, Proxy, allowing, plain_listener};
+use crate::module::in_flight::Held;
+use crate::module::proxy::{Backend, Proxy, allowing, per_user, plain_listener};
 
 /// Only an exit or a successor makes it save.
 fn with_state_file(dir: &Scratch) -> String {
@@ -24,6 +25,18 @@ fn a_state_file_keeps_counts_over_a_restart() {
         proxy.envoy.process.terminate();
         assert!(proxy.envoy.process.wait().success());
     }
+}
+
+#[test]
+fn a_request_that_a_stop_cuts_off_pays_its_estimate() {
+    let (backend, dir) = (Backend::start(), Scratch::new());
+    let rule = per_user("rate: 10r/d, burst: 1000, reserve: true");
+    let yaml = format!("estimate: 300\n{}{rule}", with_state_file(&dir));
+    let mut held = Held::start(&yaml);
+    let _running = [held.open(), held.open()];
+    held.0.envoy.process.terminate();
+    assert!(held.0.envoy.process.wait().success());
+    assert_eq!(backend.plain(&yaml).remaining("ann"), 1000 - 3 * 300);
 }
 
 /// Charges three hits, restarts, and returns the new process once the old one has exited.
