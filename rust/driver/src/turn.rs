@@ -456,7 +456,12 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         {
             jobs.note_change();
         }
-        self.schedule.end_poll(turn.next_turn_ns);
+        let is_alone = self.kept.state.as_ref().is_some_and(StateLink::is_alone);
+        if is_alone && !self.kept.exact.grants.is_enabled() {
+            self.schedule.end_unhurried_poll(turn.next_turn_ns);
+        } else {
+            self.schedule.end_poll(turn.next_turn_ns);
+        }
         for _ in 0..EFFECTS_PER_TURN {
             let Some(effect) = self.pump.poll_effect() else {
                 break;

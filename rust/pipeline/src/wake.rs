@@ -23,6 +23,9 @@ pub const POLL_MIN_NS: u64 = 1_000_000;
 /// The poll interval of an idle driver.
 pub const POLL_MAX_NS: u64 = 10_000_000;
 
+/// The poll interval while nobody waits for new hits. A token bucket's row remembers its hits for a
+/// slot of time, which lasts at least 256 ms.
+const POLL_UNHURRIED_NS: u64 = 100_000_000;
 /// The weight of hits that use up all that a key had left. A *weight* is the fraction of a key's
 /// remaining quota that some hits took, in fixed point: a tenth is `WHOLE / 10`.
 const WHOLE: i64 = 1 << 30;
@@ -154,6 +157,13 @@ impl PollSchedule {
         self.due_ns = self.polled_ns.saturating_add(pause_ns.min(POLL_MAX_NS));
     }
 
+    /// As [`PollSchedule::end_poll`], for a member whose polls only feed its state file. A pause of
+    /// 0 still says that the pump has more to do.
+    pub fn end_unhurried_poll(&mut self, pause_ns: u64) {
+        let pause_ns = if pause_ns == 0 { 0 } else { POLL_UNHURRIED_NS };
+        self.due_ns = self.polled_ns.saturating_add(pause_ns);
+    }
+
     /// Plans a sleep. `scrub_passes` is the pump's total of complete passes over the table,
     /// `rounds` the node's total of urgent send rounds, and `deadline_ns` its next timer.
     pub fn sleep(
@@ -221,6 +231,17 @@ mod tests {
             let found: Vec<_> = (1..100).filter(|_| allowance.spend(weight)).collect();
             assert_eq!(found, requests);
             assert_eq!(allowance.renew(peers), !requests.is_empty());
+        }
+    }
+
+    #[test]
+    fn an_unhurried_driver_polls_ten_times_a_second_unless_it_has_work_left() {
+        let allowance = Allowance::default();
+        let mut schedule = PollSchedule::default();
+        for (proposed_ns, expected_ns) in [(POLL_MIN_NS, 100_000_000), (0, 0)] {
+            schedule.start_poll(&allowance, 0, 0);
+            schedule.end_unhurried_poll(proposed_ns);
+            assert_eq!(schedule.sleep(0, 1, 0, None).poll_ns, expected_ns);
         }
     }
 

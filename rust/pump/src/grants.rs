@@ -366,7 +366,7 @@ impl Grants {
     }
 
     /// Whether the member has exact rules or slots. Otherwise it opens no channels.
-    fn is_enabled(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.rules.is_empty() || self.slots.is_some()
     }
 
