@@ -114,8 +114,8 @@ impl StateFile {
 /// counter secret generates a secret, stores it in the file and reuses it. Any other secret is
 /// stored as a fingerprint only. Without a counter secret file, the secret changes with the cluster
 /// id, and when gossip is turned on or off. Keys cannot be rehashed, so a file under another secret
-/// is reported as `foreign`. If it has quotas, [`StateFile::check_secret`] refuses the change, and a
-/// member that starts all the same leaves the file in place. Otherwise it is renamed to
+/// is reported as `foreign`. If it has quotas, [`StateFile::check_secret`] refuses the change, and
+/// a member that starts all the same leaves the file in place. Otherwise it is renamed to
 /// `FILE.old1`, or the next free number.
 // defines: state-5
 #[derive(Clone)]

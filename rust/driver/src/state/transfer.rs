@@ -106,8 +106,8 @@ pub(super) fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombst
 /// tombstones that have appeared since the last.
 ///
 /// `orders_head` is the position of the latest entry in the node's log, which has the tombstones.
-/// `export` returns a batch of counts, and the cursor of the next unless it was the last. The file does
-/// not expire before `least_until_s`.
+/// `export` returns a batch of counts, and the cursor of the next unless it was the last. The
+/// file does not expire before `least_until_s`.
 pub(super) fn write(
     file: &File,
     header: &Header,

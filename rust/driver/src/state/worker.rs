@@ -14,8 +14,8 @@
 //! been replaced lacks the latest hits, so it does not advance
 //! `gabion_state_file_saved_timestamp_seconds`.
 //!
-//! A default file is saved only while something in it would last for [`LASTING_S`], and otherwise
-//! only at the end. A member with short limits alone therefore does not write while it runs.
+//! A default file is saved only if that is [`worth`] it, and [`crashes`] has what a start learns of
+//! the run before it.
 //!
 //! Several processes may share a file, so a save first locks it and merges what the others have
 //! saved (spec: state-6).
@@ -34,12 +34,15 @@
 //!   the timeout at start-up) and `write` (an I/O error such as a full disk, after which the
 //!   previous file stays) are retried at each interval.
 //!
-//! While processes share a file, each checks it at least once a second. In a binary upgrade of nginx, the new
-//! workers wait up to 5 s for the old workers' answering save. Without gossip, the two then
-//! exchange counts at each interval and when the old workers exit.
+//! While processes share a file, each checks it at least once a second. In a binary upgrade of
+//! nginx, the new workers wait up to 5 s for the old workers' answering save. Without gossip, the
+//! two then exchange counts at each interval and when the old workers exit.
 // defines: state-3, state-7, state-9
 
-use std::collections::{BTreeMap, BTreeSet};
+mod crashes;
+mod worth;
+
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
 use std::io::{self, ErrorKind::Interrupted};
@@ -47,14 +50,15 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use self::worth::{LASTING_S, RESTART_S};
 use super::access::{Access, Moment, PumpState, Revision, StateLink};
 use super::format::{Header, Rejection};
 use super::handoff::Handoff;
-use super::runs::{self, Marker};
-use super::status::{Start, StateFault, Word};
+use super::runs::Marker;
+use super::status::{StateFault, Word};
 use super::store::{self, Stamp};
 use super::transfer::{self, POLL, pause_after};
-use super::{LEASES_INFIX, Persistence, StateFile, StateStatus, expiry, secret};
+use super::{Persistence, StateFile, StateStatus, expiry, secret};
 
 /// How long a start waits for the process that it replaces to save its newer counts.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,13 +69,6 @@ const FUTURE_MAX_S: u64 = 3_600;
 /// Bounds the set of other writers, which starts afresh when it is full.
 const WRITERS_MAX: usize = 4_096;
 const SECOND_NS: u64 = 1_000_000_000;
-/// What expires sooner than this is not worth a write at every interval. It is longer than the two
-/// minutes for which a limit per minute keeps its counts.
-const LASTING_S: u64 = 300;
-/// What expires sooner than this is gone by the time that a restart is over.
-const RESTART_S: u64 = 10;
-/// For how long a file is kept for the sake of the leases beside it, whose keys need its secret.
-const LEASES_KEPT_S: u64 = 35 * 86_400;
 
 /// Starts the thread. The receiver disconnects after the last save.
 ///
@@ -104,11 +101,6 @@ pub(crate) fn start(
         }
     })?;
     Ok((link, ended))
-}
-
-/// The second before which a save at `moment` has every hit. The pump may lack the very latest.
-fn saved_s(moment: Moment) -> u64 {
-    (moment.now.cluster_ns / SECOND_NS).saturating_sub(1)
 }
 
 /// The state file or one of its recovery files, as last seen.
@@ -240,93 +232,6 @@ impl Worker {
         {
             marker.remove();
         }
-    }
-
-    fn has_leases(&self) -> bool {
-        !store::companions(&self.files[0].path, LEASES_INFIX).is_empty()
-    }
-
-    /// Whether a successor waits for the first file, to read this member's secret from it.
-    fn is_requested(&self) -> bool {
-        let path = &self.files[0].path;
-        self.files[0].stamp.is_none() && !self.save_failed && secret::request_of(path).exists()
-    }
-
-    /// Gives the node a note for each run of this file that has ended without its last save.
-    fn note_crashes(&mut self) -> io::Result<()> {
-        let mut crashes = BTreeMap::new();
-        for run in runs::open_runs(&self.files[0].path) {
-            if run.is_alive || !self.dead_markers.insert(run.path) {
-                continue;
-            }
-            self.saved = None;
-            // A killed worker of this nginx has left its hits in the shared table.
-            if run.incarnation != self.header.writer {
-                let from_s = crashes.entry(run.incarnation).or_insert(u64::MAX);
-                *from_s = run.saved_until_s.min(*from_s);
-            }
-        }
-        for (incarnation, from_s) in crashes {
-            tracing::warn!(
-                event = "state_not_closed",
-                "state file {}: an earlier run did not stop in good order, so its hits since its \
-                 last save are lost, unless a peer has them",
-                self.files[0].path.display()
-            );
-            self.node
-                .call(move |node, _| node.note_crash(incarnation, from_s))?;
-        }
-        Ok(())
-    }
-
-    /// Creates this run's marker, unless it has one.
-    fn mark_run(&mut self, moment: Moment) -> io::Result<()> {
-        if !self.marker.as_ref().is_some_and(Marker::exists) {
-            let path = &self.files[0].path;
-            self.marker = Some(Marker::create(path, self.header.writer, saved_s(moment))?);
-        }
-        Ok(())
-    }
-
-    /// Finds out how the previous run has ended, and whether this run can save. Usage exports
-    /// report both.
-    fn examine_start(&mut self, moment: Moment) -> io::Result<()> {
-        let path = self.files[0].path.clone();
-        let is_start = self.status.is_loading();
-        let had_file = is_start && store::has_lock_file(&path);
-        if had_file && self.merges == 0 {
-            // Another member may be writing the first file at this moment.
-            let _lock = store::lock(&path);
-            let _ = self.merge_changed_files();
-        }
-        // Release 0.5 writes no expiry, and no marker either, so its peers know better than its
-        // file whether it has crashed.
-        if is_start
-            && self.merges > 0
-            && self.files[0].rejection.is_none()
-            && store::needed_until_s(&path).is_some()
-            && let Some(Header { writer, .. }) = store::header(&path)
-            && runs::open_runs(&path).is_empty()
-        {
-            self.node.call(move |node, _| node.note_saved_run(writer))?;
-        }
-        self.note_crashes()?;
-        let writable = if self.merges > 0 {
-            self.mark_run(moment)
-        } else {
-            store::check_writable(&path)
-        };
-        if !self.status.has_looked() || is_start {
-            let start = if self.merges > 0 {
-                Start::Loaded
-            } else if is_start && (had_file || writable.is_err()) {
-                Start::Lost
-            } else {
-                Start::First
-            };
-            self.status.set(Word::Start, start as u64);
-        }
-        Ok(())
     }
 
     /// Merges what other processes have saved, and returns whether one of them is new.
@@ -520,33 +425,6 @@ impl Worker {
         false
     }
 
-    /// Records in the markers that the file has every hit and every crash up to `moment`.
-    fn record_progress(&mut self, moment: Moment) {
-        if let Some(marker) = &self.marker {
-            marker.set_saved_until(saved_s(moment));
-        }
-        // A marker that cannot be removed stays in the set, so that it is not noted again.
-        self.dead_markers.retain(|path| {
-            fs::remove_file(path).is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
-        });
-    }
-
-    /// Whether the node has something that lasts for `least_s`, or the file is needed anyway.
-    fn is_worth_saving(&mut self, least_s: u64, moment: Moment) -> io::Result<bool> {
-        if !self.is_default || self.is_awaited || self.files[0].rejection.is_some() {
-            return Ok(true);
-        }
-        let needed_until_s = self.node.call(|node, _| node.needed_until_s())?;
-        if needed_until_s > moment.now.cluster_ns / SECOND_NS + least_s {
-            return Ok(true);
-        }
-        // The operator should learn of a read-only directory before there are quotas to lose.
-        if self.node.call(|node, _| node.longest_window_ns())? > LASTING_S * SECOND_NS {
-            store::check_writable(&self.files[0].path)?;
-        }
-        Ok(false)
-    }
-
     /// Returns the moment up to which the file now has all counts that are worth saving.
     fn save_if_changed(&mut self, least_s: u64) -> io::Result<Moment> {
         let moment = self.node.call(|_, moment| moment)?;
@@ -563,11 +441,7 @@ impl Worker {
             self.set_other_secrets_aside()?;
         }
         let marked = self.mark_run(moment);
-        let least_until_s = if self.is_default && self.has_leases() {
-            moment.now.cluster_ns / SECOND_NS + LEASES_KEPT_S
-        } else {
-            0
-        };
+        let least_until_s = self.least_until_s(moment);
         let mut usable = self
             .files
             .iter_mut()

@@ -13,22 +13,23 @@
 //! gabiond looks for such files at its start, at a reload and after an unknown release. It gives a
 //! damaged file the suffix `.rejected`.
 
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use gabion_driver::internal::with_suffix;
+use gabion_driver::internal::{LEASES_INFIX, companions, create_directory, with_suffix};
 use gabion_driver::random_node_id;
 use gabion_wire::internal::Parcel;
 
 const MAGIC: &[u8] = b"gabion leases 1\n";
-const INFIX: &str = ".leases-";
 
 /// Returns whether the parcels were saved, and logs why if not.
 pub(crate) fn write(state_file: &Path, parcels: &[Parcel]) -> bool {
-    let path = with_suffix(state_file, &format!("{INFIX}{:016x}", random_node_id()));
+    let path = with_suffix(
+        state_file,
+        &format!("{LEASES_INFIX}{:016x}", random_node_id()),
+    );
     let unfinished = with_suffix(&path, ".tmp");
     if let Err(error) = write_through(&unfinished, &path, parcels) {
         let _ = fs::remove_file(&unfinished);
@@ -43,6 +44,8 @@ pub(crate) fn write(state_file: &Path, parcels: &[Parcel]) -> bool {
 fn write_through(unfinished: &Path, path: &Path, parcels: &[Parcel]) -> io::Result<()> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend(parcels.iter().flat_map(Parcel::encode));
+    // A default state file may not have been written so far.
+    create_directory(path)?;
     let mut file = File::options()
         .write(true)
         .create_new(true)
@@ -55,28 +58,20 @@ fn write_through(unfinished: &Path, path: &Path, parcels: &[Parcel]) -> io::Resu
 
 /// Removes the files beside `state_file`, and returns their parcels.
 pub(crate) fn take(state_file: &Path) -> Vec<Parcel> {
-    let prefix = with_suffix(Path::new(state_file.file_name().unwrap_or_default()), INFIX);
-    // The parent of a bare file name is empty, which stands for the working directory.
-    let directory = state_file.parent().filter(|path| *path != Path::new(""));
-    let Ok(entries) = fs::read_dir(directory.unwrap_or(Path::new("."))) else {
-        return Vec::new();
-    };
     let mut parcels = Vec::new();
-    for entry in entries.flatten() {
-        if is_lease_file(&entry.file_name(), prefix.as_os_str()) {
-            parcels.extend(take_one(&entry.path()));
+    for path in companions(state_file, LEASES_INFIX) {
+        if is_lease_file(&path) {
+            parcels.extend(take_one(&path));
         }
     }
     parcels
 }
 
-/// Whether a name is the prefix and exactly 16 digits, which leaves out `.tmp` and `.rejected`
-/// files.
-fn is_lease_file(name: &OsStr, prefix: &OsStr) -> bool {
-    let digits = name
-        .as_encoded_bytes()
-        .strip_prefix(prefix.as_encoded_bytes());
-    digits.is_some_and(|all| all.len() == 16 && all.iter().all(u8::is_ascii_hexdigit))
+/// Whether a name ends in exactly 16 digits, which leaves out `.tmp` and `.rejected` files.
+fn is_lease_file(path: &Path) -> bool {
+    let name = path.to_string_lossy();
+    let digits = name.rsplit(LEASES_INFIX).next().unwrap_or_default();
+    digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Takes the parcels of one file. A file that cannot be used gets the suffix `.rejected`, so that

@@ -119,6 +119,23 @@ fn random_secret() -> Result<[u8; 16], Error> {
     Ok(random)
 }
 
+impl Options {
+    fn key_secret(&self) -> Result<KeySecret, Error> {
+        let file = self.state_file.as_ref();
+        if self.has_predecessor
+            && self.shared_hasher.is_none()
+            && let Some(file) = file
+        {
+            file.request_from_predecessor();
+        }
+        Ok(key_secret(
+            self.shared_hasher.clone(),
+            file,
+            random_secret()?,
+        ))
+    }
+}
+
 impl<P: Policy> Runtime<P> {
     /// Starts a member. A gossip address that is in use is logged and retried.
     ///
@@ -141,14 +158,7 @@ impl<P: Policy> Runtime<P> {
         if let Some(counters) = &counters {
             counters.mark_started(clock.now_ns()); // strict rules lack earlier hits. spec: pace-7
         }
-        if options.has_predecessor
-            && options.shared_hasher.is_none()
-            && let Some(file) = &options.state_file
-        {
-            file.request_from_predecessor();
-        }
-        let random = random_secret()?;
-        let secret = key_secret(options.shared_hasher, options.state_file.as_ref(), random);
+        let secret = options.key_secret()?;
         let hasher = secret.hasher();
         let registry = Arc::<Registry>::default();
         let policy = Arc::new(policy(Resources {

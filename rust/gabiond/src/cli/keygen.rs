@@ -95,7 +95,7 @@ fn secret_of_state(state_file: &Path, secret_file: &Path) -> Fallible<String> {
     })?;
     if secret_file.try_exists()? && files::named(secret_file, files::key_secret)? != secret {
         let text = format!(
-            "{} has another secret than {state_name}; remove it first, unless members count with it",
+            "{} has another secret than {state_name}; remove it first, unless members use it",
             secret_file.display()
         );
         return Err(text.into());
