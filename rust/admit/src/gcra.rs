@@ -53,6 +53,8 @@ pub struct GcraPlan {
     lineage: Option<u64>,
     /// The table rows that one key takes: 1, or 2 after `with_markers`.
     rows_per_key: u8,
+    /// See [`Plan::billed`](crate::Plan::billed).
+    pub(crate) is_billed: bool,
 }
 
 /// A token bucket's denial: the debt that must drain before the hits fit.
@@ -90,6 +92,7 @@ impl GcraPlan {
             epochs: Divisor::new(epoch_ns),
             lineage: None,
             rows_per_key: 1,
+            is_billed: false,
         };
         // The table stores a TAT in 46 bits. The depth and the overdraft are each below 2^42 ticks,
         // so this bound keeps the maximum debt below 2^44.

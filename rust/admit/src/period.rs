@@ -21,6 +21,9 @@ pub const SHORTEST_NS: u64 = 2 * SECOND_NS;
 /// One day.
 pub const DAY_NS: u64 = 86_400 * SECOND_NS;
 
+/// A key with at most this many hits is hardly used, like those that a flood invents.
+pub const FEW_HITS: u64 = 2;
+
 /// The periods of one fixed window. They are numbered from 1970, like the window's *epochs*, which
 /// are the intervals for which the table keeps one count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,9 +89,10 @@ pub fn length_ns(plan: &Plan) -> u64 {
 /// Decides which rule keeps its counts when the table or the node's store is full.
 ///
 /// The upper two priorities are for a window, or a token bucket's refill time, of more than a day.
-/// Within each pair, a window whose keys have limits of their own (`tiers` or `limit_from`) is
-/// higher. Such a window of exactly one day ranks with the longer rules that have one limit. A rule
-/// above the lowest priority holds *quotas*.
+/// Within each pair, a rule for customers is higher: one that usage exports list (it is *billed*),
+/// or a window whose keys have limits of their own (`tiers` or `limit_from`). Such a rule of
+/// exactly one day ranks with the other rules of more than a day. A rule above the lowest priority
+/// holds *quotas*.
 ///
 /// The table and the store follow the same policy. The *pool* is the memory that the rules share,
 /// and to *take* from a rule is to evict its counts. *Local* hits are this member's, and a *remote
@@ -102,6 +106,10 @@ pub fn length_ns(plan: &Plan) -> u64 {
 ///   exhausted, and that have at most two local hits or less than an eighth of their limit. Until
 ///   it has half of the table, it takes any row from such a rule that holds more than half.
 /// - Otherwise the larger rule is evicted from.
+/// - Among the upper two priorities, a rule first evicts its own counts of at most [`FEW_HITS`],
+///   before it takes a higher count from another rule. In the table it also does so before it takes
+///   from a rule that is not the larger one. So a flood under one quota evicts its own keys, and
+///   not the customers of another quota.
 /// - A remote total of a quota always claims a row.
 /// - The previous period of a quota counts like the current one. If it lasts less than a day, it is
 ///   evicted for new counts of its own rule once no other rule can be. Any other previous period is
@@ -109,14 +117,14 @@ pub fn length_ns(plan: &Plan) -> u64 {
 // defines: use-4
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// One limit for all keys, over a day or less.
+    /// Any other rule of a day or less.
     #[default]
     Rate,
-    /// A window of less than a day, whose keys have limits of their own.
+    /// A rule for customers, of less than a day.
     Plans,
-    /// A limit over more than a day, or a window of a day whose keys have limits of their own.
+    /// A rule for customers of one day, or any other rule of more than a day.
     Long,
-    /// A window of more than a day, whose keys have limits of their own.
+    /// A rule for customers, of more than a day.
     LongPlans,
 }
 
@@ -133,9 +141,10 @@ impl Priority {
     /// customers' price plans), each request brings its limit, and the `Plan` has only `u32::MAX`.
     pub fn of(plan: &Plan) -> Priority {
         let has_plans = plan.as_window().is_some() && plan.limit() == u32::MAX;
+        let is_for_customers = has_plans || plan.is_billed();
         // A token bucket's refill time is rounded up. The extra hour keeps a bucket that refills in
         // exactly one day from counting as longer than a day.
-        match (length_ns(plan) > DAY_NS + DAY_NS / 24, has_plans) {
+        match (length_ns(plan) > DAY_NS + DAY_NS / 24, is_for_customers) {
             (false, false) => Priority::Rate,
             (false, true) if length_ns(plan) >= DAY_NS => Priority::Long,
             (false, true) => Priority::Plans,
@@ -147,6 +156,12 @@ impl Priority {
     /// Whether a rule of this priority holds quotas.
     pub fn is_quota(self) -> bool {
         self > Priority::Rate
+    }
+
+    /// Whether a rule of this priority gives up its own hardly used counts before it takes the
+    /// counts of customers from a rule of the priority `owner`.
+    pub fn spares(self, owner: Priority) -> bool {
+        self >= Priority::Long && owner >= Priority::Long
     }
 }
 

@@ -84,6 +84,23 @@ impl Plan {
         self.map_window(|window| window.with_pacing(pacing))
     }
 
+    /// The same plan for a rule that usage exports list. Its arithmetic stays the same, but its
+    /// counts get the [`Priority`](crate::period::Priority) of a quota.
+    pub fn billed(mut self) -> Plan {
+        match &mut self {
+            Plan::Window(window) => window.is_billed = true,
+            Plan::Gcra(bucket) => bucket.is_billed = true,
+        }
+        self
+    }
+
+    pub(crate) fn is_billed(&self) -> bool {
+        match self {
+            Plan::Window(window) => window.is_billed,
+            Plan::Gcra(bucket) => bucket.is_billed,
+        }
+    }
+
     /// How the members share the limit.
     pub fn pacing(&self) -> Pacing {
         self.as_window().map_or(Pacing::Fast, |w| w.pacing)

@@ -48,6 +48,8 @@ pub struct WindowPlan {
     /// The hits in one unit of the counts and of `limit`. Counts have 32 bits, so a larger limit is
     /// counted in units of many hits. spec: bud-1
     unit: u32,
+    /// See [`Plan::billed`](crate::Plan::billed).
+    pub(crate) is_billed: bool,
 }
 
 impl WindowPlan {
@@ -76,6 +78,7 @@ impl WindowPlan {
             divisor: Divisor::new(bucket_ns),
             oldest_inside_ns: window_ns - (buckets - 1) * bucket_ns,
             unit: 1,
+            is_billed: false,
         }
     }
 

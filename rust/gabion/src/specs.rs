@@ -13,6 +13,8 @@
 mod retained;
 
 use gabion_node::LimiterSpec;
+use gabion_observe::billing::billed_rules;
+use gabion_observe::history::rule_id;
 use gabion_observe::masking::masked_rule;
 use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
 use gabion_rule::queue::Queue;
@@ -61,12 +63,17 @@ impl TableSpecs {
         needs_rows: fn(Mode) -> bool,
     ) -> Self {
         let mut specs = Self::default();
+        let billed = billed_rules(rules);
         for (index, rule) in order.filter_map(|index| Some((index, rules.rule(index)?))) {
             let extensions = rules.extensions(index);
+            let is_billed = !billed.is_empty() && billed.contains(&rule_id(rules, index));
             // The two differ for a rule with *tiers*, whose limit depends on the key. See `pump`.
             let [table, pump] = [SubSpec::of(rule), SubSpec::least(rule)].map(|mut spec| {
                 if !needs_rows(rule.mode) {
                     spec.cardinality = Some(1);
+                }
+                if is_billed {
+                    spec.plan = spec.plan.billed();
                 }
                 if let Some(backlog_ns) = dry_run_backlog_ns(rule, extensions) {
                     spec.plan = spec.plan.map_bucket(|plan| plan.with_backlog(backlog_ns));

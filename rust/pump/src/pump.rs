@@ -125,7 +125,7 @@ struct RulePlan {
     /// Whether it is a fixed window that keeps its previous period, for usage exports.
     has_periods: bool,
     /// Decides whose counts are kept when memory is full. Rules above the lowest priority are
-    /// *quotas*: long limits, and windows whose keys have limits of their own.
+    /// *quotas*: long limits, billed rules, and windows whose keys have limits of their own.
     priority: Priority,
     /// The first epoch that is replicated. It is `u64::MAX` for a local rule. It is the next epoch
     /// for a `strict` rule whose member has just taken a new identity (*incarnation*), since peers

@@ -211,14 +211,14 @@ impl Pair {
     }
 }
 
-/// Fills member `at`'s small table with other keys until key `n` has lost its row.
+/// Fills member `at`'s small table with busier keys until key `n` has lost its row.
 fn evict(pair: &mut Pair, at: usize, n: u64) {
     for other in 0..50_000u64 {
         if pair.members[at].used(n) == 0 {
             return;
         }
-        pair.members[at].hit(1_000_000 + other, 1);
-        pair.members[at].hit(1_000_000 + other, 1);
+        pair.members[at].hit(1_000_000 + other, 100);
+        pair.members[at].hit(1_000_000 + other, 100);
         if other % 64 == 0 {
             pair.step();
         }

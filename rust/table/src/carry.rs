@@ -244,8 +244,7 @@ impl<M: Mem> Table<M> {
         }
         // An expired row holds only the count of its previous period. That may evict another row
         // (`Remote`) only if the rule is a quota, whose usage exports need it. Otherwise it takes
-        // only spare capacity (`Spare`). A *quota* is a limit over more than a day, or a window
-        // with a limit for each key.
+        // only spare capacity (`Spare`).
         let who = if worth.dead && !sub.priority.is_quota() {
             Claimant::Spare
         } else {

@@ -11,8 +11,7 @@
 //! there. Up to half of the pool, it takes any row from such a rule that has more than half. spec:
 //! use-4
 //!
-//! A *quota* is a limit over more than a day, or a window whose keys have limits of their own. A
-//! row is *hardly used* (`is_slight`) if it is not exhausted, and has at most two local hits or
+//! A row is *hardly used* (`is_slight`) if it is not exhausted, and has at most two local hits or
 //! less than an eighth of its limit. A `Sub` describes the rows of one rule, and `Worth` what one
 //! row holds.
 //!
@@ -94,6 +93,16 @@ impl<M: Mem> Table<M> {
         Some(rank << PRIORITY_SHIFT | weight)
     }
 
+    /// Whether `taker` evicts a hardly used row of its own rather than this row of `owner`.
+    ///
+    /// Even a row with few hits is spared unless `owner` is the larger rule. A flood often reaches
+    /// a daily and a monthly quota at once. If the monthly quota took all invented keys of the
+    /// daily quota, further keys could only replace the daily quota's customers.
+    pub(crate) fn is_spared(&self, taker: &Sub, owner: &Sub, worth: &Worth) -> bool {
+        taker.priority.spares(owner.priority)
+            && (!worth.has_few_hits() || self.lines_of(owner) <= self.lines_of(taker))
+    }
+
     /// Whether `owner` leaves too little to a rule of lower priority, alone or with others.
     ///
     /// That is so if `owner` has over 82% of the pool. It is also so if `owner` has over 16 times
@@ -117,6 +126,7 @@ impl<M: Mem> Table<M> {
 
 #[cfg(test)]
 mod tests {
+    use gabion_admit::{GcraPlan, Plan};
     use gabion_rule::RuleIdx;
 
     use crate::internal::Loss;
@@ -215,6 +225,76 @@ mod tests {
         }
         assert!((0..customers).all(|of| table.read_previous(QUOTAS, key(of), later) == 1));
         assert_eq!(table.losses_at(QUOTAS, T0), []);
+    }
+
+    /// Each invented key has two calls, of which a full table counts the second.
+    fn invent(table: &Table<RawMem>, rules: &[RuleIdx], keys: std::ops::Range<u64>) {
+        for of in keys {
+            for &rule in rules {
+                one(table, rule, of, 1, T0);
+                one(table, rule, of, 1, T0);
+            }
+        }
+    }
+
+    /// Gives each customer `hits` under each rule, and lets the gossip thread collect them.
+    fn serve(table: &Table<RawMem>, rules: &[RuleIdx], customers: u64, hits: u32) {
+        for of in 0..customers {
+            for &rule in rules {
+                while table.read(rule, key(of), T0).used == 0 {
+                    one(table, rule, of, hits, T0);
+                }
+            }
+        }
+        table.drain_dirty(usize::MAX, T0, &mut |_| {});
+    }
+
+    fn evicted(table: &Table<RawMem>, rule: RuleIdx, customers: u64) -> usize {
+        let used = (0..customers).map(|of| table.read(rule, key(of), T0).used);
+        used.filter(|used| *used == 0).count()
+    }
+
+    // spec: adm-28
+    #[test]
+    fn a_flood_evicts_its_own_keys_and_no_customer_of_any_kind_of_rule() {
+        let mut bucket = fixed(1, 1, DAY);
+        bucket.plan = Plan::Gcra(GcraPlan::new(100_000, 30 * DAY, 100_000, DAY));
+        for rule in [
+            fixed(1, 100_000, 30 * DAY),
+            fixed(1, 100_000, 3_600 * S),
+            fixed(1, 1_000, DAY),
+            fixed(1, u32::MAX, DAY),
+            bucket,
+        ] {
+            let table = Table::private(256 << 10, std::slice::from_ref(&rule)).unwrap();
+            let customers = table.capacity(QUOTAS) / 4;
+            invent(&table, &[QUOTAS], 10_000..20_000);
+            serve(&table, &[QUOTAS], customers, 3);
+            invent(&table, &[QUOTAS], 20_000..30_000);
+            assert_eq!(evicted(&table, QUOTAS, customers), 0, "{rule:?}");
+        }
+    }
+
+    // spec: use-4
+    #[test]
+    fn a_flood_under_one_quota_evicts_no_customer_of_another() {
+        let rules = [fixed(1, 100_000, 30 * DAY), fixed(2, u32::MAX, 30 * DAY)];
+        let table = Table::private(256 << 10, &rules).unwrap();
+        let customers = table.capacity(0) / 2;
+        serve(&table, &[0], customers, 50);
+        invent(&table, &[1], 10_000..30_000);
+        assert_eq!(evicted(&table, 0, customers), 0);
+    }
+
+    // spec: use-4
+    #[test]
+    fn a_flood_under_a_daily_and_a_monthly_quota_evicts_no_customer_of_either() {
+        let rules = [fixed(1, u32::MAX, DAY), fixed(2, u32::MAX, 30 * DAY)];
+        let table = Table::private(256 << 10, &rules).unwrap();
+        let customers = table.capacity(0) / 6;
+        serve(&table, &[0, 1], customers, 10);
+        invent(&table, &[0, 1], 10_000..30_000);
+        assert_eq!([0, 1].map(|rule| evicted(&table, rule, customers)), [0, 0]);
     }
 
     #[test]

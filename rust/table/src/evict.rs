@@ -13,6 +13,9 @@
 //! 3. a row of a rule that holds more of the pool or has a lower priority (see `division`);
 //! 4. the lowest-ranked row of its own rule (see `worth`).
 //!
+//! If step 3 would cost another long quota a customer, a hardly used row of the key's own rule goes
+//! first.
+//!
 //! The last step needs the key to have been seen before, unless it costs at least an eighth of the
 //! limit. That filter is the *doorkeeper*: each set remembers two fingerprints for an epoch, so a
 //! flood of keys that each come once evicts nothing. Among equals the last row examined is evicted,
@@ -29,7 +32,7 @@
 //! worker's unfinished attempt to take a row. A `Spot` is a slot with its head word as last read,
 //! and a `Lookup` has a key's sets and fingerprint. An *epoch* is one time bucket. A fixed window
 //! also keeps its *previous period*, the count of its last epoch, for usage exports. A *quota* is a
-//! limit over more than a day, or a window whose keys have limits of their own.
+//! rule above the lowest [`Priority`](gabion_admit::period::Priority).
 // defines: adm-28, adm-36
 
 use std::cmp::Reverse;
@@ -74,7 +77,11 @@ pub(crate) enum Cost {
     Foreign(Reverse<u64>, u64),
     /// A row of the same rule that holds only the previous period of a quota, of less than a day.
     Previous,
-    /// A row of the same rule, by rank.
+    /// A hardly used row of the same rule, by rank.
+    OwnUnused(u64),
+    /// As `Foreign`, for a row of a long quota that is spared while there is an `OwnUnused`.
+    Spared(Reverse<u64>, u64),
+    /// Any other row of the same rule, by rank.
     Own(u64),
     /// May not be taken: a claim under way, or another rule's row that is protected.
     Forbidden,
@@ -236,9 +243,9 @@ impl<M: Mem> Table<M> {
     ) -> Result<(), FailOpen> {
         match (cost, who) {
             (Cost::Forbidden, _)
-            | (Cost::Own(_), Claimant::Spare)
+            | (Cost::OwnUnused(_) | Cost::Own(_), Claimant::Spare)
             | (Cost::Own(RANK_EXHAUSTED..), Claimant::Remote) => Err(FailOpen::TableFull),
-            (Cost::Own(_), Claimant::Request { hits, limit })
+            (Cost::OwnUnused(_) | Cost::Own(_), Claimant::Request { hits, limit })
                 if hits.saturating_mul(DOORKEEPER_SHARE) < limit =>
             {
                 if self.seen_recently(sub, lookup, now_ns) {
@@ -364,9 +371,19 @@ impl<M: Mem> Table<M> {
         } else if worth.dead && row.sub.rule == sub.rule && sub.plan.epoch_ns() < DAY_NS {
             Cost::Previous
         } else if row.sub.rule == sub.rule || self.mem.planted(Fault::EvictsAnyRule) {
-            Cost::Own(self.rank(row.sub, &worth, slot, now_ns))
+            let rank = self.rank(row.sub, &worth, slot, now_ns);
+            if worth.has_few_hits() {
+                Cost::OwnUnused(rank)
+            } else {
+                Cost::Own(rank)
+            }
         } else if let Some(weight) = self.weight(sub, row.sub, &worth) {
-            Cost::Foreign(Reverse(weight), self.rank(row.sub, &worth, slot, now_ns))
+            let rank = self.rank(row.sub, &worth, slot, now_ns);
+            if self.is_spared(sub, row.sub, &worth) {
+                Cost::Spared(Reverse(weight), rank)
+            } else {
+                Cost::Foreign(Reverse(weight), rank)
+            }
         } else {
             Cost::Forbidden
         };

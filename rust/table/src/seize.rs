@@ -142,8 +142,7 @@ impl<M: Mem> Table<M> {
         }
         if worth.is_used {
             // Only the hits that the gossip thread has collected can have reached a peer, and a
-            // dirty row has others. That is told apart only for quotas: limits over more than a
-            // day, or windows with a limit per key.
+            // dirty row has others. That is told apart only for quotas.
             let is_announced = !sub.priority.is_quota() || !self.is_dirty(sub, row.spot.slot);
             let loss = if is_announced {
                 Loss::Here

@@ -156,8 +156,8 @@ impl Charge {
     ///
     /// The rule should be a window of [`OPEN_LIMIT`]. Its rows store no limit, so eviction treats
     /// them as having no quota left, and protects them, if they denied in this epoch or the last,
-    /// and otherwise ranks them by the bit length of their count. A row at its limit therefore gets
-    /// no protection until its first denial.
+    /// and otherwise ranks them by their count. A row at its limit therefore gets no protection
+    /// until its first denial.
     // defines: adm-30
     pub fn with_limit(self, limit: u32) -> Charge {
         let limit = Some(limit);

@@ -5,8 +5,9 @@
 //! and its *ring* has the earlier ones. A token bucket's head has the time at which the bucket is
 //! full again.
 //!
-//! Expired rows are worth nothing. Others rank by the fraction of the limit that they have used,
-//! plus 1/32 if they have hits that peers lack, and then by the epochs that they will still count.
+//! Expired rows are worth nothing. Others rank by their count, so that the keys which a flood
+//! invents go before a customer's, however large the limit is. Among equal counts, a row with hits
+//! that peers lack ranks higher, and then a row that will count for more epochs.
 //! *Exhausted* rows, which have no quota left, rank above those, because evicting one would unblock
 //! its key. Exhausted rows with a recent denial rank highest. spec: adm-28
 //!
@@ -25,6 +26,7 @@ use crate::mem::Mem;
 use crate::word::{
     HeadFormat, Spot, TAT_MASK, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, tat_ahead,
 };
+use gabion_admit::period::FEW_HITS;
 use gabion_admit::{GcraPlan, WindowPlan};
 
 /// The properties of a live row that decide its rank.
@@ -40,6 +42,8 @@ pub(crate) struct Worth {
     pub(crate) local_hits: u64,
     /// Its count in the previous period, if its rule has periods.
     pub(crate) previous: u64,
+    /// The hits of all members that count; for a quota, those of the previous period if higher.
+    hits: u64,
     /// Used, in 1024ths of the limit, at most 1023.
     share: u64,
     /// Epochs it will still count.
@@ -55,33 +59,30 @@ impl Worth {
     /// Whether its key has hardly been used, like those of a flood. A rule gives up such rows more
     /// readily to a rule of higher priority.
     pub(crate) fn is_slight(&self) -> bool {
-        !self.exhausted && (self.share < SLIGHT_SHARE || self.local_hits <= SLIGHT_HITS)
+        !self.exhausted && (self.share < SLIGHT_SHARE || self.local_hits <= FEW_HITS)
+    }
+
+    /// Whether the whole cluster has hardly used its key, whatever the limit.
+    pub(crate) fn has_few_hits(&self) -> bool {
+        !self.exhausted && self.hits <= FEW_HITS
     }
 }
 
 /// An eighth of the limit.
 const SLIGHT_SHARE: u64 = 128;
-/// A row with at most this many local hits is hardly used, whatever its limit.
-const SLIGHT_HITS: u64 = 2;
 /// Ranks from here on are of exhausted rows.
-pub(crate) const RANK_EXHAUSTED: u64 = 1 << 32;
+pub(crate) const RANK_EXHAUSTED: u64 = 1 << 41;
 /// What a recent denial adds to the rank of an exhausted row.
-const RANK_DENIED: u64 = 1 << 33;
-/// What a count that peers lack adds to the share, in 1024ths. Evicting such a row would lose those
-/// hits for the whole cluster.
-const DIRTY_SHARE: u64 = 32;
+const RANK_DENIED: u64 = 1 << 42;
 
 impl<M: Mem> Table<M> {
     /// The rank of the row at `slot`. A *dirty* row has hits that the gossip thread has not
-    /// collected.
+    /// collected, which its eviction would lose for the whole cluster.
     pub(crate) fn rank(&self, sub: &Sub, worth: &Worth, slot: usize, now_ns: u64) -> u64 {
-        let dirty = if self.is_dirty(sub, slot) {
-            DIRTY_SHARE
-        } else {
-            0
-        };
-        // The share decides, then the life: half the limit with 3 epochs left is 512 << 8 | 3.
-        let mut rank = (worth.share + dirty) << 8 | worth.life.min(255);
+        let hits = worth.hits.min(u32::MAX.into());
+        let dirty = u64::from(self.is_dirty(sub, slot));
+        // 50 hits in a dirty row with 3 epochs left rank 50 << 9 | 1 << 8 | 3.
+        let mut rank = hits << 9 | dirty << 8 | worth.life.min(255);
         if worth.exhausted {
             rank += RANK_EXHAUSTED;
             if self.denied_recently(sub, slot, now_ns) {
@@ -117,8 +118,8 @@ impl<M: Mem> Table<M> {
             }
         }
         let previous = self.previous_of(sub, spot, view.epoch);
-        // An invoice depends on the previous period of a quota (a limit over more than a day, or a
-        // window with a limit per key), so the larger of the two counts sets the rank.
+        // An invoice depends on the previous period of a quota, so the larger of the two counts
+        // sets the rank.
         let hits = if sub.priority.is_quota() {
             view.used.max(previous)
         } else {
@@ -126,8 +127,8 @@ impl<M: Mem> Table<M> {
         };
         let (exhausted, share) = if plan.limit == OPEN_LIMIT {
             // Each key has its own limit, which the row does not store. So the row counts as
-            // exhausted if it denied recently, and ranks by the bit length of its count.
-            // spec: adm-30
+            // exhausted if it denied recently, and the bit length of its count stands for its
+            // share. spec: adm-30
             let denied = view.used > 0 && self.denied_recently(sub, spot.slot, now_ns);
             // 31 per bit spreads the 33 lengths of a 32-bit count over the shares from 0 to 1023.
             let bits = u64::from(u64::BITS - hits.leading_zeros());
@@ -148,6 +149,7 @@ impl<M: Mem> Table<M> {
             exhausted,
             local_hits,
             previous,
+            hits,
             share,
             life: closed.saturating_sub(view.head_age),
         }
@@ -181,6 +183,7 @@ impl<M: Mem> Table<M> {
             // Some of the recorded hits may have refilled already.
             local_hits: own.min(reading.used),
             previous: 0,
+            hits: reading.used,
             share: (reading.used.saturating_mul(1024) / u64::from(reading.limit)).min(1023),
             life: 0,
         }

@@ -7,6 +7,7 @@ use gabion_testkit::internal::{ShiftedClock, Webhook};
 
 use crate::common::*;
 
+mod billed;
 mod changes;
 mod lapses;
 mod names;

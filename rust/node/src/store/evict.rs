@@ -12,10 +12,13 @@
 //!    largest, so a flood of keys under one rule never stops a smaller rule's replication. The
 //!    donor loses the cell with the lowest total among 16 sampled cells.
 //!
-//! If the new count belongs to the donor itself, it displaces that cell only if it is at least half
-//! the limit, or at least the cell's total. The store thus keeps the keys that are closest to being
-//! denied. A count from a remote origin that holds half of all cells must be strictly higher, since
-//! that origin is probably being flooded with keys.
+//! If the new count belongs to the donor itself, it displaces that cell only if it is at least the
+//! cell's total, or, unless the rule is a quota, at least half the limit. The store thus keeps the
+//! keys that are closest to being denied. A count from a remote origin that holds half of all cells
+//! must be strictly higher, since that origin is probably being flooded with keys.
+//!
+//! A long quota that has hardly used cells is its own donor, rather than take a customer's count
+//! from another long quota.
 //!
 //! Eviction can cause an undercount, but never a double count.
 //!
@@ -24,7 +27,7 @@
 //! evicted a count.
 // defines: rep-13
 
-use gabion_admit::period::Priority;
+use gabion_admit::period::{FEW_HITS, Priority};
 
 use super::usage::Usage;
 use super::{CHAIN_END, CHAIN_MASK, Cells, Refused, Shelf};
@@ -71,8 +74,9 @@ impl Cells {
     pub(crate) fn is_saturated(&self, shelf: u32) -> bool {
         self.shelf(shelf).is_some_and(|s| {
             // A rule can grow if the pool has space, or if another rule would be the donor.
-            let cells = self.cells.has_headroom() || self.cell_usage.is_small(s.limiter);
-            let chunks = self.chunks.has_headroom() || self.chunk_usage.is_small(s.limiter);
+            let can_take = |usage: &Usage| !s.has_spared && usage.is_small(s.limiter);
+            let cells = self.cells.has_headroom() || can_take(&self.cell_usage);
+            let chunks = self.chunks.has_headroom() || can_take(&self.chunk_usage);
             s.lossy && !(cells && chunks)
         })
     }
@@ -142,15 +146,32 @@ impl Cells {
     fn choose_victim(&mut self, resource: Resource, claim: Claim) -> Result<u32, Refused> {
         // Steps of 2^64 over the golden ratio spread the samples evenly without randomness.
         self.sample_seed = self.sample_seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let shelf = self.shelf(claim.shelf).ok_or(Refused::Shelves)?;
-        let donor = self.usage(resource).donor_for(shelf.limiter);
+        let rule = self.shelf(claim.shelf).ok_or(Refused::Shelves)?.limiter;
+        let usage = self.usage(resource);
+        let mut donor = usage.donor_for(rule);
+        let priority = usage.priority(rule);
         let victim = self.lowest_of(donor, resource, claim.cell);
-        let victim = victim.ok_or(Refused::Full)?;
+        let mut victim = victim.ok_or(Refused::Full)?;
+        if donor != rule
+            && priority.spares(usage.priority(donor))
+            && !self.has_few_hits(victim)
+            && let Some(own) = self.lowest_of(rule, resource, claim.cell)
+            && self.has_few_hits(own)
+        {
+            donor = rule;
+            victim = own;
+            if let Some(shelf) = self.shelf_mut(claim.shelf) {
+                shelf.has_spared = true;
+            }
+        }
+        let shelf = self.shelf(claim.shelf).ok_or(Refused::Shelves)?;
         let total = u64::from(claim.count) + claim.cell.map_or(0, |id| self.worth(id));
         let limit = self.limiters[usize::from(shelf.limiter)].limit;
         // A token bucket's count also encodes a time, so its hits must be decoded.
         let hits = crate::slot::hits_between(shelf.epoch, 0, total.try_into().unwrap_or(u32::MAX));
-        if donor != shelf.limiter || 2 * u64::from(hits) >= u64::from(limit) {
+        // With tiers, `limit` is only the smallest limit, so it says nothing about a quota's key.
+        let is_near_limit = !priority.is_quota() && 2 * u64::from(hits) >= u64::from(limit);
+        if donor != rule || is_near_limit {
             return Ok(victim);
         }
         let held = claim.origin.and_then(|origin| shelf.origin(origin));
@@ -170,6 +191,14 @@ impl Cells {
         } else {
             self.total(id)
         }
+    }
+
+    /// Whether the whole cluster has hardly used a cell's key in its epoch.
+    fn has_few_hits(&self, id: u32) -> bool {
+        let total = u32::try_from(self.worth(id)).unwrap_or(u32::MAX);
+        self.shelf(self.cell(id).shelf).is_some_and(|shelf| {
+            u64::from(crate::slot::hits_between(shelf.epoch, 0, total)) <= FEW_HITS
+        })
     }
 
     /// One of a rule's shelves, chosen in proportion to how much of `resource` each holds.

@@ -55,6 +55,8 @@ pub(crate) struct Shelf {
     pub(crate) origins: Vec<OriginSum>,
     /// Counts were refused or evicted, which explains why digests differ. spec: rep-9
     pub(super) lossy: bool,
+    /// Its rule has lost counts in order to spare another quota's, so it cannot grow by taking.
+    pub(super) has_spared: bool,
     pub(super) index: Index,
     /// A hash of the set of origins that the archive covers; 0 for none.
     pub(super) archive: u64,

@@ -4,7 +4,7 @@
 //! The store of replicated counts has two pools of records of a fixed size, which all rules share.
 //! A flood of keys under one rule must not evict the counts of the others, so eviction asks
 //! `donor_for` whose record to take. A rule's `Priority` is higher if it is a *quota*: a limit over
-//! a long period, or with limits per customer.
+//! a long period, with limits per customer, or one that is billed.
 //!
 //! Among rules of the same priority the donor is the largest, which shares the pool max-min fairly.
 //! Rules of a higher priority keep their records until together they hold more than 82% of the

@@ -1,6 +1,7 @@
 //! Rules share the cell store fairly, and a full store stays quiet.
 
 use crate::net::{MS, Net, SECOND, config, hour, key, load, minute};
+use gabion_admit::period::Priority;
 use gabion_node::{Count, Fanout, LimiterSpec, Note, OrderError, Tunables};
 use gabion_wire::Origin;
 use gabion_wire::internal::FormerKey;
@@ -49,6 +50,31 @@ fn a_key_flood_neither_evicts_nor_blocks_another_rule() {
         assert_eq!(member.node.stats().cells_max, 1_000);
         assert!(member.node.stats().refused_full >= 9_000);
         assert!(member.notes.contains(&Note::CellsFull));
+    }
+}
+
+// spec: use-4
+#[test]
+fn invented_keys_displace_no_customer_of_their_quota_or_of_another() {
+    const CUSTOMERS: std::ops::Range<u64> = 100_000..100_800;
+    // A rule with `limit_from` has the smallest limit, 1, of which any count is more than half.
+    let rules = Vec::from_iter(
+        rules(2)
+            .into_iter()
+            .map(|rule| LimiterSpec { limit: 1, ..rule }),
+    );
+    for customers_rule in [0, 1] {
+        let mut net = cluster(&[1_000; 2], &rules, Fanout::Mesh);
+        for member in &mut net.members {
+            member.node.set_priority(0, Priority::LongPlans);
+            member.node.set_priority(1, Priority::Long);
+        }
+        let epoch = net.epoch(&hour());
+        CUSTOMERS.for_each(|k| net.own(0, customers_rule, key(k), epoch, 50));
+        net.run(SECOND);
+        flood(&mut net, 0, 0..5_000, 2);
+        let kept = CUSTOMERS.filter(|k| net.all_see(customers_rule, key(*k), epoch, 50));
+        assert_eq!(kept.count(), 800, "rule {customers_rule}");
     }
 }
 

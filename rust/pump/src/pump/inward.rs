@@ -221,8 +221,8 @@ impl Pump {
             return;
         }
         // Two more kinds of key always need a row. Refunds have a key of their own, without which a
-        // client would be denied too early. A *quota* (a long limit, or a window whose keys have
-        // limits of their own) without a row would be missing from a usage export.
+        // client would be denied too early. A *quota* (see `Priority`) without a row would be
+        // missing from a usage export.
         let is_needed = is_needed || self.buckets.has_refunds(rule) || plan.priority.is_quota();
         let small = !is_needed && sum <= plan.limit / self.members(m.node).saturating_mul(2);
         let mut claimed = false;
