@@ -39,6 +39,10 @@ COPY images/index.html /usr/share/nginx/html/
 COPY --from=build-nginx /src/target/nginx/ngx_http_gabion_module.so /usr/lib/nginx/modules/
 COPY --from=build-nginx /src/target/ca-certificates.crt /etc/ssl/certs/
 COPY LICENSE THIRD-PARTY-NOTICES /usr/share/doc/gabion/
+# Any user may write there, because Envoy Gateway and OpenShift choose their own.
+RUN install -d -m 1777 /var/lib/gabion
+ENV STATE_DIRECTORY=/var/lib/gabion
+VOLUME /var/lib/gabion
 USER 65532:65532
 STOPSIGNAL SIGQUIT
 ENTRYPOINT ["/usr/sbin/nginx", "-e", "stderr"]
@@ -57,6 +61,10 @@ COPY --from=build-gabiond /src/target/release/gabiond /usr/bin/
 COPY --from=build-gabiond /src/target/ca-certificates.crt /etc/ssl/certs/
 RUN ln -s /usr/bin/gabiond /bin/ratelimit
 COPY LICENSE THIRD-PARTY-NOTICES /usr/share/doc/gabiond/
+# Any user may write there, because Envoy Gateway and OpenShift choose their own.
+RUN install -d -m 1777 /var/lib/gabion
+ENV STATE_DIRECTORY=/var/lib/gabion
+VOLUME /var/lib/gabion
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/gabiond"]
 CMD ["/etc/gabion/gabiond.yaml"]

@@ -81,6 +81,8 @@ def main():
             return None
 
     until("it is ready", ready)
+    token = Path(root, "var/lib/gabion/admin-token")
+    check(token.stat().st_mode & 0o077 == 0, "other users can read the generated admin token")
     member.send_signal(signal.SIGTERM)
     check(member.wait(timeout=DEADLINE_S) == 0, f"on SIGTERM it ended with {member.returncode}")
     print("1 passed, 0 failed")

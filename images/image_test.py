@@ -44,6 +44,9 @@ def unpacked(image, most_bytes):
     config = said["config"]
     user, group = config["User"].split(":")
     check(int(user) > 0 and int(group) > 0, f"it runs as root: {config['User']}")
+    state = dict(variable.split("=", 1) for variable in config["Env"])["STATE_DIRECTORY"]
+    check(state in config["Volumes"], f"{state} is no volume")
+    check(os.stat(root + state).st_mode & 0o1777 == 0o1777, f"not every user can write to {state}")
     for label in ("title", "description", "licenses", "version"):
         check(config["Labels"].get("org.opencontainers.image." + label), f"no label {label}")
     check(said["created"] == oci.EPOCH, "it says when it was made, so two builds differ")

@@ -49,3 +49,5 @@ RUN if command -v apk; then \
     fi && \
     conf="$(nginx -t 2>&1 | sed -n 's/.* file \(.*\) syntax is ok/\1/p')" && \
     sed -i "1i load_module ${MODULE};" "$conf" && nginx -t
+# Where an nginx whose master is root keeps its state file and its generated admin token.
+VOLUME /var/lib/gabion-nginx

@@ -94,10 +94,12 @@ def _image_impl(ctx):
         "config": {
             "Cmd": ctx.attr.cmd,
             "Entrypoint": ctx.attr.entrypoint,
+            "Env": ctx.attr.env,
             "ExposedPorts": {port: {} for port in ctx.attr.ports},
             "Labels": ctx.attr.labels,
             "StopSignal": ctx.attr.stop_signal,
             "User": ctx.attr.user,
+            "Volumes": {path: {} for path in ctx.attr.volumes},
             "WorkingDir": "/",
         },
     }))
@@ -126,6 +128,7 @@ oci_image = rule(
         "architecture": attr.string(mandatory = True),
         "cmd": attr.string_list(doc = "Arguments, when whoever runs it gives none."),
         "entrypoint": attr.string_list(mandatory = True),
+        "env": attr.string_list(doc = "Variables, as NAME=VALUE."),
         "labels": attr.string_dict(mandatory = True),
         "layers": attr.label_list(
             allow_files = [".tar"],
@@ -137,6 +140,7 @@ oci_image = rule(
             doc = "UID:GID, in numbers: so that a cluster can see that it is not root.",
             mandatory = True,
         ),
+        "volumes": attr.string_list(doc = "Folders for which the runtime makes a volume."),
         "_tool": attr.label(
             allow_single_file = True,
             default = "//images:oci.py",

@@ -5,7 +5,8 @@
 #   curl -i http://127.0.0.1:8080/
 name: gabion
 
-volumes: {keys: {}}
+# Each member keeps its counts and its admin token in a volume of its own.
+volumes: {keys: {}, gabiond-1: {}, gabiond-2: {}, nginx: {}}
 
 services:
   # Creates the gossip keys on the first start. A new volume belongs to root; the members read the
@@ -22,6 +23,7 @@ services:
     image: ${GABION_IMAGES:-localhost/gabion}/gabiond:${GABION_TAG:-0.5.0}
     depends_on: {keygen: {condition: service_completed_successfully}}
     volumes:
+      - gabiond-1:/var/lib/gabion
       - keys:/etc/gabion-keys:ro
       - ./gabiond.yaml:/etc/gabion/gabiond.yaml:ro
       - ./policy.yaml:/etc/gabion/policy.yaml:ro
@@ -33,12 +35,18 @@ services:
 
   gabiond-2:
     <<: *gabiond
+    volumes:
+      - gabiond-2:/var/lib/gabion
+      - keys:/etc/gabion-keys:ro
+      - ./gabiond.yaml:/etc/gabion/gabiond.yaml:ro
+      - ./policy.yaml:/etc/gabion/policy.yaml:ro
     ports: ["127.0.0.1:8082:8081", "127.0.0.1:9091:9090"]
 
   nginx:
     image: ${GABION_IMAGES:-localhost/gabion}/nginx:${GABION_TAG:-0.5.0}
     depends_on: {keygen: {condition: service_completed_successfully}}
     volumes:
+      - nginx:/var/lib/gabion
       - keys:/etc/gabion-keys:ro
       - ./nginx.conf:/etc/nginx/nginx.conf:ro
       - ./policy.yaml:/etc/gabion/policy.yaml:ro
