@@ -4,16 +4,14 @@
     listeners_test.py FOLDER     FOLDER as deploy/check renders it; HELM names the program
 """
 
-import re
 import sys
 import unittest
 from pathlib import Path
 
 import yaml
-from strict_clusters import Object, allows, notes, of, parse, pod, render, selects
+from strict_clusters import CLIENTS, Object, allows, of, parse, pod, render, selects
 
 ENABLED = ("forwardAuth.enabled=true", "forwardAuth.trustedProxies={10.42.0.0/16}")
-PROXIES = "192.0.2.0/24"
 
 
 def container_ports(objects: list[Object]) -> dict[int, str]:
@@ -52,14 +50,15 @@ class ForwardAuthValue(unittest.TestCase):
         self.assertEqual(settings(objects)["forward_auth_bind"], "*:8099")
         self.assertEqual(settings(objects)["forward_auth"],
                          {"trusted_proxies": ["10.42.0.0/16"], "reject_status": 503})
-        self.assertTrue(is_open(objects, 8099))
+        self.assertTrue(is_open(objects, 8099, CLIENTS))
         self.assertEqual(services(objects, 8099),
                          {"gabion-forward-auth": "ClusterIP", "gabion-members": "ClusterIP"})
 
     def test_only_listed_clients_reach_it(self) -> None:
-        objects = render(*ENABLED, f"networkPolicy.clients[0].ipBlock.cidr={PROXIES}")
-        self.assertTrue(is_open(objects, 8082, PROXIES))
-        self.assertFalse(is_open(objects, 8082))
+        objects = render(*ENABLED)
+        for port in (8081, 8082):
+            self.assertTrue(is_open(objects, port, CLIENTS), port)
+            self.assertFalse(is_open(objects, port), port)
 
     def test_the_longest_name_still_fits(self) -> None:
         objects = render(*ENABLED, f"fullnameOverride={'n' * 52}")
@@ -69,7 +68,7 @@ class ForwardAuthValue(unittest.TestCase):
     def test_the_values_of_an_earlier_release_still_render(self) -> None:
         old = ("forwardAuth=null", "ports.forwardAuth=null")
         self.assertEqual(set(container_ports(render(*old))), {8081, 9090, 7946})
-        self.assertTrue(is_open(render(*ENABLED, old[1]), 8082))
+        self.assertTrue(is_open(render(*ENABLED, old[1]), 8082, CLIENTS))
 
 
 class OwnListeners(unittest.TestCase):
@@ -78,46 +77,24 @@ class OwnListeners(unittest.TestCase):
                        "settings.json_bind=*:8080,extraEnv[0].name=GABION_JSON_BIND,"
                        "extraEnv[0].value=*:8099"):
             objects = render(values, "service.type=LoadBalancer")
-            self.assertFalse(is_open(objects, 8099), values)
             self.assertEqual(services(objects, 8099), {"gabion-members": "ClusterIP"}, values)
-            objects = render(values, f"networkPolicy.clients[0].ipBlock.cidr={PROXIES}")
-            self.assertTrue(is_open(objects, 8099, PROXIES), values)
+            self.assertTrue(is_open(objects, 8099, CLIENTS), values)
             self.assertFalse(is_open(objects, 8099), values)
-
-    def test_forward_auth_does_not_open_the_json_port(self) -> None:
-        objects = render(*ENABLED, "settings.json_bind=*:8099")
-        self.assertTrue(is_open(objects, 8082))
-        self.assertFalse(is_open(objects, 8099))
 
     def test_local_listeners_stay_closed(self) -> None:
         for bind in ("127.0.0.1:8099", "[::1]:8099", "unix:/run/gabion:8099"):
             objects = render(f"settings.forward_auth_bind={bind}")
             self.assertEqual(set(container_ports(objects)), {8081, 9090, 7946}, bind)
-            self.assertFalse(is_open(objects, 8099), bind)
-
-
-class Notes(unittest.TestCase):
-    def test_they_warn_of_each_closed_port_and_no_other(self) -> None:
-        json = "settings.json_bind=*:8099"
-        closed = [("json_bind", "8099")]
-        for values, expected in (
-            ((), []),
-            ((json,), closed),
-            (("extraEnv[0].name=GABION_JSON_BIND", "extraEnv[0].value=*:8099"), closed),
-            ((json, *ENABLED), closed),
-            ((json, "settings.forward_auth_bind=*:8098"), [("forward_auth_bind", "8098"), *closed]),
-            ((json, f"networkPolicy.clients[0].ipBlock.cidr={PROXIES}"), []),
-            ((json, "networkPolicy.enabled=false"), []),
-            (("settings.json_bind=127.0.0.1:8099",), []),
-            (("settings.json_bind=off",), []),
-        ):
-            text = notes(*values)
-            warnings = re.findall(r"WARNING: (\w+) is set, but its port (\d+) is closed", text)
-            self.assertEqual(warnings, expected, values)
-            self.assertEqual("networkPolicy.clients" in text, bool(expected), values)
+            self.assertFalse(is_open(objects, 8099, CLIENTS), bind)
 
 
 class PlainManifests(unittest.TestCase):
+    def test_the_grpc_port_is_open_to_the_namespace_and_closed_to_strangers(self) -> None:
+        objects = parse(Path(sys.argv[1], "kustomize-base.yaml").read_text())
+        [member] = of(objects, "Deployment")
+        self.assertTrue(allows(objects, member, "ingress", "grpc", member))
+        self.assertFalse(is_open(objects, 8081))
+
     def test_the_overlay_serves_forward_auth(self) -> None:
         objects = parse(Path(sys.argv[1], "kustomize-forward-auth.yaml").read_text())
         self.assertTrue(is_open(objects, 8082))

@@ -25,6 +25,8 @@ CHART = Path(__file__).parent / "helm/gabion"
 TUNNEL = 15008
 PROBES = ("169.254.7.127/32", "fd16:9254:7127:1337:ffff:ffff:ffff:ffff/128")
 EGRESS = "networkPolicy.egress=true"
+# The chart requires a list of clients. A test's own values can replace it.
+CLIENTS = "192.0.2.0/24"
 PULL = "imagePullSecrets[0].name=pull"
 KEYS = "gabion-gabion-generated-keys"
 TOKEN = "gabion-admin-token"
@@ -92,6 +94,7 @@ def dry_run(arguments: list[str], values: tuple[str, ...], parent: bool = False,
         command = [os.environ["HELM"], *arguments, "gabion", str(chart), "--namespace=gabion",
                    "--dry-run=server", "--disable-openapi-validation",
                    f"--kube-apiserver=http://127.0.0.1:{api.server_port}"]
+        values = (f"networkPolicy.clients[0].ipBlock.cidr={CLIENTS}", *values)
         command += [f"--set={'gabion.' * parent}{value}" for value in values]
         threading.Thread(target=api.serve_forever, args=(0.01,)).start()
         try:
@@ -242,7 +245,7 @@ class Ambient(unittest.TestCase):
             objects = parse(Path(sys.argv[1], f"{name}.yaml").read_text())
             self.assertTrue(of(objects, "Deployment"), name)
             for member in of(objects, "Deployment"):
-                self.assertTrue(allows(objects, member, "ingress", TUNNEL), name)
+                self.assertTrue(allows(objects, member, "ingress", TUNNEL, member), name)
                 spec = pod(member)["spec"]
                 probed = {probe["httpGet"]["port"]
                           for container in spec.get("initContainers", []) + spec["containers"]
@@ -252,9 +255,9 @@ class Ambient(unittest.TestCase):
                     self.assertTrue(allows(objects, member, "ingress", port, source), (name, port))
 
     def test_the_tunnel_admits_only_listed_peers(self) -> None:
-        objects = render("networkPolicy.clients[0].ipBlock.cidr=192.0.2.0/24")
+        objects = render()
         [member] = of(objects, "Deployment")
-        self.assertTrue(allows(objects, member, "ingress", TUNNEL, "192.0.2.0/24"))
+        self.assertTrue(allows(objects, member, "ingress", TUNNEL, CLIENTS))
         self.assertFalse(allows(objects, member, "ingress", TUNNEL))
 
     def test_it_can_be_switched_off(self) -> None:

@@ -98,7 +98,8 @@ class Guides(unittest.TestCase):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
     def spawn(self, *command: str) -> subprocess.Popen[bytes]:
-        process = self.enterContext(subprocess.Popen(command, cwd=self.folder, env={}))
+        environment = {"STATE_DIRECTORY": str(self.folder)}
+        process = self.enterContext(subprocess.Popen(command, cwd=self.folder, env=environment))
         self.addCleanup(process.kill)
         return process
 
@@ -114,7 +115,8 @@ class Guides(unittest.TestCase):
         (self.folder / "policy.yaml").write_text(policy)
         objects = parse(subprocess.check_output(
             ["helm", "template", "gabion", str(CHART.resolve()), "--namespace=gabion", "--values=-",
-             "--kube-version=1.30.0", "--set-file=policy=policy.yaml"], text=True, cwd=self.folder,
+             "--kube-version=1.30.0", "--set-file=policy=policy.yaml",
+             "--set=persistence.enabled=false"], text=True, cwd=self.folder,
             input=values.replace("10.42.0.0/16", "127.0.0.1")))
         [files] = [c["data"] for c in of(objects, "ConfigMap") if c["metadata"]["name"] == "gabion"]
         settings = yaml.safe_load(re.sub(r"\*:\d+", "127.0.0.1:0", files["gabiond.yaml"]))

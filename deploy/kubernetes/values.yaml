@@ -5,6 +5,11 @@ gossip:
   # kubectl runs no hooks; overlays/auth adds keys.
   auth: {generate: false}
 checkOnUpgrade: false
+networkPolicy:
+  # The pods of this namespace may call, and those of namespaces with this label.
+  clients:
+    - podSelector: {}
+    - namespaceSelector: {matchLabels: {gabion/client: "true"}}
 policy: |
   # One policy for both adapters: gabiond and nginx read this text as it is (docs/guides/policies.md).
   limits:

@@ -16,16 +16,19 @@ spec:
             image: localhost/gabion/envoy-module:0.5.0
             volumeMounts: [{name: modules, mountPath: /modules}]
         container:
+          env: [{name: STATE_DIRECTORY, value: /var/lib/gabion}]
           volumeMounts:
             - {name: modules, mountPath: /modules, readOnly: true}
             - {name: gabion-keys, mountPath: /etc/gabion-keys, readOnly: true}
+            - {name: gabion-state, mountPath: /var/lib/gabion}
         pod:
           labels: {gabion/cluster: edge}
           annotations:
-            # Without this, the emptyDir keeps the Cluster Autoscaler from removing the node.
-            cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: modules
+            # Without this, an emptyDir keeps the Cluster Autoscaler from removing the node.
+            cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: modules,gabion-state
           volumes:
             - {name: modules, emptyDir: {}}
+            - {name: gabion-state, emptyDir: {}}
             - {name: gabion-keys, secret: {secretName: gabion-keys}}
 ---
 apiVersion: gateway.networking.k8s.io/v1

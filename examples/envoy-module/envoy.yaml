@@ -68,8 +68,8 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: envoy-module, gabion/cluster: gabion}
       annotations:
-        # Without this, the emptyDir keeps the Cluster Autoscaler from removing the node.
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: modules
+        # Without this, an emptyDir keeps the Cluster Autoscaler from removing the node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: modules,gabion-state
     spec:
       serviceAccountName: gabion
       automountServiceAccountToken: true
@@ -95,6 +95,7 @@ spec:
           args: [-c, /etc/envoy/envoy.yaml, --concurrency, "2"]
           env:
             - {name: ENVOY_DYNAMIC_MODULES_SEARCH_PATH, value: /modules}
+            - {name: STATE_DIRECTORY, value: /var/lib/gabion}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: POD_IPS, valueFrom: {fieldRef: {fieldPath: status.podIPs}}}
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
@@ -116,9 +117,11 @@ spec:
             - {name: modules, mountPath: /modules, readOnly: true}
             - {name: policy, mountPath: /etc/gabion, readOnly: true}
             - {name: keys, mountPath: /etc/gabion-keys, readOnly: true}
+            - {name: gabion-state, mountPath: /var/lib/gabion}
       volumes:
         - {name: config, configMap: {name: envoy-module}}
         - {name: modules, emptyDir: {}}
+        - {name: gabion-state, emptyDir: {}}
         - {name: policy, configMap: {name: gabion}}
         - {name: keys, secret: {secretName: gabion-generated-keys, defaultMode: 0440}}
 ---

@@ -1,4 +1,4 @@
-# Adds the module and its keys to the Deployment of Istio's ingress gateway.
+# Adds the module, its keys and a volume for its state to the Deployment of Istio's ingress gateway.
 spec:
   template:
     metadata:
@@ -14,9 +14,12 @@ spec:
           volumeMounts: [{name: modules, mountPath: /modules}]
       containers:
         - name: istio-proxy
+          env: [{name: STATE_DIRECTORY, value: /var/lib/gabion}]
           volumeMounts:
             - {name: modules, mountPath: /modules, readOnly: true}
             - {name: gabion-keys, mountPath: /etc/gabion-keys, readOnly: true}
+            - {name: gabion-state, mountPath: /var/lib/gabion}
       volumes:
         - {name: modules, emptyDir: {}}
+        - {name: gabion-state, emptyDir: {}}
         - {name: gabion-keys, secret: {secretName: gabion-keys}}

@@ -14,5 +14,7 @@ policy: |
     rate: 600r/d
 # The scenarios look at members from their nodes.
 networkPolicy:
+  clients: [{namespaceSelector: {}}, {ipBlock: {cidr: 0.0.0.0/0}}]
   admin: [{ipBlock: {cidr: 0.0.0.0/0}}]
+persistence: {enabled: false}
 shutdown: {delaySeconds: 3, drainSeconds: 5}

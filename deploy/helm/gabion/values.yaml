@@ -4,6 +4,10 @@
 # -- For a parent chart's `condition: gabion.enabled`; this chart does not read it.
 enabled: true
 
+# -- Tells these defaults from those of an earlier chart, which `helm upgrade --reuse-values` keeps.
+# Do not set it.
+valuesVersion: 2
+
 # -- Names. By default objects are called like the release, or RELEASE-gabion when the release's name
 # does not hold "gabion".
 nameOverride: ""
@@ -35,7 +39,7 @@ checkOnUpgrade: true
 # -- Any other setting of gabiond (docs/reference/configuration.md), such as `log: {format: json}`.
 # What the chart sets itself (addresses, gossip, discovery, rules_file) is refused here. A change of
 # these restarts the members, one after the other. The port of a `json_bind` or `forward_auth_bind`
-# is added to NAME-members unless it is on loopback. It is closed while networkPolicy.clients is empty.
+# is added to NAME-members unless it is on loopback, and is open to networkPolicy.clients.
 settings:
   storage:
     # The counter table. Gossip's memory follows from it; `gabiond check` prints the total, which
@@ -48,7 +52,7 @@ listenAddress: "*"
 ports:
   # -- The rate-limit service (TCP).
   grpc: 8081
-  # -- /healthz, /readyz, /metrics, /snapshot (TCP). Writes need the admin token.
+  # -- /healthz, /readyz, /metrics, /snapshot (TCP). Changes and clients' names need the admin token.
   admin: 9090
   # -- Gossip (UDP).
   gossip: 7946
@@ -115,9 +119,11 @@ service:
   ipFamilies: []
 
 persistence:
-  # -- Saves counts, resets and flags in a state file, so that they survive a restart of all pods.
-  # All pods share one volume and one file. A new pod also finds the last good copy of each lookup there.
-  enabled: false
+  # -- true: all pods share one volume and one state file, so counts, resets and flags survive even
+  # the loss of all pods. A new pod also finds the last good copy of each lookup there.
+  # false: each pod has a volume that outlasts only a restart of its container, and a new pod gets the
+  # counts from its peers. Required if a rule counts for a day or longer, and otherwise false.
+  # enabled: true
   # -- The time between two saves by each pod.
   interval: 30s
   # -- A PersistentVolumeClaim to use; if empty, the chart creates one from the values below.
@@ -199,8 +205,8 @@ extraVolumeMounts: []
 networkPolicy:
   # -- Gossip from members only; needs a network plug-in that knows NetworkPolicies.
   enabled: true
-  # -- Who may ask for verdicts (gRPC, JSON, forward auth): peers as in a NetworkPolicy. When
-  # empty, everybody may reach gRPC and the port of forwardAuth.enabled, and nobody the other ports.
+  # -- Required. Who may ask for verdicts (gRPC, JSON, forward auth), and so spend any key's quota:
+  # peers as in a NetworkPolicy. [{podSelector: {}}] is every pod of the release's namespace.
   clients: []
   # -- Who may read the admin port besides `helm test`, such as Prometheus' namespace; nobody at all
   # when empty. The kubelet's probes are let in by the plug-in.

@@ -22,6 +22,11 @@ spec:
             matchLabels:
               gabion/cluster: gabion
     - ports: [{port: grpc, protocol: TCP}, {port: 15008, protocol: TCP}]
+      from:
+        - podSelector: {}
+        - namespaceSelector:
+            matchLabels:
+              gabion/client: "true"
     - ports: [{port: admin, protocol: TCP}, {port: 15008, protocol: TCP}]
       from:
         - podSelector: {}
@@ -272,8 +277,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIPs}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            # The copies of lookups go to its folder `lookups`.
-            - {name: STATE_DIRECTORY, value: /var/lib/gabion-copies}
+            # For the state file, the copies of lookups and a generated admin token.
+            - {name: STATE_DIRECTORY, value: "/var/lib/gabion"}
           ports:
             - {name: grpc, containerPort: 8081, protocol: TCP}
             - {name: admin, containerPort: 9090, protocol: TCP}
@@ -310,10 +315,11 @@ spec:
           volumeMounts:
             # Whole folders: a subPath would not be updated.
             - {name: config, mountPath: /etc/gabion, readOnly: true}
-            - {name: gabion-copies, mountPath: /var/lib/gabion-copies}
+            - {name: gabion-copies, mountPath: /var/lib/gabion}
       volumes:
         - name: config
           configMap: {name: gabion}
+        # It outlasts a restart of the container. A new pod gets the counts from its peers.
         - name: gabion-copies
           emptyDir: {}
       affinity:

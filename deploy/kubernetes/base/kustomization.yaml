@@ -6,3 +6,10 @@ namespace: gabion
 resources:
   - namespace.yaml
   - gabion.yaml
+patches:
+  # The policy `gabion` of release 0.5 admits every caller. Replacing it would cut proxies off, and
+  # they would fail open, so the operator deletes it after labelling their namespaces.
+  - target: {kind: NetworkPolicy, name: gabion}
+    options: {allowNameChange: true}
+    patch: |
+      - {op: replace, path: /metadata/name, value: gabion-members}

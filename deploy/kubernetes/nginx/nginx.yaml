@@ -19,8 +19,8 @@ spec:
         # With this label and the port named `gossip` the pod is a member of the cluster.
         gabion/cluster: gabion
       annotations:
-        # Without this, the emptyDir keeps the Cluster Autoscaler from removing the pod's node.
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        # Without this, an emptyDir keeps the Cluster Autoscaler from removing the pod's node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp,state
     spec:
       # It may read EndpointSlices of this namespace.
       serviceAccountName: gabion
@@ -44,6 +44,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIPs}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - {name: STATE_DIRECTORY, value: /var/lib/gabion}
           ports:
             - {name: http, containerPort: 8080, protocol: TCP}
             - {name: status, containerPort: 9090, protocol: TCP}
@@ -71,6 +72,7 @@ spec:
             - {name: policy, mountPath: /etc/gabion, readOnly: true}
             - {name: keys, mountPath: /etc/gabion-keys, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            - {name: state, mountPath: /var/lib/gabion}
       volumes:
         - name: conf
           configMap: {name: nginx}
@@ -81,6 +83,9 @@ spec:
           secret: {secretName: gabion-generated-keys, optional: true, defaultMode: 0440}
         - name: tmp
           emptyDir: {sizeLimit: 1Gi}
+        # It outlasts a restart of the container. A new pod gets the counts from its peers.
+        - name: state
+          emptyDir: {}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1

@@ -17,6 +17,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use gabion_support::state_directory;
 use gabion_support::watch::fingerprint;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -72,9 +73,7 @@ impl Directory {
         // The name has the user's id, so that a volume that is mounted for all users can hold a
         // private directory for each.
         let private = format!("gabion-lookups-{}", user());
-        let state = std::env::var_os("STATE_DIRECTORY");
-        let state = state.and_then(|all| std::env::split_paths(&all).next());
-        Directory(match (copy_dir, state) {
+        Directory(match (copy_dir, state_directory::provided()) {
             (Some(parent), _) => parent.join(private),
             (None, Some(state)) => state.join("lookups"),
             (None, None) => Path::new("/var/tmp").join(private),

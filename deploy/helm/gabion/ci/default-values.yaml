@@ -1,2 +1,2 @@
-# Nothing said: the chart as it is.
-{}
+# The chart as it is, with the one value that it requires.
+networkPolicy: {clients: [{podSelector: {}}]}

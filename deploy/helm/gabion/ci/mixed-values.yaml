@@ -30,4 +30,7 @@ topologySpreadConstraints:
     whenUnsatisfiable: DoNotSchedule
     labelSelector: {matchLabels: {app.kubernetes.io/name: limiter}}
 extraEnv: [{name: GABION_LOG, value: debug}]
-networkPolicy: {enabled: true, egress: true, apiServerPorts: [6443]}
+networkPolicy:
+  clients: [{namespaceSelector: {}}]
+  egress: true
+  apiServerPorts: [6443]

@@ -96,6 +96,18 @@ keys: who installs a release without those may not be allowed to grant what the 
 {{- if or (hasKey .Values.settings "admin_token_file") (contains "GABION_ADMIN_TOKEN_FILE" (toJson .Values.extraEnv)) }}true{{ end -}}
 {{- end }}
 
+{{/* The file of the admin token; empty if each pod generates a token in its state directory. */}}
+{{- define "gabion.tokenFile" -}}
+{{- $file := .Values.settings.admin_token_file -}}
+{{- range .Values.extraEnv -}}
+{{- if eq .name "GABION_ADMIN_TOKEN_FILE" }}{{ $file = .value }}{{ end -}}
+{{- end -}}
+{{- if include "gabion.tokenSecret" . -}}
+{{- $file = "/etc/gabion-generated-token/admin.token" -}}
+{{- end -}}
+{{- default "" $file -}}
+{{- end }}
+
 {{/* How Prometheus reaches the admin port. */}}
 {{- define "gabion.scrape" -}}
 {{- if hasKey .Values.settings "admin_tls" -}}
@@ -168,17 +180,3 @@ namespace_allow: {{ toJson (concat (list .Release.Namespace) $d.namespaces | uni
 {{- $_ := set $settings "discovery" (include "gabion.discovery" . | fromYaml) -}}
 {{- toYaml $settings -}}
 {{- end }}
-
-{{/* The volume for the copies of lookups; empty if the values have a place for them already. */}}
-{{- define "gabion.copyDirectory" -}}
-{{- $own := false -}}
-{{- range .Values.extraVolumeMounts -}}
-{{- $own = or $own (hasPrefix "/var/tmp" .mountPath) -}}
-{{- end -}}
-{{- range .Values.extraEnv -}}
-{{- $own = or $own (eq .name "STATE_DIRECTORY") -}}
-{{- end -}}
-{{- if not $own -}}
-{{- ternary "/var/lib/gabion" "/var/lib/gabion-copies" (default false (.Values.persistence).enabled) -}}
-{{- end -}}
-{{- end -}}

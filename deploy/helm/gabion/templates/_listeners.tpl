@@ -41,16 +41,3 @@ a variable wins over the file.
 {{- end -}}
 {{- toYaml $ports -}}
 {{- end }}
-
-{{/*
-Those of gabion.httpPorts that the NetworkPolicy opens. Policies add up, so a rule for everyone would
-undo one that the operator has for such a port.
-*/}}
-{{- define "gabion.openHttpPorts" -}}
-{{- $ports := include "gabion.httpPorts" . | fromYaml -}}
-{{- if .Values.networkPolicy.clients -}}
-{{- toYaml $ports -}}
-{{- else if (.Values.forwardAuth).enabled -}}
-{{- toYaml (pick $ports "forward-auth") -}}
-{{- end -}}
-{{- end }}

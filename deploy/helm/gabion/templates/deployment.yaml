@@ -3,7 +3,7 @@
 {{- $token := include "gabion.tokenSecret" . }}
 {{- $settings := include "gabion.settings" . }}
 {{- $scheme := hasKey .Values.settings "admin_tls" | ternary "HTTPS" "HTTP" }}
-{{- $copies := include "gabion.copyDirectory" . }}
+{{- $state := include "gabion.stateVolume" . }}
 {{- $evictable := "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" }}
 apiVersion: apps/v1
 kind: Deployment
@@ -36,7 +36,7 @@ spec:
         kubectl.kubernetes.io/default-container: gabiond
         # Rules are taken up while members run. What gabiond.yaml says is for the start.
         checksum/settings: {{ $settings | sha256sum | quote }}
-        {{- if and $copies (not (.Values.persistence).enabled) (not (hasKey (default dict .Values.podAnnotations) $evictable)) }}
+        {{- if and (eq $state "gabion-copies") (not (hasKey (default dict .Values.podAnnotations) $evictable)) }}
         # Without this, the emptyDir keeps the Cluster Autoscaler from removing the pod's node.
         {{ $evictable }}: gabion-copies
         {{- end }}
@@ -77,11 +77,15 @@ spec:
             {{- end }}
             {{- end }}
             {{- if $token }}
-            - {name: GABION_ADMIN_TOKEN_FILE, value: /etc/gabion-generated-token/admin.token}
+            - {name: GABION_ADMIN_TOKEN_FILE, value: {{ include "gabion.tokenFile" . }}}
             {{- end }}
-            {{- if $copies }}
-            # The copies of lookups go to its folder `lookups`.
-            - {name: STATE_DIRECTORY, value: {{ $copies }}}
+            {{- with include "gabion.tokenFile" . }}
+            # For commands that `kubectl exec` runs.
+            - {name: GABION_TOKEN_FILE, value: {{ quote . }}}
+            {{- end }}
+            {{- with include "gabion.stateVariable" . }}
+            # For the state file, the copies of lookups and a generated admin token.
+            {{ . }}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -117,10 +121,8 @@ spec:
             {{- if $token }}
             - {name: generated-token, mountPath: /etc/gabion-generated-token, readOnly: true}
             {{- end }}
-            {{- if (.Values.persistence).enabled }}
-            - {name: state, mountPath: /var/lib/gabion}
-            {{- else if $copies }}
-            - {name: gabion-copies, mountPath: {{ $copies }}}
+            {{- if $state }}
+            - {name: {{ $state }}, mountPath: /var/lib/gabion}
             {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
@@ -143,8 +145,9 @@ spec:
         - name: state
           persistentVolumeClaim:
             claimName: {{ .Values.persistence.existingClaim | default (include "gabion.fullname" .) | quote }}
-        {{- else if $copies }}
-        - name: gabion-copies
+        {{- else if $state }}
+        # It outlasts a restart of the container. A new pod gets the counts from its peers.
+        - name: {{ $state }}
           emptyDir: {}
         {{- end }}
         {{- with .Values.extraVolumes }}

@@ -1,4 +1,8 @@
 {{- if .Values.networkPolicy.enabled }}
+{{- /* An open port lets any pod spend quota, and a closed port makes the proxies fail open. */}}
+{{- if not .Values.networkPolicy.clients }}
+{{- fail "networkPolicy.clients: say who may call gabiond, because a caller can spend any key's quota. Add the line `networkPolicy: {clients: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: NAMESPACE}}}]}` with the namespace of your proxies, or `networkPolicy: {clients: [{namespaceSelector: {}}]}` to admit every pod of the cluster" }}
+{{- end }}
 {{- $member := dict "podSelector" (dict "matchLabels" (dict "gabion/cluster" (include "gabion.cluster" .))) }}
 {{- $members := list $member }}
 {{- range .Values.discovery.namespaces }}
@@ -8,7 +12,7 @@
 {{- $ambient := ne (toString .Values.networkPolicy.istioAmbient) "false" }}
 {{- $tunnel := $ambient | ternary ", {port: 15008, protocol: TCP}" "" }}
 {{- $http := "" }}
-{{- range $name, $port := include "gabion.openHttpPorts" . | fromYaml }}
+{{- range $name, $port := include "gabion.httpPorts" . | fromYaml }}
 {{- $http = printf "%s, {port: %s, protocol: TCP}" $http $name }}
 {{- end }}
 {{- $test := printf "%s-test" (include "gabion.fullname" .) }}
@@ -27,9 +31,7 @@ spec:
     - ports: [{port: gossip, protocol: UDP}]
       from: {{- toYaml $members | nindent 8 }}
     - ports: [{port: grpc, protocol: TCP}{{ $http }}{{ $tunnel }}]
-      {{- with .Values.networkPolicy.clients }}
-      from: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      from: {{- toYaml .Values.networkPolicy.clients | nindent 8 }}
     {{- with .Values.networkPolicy.admin }}
     - ports: [{port: admin, protocol: TCP}{{ $tunnel }}]
       from: {{- toYaml . | nindent 8 }}

@@ -1,3 +1,4 @@
+{{- include "gabion.requirePersistence" . }}
 {{- if and (.Values.persistence).enabled (not (.Values.persistence).existingClaim) }}
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -9,8 +9,7 @@ resources:
 patches:
   - path: gabiond.yaml
     target: {kind: Deployment, name: gabion}
-  # Whoever may reach the gRPC port may reach this one.
-  - target: {kind: NetworkPolicy, name: gabion}
+  # Every pod may reach this port, because only the trusted proxies get a verdict there.
+  - target: {kind: NetworkPolicy, name: gabion-members}
     patch: |
-      - {op: test, path: /spec/ingress/1/ports/0/port, value: grpc}
-      - {op: add, path: /spec/ingress/1/ports/-, value: {port: forward-auth, protocol: TCP}}
+      - {op: add, path: /spec/ingress/-, value: {ports: [{port: forward-auth, protocol: TCP}]}}

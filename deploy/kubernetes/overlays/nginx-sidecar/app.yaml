@@ -17,8 +17,8 @@ spec:
         # With this label and the port named `gossip` the pod is a member of the cluster.
         gabion/cluster: gabion
       annotations:
-        # Without this, the emptyDir keeps the Cluster Autoscaler from removing the pod's node.
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        # Without this, an emptyDir keeps the Cluster Autoscaler from removing the pod's node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp,state
     spec:
       serviceAccountName: gabion
       # The sidecar reads EndpointSlices of this namespace.
@@ -43,6 +43,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIPs}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - {name: STATE_DIRECTORY, value: /var/lib/gabion}
           ports:
             - {name: http, containerPort: 8080, protocol: TCP}
             - {name: status, containerPort: 9090, protocol: TCP}
@@ -67,6 +68,7 @@ spec:
             - {name: conf, mountPath: /etc/nginx/conf, readOnly: true}
             - {name: policy, mountPath: /etc/gabion, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            - {name: state, mountPath: /var/lib/gabion}
       containers:
         # Yours; here it is an nginx that says one word.
         - name: app
@@ -86,6 +88,9 @@ spec:
           configMap: {name: gabion}
         - name: tmp
           emptyDir: {sizeLimit: 1Gi}
+        # It outlasts a restart of the container. A new pod gets the counts from its peers.
+        - name: state
+          emptyDir: {}
 ---
 apiVersion: v1
 kind: Service

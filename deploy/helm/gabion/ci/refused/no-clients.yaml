@@ -1,0 +1,2 @@
+# refused: Add the line `networkPolicy: {clients: [
+networkPolicy: {clients: []}
