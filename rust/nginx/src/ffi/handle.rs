@@ -92,7 +92,11 @@ macro_rules! links {
 
 links! {
     ngx_http_request_t:
-        always {connection = connection: ngx_connection_t, memory = pool: ngx_pool_t}
+        always {
+            connection = connection: ngx_connection_t,
+            memory = pool: ngx_pool_t,
+            main_request = main: ngx_http_request_t
+        }
         maybe {latest_upstream = upstream: ngx_http_upstream_t}
     ngx_connection_t: always {
         read = read: ngx_event_t,

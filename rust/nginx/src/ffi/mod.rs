@@ -35,6 +35,7 @@ mod list_lag;
 mod log;
 mod lookups;
 mod mapping;
+mod masked_log;
 mod migration;
 mod order;
 mod outcome;

@@ -13,16 +13,14 @@ use std::{mem, ptr};
 
 use gabion::http_request::UNSERVED_STATUS_MIN;
 use gabion::pipeline::clients::is_forwarded;
-use gabion_observe::masking::masked_value;
 use ngx::ffi::{
     ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_get_method,
     ngx_http_core_run_phases, ngx_http_get_variable, ngx_http_post_request,
     ngx_http_posted_request_t, ngx_http_request_t, ngx_http_run_posted_requests,
-    ngx_http_send_response, ngx_int_t, ngx_str_t, ngx_worker,
+    ngx_http_send_response, ngx_int_t, ngx_worker,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
-use super::code;
 use super::conf::{LocConf, Ready};
 use super::delay::STAY_PARKED;
 use super::handle::{Handle, Hook, Owned, Zeroed as _};
@@ -32,8 +30,8 @@ use super::pool::{Pool, ngx_str};
 use super::subject::Subject;
 use super::tables::Module;
 use super::text::Text;
+use super::{code, masked_log};
 use crate::evaluate::State;
-use crate::lines::masked_request_line;
 use crate::reported::Upstream;
 
 /// A request during one callback. What lives for `'r` outlives it.
@@ -119,35 +117,11 @@ impl<'r> Subject<'r> for Request<'r> {
         }
     }
 
-    /// nginx ends each log line with the request line, the upstream's URI and the referrer, any of
-    /// which can hold a credential. They are masked or removed while `write` runs, and then
-    /// restored.
     fn with_masked_log(self, write: impl FnOnce(Log<'r>)) {
-        let Some(ready) = self.ready() else {
-            return write(self.log());
-        };
-        let formatter = &ready.settings.formatter;
-        let line = self.get().request_line;
-        let referrer = self.get().headers_in.referer;
-        let masked_line = masked_request_line(line.as_bytes(), formatter);
-        let mut upstream_uri = None;
-        if let Some(masked) = &masked_line {
-            self.edit(|r| r.request_line = ngx_str(masked.as_bytes()));
-            upstream_uri = Some(self.replace_upstream_uri(ngx_str(b"")));
+        match self.ready() {
+            Some(ready) => masked_log::with(self, &ready.settings.formatter, write),
+            None => write(self.log()),
         }
-        let url = self.header("referer");
-        if url.is_some_and(|url| masked_value(formatter, (b"", url)).is_some()) {
-            self.edit(|r| r.headers_in.referer = ptr::null_mut());
-        }
-        // Even a panic must not leave the request with a pointer into this frame.
-        super::caught((), || write(self.log()));
-        if let Some(uri) = upstream_uri {
-            self.replace_upstream_uri(uri);
-        }
-        self.edit(|r| {
-            r.request_line = line;
-            r.headers_in.referer = referrer;
-        });
     }
 
     fn target(self) -> &'r [u8] {
@@ -227,14 +201,6 @@ impl<'r> Subject<'r> for Request<'r> {
 }
 
 impl<'r> Request<'r> {
-    /// Sets the upstream's URI. Returns the previous one, or `uri` itself if there is no upstream.
-    fn replace_upstream_uri(self, uri: ngx_str_t) -> ngx_str_t {
-        match self.latest_upstream() {
-            Some(upstream) => upstream.edit(|upstream| mem::replace(&mut upstream.uri, uri)),
-            None => uri,
-        }
-    }
-
     /// Whether the whole response was sent, by `$request_completion`. nginx has a bit for this, but
     /// the bindings may misplace it.
     #[cold]
