@@ -19,7 +19,6 @@ use crate::lint::idle::limits_around_endpoints;
 use crate::lint::locations::Pattern;
 use crate::lint::mistakes::misread_templates;
 use crate::lint::outline::{self, Directive};
-use crate::lint::passwords::unlimited_guesses;
 
 /// The files that an `include` names, as nginx finds them.
 fn expand(pattern: String) -> Vec<String> {
@@ -93,17 +92,6 @@ pub(super) fn outline(cf: &Conf<'_>) -> Vec<Directive> {
         log::say(log::WARN, &warning, "config_warning");
     }
     outline
-}
-
-/// Warns where an admin or status location inherits a password check but no limit, so that
-/// passwords can be guessed there. That depends on the rules, so it runs once `http` has built
-/// them.
-pub(super) fn check_passwords(cf: &mut Conf<'_>) {
-    let draft = cf.draft();
-    if let (Some(outline), Some(plan)) = (&draft.outline, &draft.plan) {
-        let warnings = unlimited_guesses(outline, &plan.catalog);
-        draft.warn(warnings);
-    }
 }
 
 /// Parses the main file and everything that it includes.

@@ -13,8 +13,8 @@ use std::ffi::CStr;
 use gabion::rule::Place;
 use ngx::core::CoreModuleMainConf as _;
 use ngx::ffi::{
-    ngx_array_push, ngx_array_t, ngx_conf_t, ngx_hash_key_t, ngx_http_handler_pt, ngx_http_phases,
-    ngx_http_variable_t, ngx_str_t, ngx_uint_t,
+    ngx_array_push, ngx_array_t, ngx_conf_t, ngx_hash_key_t, ngx_http_complex_value_t,
+    ngx_http_handler_pt, ngx_http_phases, ngx_http_variable_t, ngx_str_t, ngx_uint_t,
 };
 use ngx::http::{
     HttpModuleConfExt, HttpModuleLocationConf, HttpModuleMainConf, HttpModuleServerConf,
@@ -28,6 +28,20 @@ use super::pool::Pool;
 use super::request::Handler;
 use super::tables::{Module, Root};
 use crate::error::ConfError;
+
+/// The start of `auth_basic`'s location configuration, which no header declares.
+#[repr(C)]
+struct AuthBasic {
+    realm: *const ngx_http_complex_value_t,
+}
+
+/// The start of `auth_request`'s location configuration, which no header declares.
+#[repr(C)]
+struct AuthRequest {
+    uri: ngx_str_t,
+    /// Each element starts with a variable's index.
+    assignments: *const ngx_array_t,
+}
 use crate::evaluate::Block;
 
 /// The parser as nginx passes it.
@@ -239,26 +253,44 @@ impl<'c> Conf<'c> {
         core.is_some_and(|core| core.internal != 0 || core.named() != 0)
     }
 
+    /// The configuration that one of nginx's own modules has for the level that is being merged.
+    /// Those modules are linked statically, so they have merged the level already.
+    ///
+    /// # Safety
+    /// `T` is the start of that module's location configuration.
+    unsafe fn stock_location_conf<T>(&self, name: &CStr) -> Option<&T> {
+        // SAFETY: modules have names, and the caller vouches for the type.
+        unsafe {
+            let mut modules = self.0.cycle().modules().iter();
+            let module = modules.find(|module| CStr::from_ptr(module.name) == name)?;
+            Some(self.raw().http_location_conf_unchecked(module)?.as_ref())
+        }
+    }
+
+    /// The `auth_request` of the level that is being merged, unless it is off.
+    fn auth_request(&self) -> Option<&AuthRequest> {
+        // SAFETY: the type describes that module's structure.
+        let conf: &AuthRequest =
+            unsafe { self.stock_location_conf(c"ngx_http_auth_request_module")? };
+        (!conf.uri.is_empty()).then_some(conf)
+    }
+
+    /// Whether `auth_basic` or `auth_request` is in force in the level that is being merged.
+    pub(super) fn checks_password(&self) -> bool {
+        // SAFETY: the type describes that module's structure, whose merged realm is null or valid.
+        let realm = unsafe {
+            let conf: Option<&AuthBasic> = self.stock_location_conf(c"ngx_http_auth_basic_module");
+            conf.and_then(|conf| conf.realm.as_ref())
+        };
+        realm.is_some_and(|realm| realm.value.as_bytes() != b"off") || self.auth_request().is_some()
+    }
+
     /// The variables that `auth_request_set` assigns in the level that is being merged. `None` if
     /// the level has no `auth_request` or no assignments, or nginx lacks that module.
     pub(super) fn auth_request_variables(&self) -> Option<Vec<String>> {
-        /// The start of that module's location configuration, which no header declares.
-        #[repr(C)]
-        struct AuthRequest {
-            uri: ngx_str_t,
-            /// Each element starts with a variable's index.
-            assignments: *const ngx_array_t,
-        }
-        // SAFETY: modules have names. auth_request is always linked
-        // statically, so it has merged this level already and the array is valid or null.
+        let conf = self.auth_request()?;
+        // SAFETY: the merged array is valid or null.
         let indices: Vec<usize> = unsafe {
-            let mut modules = self.0.cycle().modules().iter();
-            let module =
-                modules.find(|m| CStr::from_ptr(m.name) == c"ngx_http_auth_request_module")?;
-            let conf: &AuthRequest = self.raw().http_location_conf_unchecked(module)?.as_ref();
-            if conf.uri.is_empty() {
-                return None;
-            }
             let array = conf.assignments.as_ref()?;
             (0..array.nelts)
                 .map(|n| *array.elts.byte_add(n * array.size).cast::<usize>())

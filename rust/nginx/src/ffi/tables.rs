@@ -32,7 +32,7 @@ use super::parser::{Conf, Parser, Results, out_of_memory};
 use super::pool::{Pool, ngx_str};
 #[cfg(ngx_stream)]
 use super::stream::MODULE as STREAM_MODULE;
-use super::{build, code, guard, headers, lint, log, phase, process, resolve, vars};
+use super::{build, code, guard, headers, log, phase, process, resolve, vars};
 use crate::error::ConfError;
 use crate::stock::Family;
 use crate::{after_access, level, settings};
@@ -164,7 +164,6 @@ extern "C" fn preconfiguration(cf: Parser<'_>) -> ngx_int_t {
 
 extern "C" fn postconfiguration(cf: Parser<'_>) -> ngx_int_t {
     Conf::run(cf, CODES, |cf| {
-        lint::check_passwords(cf);
         vars::name_unknown(cf);
         headers::install_filter(cf);
         phase::install(cf).ok_or_else(out_of_memory)

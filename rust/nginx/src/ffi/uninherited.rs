@@ -6,6 +6,9 @@
 //! `Uninherited::of` when nginx merges a *level* (a server, a location or an `if`), and removes
 //! those directives from the level's limits only. The inherited directives stay, so nested
 //! locations still get them.
+//!
+//! A level that checks a password keeps all its limits. The site's passwords could otherwise be
+//! guessed there without end.
 
 use super::conf::{Limits, LocConf};
 use super::parser::Conf;
@@ -39,6 +42,9 @@ impl Uninherited {
         // set by `gabion_status`.
         let is_admin = loc.admin.is_some() || above.admin.is_some() && loc.report.is_none();
         if !is_admin && !cf.is_stream() && status::has_other_handler(cf) {
+            return Self::default();
+        }
+        if !cf.is_stream() && cf.checks_password() {
             return Self::default();
         }
         let outer = match cf.block() {

@@ -11,8 +11,8 @@
 
 use std::collections::BTreeMap;
 
+use super::endpoints::{PASSWORDS, endpoint};
 use super::outline::Directive;
-use super::passwords::endpoint;
 
 /// The directives that apply limits, each with the way to make those a dry run.
 const LIMITS: [(&str, &str); 6] = [
@@ -88,8 +88,14 @@ fn visit<'d>(
     reaches: &mut BTreeMap<*const Directive, Reach>,
 ) {
     let mut level = above.clone();
-    if endpoint(block).is_some() {
-        // A `gabion_admin` or `gabion_status` location inherits none of the module's limits.
+    for directive in block {
+        if PASSWORDS.contains(&&*directive.words[0]) {
+            level.insert(&directive.words[0], directive);
+        }
+    }
+    let has_password = PASSWORDS.iter().any(|name| active(&level, name).is_some());
+    if endpoint(block).is_some() && !has_password {
+        // Such a location inherits none of the module's limits.
         level.retain(|name, _| !(is_ours(name) && is_limit(name)));
     }
     for directive in block {

@@ -5,15 +5,16 @@
 //! location names. A limit on a server that serves nothing else therefore limits nobody.
 //!
 //! `ffi::lint` calls `limits_around_endpoints` with the *outline*, the configuration's text as a
-//! tree of directives. The lint stays silent if the block may serve anything else.
+//! tree of directives. The lint stays silent if the block may serve anything else, or if the
+//! configuration checks a password, since an endpoint with a password keeps its limits.
 //!
 //! A block's `serves` says what else it may serve: `files` if it has `root` or `alias`, and `other`
 //! if it has any directive that may give it other content.
 
 use super::bypass::LIMITS;
+use super::endpoints::{asks_for_password, endpoint};
 use super::flatten;
 use super::outline::Directive;
-use super::passwords::endpoint;
 
 /// Whether a location and all inside it serve only endpoints.
 fn is_only_endpoint(location: &Directive) -> bool {
@@ -59,6 +60,9 @@ fn warning(block: &Directive, limit: &Directive) -> Option<String> {
 pub(crate) fn limits_around_endpoints(outline: &[Directive]) -> Vec<String> {
     let mut warnings = Vec::new();
     for http in outline.iter().filter(|inner| inner.is("http")) {
+        if flatten(&http.block).into_iter().any(asks_for_password) {
+            continue;
+        }
         for block in flatten(&http.block) {
             let is_level = matches!(&*block.words[0], "server" | "location");
             if !is_level || !has_only_endpoints(block, http) {

@@ -14,9 +14,9 @@ use std::rc::Rc;
 
 use gabion::rule::{Mode, Rule, RuleIdx};
 
+use super::endpoints::endpoint;
 use super::idle::is_catch_all;
 use super::outline::Directive;
-use super::passwords::endpoint;
 use crate::catalog::Catalog;
 use crate::settings::Settings;
 
@@ -153,7 +153,7 @@ impl<'d> Level<'d> {
         self.arguments("gabion").all(|word| word != "off")
     }
 
-    /// Whether the module is on, and this is no admin or status location, which inherits no limits.
+    /// Whether the module is on, and this is no admin or status location, which may inherit none.
     pub(super) fn has_limits(&self) -> bool {
         self.is_on() && endpoint(&self.block.block).is_none()
     }

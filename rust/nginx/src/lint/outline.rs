@@ -21,7 +21,7 @@ const DEPTH_MAX: usize = 64;
 
 /// A directive is kept if one of its words contains one of these: it then reads a variable, sets a
 /// limit, changes where a request goes, or checks a password.
-const MARKS: [&str; 10] = [
+const MARKS: [&str; 9] = [
     "$",
     "limit_",
     "gabion",
@@ -31,7 +31,6 @@ const MARKS: [&str; 10] = [
     "internal",
     "auth_basic",
     "auth_request",
-    "satisfy",
 ];
 
 /// Directives with these names are kept too. Together with content handlers such as `proxy_pass`,
@@ -188,10 +187,7 @@ fn is_kept(directive: &Directive, content: Content, constants: &mut BTreeSet<Str
         // `volatile` matters because it changes when nginx evaluates the map.
         (Content::Entries, _) => *words == ["volatile"],
         (Content::Directives, _) => {
-            // Of the `deny` directives only `deny all` is kept, since a list of addresses can be
-            // huge.
             !directive.block.is_empty()
-                || *words == ["deny", "all"]
                 || NAMES.contains(&&*words[0])
                 || is_handler(&words[0])
                 || words.iter().any(|word| is_marked(word))

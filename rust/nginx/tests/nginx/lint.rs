@@ -374,58 +374,6 @@ fn a_dry_run_that_covers_only_limits_of_another_kind_is_reported() {
 }
 
 #[test]
-fn a_password_that_an_admin_or_status_location_leaves_unlimited_is_reported() {
-    let rule = "gabion_limit_rule r $uri rate=9r/s;";
-    let guess = "anyone can guess its auth_basic password";
-    for (location, part) in [
-        ("gabion_admin;", guess),
-        ("gabion_status ready;", guess),
-        ("gabion_admin; satisfy any; deny all;", guess),
-        ("gabion_admin; allow 127.0.0.1; deny all;", ""),
-        ("gabion_admin; gabion_limit r;", ""),
-        (
-            "gabion_admin; gabion_limit r; gabion_after_access on;",
-            guess,
-        ),
-        ("gabion_status; auth_basic off;", ""),
-        (
-            "gabion_admin; auth_basic off; limit_except GET { auth_basic a; }",
-            guess,
-        ),
-        (
-            "gabion_admin; auth_basic off; limit_except GET { auth_basic a; deny all; }",
-            "",
-        ),
-        ("empty_gif;", ""),
-    ] {
-        let server = format!(
-            "server {{ auth_basic a; gabion_limit r; root /; location /a {{ {location} }} }}"
-        );
-        expect_in(&format!("{rule} {server}"), part);
-    }
-}
-
-#[test]
-fn auth_request_at_an_admin_location_is_reported_under_a_limit_on_failed_logins() {
-    let guess = "anyone can guess its auth_request password";
-    for (limit, location, part) in [
-        ("gabion_domain login;", "", guess),
-        ("gabion_limit failures;", "", guess),
-        ("gabion_domain paid;", "", ""),
-        ("gabion_domain login;", "auth_request off;", ""),
-        ("gabion_domain login;", "allow 127.0.0.1; deny all;", ""),
-        ("gabion_domain login;", "gabion_domain login;", ""),
-    ] {
-        let http = format!(
-            "gabion_limit_zone zone=z:1m; gabion_rules_file logins.yaml;
-             server {{ {limit} auth_request /app; include app.conf;
-                 location /a {{ gabion_admin; {location} }} }}"
-        );
-        expect(&http, part);
-    }
-}
-
-#[test]
 fn a_limit_around_nothing_but_an_admin_or_status_location_is_reported() {
     let idle = "does not apply to the gabion_admin at";
     let admin = "location /a/b/ { gabion_admin; }";
@@ -435,6 +383,7 @@ fn a_limit_around_nothing_but_an_admin_or_status_location_is_reported() {
         ("root /; location /a/ { LIMIT ADMIN }", idle),
         ("LIMIT ADMIN location = /s { gabion_status; }", idle),
         ("LIMIT ADMIN root /;", ""),
+        ("LIMIT ADMIN auth_basic a;", ""),
         ("LIMIT ADMIN include app.conf;", ""),
         ("LIMIT ADMIN location /files/ { }", ""),
         ("LIMIT ADMIN try_files $uri =404;", ""),
