@@ -70,12 +70,15 @@ def check_shared_limit(apps):
     assert int(responses[-1].getheader("retry-after")) > 0
 
 
-def check_console(gabiond):
+def check_console(gabiond, program):
     admin = gabiond.ports["admin"]
     page = get(admin, "/ui/")
     assert page.status == 200 and "text/html" in page.getheader("content-type"), page.text
     assert "per-user" in get(admin, "/ui/state").text
-    wait_for("the denied user", lambda: "ann" in get(admin, "/denied").text)
+    command = [program, "console", "--member", admin]
+    link = subprocess.check_output(command, env=os.environ | gabiond.state, text=True)
+    token = link.strip().removeprefix(f"http://{admin}/ui/#token=")
+    wait_for("the user", lambda: "user=ann" in get(admin, "/denied", gabion_token=token).text)
 
 
 def check_other_python_packages(site):
@@ -111,7 +114,7 @@ def main(language):
         assert [app.get(x_user="bob").status for app in apps] == [200, 200]
         waited_s = wait_for_room_in_the_minute()
         check_shared_limit(apps)
-        check_console(gabiond)
+        check_console(gabiond, program)
         total_s = time.monotonic() - start - waited_s
         assert gabiond.stop() == 0, gabiond.log()
         assert not Path(f"/proc/{gabiond.ports['pid']}").exists(), "gabiond outlived its command"

@@ -71,7 +71,8 @@ class Gabiond(Process):
         ports_file = Path(tempfile.mkdtemp(dir=site.folder)) / "ports"
         command = [program or os.environ["GABIOND"], config, "--ports-file", ports_file]
         binds = {"GABION_JSON_BIND": "127.0.0.1:0", "GABION_ADMIN_BIND": "127.0.0.1:0"}
-        super().__init__(site, command, binds | env)
+        self.state = {"STATE_DIRECTORY": str(ports_file.parent)}
+        super().__init__(site, command, binds | self.state | env)
         wait_for("gabiond's ports", lambda: ports_file.exists() or self.child.poll() is not None)
         assert ports_file.exists(), self.log()
         self.ports = json.loads(ports_file.read_text())

@@ -104,7 +104,11 @@ class Gateway:
         (self.folder / "plans.txt").write_text("".join(f"pro-{n} pro\n" for n in range(1000)))
 
     def start(self, command: list[str | Path], environment: Mapping[str, str]) -> None:
-        environment = {"LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", ""), **environment}
+        environment = {
+            "LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", ""),
+            "STATE_DIRECTORY": str(self.folder),
+            **environment,
+        }
         with (self.folder / "log").open("a") as log:
             process = subprocess.Popen(
                 command, cwd=self.folder, env=environment, stdout=log, stderr=log

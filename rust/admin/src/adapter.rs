@@ -15,7 +15,7 @@ use crate::service::Request;
 
 pub use crate::api::inquiry::respond;
 pub use crate::api::{headers, question, read_surveyed as read};
-pub use crate::reader::{OWN_HOST_HEADER, Reader, is_private_host};
+pub use crate::reader::Reader;
 pub use crate::service::KeyForm;
 pub use crate::service::error::ErrorCode;
 pub use crate::service::query::{QUERY_HEADER, QUERY_IN_HEADER};

@@ -24,7 +24,7 @@ use crate::pages::keys::{self, Listing};
 use crate::pages::{explain, history};
 use crate::peers::{Inquiry, NO_KEYS};
 use crate::reader::Reader;
-pub use crate::service::access::{Access, CHALLENGE, Exposure};
+pub use crate::service::access::{Access, CHALLENGE};
 use crate::service::error::ErrorCode;
 pub use crate::service::query::{Descriptor, parse_descriptor};
 /// Unstable.
@@ -81,14 +81,14 @@ pub fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
 }
 
 /// Answers a request that changes nothing. The time it takes grows with the number of rules. It
-/// asks no peers, so the busiest keys are those of this member. Credentials are masked, as for a
+/// asks no peers, so the busiest keys are those of this member. Keys are given by id, as to a
 /// reader without the token.
 pub fn read(admin: &impl Admin, request: &Request) -> Response {
     read_surveyed(admin, request, &Survey::default(), Reader::Anonymous)
 }
 
 /// As [`read`], with the peers' answers to the [`question`], and for any reader. The `reader` says
-/// who is asking, and so whether keys are shown whole, masked or only by their ids.
+/// who is asking, and so whether keys are shown whole or only by their ids.
 ///
 /// Unstable.
 #[doc(hidden)]
@@ -103,8 +103,6 @@ pub fn read_surveyed(
 }
 
 fn page(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) -> Response {
-    // A member that is set to show credentials treats an anonymous reader as trusted.
-    let reader = reader.at(admin);
     let Some(route) = request.read_route() else {
         return request.unrouted();
     };
@@ -132,10 +130,13 @@ fn page(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) 
         Route::ConsoleTraffic => console::traffic::page(admin, request, survey),
         Route::Flags => Ok(flags(admin)),
         Route::Flag => flag(admin, request.name()),
-        // These are POST routes, which `read_route` never returns.
-        Route::SetFlag | Route::Reset | Route::Ban | Route::Exempt | Route::Reload => {
-            Err(request.unrouted())
-        }
+        // `Access` answers the first. The others are POST routes, which `read_route` never returns.
+        Route::Token
+        | Route::SetFlag
+        | Route::Reset
+        | Route::Ban
+        | Route::Exempt
+        | Route::Reload => Err(request.unrouted()),
     };
     match page {
         // A reader who gets ids in place of keys also gets a note on how to see the keys.

@@ -427,6 +427,15 @@ pub struct Bound {
     pub staleness_ns: u64,
 }
 
+/// The reply of `/token`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TokenStatus {
+    /// Whether the request has the member's admin token.
+    pub accepted: bool,
+    /// A hash of that token, if the member has generated it.
+    pub generated_id: Option<String>,
+}
+
 /// The part of `/snapshot` that the commands read, besides its `rules`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Status {

@@ -149,10 +149,6 @@ pub struct Request {
     /// The `Authorization` header. A `Gabion-Token` header takes precedence, and is stored here as
     /// `gabion-token TOKEN`.
     pub authorization: Option<String>,
-    /// The `Host` header.
-    pub host: Option<String>,
-    /// The `Origin` header.
-    pub origin: Option<String>,
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -187,8 +183,6 @@ impl Request {
             query: query::joined(&text(query), header(query::QUERY_HEADER).map(text)),
             accept: header("accept").map(text),
             authorization: token.or_else(|| header("authorization").map(text)),
-            host: header("host").map(text),
-            origin: header("origin").map(text),
         };
         request.note_proxies(header);
         request

@@ -5,7 +5,7 @@
 //! built as the structs of `reply`, and merged with the other fields, which are plain JSON.
 //!
 //! A policy can have thousands of rules, so they are serialized one at a time. A rule can name a
-//! credential, so its description depends on the `Reader`, which says what the caller may see.
+//! client, so its description depends on the `Reader`, which says what the caller may see.
 //!
 //! A rule has three hashes in its status. `identity` names its counters, `short` is the first 64
 //! bits of that, and `digest` lets members compare their settings of the rule.
@@ -55,10 +55,10 @@ impl<R: Serialize> Serialize for Snapshot<R> {
     }
 }
 
-/// The whole state, plus the fields of the object `extra`. Credentials in rules are masked, unless
-/// the member is set to show them.
+/// The whole state, plus the fields of the object `extra`. Rules are described as to a reader
+/// without the token.
 pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
-    snapshot_for(instance, extra, Reader::Anonymous.at(instance))
+    snapshot_for(instance, extra, Reader::Anonymous)
 }
 
 pub(crate) fn snapshot_for(
@@ -122,12 +122,7 @@ pub(crate) fn snapshot_for(
 /// One rule with its counts, masked as in [`snapshot`].
 pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
     let exact = ExactReport::of(instance);
-    rule_for(
-        instance,
-        exact.as_ref(),
-        index,
-        Reader::Anonymous.at(instance),
-    )
+    rule_for(instance, exact.as_ref(), index, Reader::Anonymous)
 }
 
 /// The status of one rule as `reader` may see it. `exact` is the member's report, which callers

@@ -163,7 +163,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         let span = self.period.span_ns(limit, self.now_ns);
         let reset_ns = self.reset_ns(limit, key, scale);
         KeyUsage {
-            key: self.key_text(limit, key, given),
+            key: self.key_text(key, given),
             counter: None,
             value: None,
             domain: limit.domain.to_owned(),
@@ -181,9 +181,9 @@ impl<'a, A: Admin> Meters<'a, A> {
     }
 
     /// A key as the reader may see it. A key of one entry is shown as its value alone.
-    fn key_text(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> String {
+    fn key_text(&self, key: Key, given: &[Entry<'_>]) -> String {
         let text = crate::explain::text(given);
-        match (self.reader.substitute(self.admin, limit, &text, key), given) {
+        match (self.reader.substitute(key), given) {
             (Some(substitute), _) => substitute,
             (None, [(_, value)]) => String::from_utf8_lossy(value).into(),
             (None, _) => text,
@@ -206,7 +206,7 @@ impl<'a, A: Admin> Meters<'a, A> {
                 .map(|fallback| (part.key.clone(), fallback.value.clone()));
             entry.is_some_and(|entry| counted.contains(&entry) && !counter.entries.contains(&entry))
         });
-        is_filled_in.then(|| self.key_text(limit, counter.key, &borrowed(&counted)))
+        is_filled_in.then(|| self.key_text(counter.key, &borrowed(&counted)))
     }
 
     /// Writes one key's row under each matching rule into `usage`, and returns the other fields.
@@ -272,11 +272,6 @@ pub(crate) fn page(
         None => accepts_csv,
         Some(format @ ("csv" | "json")) => format == "csv",
         Some(_) => return Err(query.error("format is json or csv")),
-    };
-    // Access control admits only callers who may also write, and an invoice needs unmasked keys.
-    let reader = match reader {
-        Reader::Anonymous => Reader::Trusted,
-        other => other,
     };
     let meters = Meters {
         period: Period::parse(&query)?,

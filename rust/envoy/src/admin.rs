@@ -7,9 +7,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use gabion::Limiter;
 use gabion::driver::monotonic_ns;
-use gabion::runtime::Throttle;
-use gabion::{AdminService, Limiter};
+use gabion::files::{self, AdminToken};
+use gabion::runtime::{Throttle, generated_token};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -26,13 +27,15 @@ const CONNECTIONS_MAX: usize = 64;
 #[derive(Clone, PartialEq)]
 pub(crate) struct Admin {
     pub(crate) bind: SocketAddr,
-    /// The file with the token that authorizes writes.
+    /// The file with the admin token. Without it, the module generates a token.
     pub(crate) token_file: Option<String>,
 }
 
 impl Admin {
     /// Accepts connections until the task is aborted, which also closes the open connections.
     pub(crate) async fn serve(self, limiter: Limiter) {
+        // A generated token is in its file before the port opens, so that a script can read it.
+        self.token();
         let listener = self.listen().await;
         let mut connections = JoinSet::new();
         loop {
@@ -45,7 +48,7 @@ impl Admin {
                 tokio::time::sleep(RETRY).await;
                 continue;
             };
-            let service = self.service(&limiter);
+            let service = limiter.admin().with_token(self.token());
             let service = service_fn(move |mut request: hyper::Request<_>| {
                 // The admin API reads the operator's address from the extensions.
                 request.extensions_mut().insert(peer);
@@ -58,25 +61,20 @@ impl Admin {
         }
     }
 
-    /// The service for one connection. The token file is read each time, so that the token can be
-    /// rotated. If it cannot be read, writes are refused.
-    fn service(&self, limiter: &Limiter) -> AdminService {
-        let service = limiter.admin();
-        match &self.token_file {
-            Some(path) => match service.clone().token_file(path) {
-                Ok(with_token) => with_token,
-                Err(error) => {
-                    static THROTTLE: Throttle = Throttle::new();
-                    if THROTTLE.pass(monotonic_ns()) {
-                        tracing::warn!(event = "admin_token_unreadable", "{error}");
-                    }
-                    service
-                }
-            },
-            // Only local processes can reach a loopback address, so writes need no token there.
-            None if self.bind.ip().is_loopback() => service.loopback(),
-            None => service,
+    /// The token for one connection. Its file is read each time, so that the token can be rotated.
+    /// If the file cannot be read, nobody gets in.
+    fn token(&self) -> Option<AdminToken> {
+        static THROTTLE: Throttle = Throttle::new();
+        let Some(path) = &self.token_file else {
+            return generated_token("admin_token_file");
+        };
+        let token = files::admin_token(path);
+        if let Err(error) = &token
+            && THROTTLE.pass(monotonic_ns())
+        {
+            tracing::warn!(event = "admin_token_unreadable", "{path}: {error}");
         }
+        token.ok()
     }
 
     /// Binds the address, and retries until that succeeds. During a hot restart of Envoy, the old

@@ -1,38 +1,51 @@
-//! Holds what the admin API needs in order to authorise a request: how exposed its listener is, and
-//! the token. The listener is fixed at the start, while a reload can replace the token.
+//! Holds the admin token, against which the admin port checks each request.
 //!
-//! The admin port passes both to `gabion::admin` with each request, and that shared code decides
-//! what the caller may do. The token is behind an `ArcSwapOption`, so that a request can read it
-//! without a lock while the reload thread replaces it.
+//! The token is behind an `ArcSwapOption`, so that a request can read it without a lock while the
+//! reload thread replaces it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwapOption;
-use gabion::admin::{Access, Exposure};
+use gabion::admin::Access;
+use gabion::runtime::generated_token;
 
-use crate::config::{AdminToken, Bind};
+use crate::config::AdminToken;
+
+const SETTING: &str = "admin_token_file";
 
 /// The conditions of access to the admin port.
 #[derive(Debug)]
 pub struct Guard {
     token: ArcSwapOption<AdminToken>,
-    exposure: Exposure,
+    /// Whether an admin port is open. Without one, a member needs no token and generates none.
+    has_port: AtomicBool,
 }
 
 impl Guard {
-    /// For a server at `bind` with this token.
-    pub fn new(bind: Option<&Bind>, token: Option<AdminToken>) -> Self {
-        let exposure = match bind {
-            Some(Bind::Unix(_)) => Exposure::Socket,
-            Some(Bind::Tcp(addr)) if addr.ip().is_loopback() => Exposure::Loopback,
-            _ => Exposure::Network,
-        };
-        let token = ArcSwapOption::from_pointee(token);
-        Self { token, exposure }
+    /// For a member with this configured token.
+    pub fn new(configured: Option<AdminToken>) -> Self {
+        Self {
+            token: ArcSwapOption::from_pointee(configured),
+            has_port: AtomicBool::new(false),
+        }
     }
 
-    /// Replaces or removes the token.
-    pub fn set_token(&self, token: Option<AdminToken>) {
+    /// Notes that the admin port is open, and generates a token unless one is configured.
+    pub(crate) fn open(&self) {
+        // Relaxed: the reload thread, which reads the flag, starts later.
+        self.has_port.store(true, Ordering::Relaxed);
+        if self.token.load().is_none() {
+            self.set_token(None);
+        }
+    }
+
+    /// Replaces the token with the configured token, or else with the generated token.
+    pub fn set_token(&self, configured: Option<AdminToken>) {
+        let token = match configured {
+            None if self.has_port.load(Ordering::Relaxed) => generated_token(SETTING),
+            configured => configured,
+        };
         self.token.store(token.map(Arc::new));
     }
 
@@ -40,9 +53,8 @@ impl Guard {
     pub(crate) fn with_access<T>(&self, check: impl FnOnce(&Access<'_>) -> T) -> T {
         let token = self.token.load();
         check(&Access {
-            exposure: self.exposure,
             token: token.as_deref(),
-            setting: "admin_token_file",
+            setting: SETTING,
         })
     }
 }

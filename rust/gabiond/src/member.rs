@@ -183,7 +183,7 @@ impl Member {
             engine: Arc::new(Engine::on(Arc::clone(runtime.engine()), observer)),
             runtime,
             observe: config.observe,
-            guard: Guard::new(config.admin_bind.as_ref(), config.admin_token),
+            guard: Guard::new(config.admin_token),
             startup,
             peers: Mutex::new(peers),
             reloader: OnceLock::new(),
@@ -297,6 +297,9 @@ impl Member {
 
     /// Records the bound addresses. Only the first call counts.
     pub fn set_addresses(&self, addresses: Addresses) {
+        if addresses.admin.is_some() {
+            self.guard.open();
+        }
         let _ = self.addresses.set(addresses);
     }
 

@@ -27,7 +27,6 @@ use gabion::table::Mem;
 use gabion_admin::adapter::{Reader, rule_statuses};
 use gabion_lists as lookups;
 use gabion_observe::events::Events;
-use gabion_observe::masking::Disclosure;
 use serde_json::{Value, json};
 
 use crate::catalog::{Bound, Catalog};
@@ -268,13 +267,8 @@ impl<'a, M: Mem> Member<'a, M> {
     /// The status fields that only nginx has.
     pub(crate) fn own_fields(&self, with_rules: bool) -> Value {
         let view = self.view;
-        // `gabion_status` checks no token, so it shows values that may be credentials only under
-        // `gabion_observe_values shown`.
-        let reader = match Disclosure::of(&view.settings.formatter) {
-            Disclosure::Shown => Reader::Trusted,
-            Disclosure::Masked | Disclosure::Hashed => Reader::Anonymous,
-        };
-        let status_of = rule_statuses(self, reader);
+        // `gabion_status` checks no token.
+        let status_of = rule_statuses(self, Reader::Anonymous);
         let zones = view.catalog.zones.iter().zip(&view.zones);
         let zones = zones
             .filter(|(plan, _)| !plan.is_hidden())

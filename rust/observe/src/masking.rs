@@ -32,7 +32,8 @@ use crate::key_id::{Id, id_in, unambiguous};
 pub use crate::sampling::disclosure::Disclosure;
 use crate::sampling::text::{FNV_START, Formatter, TEXT_BYTES, Text, fnv1a, name};
 pub use rules::{
-    mask_generated_names, masked_clauses, masked_limiter, masked_rule, random_literal,
+    anonymous_rule, mask_generated_names, masked_clauses, masked_limiter, masked_rule,
+    random_literal,
 };
 
 /// What stands for a credential.

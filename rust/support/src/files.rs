@@ -10,12 +10,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use gabion_wire::KeyRing;
-use subtle::ConstantTimeEq as _;
+
+pub use crate::admin_token::{AdminToken, TOKEN_BYTES_MIN};
 
 /// The largest key or token file.
 pub const SECRET_BYTES: u64 = 64 << 10;
-/// The shortest admin token.
-pub const TOKEN_BYTES_MIN: usize = 16;
 
 /// Why a file could not be read. The caller adds the path.
 #[derive(Debug, thiserror::Error)]
@@ -89,35 +88,10 @@ pub fn key_secret(path: &str) -> Result<[u8; 16], String> {
 /// The admin token: the file's first line.
 ///
 /// # Errors
-/// The file cannot be read, or the token is shorter than [`TOKEN_BYTES_MIN`].
+/// The file cannot be read, or its first line is too short for a token.
 pub fn admin_token(path: &str) -> Result<AdminToken, String> {
     let bytes = read(Path::new(path), SECRET_BYTES).map_err(|error| error.to_string())?;
-    let mut lines = bytes.trim_ascii().split(|byte| *byte == b'\n');
-    let token = lines.next().unwrap_or_default().trim_ascii();
-    if token.len() < TOKEN_BYTES_MIN || !token.iter().all(u8::is_ascii_graphic) {
-        return Err(format!(
-            "one line of at least {TOKEN_BYTES_MIN} visible characters is expected, as \
-             `openssl rand -hex 32`"
-        ));
-    }
-    Ok(AdminToken(token.to_vec()))
-}
-
-/// The bearer token that admin writes require.
-#[derive(Clone, Hash)]
-pub struct AdminToken(pub(crate) Vec<u8>);
-
-impl AdminToken {
-    /// Compares in constant time.
-    pub fn is(&self, given: &[u8]) -> bool {
-        self.0.ct_eq(given).into()
-    }
-}
-
-impl std::fmt::Debug for AdminToken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("AdminToken(..)")
-    }
+    AdminToken::parse(&bytes)
 }
 
 /// Calls `read` with the name of `path`, and puts that name before its error.

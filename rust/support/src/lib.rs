@@ -6,6 +6,7 @@
 #![doc(hidden)]
 #![forbid(unsafe_code)]
 
+pub mod admin_token;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod files;

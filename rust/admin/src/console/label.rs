@@ -1,9 +1,8 @@
-//! Labels a key in the console, so that a person can recognise it even if its text is masked.
+//! Labels a key in the console, for a reader with the admin token.
 //!
-//! A key's text, such as `api_key=abc`, can be a credential, which a reader without the admin token
-//! does not see. The label then still has a *tag*, which is a hash of that text, and the key's
-//! *plan*, such as `gold`, by which a rule with `tiers` selects its limit. A key's *id* is the hash
-//! of its counter, which differs from rule to rule.
+//! The label has a *tag*, which is a hash of the key's text, and the key's *plan*, such as `gold`,
+//! by which a rule with `tiers` selects its limit. A key's *id* is the hash of its counter, which
+//! differs from rule to rule.
 
 use gabion_observe::key_id::{id, is_cut};
 use gabion_rule::RuleIdx;
@@ -40,27 +39,21 @@ impl Label {
     ) -> Self {
         let text = known.stored_text();
         // Other keys may have the same empty or shortened text, so its hash would merge them. A
-        // *foreign* reader has come by an unknown host name and may be a hostile web page, so it
-        // learns nothing but ids.
-        if text.is_empty() || is_cut(text) || reader == Reader::Foreign {
+        // reader without the token learns nothing but ids.
+        if text.is_empty() || is_cut(text) || reader == Reader::Anonymous {
             let tag = id(known.key);
             return Self { tag, plan: None };
         }
         let hash = hasher(admin).map(|hasher| hash_of(&hasher, text.as_bytes()));
         Self {
             tag: hash.map_or_else(|| id(known.key), |hash| format!("{hash:016x}")),
-            plan: plan_of(admin, limit, text, reader),
+            plan: plan_of(admin, limit, text),
         }
     }
 }
 
-/// The plan that follows from a key's text, if the rule's description shows it to this reader.
-fn plan_of<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    text: &str,
-    reader: Reader,
-) -> Option<String> {
+/// The plan that follows from a key's text.
+fn plan_of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, text: &str) -> Option<String> {
     let rules = admin.rules();
     let rule = limit.rule?;
     let tiers = rule.tiers.as_ref()?;
@@ -79,10 +72,5 @@ fn plan_of<A: Admin>(
     let plan = with_given(rules, &borrowed(&entries), |values| {
         tier_value(rules, index, values).map(<[u8]>::to_vec)
     })?;
-    let is_tier = tiers.limit_for(&plan).is_some();
-    let plan = String::from_utf8(plan).ok()?;
-    let description = reader.description(rule, rules.extensions(index));
-    // Without the token, a reader learns only the name of a tier that it can already see in the
-    // rule's description, where values that look like credentials are masked.
-    (reader == Reader::Trusted || is_tier && description.contains(&plan)).then_some(plan)
+    String::from_utf8(plan).ok()
 }

@@ -105,7 +105,7 @@ impl<'a, A: Admin> Search<'a, A> {
         let mut all = self.listed.keys(self.admin, limit).into_iter();
         let known = all.find(|known| known.key == *key).unwrap_or_else(|| {
             let mut unlisted = Known::new(*key, found.counter.text.clone(), 0);
-            unlisted.hide_from(self.reader, self.admin, limit);
+            unlisted.hide_from(self.reader);
             unlisted
         });
         let mut row = Row::of(self.admin, limit, &known, &self.listed, self.reader);
@@ -133,8 +133,8 @@ impl<'a, A: Admin> Search<'a, A> {
 ///
 /// `client` in the answer is set if the text is an address or a network, and its `held` is the
 /// narrowest ban or exemption that covers it. `sought` replaces a masked key by its whole text, if
-/// the reader may use that. Rules without descriptors have no key to search for. A *foreign* reader
-/// may be a hostile web page, so it gets neither the listed network nor the operator's reason.
+/// the reader may use that. Rules without descriptors have no key to search for. A reader without
+/// the token gets neither the listed network nor the operator's reason.
 pub(crate) fn page(
     admin: &impl Admin,
     request: &Request,
@@ -163,7 +163,7 @@ pub(crate) fn page(
     let network = str::from_utf8(text).unwrap_or_default().parse::<Network>();
     let client = network.ok().map(|network| {
         let mut held = Clients::of(admin, Reader::Trusted).covering(network);
-        if reader == Reader::Foreign
+        if reader == Reader::Anonymous
             && let Some(held) = &mut held
         {
             // As with `explain`, it learns the state of the address that it has named.

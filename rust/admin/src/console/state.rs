@@ -132,7 +132,7 @@ pub(crate) fn page(
         "flags": summary.flags.iter().map(status::flag).collect::<Value>(),
         "members": merged(coverage(survey), own_fields),
         "keys": lists::of(admin, &selected, survey, reader),
-        "is_foreign_host": reader == Reader::Foreign,
+        "has_token": reader == Reader::Trusted,
     });
     let rules =
         Streamed(Limit::all(admin).filter_map(|limit| rule(admin, exact.as_ref(), &limit, reader)));

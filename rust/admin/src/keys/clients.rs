@@ -56,14 +56,13 @@ impl<'a> Clients<'a> {
         all
     }
 
-    /// Builds a network's entry in a list. A foreign reader has no token and came under an unknown
-    /// host name. It may be a hostile web page, so it gets only a hash of the network, without the
-    /// address or the reason.
+    /// Builds a network's entry in a list. A reader without the token gets only a hash of the
+    /// network, without the address or the reason.
     fn item(&self, network: Network, manual: &Manual, reader: Reader) -> ListedClient {
         let left_ms = manual.term.until_ms().saturating_sub(self.now_ms);
         let (client, reason) = match reader {
-            Reader::Foreign => (id_text(manual.key), None),
-            _ => (
+            Reader::Anonymous => (id_text(manual.key), None),
+            Reader::Trusted => (
                 network.to_string(),
                 reason_of(self.keys, &self.hasher, manual),
             ),

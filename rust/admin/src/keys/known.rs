@@ -96,13 +96,8 @@ impl Known {
     }
 
     /// Replaces its text if the reader may not see it.
-    pub(crate) fn hide_from<A: Admin>(
-        &mut self,
-        reader: Reader,
-        admin: &A,
-        limit: &Limit<'_, A::Mem>,
-    ) {
-        if let Some(substitute) = reader.substitute(admin, limit, &self.text, self.key) {
+    pub(crate) fn hide_from(&mut self, reader: Reader) {
+        if let Some(substitute) = reader.substitute(self.key) {
             self.hidden_text = Some(std::mem::replace(&mut self.text, substitute));
         }
     }
@@ -254,7 +249,7 @@ impl Listed {
         for known in &mut all {
             // A counter that many values share is shown by their pattern, such as `user=p-*`.
             known.text = generalised(limit.rule, std::mem::take(&mut known.text));
-            known.hide_from(self.reader, admin, limit);
+            known.hide_from(self.reader);
         }
         make_unique(&mut all);
         all.sort_by(|a, b| (Reverse(a.hits), &a.text).cmp(&(Reverse(b.hits), &b.text)));
@@ -287,8 +282,7 @@ impl Listed {
                 .entry(manual.key)
                 .or_insert_with(|| Known::unsealed(hasher, manual.key, &manual.sealed, 0));
             known.add_manual(manual, limit.is_dry_run(), self.now_ms);
-            // A foreign reader may be a hostile web page, and gets no text.
-            if self.reader != Reader::Foreign {
+            if self.reader == Reader::Trusted {
                 let source = limit.denied_keys().zip(hasher);
                 known.reason = source.and_then(|(keys, hasher)| reason_of(keys, hasher, manual));
             }

@@ -652,19 +652,11 @@ pub(crate) fn identify(admin: &impl Admin, listed: &Listed, text: &[u8]) -> Opti
 }
 
 /// The text by which to look a key up in every rule: for a masked key, its whole text if that is
-/// known and may be used for this reader. A foreign reader, which may be a hostile web page, never
-/// gets that. The caller must mask its answer for the reader.
+/// known and the reader has the token.
 pub(crate) fn sought(admin: &impl Admin, listed: &Listed, reader: Reader, text: &[u8]) -> Vec<u8> {
-    if reader == Reader::Foreign || !is_masked(text) {
+    if reader == Reader::Anonymous || !is_masked(text) {
         return text.to_vec();
     }
-    let Some(found) = identify(admin, listed, text) else {
-        return text.to_vec();
-    };
-    // Only its own rule knows that such a key is secret, so other rules would show it unmasked.
-    let is_secret = found.rules.iter().any(|rule| admin.has_secret_key(*rule));
-    match found.whole {
-        Some(whole) if reader == Reader::Trusted || !is_secret => whole,
-        _ => text.to_vec(),
-    }
+    let whole = identify(admin, listed, text).and_then(|found| found.whole);
+    whole.unwrap_or_else(|| text.to_vec())
 }

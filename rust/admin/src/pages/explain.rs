@@ -7,7 +7,8 @@
 //! that were about the mask itself ([`mark_unknown`]), previews the counter that the text stands
 //! for ([`add_key`]), and finally masks what the reader may not see.
 //!
-//! `Reader` says what the caller may see. Only a trusted reader gets credentials unmasked.
+//! `Reader` says what the caller may see. A reader without the token learns no value that it did
+//! not send, since a lookup can give the name of a client.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -15,7 +16,9 @@ use std::collections::HashMap;
 use gabion_admit::Outcome;
 use gabion_observe::credential::credential_start;
 use gabion_observe::key_id::{ends_in_id, id, id_in};
-use gabion_observe::masking::{MASK, masked_clauses, masked_description, masked_rule, masked_text};
+use gabion_observe::masking::{
+    MASK, anonymous_rule, masked_clauses, masked_description, masked_text,
+};
 use gabion_pipeline::bans::Ban;
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::{Batch, Check, Descriptor, Rules, Store};
@@ -191,7 +194,7 @@ fn counted_under_id<A: Admin>(
         return None;
     }
     let mut known = Known::new(key, text, 0);
-    known.hide_from(reader, admin, limit);
+    known.hide_from(reader);
     Some(known)
 }
 
@@ -276,15 +279,34 @@ fn mark_unknown(descriptor: &mut ExplainedDescriptor, asked: &Asked<'_, impl Mem
     }
 }
 
-/// Masks the descriptor, and the keys that follow from it: a lookup can give a credential.
+/// Masks the credentials in the descriptor, and every value that follows from the descriptor.
 fn mask_request(descriptor: &mut ExplainedDescriptor, given: &query::Descriptor) {
     mask_entries(&mut descriptor.descriptor, given);
     for explained in &mut descriptor.rules {
         match explained {
-            ExplainedRule::Applied(applied) => mask_entries(&mut applied.counts_by, given),
+            ExplainedRule::Applied(applied) => {
+                applied.counts_by = without_derived(&applied.counts_by, given);
+                mask_entries(&mut applied.counts_by, given);
+            }
             ExplainedRule::Skipped(skipped) => skipped.why = masked_quotes(&skipped.why, given),
         }
     }
+}
+
+/// Whether the reader has sent this value itself.
+fn is_given(value: &str, given: &query::Descriptor) -> bool {
+    given.iter().any(|(_, own)| own == value.as_bytes())
+}
+
+/// Masks the values of a `name=value,name=value` text that the reader has not sent.
+fn without_derived(text: &str, given: &query::Descriptor) -> String {
+    let mut entries = Vec::new();
+    // A part without a name continues a value that has a comma, and is masked with that value.
+    for (name, value) in text.split(',').filter_map(|part| part.split_once('=')) {
+        let shown = if is_given(value, given) { value } else { MASK };
+        entries.push(format!("{name}={shown}"));
+    }
+    entries.join(",")
 }
 
 /// Masks the credentials in a `name=value,name=value` text. A value can hold commas, so the names
@@ -298,7 +320,8 @@ fn mask_entries(text: &mut String, given: &query::Descriptor) {
     }
 }
 
-/// Masks the values that a reason quotes: those of the request, and those derived from them.
+/// Masks the values that a reason quotes, except those that the reader has sent and that are no
+/// credentials.
 fn masked_quotes(why: &str, given: &query::Descriptor) -> String {
     let mut why = why.to_owned();
     for (name, value) in given {
@@ -310,7 +333,7 @@ fn masked_quotes(why: &str, given: &query::Descriptor) -> String {
     let mut parts = Vec::from_iter(why.split('"'));
     // After a split at the quotes, every second part is a quoted value.
     for quoted in parts.iter_mut().skip(1).step_by(2) {
-        if credential_start(b"", quoted.as_bytes()).is_some() {
+        if !is_given(quoted, given) {
             *quoted = MASK;
         }
     }
@@ -326,7 +349,7 @@ fn mask_rules(descriptor: &mut ExplainedDescriptor, rules: &RuleTable, domain: &
         match explained {
             ExplainedRule::Applied(applied) => {
                 applied.r#as = match found {
-                    Some((rule, extensions)) => masked_rule(rule, extensions),
+                    Some((rule, extensions)) => anonymous_rule(rule, extensions),
                     None => masked_description(&applied.r#as),
                 };
             }

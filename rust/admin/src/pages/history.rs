@@ -26,7 +26,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use gabion_driver::internal::{Gap, GossipStatus};
 use gabion_observe::history::{DAY_S, Kind, PAUSE_S, Row};
 use gabion_observe::key_id::{id, id_in, id_text, unambiguous};
-use gabion_observe::masking::masked_key;
 use gabion_rule::network::Network;
 use gabion_rule::queue::Queue;
 use gabion_rule::{Key, KeyHasher, RuleIdx, manual};
@@ -39,9 +38,7 @@ use crate::keys::derived::keys_from;
 use crate::keys::known::Listed;
 use crate::keys::shared_key::generalised;
 use crate::keys::target::Target;
-use crate::peers::recall::{
-    Fields, ITEMS_MAX, Recalled, Sought, hash_of, mask_key, recall, text, time_s,
-};
+use crate::peers::recall::{Fields, ITEMS_MAX, Recalled, Sought, hash_of, recall, text, time_s};
 use crate::peers::{Inquiry, Replies, hasher};
 use crate::reader::Reader;
 use crate::service::query::Query;
@@ -367,13 +364,10 @@ fn active_bans(admin: &impl Admin, now_s: u64) -> Vec<Fields> {
     events
 }
 
-/// An event as this reader sees it. An anonymous reader has no token, and sees no credentials. A
-/// foreign reader may be a hostile web page, and sees no keys, addresses or reasons.
+/// An event as this reader sees it. Keys, addresses and reasons need the token.
 fn shown_event(mut event: Fields, reader: Reader) -> Value {
-    match reader {
-        Reader::Trusted => {}
-        Reader::Anonymous => mask_key(&mut event),
-        Reader::Foreign => event.retain(|name, _| !matches!(&**name, "key" | "client" | "reason")),
+    if reader == Reader::Anonymous {
+        event.retain(|name, _| !matches!(&**name, "key" | "client" | "reason"));
     }
     event.into()
 }
@@ -394,16 +388,12 @@ fn shown_key(admin: &impl Admin, row: &Row, reader: Reader) -> String {
     if row.text.is_empty() && rule.is_some_and(|rule| rule.descriptors.is_empty()) {
         return String::new();
     }
-    let is_secret = row.is_secret || at.is_some_and(|at| admin.has_secret_key(at));
     // A counter that many values share is shown by their pattern, such as `user=p-*`.
     let text = generalised(rule, row.text.clone());
-    let masked = match reader {
-        Reader::Foreign => Some(id_text(key)),
-        _ if text.is_empty() => Some(id_text(key)),
-        Reader::Anonymous => masked_key(&text, key, rule, is_secret),
-        Reader::Trusted => None,
-    };
-    masked.unwrap_or_else(|| unambiguous(&text, key))
+    if reader == Reader::Anonymous || text.is_empty() {
+        return id_text(key);
+    }
+    unambiguous(&text, key)
 }
 
 fn spell(admin: &impl Admin, row: Row, events: &[Fields], reader: Reader) -> Spell {
@@ -418,7 +408,7 @@ fn spell(admin: &impl Admin, row: Row, events: &[Fields], reader: Reader) -> Spe
         limit: is_denial.then_some(row.limit),
         mean_ms: (!is_denial).then(|| row.total_ms / row.count.max(1)),
         ban: ban.map(|event| shown_event(event.clone(), reader)),
-        network: (!row.network.is_empty() && reader != Reader::Foreign).then_some(row.network),
+        network: (!row.network.is_empty() && reader == Reader::Trusted).then_some(row.network),
         domain: row.domain,
         rule: row.rule,
     }

@@ -81,8 +81,7 @@ pub(crate) fn of(admin: &impl Admin, replies: &Replies<Report>, reader: Reader) 
         }
     }
     busiest.sort_by_key(|busy| Reverse(busy.requests.saturating_sub(busy.requests_error)));
-    // A foreign reader came without a token under an unknown host name, and may be a hostile page.
-    let is_hidden = reader == Reader::Foreign && !busiest.is_empty();
+    let is_hidden = reader == Reader::Anonymous && !busiest.is_empty();
     busiest.truncate(if is_hidden { 0 } else { SHOWN });
     let unsampled = replies
         .all

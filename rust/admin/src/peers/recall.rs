@@ -232,7 +232,7 @@ impl Recalled {
 
 /// Masks any credential in an event's key. The member that wrote the event may be set to show
 /// credentials, and has then left the key whole.
-pub(crate) fn mask_key(event: &mut Fields) {
+fn mask_key(event: &mut Fields) {
     let Some(key) = text(event, "key").filter(|key| !key.contains(MASK)) else {
         return;
     };

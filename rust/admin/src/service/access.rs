@@ -1,124 +1,85 @@
 //! Decides whether a request may reach the admin API at all.
 //!
-//! Most pages are open to whoever can connect. Writes and `/usage` need the admin token, unless no
-//! token is set and only this host can connect. A web page in a local browser can connect too. So a
-//! loopback listener always checks the `Host` header, and the `Origin` header of those requests is
-//! checked if no token is set. [`crate::reader`] then decides how much of each key an admitted
-//! request sees.
+//! Every change and `/usage` need the admin token, wherever the request comes from. The other pages
+//! are open to whoever can connect, and [`crate::reader`] keeps clients' names out of them. A web
+//! page cannot make a browser send the token, so neither `Host` nor `Origin` needs a check.
 
-use std::net::IpAddr;
-
-use gabion_support::files::AdminToken;
+use gabion_support::admin_token::AdminToken;
 
 use super::error::ErrorCode;
-use super::routes::Method;
+use super::routes::{Method, Route};
 use super::{Request, Response, TOKEN_HEADER};
+use crate::reader::Reader;
+use crate::reply::TokenStatus;
 
 /// The `WWW-Authenticate` header of a 401 response.
 pub const CHALLENGE: &str = "Bearer realm=\"gabiond\"";
 
-/// Who can connect to the API.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exposure {
-    /// Processes that may open a Unix socket.
-    Socket,
-    /// This host, including web pages in its browsers.
-    Loopback,
-    /// Other hosts.
-    Network,
-}
-
 /// The conditions of access.
 #[derive(Clone, Copy, Debug)]
 pub struct Access<'a> {
-    /// Who can connect.
-    pub exposure: Exposure,
-    /// The token for writes and for `/usage`, if one is set.
+    /// The member's token. `None` lets nobody in, and means that the member has failed to get one.
     pub token: Option<&'a AdminToken>,
     /// The adapter's name for the setting of the token file.
     pub setting: &'a str,
 }
 
 impl Access<'_> {
-    /// The response to a request that is not allowed; `None` if the request may proceed.
-    pub fn refusal(&self, request: &Request) -> Option<Response> {
-        let host = request.host.as_deref();
-        let setting = self.setting;
-        // DNS rebinding lets a web page reach loopback, but under its own host name.
-        if self.exposure == Exposure::Loopback && !host.is_none_or(is_local) {
-            let error = "this server is on loopback and accepts only an IP address or `localhost`; \
-                         set the Host header accordingly";
-            return Some(Response::coded(421, ErrorCode::ForeignHost, error));
+    /// Says who has sent a request that may go on to its page.
+    ///
+    /// # Errors
+    /// The response to send instead: a refusal, or the page `/token`, which is about access itself.
+    pub fn admit(&self, request: &Request) -> Result<Reader, Response> {
+        let has_token = self.has_token(request);
+        if request.read_route() == Some(Route::Token) {
+            return Err(Response::reply(TokenStatus {
+                accepted: has_token,
+                generated_id: self.token.and_then(AdminToken::id),
+            }));
+        }
+        if has_token {
+            return Ok(Reader::Trusted);
         }
         let is_read = ["GET", "HEAD", "OPTIONS"].contains(&&*request.method);
         let read_route = request.route(Method::Get);
         if is_read && !read_route.is_some_and(|route| route.spec().needs_token) {
-            return None;
+            return Ok(Reader::Anonymous);
         }
-        // A page of another origin cannot make a browser send the token, so the token suffices.
-        if self.has_token(request) {
-            return None;
-        }
-        // Browsers send an origin with every write; other clients send none.
-        let origin = request.origin.as_deref();
-        if self.token.is_none() && origin.is_some_and(|origin| !is_same_origin(origin, host)) {
-            let error = format!(
-                "a web page of another origin may not change anything here; behind a proxy that \
-                 changes the Host header, set {setting}"
-            );
-            return Some(Response::coded(403, ErrorCode::CrossOrigin, error));
-        }
-        let error = match self.token {
-            None if self.exposure != Exposure::Network => return None,
-            None if is_read => format!("this page needs a token; set {setting}"),
-            None => format!("a change at this address needs a token; set {setting}"),
-            Some(_) => format!(
-                "the token is missing or wrong; send `Authorization: Bearer TOKEN` with the first \
-                 line of the file that {setting} names"
-            ),
-        };
+        Err(self.refusal(request))
+    }
+
+    fn refusal(&self, request: &Request) -> Response {
         // A browser sends the token in `Gabion-Token` when a proxy's password takes up
         // `Authorization`. A 401 would make the browser forget that password.
         let status = match credentials(request, TOKEN_HEADER) {
             Some(_) => 403,
             None => 401,
         };
-        let code = match self.token {
-            Some(_) => ErrorCode::WrongToken,
-            None => ErrorCode::NoTokenFile,
+        let setting = self.setting;
+        let Some(token) = self.token else {
+            let error = format!(
+                "this needs a token, and the member has none; its log says why. Set {setting} to \
+                 a file that it can read"
+            );
+            return Response::coded(status, ErrorCode::NoTokenFile, error);
         };
-        Some(Response::coded(status, code, error))
+        let file = match token.id() {
+            Some(_) => "the file admin-token in the member's state directory".to_owned(),
+            None => format!("the file that {setting} names"),
+        };
+        let error = format!(
+            "the token is missing or wrong; send `Authorization: Bearer TOKEN` with the first line \
+             of {file}"
+        );
+        Response::coded(status, ErrorCode::WrongToken, error)
     }
 
-    /// Whether a token is set, and the request carries it.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn has_token(&self, request: &Request) -> bool {
+    fn has_token(&self, request: &Request) -> bool {
         let given = credentials(request, "bearer").or(credentials(request, TOKEN_HEADER));
         match (self.token, given) {
             (Some(token), Some(given)) => token.is(given.as_bytes()),
             _ => false,
         }
-    }
-}
-
-/// Whether a `Host` header is an address, or a name that always means this host.
-pub(crate) fn is_local(host: &str) -> bool {
-    let name = match host.strip_prefix('[') {
-        Some(rest) => rest.split(']').next(),
-        None => host.split(':').next(),
-    };
-    let name = name.unwrap_or_default().to_ascii_lowercase();
-    ["", "localhost"].contains(&&*name)
-        || name.ends_with(".localhost")
-        || name.parse::<IpAddr>().is_ok()
-}
-
-fn is_same_origin(origin: &str, host: Option<&str>) -> bool {
-    match (origin.split_once("://"), host) {
-        (Some((_, authority)), Some(host)) => authority.eq_ignore_ascii_case(host),
-        _ => false,
     }
 }
 
@@ -132,80 +93,65 @@ fn credentials<'r>(request: &'r Request, scheme: &str) -> Option<&'r str> {
 
 #[cfg(test)]
 mod tests {
-    use super::Exposure::{Loopback, Network, Socket};
     use super::*;
+    use crate::service::routes::ROUTES;
 
     /// Makes the tokens of the cases below long enough for a token file.
     const PADDING: &str = "0123456789";
 
-    fn token(text: &str) -> AdminToken {
+    fn token() -> AdminToken {
         let scratch = gabion_testkit::Scratch::new();
-        let path = scratch.file("token", text);
+        let path = scratch.file("token", &format!("{PADDING}secret"));
         gabion_support::files::admin_token(path.to_str().unwrap()).unwrap()
     }
 
-    /// The request of a case: its method and its headers, separated by `|`.
-    fn request(line: &str) -> Request {
+    /// The reader of a request, or the status of its refusal. `line` has the method and the
+    /// headers, separated by `|`.
+    fn admit(token: Option<&AdminToken>, path: &str, line: &str) -> Result<Reader, u16> {
         let line = line.replace("secre", &format!("{PADDING}secre"));
         let parts: Vec<_> = line.split('|').collect();
-        Request::new(parts[0].as_bytes(), b"/", b"", |name| {
+        let request = Request::new(parts[0].as_bytes(), path.as_bytes(), b"", |name| {
             let value = parts.iter().find_map(|part| part.strip_prefix(name))?;
             Some(value.trim_start().as_bytes())
-        })
+        });
+        let access = Access { token, setting: "" };
+        access.admit(&request).map_err(|refusal| refusal.status)
     }
 
     #[test]
-    fn requests_are_refused_by_token_host_and_origin() {
-        let token = token(&format!("{PADDING}secret"));
-        let (none, set) = (None, Some(&token));
-        for (exposure, token, line, status) in [
-            (Loopback, none, "POST", 200),
-            (Socket, none, "POST", 200),
-            (Loopback, set, "POST", 401),
-            (Socket, set, "POST", 401),
-            (Network, none, "POST", 401),
-            (Network, none, "DELETE", 401),
-            (Network, set, "GET", 200),
-            (Network, set, "POST|authorization Bearer secret", 200),
-            (Network, set, "POST|authorization bearer  secret ", 200),
-            (Network, set, "POST|authorization Bearer", 401),
-            (Network, set, "POST|authorization Bearer ", 401),
-            (Network, set, "POST|authorization Bearer secre", 401),
-            (Network, set, "POST|authorization Bearer secreu", 401),
-            (Network, set, "POST|authorization Basic secret", 401),
-            (Network, set, "POST|gabion-token secret", 200),
-            (Network, set, "POST|gabion-token secreu", 403),
-            (
-                Network,
-                set,
-                "POST|authorization Basic YTpi|gabion-token secret",
-                200,
-            ),
-            (Loopback, none, "GET|host 127.0.0.1:9090", 200),
-            (Loopback, none, "GET|host [::1]:9090", 200),
-            (Loopback, none, "GET|host LOCALHOST", 200),
-            (Loopback, none, "GET|host a.example:9090", 421),
-            (Loopback, none, "GET|host localhost.a.example", 421),
-            (Loopback, none, "GET|host 127.0.0.1.example", 421),
-            (Socket, none, "POST|host a:1|origin http://a:1", 200),
-            (Socket, none, "POST|host a:1|origin http://b:1", 403),
-            (Socket, none, "POST|host a:1|origin null", 403),
-            (Socket, set, "POST|host a:1|origin http://b:1", 401),
-            (
-                Socket,
-                set,
-                "POST|origin b|authorization Bearer secret",
-                200,
-            ),
+    fn only_the_right_token_makes_a_reader_trusted() {
+        let token = token();
+        let trusted = Ok(Reader::Trusted);
+        for (line, expected) in [
+            ("GET", Ok(Reader::Anonymous)),
+            ("GET|authorization Bearer secreu", Ok(Reader::Anonymous)),
+            ("GET|authorization Bearer secret", trusted),
+            ("POST", Err(401)),
+            ("DELETE", Err(401)),
+            ("POST|authorization Bearer secret", trusted),
+            ("POST|authorization bearer  secret ", trusted),
+            ("POST|authorization Bearer", Err(401)),
+            ("POST|authorization Bearer ", Err(401)),
+            ("POST|authorization Bearer secre", Err(401)),
+            ("POST|authorization Bearer secreu", Err(401)),
+            ("POST|authorization Basic secret", Err(401)),
+            ("POST|gabion-token secret", trusted),
+            ("POST|gabion-token secreu", Err(403)),
+            ("POST|authorization Basic YTpi|gabion-token secret", trusted),
         ] {
-            let request = request(line);
-            let access = Access {
-                exposure,
-                token,
-                setting: "",
-            };
-            let found = access.refusal(&request).map_or(200, |r| r.status);
-            assert_eq!(found, status, "{exposure:?} {line}");
+            assert_eq!(admit(Some(&token), "/", line), expected, "{line}");
         }
+    }
+
+    #[test]
+    fn a_member_without_a_token_lets_nobody_in() {
+        for spec in ROUTES.iter().filter(|spec| spec.needs_token) {
+            let method = format!("{:?}", spec.method).to_uppercase();
+            for header in ["", "|authorization Bearer ", "|authorization Bearer secret"] {
+                let line = format!("{method}{header}");
+                assert_eq!(admit(None, spec.path, &line), Err(401), "{}", spec.path);
+            }
+        }
+        assert_eq!(admit(None, "/keys", "GET"), Ok(Reader::Anonymous));
     }
 }

@@ -13,12 +13,8 @@ pub enum ErrorCode {
     InvalidRequest,
     /// The request lacks the admin token, or has another.
     WrongToken,
-    /// The request needs a token, but the member has none configured.
+    /// The request needs a token, but the member could neither read nor generate one.
     NoTokenFile,
-    /// A web page of another origin has sent the request.
-    CrossOrigin,
-    /// A loopback listener does not accept the request's host name.
-    ForeignHost,
     /// There is no such route.
     NotFound,
     UnknownRule,
@@ -49,8 +45,6 @@ impl ErrorCode {
             Self::InvalidRequest => "invalid_request",
             Self::WrongToken => "wrong_token",
             Self::NoTokenFile => "no_token_file",
-            Self::CrossOrigin => "cross_origin",
-            Self::ForeignHost => "foreign_host",
             Self::NotFound => "not_found",
             Self::UnknownRule => "unknown_rule",
             Self::UnknownKey => "unknown_key",

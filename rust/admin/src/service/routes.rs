@@ -20,6 +20,7 @@ pub enum Route {
     ConsoleTraffic,
     Health,
     Ready,
+    Token,
     Metrics,
     Snapshot,
     Rules,
@@ -57,7 +58,7 @@ pub struct RouteSpec {
     pub method: Method,
     /// Its path. One that ends in a slash, other than the root, is followed by a name.
     pub path: &'static str,
-    /// Whether it needs the admin token, unless none is set and only this host can connect.
+    /// Whether it needs the admin token.
     pub needs_token: bool,
     /// Whether the answer can mean a wait for the peers, or a scan of the table. nginx prepares
     /// such a page on another thread.
@@ -80,6 +81,7 @@ pub const ROUTES: &[RouteSpec] = &[
     get(Route::ConsoleTraffic, "/ui/traffic").slow(),
     get(Route::Health, "/healthz").help("GET  /healthz   200 while the process serves\n"),
     get(Route::Ready, "/readyz").help("GET  /readyz    200 while ready for traffic\n"),
+    get(Route::Token, "/token").help("GET  /token     whether the request has the admin token\n"),
     get(Route::Metrics, "/metrics").help("GET  /metrics   counters for Prometheus\n"),
     get(Route::Snapshot, "/snapshot").help("GET  /snapshot  its state as JSON\n"),
     get(Route::Rules, "/rules").help(

@@ -93,7 +93,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         let rules = self.admin.rules();
         let index = RuleIdx::try_from(limit.index).ok()?;
         with_given(rules, &counter.given, |values| {
-            Some(self.key_text(limit, counter.key, &rules.counted_by(index, values)?))
+            Some(self.key_text(counter.key, &rules.counted_by(index, values)?))
         })
     }
 

@@ -33,7 +33,7 @@ use crate::keys::clients::{Clients, state_of};
 use crate::keys::effect::counts_while_exempt;
 use crate::keys::known::Listed;
 use crate::peers::concerns::Concerns;
-use crate::reader::Reader;
+use crate::reader::loggable_key;
 use crate::reply::ManualChange;
 use crate::service::error::ErrorCode;
 use crate::service::query::Query;
@@ -163,7 +163,7 @@ fn carry_out(
 /// Names the keys with an address of `network` that an operator has banned. An exemption of the
 /// network does not override those bans.
 fn banned_keys(admin: &impl Admin, network: Network) -> Option<String> {
-    let listed = Listed::of(admin).seen_by(Reader::Anonymous.at(admin));
+    let listed = Listed::of(admin);
     let mut all = Vec::new();
     for limit in Limit::all(admin).filter(|limit| !limit.is_dry_run()) {
         if listed.manual(limit.scope()).next().is_none() {
@@ -174,7 +174,8 @@ fn banned_keys(admin: &impl Admin, network: Network) -> Option<String> {
             let mut inside = entries.filter_map(|e| network_in(e.split_once('=')?.1.as_bytes()));
             let is_banned = known.is_manual && known.banned_for_ms.is_some();
             if is_banned && inside.any(|address| address.overlaps(network)) {
-                all.push(format!("{} under {}", known.text, limit.name));
+                let key = loggable_key(admin, &limit, &known.text, known.key);
+                all.push(format!("{key} under {}", limit.name));
             }
         }
     }

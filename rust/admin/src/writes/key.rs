@@ -31,7 +31,7 @@ use crate::keys::{clients, spelling};
 use crate::peers::Inquiry;
 use crate::peers::concerns::Concerns;
 use crate::peers::counterparts::{Subject, may_differ};
-use crate::reader::Reader;
+use crate::reader::{Reader, loggable_key};
 use crate::reply::{ChangedCounter, ManualChange};
 use crate::service::error::ErrorCode;
 use crate::service::query::Query;
@@ -172,9 +172,7 @@ impl<M: Mem> Counter<'_, M> {
 
     /// Its key, for the log and the response.
     pub(crate) fn masked_text(&self, admin: &impl Admin<Mem = M>) -> String {
-        let reader = Reader::Anonymous.at(admin);
-        let masked = reader.substitute(admin, &self.limit, &self.text, self.key);
-        masked.unwrap_or_else(|| self.text.clone())
+        loggable_key(admin, &self.limit, &self.text, self.key)
     }
 }
 
@@ -295,7 +293,7 @@ fn carry_out(
     let now_ms = listed.now_ms;
     if !decree.is_lift() {
         // Keys and networks share one cap. Only the number matters, so the reader sees the least.
-        let networks = Kind::ALL.map(|kind| clients::listed(admin, kind, Reader::Foreign).len());
+        let networks = Kind::ALL.map(|kind| clients::listed(admin, kind, Reader::Anonymous).len());
         if listed.manual_count() + networks.iter().sum::<usize>() + counters.len() > ACTIVE_MAX {
             return Err(too_many());
         }

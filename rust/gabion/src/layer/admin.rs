@@ -1,25 +1,30 @@
 //! A limiter's admin API as a `tower` service.
 //!
 //! A program that embeds a `Limiter` mounts this service in its own HTTP server, to give operators
-//! the same pages and commands as gabiond. This file only holds the access settings.
-//! `serve_checked` checks each request against them and routes it.
+//! the same pages and commands as gabiond. This file only holds the admin token.
+//! `serve_checked` checks each request against it and routes it.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
-use gabion_admin::api::{Access, Exposure};
+use gabion_admin::api::Access;
 use gabion_support::files::{self, AdminToken};
 use tower_service::Service;
 
 use super::BoxFuture;
-use crate::runtime::serve_checked;
+use crate::runtime::{generated_token, serve_checked};
 use crate::{Error, Limiter};
 
+/// Errors name this as the way to configure a token.
+const SETTING: &str = "AdminService::token_file";
+
 /// Serves the admin API that gabiond has: probes, metrics, status, `explain`, resets, flags and
-/// reloads. Anyone who reaches it can read. Writes need [`AdminService::token_file`] or
-/// [`AdminService::loopback`]. A reader without the token sees credentials masked and, under a
-/// public host name, keys by their ids only.
+/// reloads. Changes and the names of clients need the admin token.
+///
+/// Without [`AdminService::token_file`], the service generates a token at its first request, in the
+/// file `admin-token` of the user's state directory. The `gabiond` commands of that user find the
+/// token there.
 ///
 /// ```
 /// let limiter = gabion::Limiter::per_key("100r/m")?;
@@ -29,9 +34,8 @@ use crate::{Error, Limiter};
 #[derive(Clone, Debug)]
 pub struct AdminService {
     limiter: Limiter,
-    /// Who can connect. Without a token, it decides whether writes are allowed.
-    exposure: Exposure,
-    token: Option<Arc<AdminToken>>,
+    /// Empty until the first request, so that a service with a token file generates no token.
+    token: Arc<OnceLock<Option<AdminToken>>>,
 }
 
 impl Limiter {
@@ -39,28 +43,27 @@ impl Limiter {
     pub fn admin(&self) -> AdminService {
         AdminService {
             limiter: self.clone(),
-            exposure: Exposure::Network,
-            token: None,
+            token: Arc::default(),
         }
     }
 }
 
 impl AdminService {
-    /// Requires writes to send the first line of this file as a bearer token. It is read once.
+    /// Takes the admin token from the first line of this file, which is read once.
     ///
     /// # Errors
     /// The file cannot be read, or holds no valid token.
     pub fn token_file(self, path: impl AsRef<std::path::Path>) -> Result<Self, Error> {
         let token = files::named(path.as_ref(), files::admin_token).map_err(Error::Token)?;
-        let token = Some(Arc::new(token));
-        Ok(Self { token, ..self })
+        Ok(self.with_token(Some(token)))
     }
 
-    /// Declares that the service listens on loopback only, so that writes need no token.
+    /// Sets the admin token. With `None`, nobody can change anything.
+    #[doc(hidden)]
     #[must_use]
-    pub fn loopback(self) -> Self {
-        let exposure = Exposure::Loopback;
-        Self { exposure, ..self }
+    pub fn with_token(self, token: Option<AdminToken>) -> Self {
+        let token = Arc::new(OnceLock::from(token));
+        Self { token, ..self }
     }
 }
 
@@ -75,11 +78,10 @@ impl<B> Service<http::Request<B>> for AdminService {
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let (head, _) = request.into_parts();
+        let token = self.token.get_or_init(|| generated_token(SETTING));
         let access = Access {
-            exposure: self.exposure,
-            token: self.token.as_deref(),
-            // A refusal names this as the way to set a token.
-            setting: "AdminService::token_file",
+            token: token.as_ref(),
+            setting: SETTING,
         };
         let inner = Arc::clone(&self.limiter.0);
         let response = serve_checked(Arc::clone(&inner), &head, &access);

@@ -135,8 +135,7 @@ impl Builder {
         self
     }
 
-    /// Shows keys that look like credentials in the log, and to readers of the admin API who have
-    /// no token. By default they are masked there.
+    /// Shows keys that look like credentials in the log. By default they are masked there.
     pub fn show_credentials(mut self) -> Self {
         self.disclosure = Disclosure::Shown;
         self

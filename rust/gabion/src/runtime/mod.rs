@@ -61,12 +61,10 @@ pub(crate) use engine::Entered;
 pub use engine::{Engine, SWITCH_PATIENCE};
 pub use policy::{Counters, Policy, Resources, Ruleset};
 pub use reload::{Applied, Counts, GOSSIP_PAUSE};
-#[cfg(feature = "tower")]
-pub use serve::serve;
 /// Unstable.
 #[doc(hidden)]
 #[cfg(feature = "tower")]
-pub use serve::serve_checked;
+pub use serve::{generated_token, serve_checked};
 pub use start::{Error, Options, Setup};
 pub use warnings::Warnings;
 /// Unstable.

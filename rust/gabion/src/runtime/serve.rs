@@ -1,10 +1,10 @@
 //! Routes HTTP requests to the admin API of a runtime, for gabiond's admin port and the library's
 //! `AdminService`.
 //!
-//! The pages are in `gabion-admin`. This file decides who the reader is, and so how much of each
-//! key a page may show. It also handles reloads, asks peers where a page needs their data (a
-//! *survey*), and moves slow work off the serving threads. Health and readiness probes are answered
-//! directly, so that they never wait behind such work.
+//! The pages are in `gabion-admin`. This file checks each request's token, which decides how much
+//! of each key a page may show. It also handles reloads, asks peers where a page needs their data
+//! (a *survey*), and moves slow work off the serving threads. Health and readiness probes are
+//! answered directly, so that they never wait behind such work.
 //!
 //! Pages are rendered from a `View`, which pins one policy and its counter table. A view is dropped
 //! before any long wait, so that it does not keep a replaced table in memory.
@@ -15,20 +15,26 @@ use std::sync::Arc;
 use gabion_admin::api as admin;
 use gabion_admin::api::routes::Route;
 use gabion_admin::api::{Access, Request, Response};
-use gabion_admin::reader::{OWN_HOST_HEADER, Reader, is_private_host};
+use gabion_admin::reader::Reader;
 use gabion_admin::survey::{Survey, unanswered};
+use gabion_driver::monotonic_ns;
+use gabion_support::admin_token::{AdminToken, GeneratedFile};
+use gabion_support::throttle::Throttle;
 use serde_json::json;
 
 use super::admin::{Adapter, View, blocking};
 
-/// Answers a request over HTTP, unless [`admin::Access`] gave a `refusal`. Credentials are masked,
-/// as for a reader without the token.
-pub async fn serve<A: Adapter>(
-    adapter: Arc<A>,
-    request: Request,
-    refusal: Option<Response>,
-) -> http::Response<String> {
-    serve_to(adapter, request, refusal.map_or(Ok(Reader::Anonymous), Err)).await
+/// The token of a member that has none configured; `None`, with a warning in the log, if it cannot
+/// be kept. `setting` is the adapter's name for a configured token file.
+pub fn generated_token(setting: &str) -> Option<AdminToken> {
+    static THROTTLE: Throttle = Throttle::new();
+    let token = GeneratedFile::of_this_user().read_or_generate(setting);
+    if let Err(error) = &token
+        && THROTTLE.pass(monotonic_ns())
+    {
+        tracing::warn!(event = "admin_token_unavailable", "{error}");
+    }
+    token.ok()
 }
 
 /// Checks a request's access, and answers it with what its reader may see.
@@ -42,17 +48,7 @@ pub fn serve_checked<A: Adapter>(
         // An operator is asked to confirm a ban that would cover this address.
         request.note_operator(address);
     }
-    // HTTP/2 has no `Host` header.
-    let host = request.host.as_deref().or(head.uri.host());
-    // Under a public host name, a reader without the token sees keys only by their ids. That reader
-    // may be a web page that has pointed its own DNS name at this member. Browsers let no page set
-    // `OWN_HOST_HEADER`, so a request with that header is not from such a page.
-    let is_own_host =
-        host.is_none_or(is_private_host) || head.headers.contains_key(OWN_HOST_HEADER);
-    let reader = match access.refusal(&request) {
-        Some(refusal) => Err(refusal),
-        None => Ok(Reader::of(access, &request, is_own_host)),
-    };
+    let reader = access.admit(&request);
     serve_to(adapter, request, reader)
 }
 
@@ -63,7 +59,7 @@ async fn serve_to<A: Adapter>(
 ) -> http::Response<String> {
     let response = match reader {
         Ok(reader) => respond(adapter, request.clone(), reader).await,
-        Err(refusal) => refusal,
+        Err(response) => response,
     };
     let mut head = http::Response::builder().status(response.status);
     for (name, value) in admin::headers(&request, &response) {

@@ -58,8 +58,10 @@ impl<F: Fn() -> B, B> Service<Request<String>> for Answer<F> {
 #[tokio::test]
 async fn a_banned_network_is_denied_by_the_layer_and_by_a_check() {
     let limiter = limiter("rate: 9r/d, burst: 9");
-    let ban = Request::post("/ban?client=203.0.113.0/24&for=1h").header("host", "localhost");
-    let mut admin = limiter.admin().loopback();
+    let (disk, token) = (gabion_testkit::Scratch::new(), "0123456789abcdef");
+    let ban = Request::post("/ban?client=203.0.113.0/24&for=1h").header("gabion-token", token);
+    let admin = limiter.admin().token_file(disk.file("token", token));
+    let mut admin = admin.unwrap();
     let answer = admin.call(ban.body(()).unwrap()).await.unwrap();
     assert_eq!(answer.status(), 200, "{}", answer.body());
     let layer = RateLimitLayer::new(limiter.clone(), |_| [("key", "k")]);

@@ -139,10 +139,11 @@ async fn a_server_has_its_own_attributes_the_admin_api_and_metrics() -> Outcome 
     let limiter = Builder::from_file(path)?.sample_keys().build()?;
     wait_for("readiness", || limiter.is_ready());
     let layer = RateLimitLayer::new(limiter.clone(), |_| Some(("user", "alice")));
+    let token_file = folder.file("admin.token", "0123456789abcdef");
     let app = Router::new()
         .route("/", get("hello"))
         .layer(layer)
-        .nest_service("/admin", limiter.admin())
+        .nest_service("/admin", limiter.admin().token_file(token_file)?)
         .route("/metrics", get(|| async move { limiter.metrics() }));
     let address = serve(app).await?;
     for (path, status) in [("/", 200), ("/", 429), ("/admin/snapshot", 200)] {

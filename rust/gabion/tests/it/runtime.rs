@@ -226,27 +226,17 @@ async fn call(admin: &mut AdminService, line: &str, token: &str) -> (u16, Value)
 
 // spec: ban-15, ban-16
 #[tokio::test]
-async fn the_admin_api_hides_credentials_and_gives_foreign_hosts_no_keys() {
-    const KEY: &str = "example_live_9f8e7d6c5b4a39281706";
-    let disk = Scratch::new();
-    let file = disk.0.join("policy.yaml");
-    std::fs::write(&file, policy(&["name: a, burst: 1"])).unwrap();
-    let builder = || Builder::from_file(&file).unwrap().sample_keys();
-    for (builder, uri, expected) in [
-        (builder(), "/denied", "key=***#"),
-        (builder().show_credentials(), "/denied", KEY),
-        (
-            builder().show_credentials(),
-            "http://other.example/denied",
-            "id=#",
-        ),
-    ] {
-        let limiter = builder.build().unwrap();
-        assert!(limiter.check_key(KEY).is_allowed() && !limiter.check_key(KEY).is_allowed());
-        let (_, page) = call(&mut limiter.admin(), &format!("GET {uri}"), "").await;
+async fn the_admin_api_names_a_client_only_to_a_reader_with_the_token() {
+    let (disk, token) = (Scratch::new(), "0123456789abcdef");
+    let builder = Limiter::builder(policy(&["name: a, burst: 1"]));
+    let limiter = builder.sample_keys().show_credentials().build().unwrap();
+    assert!(limiter.check_key("ann").is_allowed() && !limiter.check_key("ann").is_allowed());
+    let admin = limiter.admin().token_file(disk.file("token", token));
+    let admin = &mut admin.unwrap();
+    for (given, expected) in [("", "id=#"), (token, "key=ann")] {
+        let (_, page) = call(admin, "GET /denied", given).await;
         let key = page["rules"][0]["keys"][0]["key"].as_str().unwrap();
-        assert!(key.contains(expected), "{key}");
-        assert_eq!(key.contains(KEY), expected == KEY, "{key}");
+        assert!(key.starts_with(expected), "{key}");
     }
 }
 
@@ -316,16 +306,12 @@ async fn the_admin_api_explains_resets_and_reloads() {
     assert_eq!(explained["answer"]["code"], "OVER_LIMIT");
     let (_, rules) = call(admin, "GET /rules", "").await;
     assert_eq!(rules[0]["counts"]["denied"], 198);
-    let (_, keys) = call(admin, "GET /keys", "").await;
+    let (_, keys) = call(admin, "GET /keys", token).await;
     assert!(keys.to_string().contains("key=k"), "{keys}");
 
     let reset = "POST /reset?limiter=a&entry=key=k";
     assert_eq!(call(admin, reset, "wrong").await.0, 401);
-    assert_eq!(call(&mut limiter.admin(), reset, token).await.0, 401);
     assert_eq!(call(admin, reset, token).await.0, 200);
-    assert_eq!(allowed(), 2);
-    let local = &mut limiter.admin().loopback();
-    assert_eq!(call(local, "POST /reset?limiter=a", "").await.0, 200);
     assert_eq!(allowed(), 2);
 
     std::fs::write(&file, policy(&["name: a, burst: 5"])).unwrap();
@@ -347,9 +333,12 @@ fn a_console_below_a_prefix_lists_the_keys_of_a_peer() {
     joined.peers.listed.push(address.parse().unwrap());
     let asked = builder().cluster(joined).build().unwrap();
     assert!((0..64).all(|_| serving.check_key("elsewhere").is_allowed()));
-    let mut router = axum::Router::new().nest_service("/ops", asked.admin());
+    let (disk, token) = (Scratch::new(), "0123456789abcdef");
+    let admin = asked.admin().token_file(disk.file("token", token));
+    let mut router = axum::Router::new().nest_service("/ops", admin.unwrap());
     let mut get = |path| {
-        let request = http::Request::get(path).body(axum::body::Body::empty());
+        let request = http::Request::get(path).header("gabion-token", token);
+        let request = request.body(axum::body::Body::empty());
         gabion_testkit::wait::block_on(async {
             let body = router.call(request.unwrap()).await.unwrap().into_body();
             let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap();

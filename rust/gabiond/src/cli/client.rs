@@ -6,6 +6,7 @@
 //! that names a key is sent in a header, because keys can be credentials and proxies log URLs.
 
 mod query;
+mod token;
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -14,11 +15,12 @@ use std::time::Duration;
 
 use gabion_admin::adapter::reply::Failure;
 use gabion_admin::adapter::{
-    OWN_HOST_HEADER, QUERY_HEADER, QUERY_IN_HEADER, Route, TOKEN_HEADER, basic_authorization,
+    ErrorCode, QUERY_HEADER, QUERY_IN_HEADER, Route, TOKEN_HEADER, basic_authorization,
 };
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
+use hyper::http::request::Builder;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -29,6 +31,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::rule_list::{self, Listed};
 use super::tls::TlsOptions;
 pub(super) use query::Query;
+pub(super) use token::console_link;
+use token::{Place, Token};
 
 /// The timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -37,7 +41,7 @@ const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 const URL_WOULD_BE_LOGGED: &str = "nothing was done: this member takes a key only in the URL, \
     where a credential would be logged. Upgrade it, have its proxy pass the Gabion-Query header, \
-    or give the key as a list shows it without the token, as in api_key=***#ID";
+    or give the key as a list shows it without the token, which ends in #ID";
 
 /// The address of a member's admin server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,8 +172,9 @@ pub struct Member {
         default_value = "127.0.0.1:9090"
     )]
     url: Url,
-    /// The file with the admin token, which is needed to change anything, to read usage, and to see
-    /// credentials in keys.
+    /// The file with the admin token, which is needed to change anything and to see clients' names.
+    /// By default, the command uses the token that a member on this machine has generated for your
+    /// user.
     #[arg(long, value_name = "FILE", env = "GABION_TOKEN_FILE")]
     token_file: Option<PathBuf>,
     #[command(flatten)]
@@ -298,6 +303,7 @@ impl Member {
     ) -> Result<(T, Value), String> {
         let json = self.ask(Method::GET, &query);
         let json = json.map_err(|error| self.with_advice(&error))?;
+        token::explain_ids(&json);
         let reply = T::deserialize(&json).map_err(|error| self.malformed(&error))?;
         Ok((reply, json))
     }
@@ -374,9 +380,15 @@ impl Member {
         // A 200 that is not JSON, a 404 and an HTML page all suggest some other web server.
         let is_plain = !matches!(status, 200 | 404) && !body.is_empty() && !body.starts_with('<');
         let other = if is_plain { body.trim_end() } else { hint };
+        let code = failure.as_ref().and_then(|failure| failure.code.as_deref());
+        let is_about_token = code == Some(ErrorCode::WrongToken.name());
         let option = match status {
-            401 if failure.is_some() => " (here: --token-file)",
-            401 => " (here: --token-file, or USER:PASSWORD@ in --member for a proxy's password)",
+            401 | 403 if is_about_token => {
+                " (here: --token-file, or run the command as the member's user)"
+            }
+            401 if failure.is_none() => {
+                " (here: --token-file, or USER:PASSWORD@ in --member for a proxy's password)"
+            }
             _ => "",
         };
         ClientError::Refused {
@@ -386,57 +398,37 @@ impl Member {
         }
     }
 
-    /// The first line of the token file, if one is given.
-    fn token(&self) -> Result<Option<String>, ClientError> {
-        let Some(path) = &self.token_file else {
-            return Ok(None);
-        };
-        let bytes = std::fs::read(path).map_err(|error| ClientError::Token {
-            path: path.clone(),
-            error,
-        })?;
-        let bytes = crate::config::without_bom(bytes);
-        let text = String::from_utf8_lossy(&bytes);
-        Ok(text
-            .trim()
-            .lines()
-            .next()
-            .map(|line| line.trim().to_owned()))
-    }
-
     fn request(
         &self,
         method: Method,
         path: &str,
         query_in_header: Option<&str>,
     ) -> Result<Response<String>, ClientError> {
+        self.request_with(method, path, query_in_header, self.token()?.as_ref())
+    }
+
+    fn request_with(
+        &self,
+        method: Method,
+        path: &str,
+        query_in_header: Option<&str>,
+        token: Option<&Token>,
+    ) -> Result<Response<String>, ClientError> {
         let uri = format!("{}{path}", self.url.prefix);
         let mut request = Request::builder().method(method).uri(uri);
-        // Tells the member that the operator has chosen this host name. Otherwise a member that is
-        // called by a public name suspects a web page, and hides keys from a reader without the
-        // token.
-        request = request.header(OWN_HOST_HEADER, "1");
         if let Some(query) = query_in_header {
             request = request.header(QUERY_HEADER, query);
         }
         if let Some(login) = &self.url.login {
             request = request.header("authorization", login);
         }
-        request = match (self.token()?, &self.url.login) {
-            // The proxy's login occupies `Authorization`.
-            (Some(token), Some(_)) => request.header(TOKEN_HEADER, token),
-            // Earlier releases know only this header.
-            (Some(token), None) => request.header("authorization", format!("Bearer {token}")),
-            (None, _) => request,
-        };
-        let request = request.header("host", self.host()).body(Empty::new());
-        let request = request.map_err(|error| self.no_answer(&error))?;
+        let request = request.header("host", self.host());
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|error| self.no_answer(&error))?;
         runtime.block_on(async {
-            match tokio::time::timeout(TIMEOUT, self.send(request)).await {
+            match tokio::time::timeout(TIMEOUT, self.send(request, token)).await {
                 Ok(answer) => answer,
                 Err(_) => Err(self.no_answer(&format!("timed out after {}s", TIMEOUT.as_secs()))),
             }
@@ -451,27 +443,51 @@ impl Member {
     }
 
     /// Connects, over TLS if the URL or an option asks for it.
-    async fn connect(&self) -> std::io::Result<Box<dyn Stream>> {
-        let stream: Box<dyn Stream> = match &self.url.target {
-            Target::Tcp(address) => Box::new(tokio::net::TcpStream::connect(address).await?),
-            Target::Unix(socket) => Box::new(tokio::net::UnixStream::connect(socket).await?),
+    async fn connect(&self) -> std::io::Result<(Box<dyn Stream>, Place)> {
+        let (stream, place): (Box<dyn Stream>, _) = match &self.url.target {
+            Target::Tcp(address) => {
+                let stream = tokio::net::TcpStream::connect(address).await?;
+                let place = Place::of(stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+                (Box::new(stream), place)
+            }
+            Target::Unix(socket) => {
+                let stream = tokio::net::UnixStream::connect(socket).await?;
+                (Box::new(stream), Place::ThisMachine)
+            }
         };
         if !self.url.https && self.tls == TlsOptions::default() {
-            return Ok(stream);
+            return Ok((stream, place));
         }
         let host = self.host();
         let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
         let tls = self.tls.connector(name.trim_matches(['[', ']']));
         let (connector, name) = tls.map_err(tls_error)?;
         let stream = connector.connect(name, stream).await;
-        Ok(Box::new(stream.map_err(tls_error)?))
+        Ok((Box::new(stream.map_err(tls_error)?), place))
     }
 
-    async fn send(&self, request: Request<Empty<Bytes>>) -> Result<Response<String>, ClientError> {
-        let stream = self.connect().await.map_err(|error| ClientError::Connect {
+    async fn send(
+        &self,
+        mut request: Builder,
+        token: Option<&Token>,
+    ) -> Result<Response<String>, ClientError> {
+        let (stream, place) = self.connect().await.map_err(|error| ClientError::Connect {
             target: self.url.target.clone(),
             error,
         })?;
+        // Only the connection shows where a host name has led.
+        request = match (
+            token.and_then(|token| token.for_member_at(place)),
+            &self.url.login,
+        ) {
+            // The proxy's login occupies `Authorization`.
+            (Some(token), Some(_)) => request.header(TOKEN_HEADER, token),
+            // Earlier releases know only this header.
+            (Some(token), None) => request.header("authorization", format!("Bearer {token}")),
+            (None, _) => request,
+        };
+        let request = request.body(Empty::<Bytes>::new());
+        let request = request.map_err(|error| self.no_answer(&error))?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| self.no_answer(&error))?;

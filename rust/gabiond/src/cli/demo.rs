@@ -7,10 +7,13 @@ mod cluster;
 mod traffic;
 
 use std::error::Error;
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
+use std::net::SocketAddr;
 
+use gabion_support::admin_token::GeneratedFile;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::client::console_link;
 use super::columns::table;
 use cluster::Cluster;
 use traffic::{SCRAPER, Tally, Traffic};
@@ -64,13 +67,24 @@ async fn show() -> Fallible<()> {
     let mut traffic = Traffic::new(cluster.ports.map(|ports| ports.json));
     say(&report(&traffic.opening().await?));
     let admin = cluster.ports[0].admin;
+    let console = console(admin);
     say(&format!(
         "The traffic continues, so that you can watch it:\n\n  \
-         Console:        http://{admin}/ui/\n  \
+         Console:        {console}\n  \
          Who is denied:  gabiond denied --member {admin}\n\n\
          Press Ctrl-C to stop. Then run `gabiond init` to write a configuration of your own."
     ));
     match traffic.keep_going().await {}
+}
+
+/// How to open the console. Only a terminal gets the token, since other output may be a log.
+fn console(admin: SocketAddr) -> String {
+    let api = format!("http://{admin}");
+    match GeneratedFile::of_this_user().read_or_generate("admin_token_file") {
+        Ok(token) if std::io::stdout().is_terminal() => console_link(&api, token.secret()),
+        Ok(_) => format!("{api}/ui/\n  With the token: gabiond console --member {admin}"),
+        Err(error) => format!("{api}/ui/\n  Warning:        {error}"),
+    }
 }
 
 /// Prints a line. A closed pipe does not stop the demo.

@@ -18,6 +18,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("replay", "Try a limit for each address", "replay access.log --rate 10r/s --burst 20"),
     ("replay", "Find a limit", "replay access.log --suggest"),
     ("import", "Convert a directory", "import ratelimit/config"),
+    ("console", "Print the link for gabiond on this machine", "console"),
+    ("console", "Print the link for nginx", "console --member http://127.0.0.1:8000/gabion"),
     ("top", "Watch until Ctrl-C", "top"),
     ("top", "Print one page", "top -n 1"),
     ("denied", "See who is being denied", "denied"),

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 const CONFIGURATION: &str = "\
 # A gabiond configuration. gabiond reloads the rules when this file changes.
 
-# The listeners have no password, so they accept connections only from this machine.
+# json_bind has no password, so the listeners accept connections only from this machine.
 json_bind: 127.0.0.1:8080   # Your service asks POST /json whether to serve a request.
 admin_bind: 127.0.0.1:9090  # The admin API, and the console at /ui/.
 envoy_bind: off             # The gRPC port for Envoy, such as 127.0.0.1:8081.
@@ -80,7 +80,7 @@ impl Init {
              1. Start gabiond:\n     gabiond {argument}\n\
              2. In another terminal, ask whether to serve a request (200 is yes, 429 is no):\n     \
              curl -i http://127.0.0.1:8080/json -d '{CALL}'\n\
-             3. Open the console:\n     http://127.0.0.1:9090/ui/\n\
+             3. Print a link that opens the console:\n     gabiond console\n\
              4. Edit the rules, and check the file:\n     gabiond check {argument}\n"
         ))
     }

@@ -69,7 +69,7 @@ const OPTIONS: &[(&str, &str, &str)] = &[
     (CLIENTS, "--token", "use --token-file, which keeps the token out of the process list"),
 ];
 /// The subcommands that call a running member.
-const CLIENTS: &str = "explain top denied reset ban exempt usage";
+const CLIENTS: &str = "explain console top denied reset ban exempt usage";
 
 fn has_word(words: &str, word: &str) -> bool {
     words.split(' ').any(|listed| listed == word)

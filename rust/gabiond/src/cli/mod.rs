@@ -102,7 +102,7 @@ enum Command {
     ///
     /// The members allow each user 100 requests a minute. The demo prints what each member admitted
     /// and the console's URL, and runs until Ctrl-C. It uses free ports of 127.0.0.1, and writes no
-    /// files.
+    /// file but your admin token.
     Demo,
     /// Write a first configuration; an existing file is never overwritten.
     ///
@@ -125,6 +125,10 @@ enum Command {
     Replay(crate::replay::Replay),
     /// Print envoyproxy/ratelimit configuration files as Gabion's YAML.
     Import(reference::Import),
+    /// Print a link that opens a member's console with the admin token.
+    ///
+    /// Anyone who has the link and reaches the member can change its limits, so do not share it.
+    Console(Member),
     /// Show a member's rules and peers, and the cluster's busiest and denied keys, live.
     Top(top::Top),
     /// List the keys that any member of the cluster has recently denied or banned.
@@ -276,6 +280,7 @@ pub fn main() -> ExitCode {
         Some(Command::Explain(explain)) => explain.run(),
         Some(Command::Replay(replay)) => replay.run(),
         Some(Command::Import(import)) => import.run(),
+        Some(Command::Console(member)) => member.console(),
         Some(Command::Top(top)) => top.run(),
         Some(Command::Denied(denied)) => denied.run(),
         Some(Command::Reset(reset)) => reset.run(),

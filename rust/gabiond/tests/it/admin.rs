@@ -1,5 +1,7 @@
 //! The admin API of a running member: its pages, writes and access control.
 
+mod token_file;
+
 use crate::common::*;
 
 const RULES: &str = "limits:\n\
@@ -165,16 +167,8 @@ fn the_log_format_can_be_set_by_variable_and_by_flag() {
 }
 
 #[test]
-fn foreign_hosts_unknown_paths_and_wrong_methods_are_rejected() {
+fn unknown_paths_and_wrong_methods_are_rejected() {
     let member = Member::start(RULES);
-    let (status, head, body) = member.send("GET", "/snapshot", "Host: evil.example\r\n");
-    assert_eq!(status, 421, "{body}");
-    assert!(
-        head.contains("application/json") && body.contains("Host header"),
-        "{head}{body}"
-    );
-    let (status, _, _) = member.send("GET", "/snapshot", "Host: localhost:1\r\n");
-    assert_eq!(status, 200);
     let (status, _, body) = member.send("GET", "/", "");
     assert_eq!(status, 200);
     for page in body.lines().filter_map(|line| line.strip_prefix("GET  ")) {

@@ -306,7 +306,7 @@ fn the_chart_has_the_requests_of_all_members_through_a_reload() {
 }
 
 #[test]
-fn a_masked_key_has_one_tag_under_all_rules_and_shows_only_a_plan_that_its_rule_names() {
+fn a_key_has_one_tag_under_all_rules_and_its_plan_needs_the_token() {
     let keys = ["Zx81Credential0000aaaa", "Zx81Credential0000bbbb"];
     let plans = format!("{},pro\n{},a-private-note\n", keys[0], keys[1]);
     let scratch = directory(&[("plans.csv", &plans)]);
@@ -324,18 +324,19 @@ limits:
     member.hit_times(&format!("d api_key={}", keys[0]), 3);
     member.hit(&format!("d api_key={}", keys[1]));
     let state = state(&member);
-    let shown = state.to_string();
-    assert!(!shown.contains("Credential") && !shown.contains("private-note"));
+    let open = member.without_token("/ui/state");
+    assert!(!open.contains("Credential") && !open.contains("private-note"));
     let rows = &state["keys"]["busiest"];
     let tags = column(rows, "tag");
     assert!(tags[0] == tags[1] && tags[1] != tags[2] && tags[2] == tags[3]);
     let plans = column(rows, "plan").into_iter().filter_map(Value::as_str);
-    assert_eq!(Vec::from_iter(plans), ["pro"]);
+    assert_eq!(Vec::from_iter(plans), ["pro", "a-private-note"]);
     // The address of a key's page has only an id, which finds the key under every rule.
     let id = rows[0]["id"].as_str().unwrap();
     let found = page(&member, &format!("/ui/search?key=***%23{id}"));
     assert_eq!(column(&found["keys"], "used"), [3, 3]);
-    assert!(!found.to_string().contains("Credential"), "{found}");
+    let open = member.without_token(&format!("/ui/search?key=id=%23{id}"));
+    assert!(!open.contains("Credential"), "{open}");
 }
 
 #[test]

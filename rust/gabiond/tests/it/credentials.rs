@@ -1,4 +1,4 @@
-//! Keys that look like credentials: masked in the log, in metrics and for a reader without a token.
+//! Keys that look like credentials: masked in the log, in metrics and in the rules.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -44,6 +44,13 @@ fn banned_key(member: &Member) -> String {
     key.unwrap_or_default().to_owned()
 }
 
+/// The first key of a list as a log shows it: these entries, and the key's id.
+fn as_logged(member: &Member, page: &str, entries: &str) -> String {
+    let page: Value = member.without_token(page).parse().unwrap();
+    let id = page["rules"][0]["keys"][0]["key"].as_str().unwrap();
+    id.replace("id=", entries)
+}
+
 // spec: ban-15
 #[test]
 fn only_a_reader_with_the_token_sees_a_credential() {
@@ -53,7 +60,6 @@ fn only_a_reader_with_the_token_sees_a_credential() {
     for page in pages() {
         let (_, open) = member.get(&page);
         assert!(!open.contains(SECRET), "{page}: {open}");
-        open.assert_contains("plan=pro,api_key=***");
         member
             .send("GET", &page, WITH_TOKEN)
             .2
@@ -88,8 +94,7 @@ fn only_a_reader_with_the_token_sees_a_credential() {
 fn a_masked_key_is_banned_even_if_a_client_sends_its_text() {
     let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
     assert_eq!(member.code(&call_with_secret()), OK);
-    let page = member.json("GET /keys", 200);
-    let masked = page["rules"][0]["keys"][0]["key"].as_str().unwrap();
+    let masked = &*as_logged(&member, "/keys", "plan=pro,api_key=***");
     let value = masked.strip_prefix("plan=pro,api_key=").unwrap();
     let decoy = descriptor(&[("plan", "pro"), ("api_key", value)]);
     let answer = block_on(member.evaluate(request("d", vec![decoy])));
@@ -114,55 +119,48 @@ fn a_masked_key_means_the_same_client_under_another_rule() {
     );
     let call = format!("d api_key={SECRET}");
     assert_eq!(member.admits(&call), 2);
-    let page = member.json("GET /denied?rule=burst", 200);
-    let masked = escaped(page["rules"][0]["keys"][0]["key"].as_str().unwrap());
+    let masked = escaped(&as_logged(&member, "/denied?rule=burst", "api_key=***"));
     let usage = |rule: &str| {
         let page = member.json(&format!("GET /usage?rule={rule}&entry={masked}"), 200);
         page["usage"][0].clone()
     };
     assert_eq!(usage("daily")["used"], 2);
     for page in ["/explain?domain=d&descriptor=", "/ui/search?key="] {
-        let (_, open) = member.get(&format!("{page}{masked}"));
-        assert!(open.contains("daily") && !open.contains(SECRET), "{open}");
+        let page = format!("{page}{masked}");
+        member.get(&page).1.assert_contains("daily");
+        assert!(!member.without_token(&page).contains(SECRET));
     }
     member.post(&format!("/exempt?rule=daily&for=1h&entry={masked}"));
     assert_eq!(member.admits(&call), 0);
     assert_eq!(usage("daily")["state"], "exempt");
     let label = "POST /ban?rule=burst&for=1h&entry=api_key=***5c6ec9d5";
     member.json(label, 404);
-    let id = page["rules"][0]["keys"][0]["key"].as_str().unwrap();
-    let id = escaped(&id.replace("api_key=***", "id="));
+    let id = escaped(&as_logged(&member, "/denied?rule=burst", "id="));
     member.json(&format!("POST /ban?rule=daily&for=1h&entry={id}"), 404);
 }
 
 // spec: ban-15
 #[test]
-fn a_credential_that_a_rule_names_is_masked_like_a_key() {
-    let scratch = Scratch::new();
-    let file = scratch.file("token", TOKEN);
-    let config = format!(
-        "admin_token_file: {file:?}
+fn the_clients_and_credentials_that_a_rule_names_need_the_token() {
+    let member = Member::start(&format!(
+        "observe: {{values: shown}}
 limits:
 - {{name: tiered, domain: d, match: request, rate: 1r/d, descriptors: [{{key: client}}],
-   tiers: {{by: client, rates: {{ann: 2r/d, {SECRET}: 3r/d}}}}}}
+   tiers: {{by: client, rates: {{bob@example.com: 2r/d, {SECRET}: 3r/d}}}}}}
 - {{name: spared, domain: d, match: request, rate: 1r/d, descriptors: [{{key: client}}],
-   except_if: [{{client: [ann, {SECRET}]}}]}}
+   except_if: [{{client: [bob@example.com]}}, {{team: [ops, {SECRET}]}}]}}
 "
-    );
-    let masking = Member::start(&config);
-    let showing = Member::start(&format!("{config}observe: {{values: shown}}\n"));
+    ));
     for page in [
         "/rules",
         "/snapshot",
         "/explain?domain=d&descriptor=client=ann",
     ] {
-        let (_, open) = masking.get(page);
-        assert!(!open.contains(SECRET), "{page}: {open}");
-        open.assert_contains("tiers(client: ann=2r/d ***=3r/d)");
-        open.assert_contains("client=ann|***");
-        for whole in [masking.send("GET", page, WITH_TOKEN).2, showing.get(page).1] {
-            assert!(whole.contains(SECRET) && !whole.contains("***"), "{whole}");
-        }
+        let open = member.without_token(page);
+        assert!(!open.contains(SECRET) && !open.contains("bob@"), "{open}");
+        open.assert_contains_all(&["***=2r/d", "***=3r/d", "client=***", "team=ops|***"]);
+        let (_, whole) = member.get(page);
+        assert!(whole.contains(SECRET) && !whole.contains("***"), "{whole}");
     }
 }
 
@@ -180,13 +178,13 @@ fn a_reference_rule_is_not_named_after_a_credential() {
     let call = format!("d k={SECRET}");
     assert_eq!(member.admits(&call), 1);
     for page in ["/metrics", "/rules", "/snapshot", "/denied", "/ui/state"] {
-        let (_, open) = member.get(page);
+        let open = member.without_token(page);
         assert!(open.contains("k_***") && !open.contains(SECRET), "{open}");
     }
     member.get("/metrics").1.assert_contains("api_key_trial");
 
     let whole = format!("/rules?rule=k_{SECRET}");
-    let rule = member.json(&format!("GET {whole}"), 200)[0].take();
+    let rule = member.without_token(&whole).parse::<Value>().unwrap()[0].take();
     let showing = Member::start(&format!("{config}observe: {{values: shown}}\n"));
     let shown = showing.json(&format!("GET {whole}"), 200)[0].take();
     assert_eq!(shown["name"], format!("k_{SECRET}"));
@@ -212,8 +210,7 @@ fn a_mask_without_its_whole_text_is_not_taken_for_an_unused_key() {
 - {name: daily, domain: d, rate: 9r/d, descriptors: [{key: api_key}]}",
     );
     assert_eq!(member.admits(&format!("d api_key={}", SECRET.repeat(5))), 2);
-    let page = member.json("GET /denied?rule=burst", 200);
-    let masked = escaped(page["rules"][0]["keys"][0]["key"].as_str().unwrap());
+    let masked = escaped(&as_logged(&member, "/denied?rule=burst", "api_key=***"));
     let page = member.json(&format!("GET /explain?domain=d&descriptor={masked}"), 200);
     let rules = &page["descriptors"][0]["rules"];
     rules[0].assert_fields("rule=burst applies=true used=2");
@@ -225,7 +222,7 @@ fn a_mask_without_its_whole_text_is_not_taken_for_an_unused_key() {
 
 // spec: ban-15
 #[test]
-fn the_setting_shows_credentials_only_at_its_own_member() {
+fn the_setting_shows_credentials_in_logs_and_metrics_only() {
     let scratch = Scratch::new();
     let secret = scratch.file("secret", "000102030405060708090a0b0c0d0e0f");
     let gossip =
@@ -235,13 +232,13 @@ fn the_setting_shows_credentials_only_at_its_own_member() {
     let own = format!("observe: {{values: shown}}\ndiscovery: {{static: [{peer}]}}\n");
     let showing = Member::start(&format!("{RULES}{gossip}{own}"));
     showing.hit_times(&call_with_secret(), 3);
-    banned_key(&showing).assert_contains(SECRET);
     showing.get("/metrics").1.assert_contains(SECRET);
     showing.log_line("event=\"banned\"").assert_contains(SECRET);
     showing.log_line("event=\"denied\"").assert_contains(SECRET);
-    wait_for("the peer's key", || {
-        banned_key(&masking).starts_with("plan=pro,api_key=***#")
-    });
+    wait_for("the peer's key", || banned_key(&masking).contains(SECRET));
+    for member in [&masking, &showing] {
+        assert!(!member.without_token("/bans").contains(SECRET));
+    }
 }
 
 // spec: ban-23
@@ -282,7 +279,9 @@ fn at_earlier_release(key: &str, response_headers: &'static str) -> (String, Vec
                 let done = r#"{"limiter":"","reach":"","counters":[],"found":true,"message":""}"#;
                 (200, done)
             };
-            sender.send(url.to_owned()).unwrap();
+            if url != "/token" {
+                sender.send(url.to_owned()).unwrap();
+            }
             let head = format!("{response_headers}Content-Length: {}\r\n", body.len());
             write!(stream, "HTTP/1.1 {status} X\r\n{head}\r\n{body}").unwrap();
         }

@@ -73,6 +73,7 @@ fn the_demo_shows_a_shared_limit_whatever_the_environment_says() {
     let before = denials();
     wait_for("the traffic continues", || denials() > before);
     stdout(&["denied", "--member", &console.to_string()]).assert_contains("user=scraper");
+    assert!(!demo.log().contains(token::secret()));
 
     assert!(signal(demo.id(), "INT"));
     assert_eq!(demo.wait().code(), Some(0));
@@ -97,7 +98,7 @@ fn init_writes_a_configuration_that_checks_without_a_warning_and_limits() {
     let output = run_in(&folder, &["init"]);
     ended_with(&output, 0);
     let steps = String::from_utf8(output.stdout).unwrap();
-    steps.assert_contains_all(&["gabiond gabiond.yaml", "http://127.0.0.1:9090/ui/"]);
+    steps.assert_contains_all(&["gabiond gabiond.yaml", "gabiond console"]);
     let written = folder.read("gabiond.yaml");
     written.assert_contains_all(&["json_bind: 127.0.0.1:8080", "admin_bind: 127.0.0.1:9090"]);
     let with_peer = ["gossip:", "discovery:", "  "]

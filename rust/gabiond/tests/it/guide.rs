@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use crate::common::*;
 use crate::lookups::server::Server;
@@ -202,7 +202,7 @@ impl World {
         scratch.file("FILE.toml", "[api.rate_limit]\nglobal_rps = 500\n");
         scratch.file("OLD.yaml", &format!("{}{RULES}", PORTS));
         scratch.file("access.log", LOG);
-        scratch.file("admin.token", "0123456789abcdef");
+        scratch.file("admin.token", token::secret());
         World {
             json: member.ports.get("json").unwrap(),
             member,
@@ -261,13 +261,14 @@ impl World {
             "usage" if words[1] == "--lookup" => {
                 // The member is new and its rules get reset, so the export may be incomplete (3).
                 words.extend(["--member".to_owned(), self.member.admin.to_string()]);
-                let output = gabiond().args(&words).output().unwrap();
+                let output = output_of(gabiond().args(&words));
                 let has_exported = matches!(output.status.code(), Some(0 | 3));
                 assert!(has_exported && !output.stdout.is_empty(), "{output:?}");
                 return;
             }
             "usage" if form.contains("--previous") => words[1] = "never_reset".to_owned(),
-            "top" | "explain" | "denied" | "ban" | "exempt" | "usage" => {}
+            "console" if words.len() > 1 => words.truncate(1), // its example names an nginx
+            "console" | "top" | "explain" | "denied" | "ban" | "exempt" | "usage" => {}
             "reset" => {
                 // If a call without an address were sampled, the ban of a network would be refused.
                 self.member.hit("api user=alice remote_address=192.0.2.9");
@@ -291,7 +292,7 @@ impl World {
 
     /// Runs a command that must succeed and print something.
     fn runs(&self, form: &str, words: &[String]) {
-        let output = gabiond().args(words).stdin(Stdio::null()).output().unwrap();
+        let output = output_of(gabiond().args(words));
         let message = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{form}: {message}");
         let folder = words[0] == "man" && words.len() > 1;
@@ -379,10 +380,16 @@ impl World {
                 let line = request
                     .replace("rule=calls&entry=api_key=", "rule=ip&entry=ip=")
                     .replace("127.0.0.1:9090", &self.member.admin.to_string());
-                let reply = self.shell(&format!("KEY=1.2.3.4; {line} --fail --noproxy '*'"));
+                let variables = format!("KEY=1.2.3.4 TOKEN={}", token::secret());
+                let reply = self.shell(&format!("{variables}; {line} --fail --noproxy '*'"));
                 if command.contains("$KEY") {
                     assert!(reply.contains(r#""key":"1.2.3.4""#), "{command}: {reply}");
                 }
+            }
+            "TOKEN=$(cat" => {
+                let line = command.replace("~/.local/state/gabion", text(&self.member.scratch.0));
+                let read = self.shell(&format!("{line}; printf %s $TOKEN"));
+                assert_eq!(read, token::secret());
             }
             "source" => {
                 let known = self.shell(&format!("{command} && complete -p gabiond"));

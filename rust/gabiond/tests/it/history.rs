@@ -78,7 +78,7 @@ fn any_member_tells_who_was_refused_where_through_a_reset_and_a_reload() {
 
 // spec: his-4
 #[test]
-fn a_credential_is_found_but_masked() {
+fn a_credential_is_found_but_shown_only_with_the_token() {
     const SECRET: &str = "example_0000aaaa1111bbbb2222";
     let [asked, other] = &cluster(RULES);
     other.hit(&format!("d*2 api_key={SECRET}"));
@@ -88,7 +88,9 @@ fn a_credential_is_found_but_masked() {
             fields(&found["keys"], &["rule", "count"]),
             json!([["key", 1]])
         );
-        assert!(!(found.to_string() + &past(member, "").to_string()).contains(SECRET));
+        for page in [format!("/history?key={SECRET}"), "/history".to_owned()] {
+            assert!(!member.without_token(&page).contains(SECRET));
+        }
     }
 }
 

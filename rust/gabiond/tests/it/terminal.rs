@@ -20,6 +20,7 @@ fn reset(script: &str, prompt: &str, answer: &str) -> (i32, usize) {
     command.args(["-c", UNDER_TERMINAL, "sh", "-c", script]);
     command.arg(gabiond().get_program());
     command.args(["reset", "r", "--member", &member.admin.to_string()]);
+    command.env("STATE_DIRECTORY", &member.scratch.0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let mut screen = Vec::new();

@@ -3,26 +3,30 @@
 //! The handler runs before the content phase, so that it can wait on a timer for another worker,
 //! and so that it also covers the location's `limit_except` and `if` blocks.
 //!
-//! The library implements the API. This file translates the nginx request, checks the token and the
-//! host, and sends the library's response. The worker must never block, so a write or a slow page
+//! The library implements the API. This file translates the nginx request, checks the token,
+//! and sends the library's response. The worker must never block, so a write or a slow page
 //! suspends the request, and the handler polls for the result every 10 ms.
 
+use std::sync::{LazyLock, OnceLock};
 use std::task::Poll;
 
-use gabion::admin::{self, Access, Exposure, Response};
+use gabion::admin::{self, Access, Response};
 use gabion::files::{self, AdminToken};
-use gabion_admin::adapter::{OWN_HOST_HEADER, Reader, headers, is_private_host, is_slow};
-use ngx::ffi::{ngx_http_server_name_t, ngx_int_t};
-use ngx::http::{HttpModuleServerConf as _, NgxHttpCoreModule};
+use gabion_admin::adapter::{headers, is_slow};
+use gabion_support::admin_token::GeneratedFile;
+use ngx::ffi::ngx_int_t;
 
+use super::conf::Draft;
+use super::cycle::Process;
 use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject as _;
-use super::{background, caught, code};
+use super::{background, caught, code, log};
 use crate::error::ConfError;
 
 /// How often a request checks for its result.
 const POLL_MS: u64 = 10;
+const SETTING: &str = "gabion_admin_token_file";
 
 /// The settings of one `gabion_admin`.
 #[derive(Clone)]
@@ -31,50 +35,38 @@ pub(super) struct Endpoint {
     location: Vec<u8>,
     /// The token of `token_file=`, which takes precedence over `gabion_admin_token_file`.
     token: Option<AdminToken>,
-    /// The arguments of its server's `server_name`, in lower case.
-    server_names: Vec<String>,
 }
 
-impl Endpoint {
-    /// Copies the server's names. Call it when configurations are merged, since nginx's list is
-    /// complete then, and is freed afterwards.
-    pub(super) fn learn_server_names(&mut self, cf: &Conf<'_>) {
-        let Some(server) = NgxHttpCoreModule::server_conf(cf.raw()) else {
+/// The token of the locations that have no token file.
+pub(super) struct GeneratedToken {
+    is_needed: bool,
+    token: OnceLock<AdminToken>,
+}
+
+impl GeneratedToken {
+    pub(super) fn of(draft: &Draft) -> Self {
+        Self {
+            is_needed: draft.has_admin_without_token && draft.settings.admin_token.is_none(),
+            token: OnceLock::new(),
+        }
+    }
+
+    /// Reads or generates the token. The master calls this for each new configuration, so the file
+    /// is the master's, and the workers inherit the token in memory.
+    pub(super) fn load(&self) {
+        // With `master_process off`, nginx has cleared its environment by the time of a reload.
+        static FILE: LazyLock<GeneratedFile> = LazyLock::new(GeneratedFile::of_this_user);
+        let file = LazyLock::force(&FILE);
+        // `nginx -t` often runs while an image is built, whose containers would share one token.
+        if !self.is_needed || Process::now().is_testing {
             return;
-        };
-        // SAFETY: nginx declares the array with this element type.
-        let names = unsafe { server.server_names.as_slice::<ngx_http_server_name_t>() };
-        let names = names
-            .iter()
-            .map(|server| String::from_utf8_lossy(server.name.as_bytes()));
-        self.server_names = names.map(|name| name.to_ascii_lowercase()).collect();
-    }
-
-    /// Whether a request's host is a name that no foreign web page can have. Such a page could
-    /// otherwise point its own name at this server and read the API through the operator's browser
-    /// (DNS rebinding). The host must be checked here because nginx gives requests for unknown
-    /// names to the default server.
-    ///
-    /// A request under any other name sees only the ids of keys. A client can also vouch for the
-    /// name with `OWN_HOST_HEADER`, which browsers let no page set.
-    fn is_own_host(&self, r: Request<'_>) -> bool {
-        // nginx has put it in lower case, and removed the port.
-        let host = String::from_utf8_lossy(r.get().headers_in.server.as_bytes());
-        is_private_host(&host)
-            || self.server_names.iter().any(|name| covers(name, &host))
-            || r.header(OWN_HOST_HEADER).is_some()
-    }
-}
-
-/// Whether a server name is this host, or a wildcard over its domain. A wildcard at the end does
-/// not count, since anyone can register a name that matches `www.*`.
-fn covers(server_name: &str, host: &str) -> bool {
-    if let Some(domain) = server_name.strip_prefix('*') {
-        host.ends_with(domain)
-    } else if let Some(domain) = server_name.strip_prefix('.') {
-        host == domain || host.ends_with(server_name)
-    } else {
-        host == server_name
+        }
+        match file.read_or_generate(SETTING) {
+            Ok(token) => {
+                self.token.get_or_init(|| token);
+            }
+            Err(error) => log::say(log::ERROR, &error, "admin_token_unavailable"),
+        }
     }
 }
 
@@ -88,8 +80,8 @@ pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfErro
     let endpoint = Endpoint {
         location: cf.location().to_vec(),
         token: token.transpose().map_err(error)?,
-        server_names: Vec::new(),
     };
+    cf.draft().has_admin_without_token |= endpoint.token.is_none();
     let settings = &mut cf.draft().settings;
     settings.serves_admin = true;
     settings.serves_metrics = true;
@@ -115,26 +107,25 @@ pub(super) extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
 /// The *site* is the configuration with its shared memory, on which the library's API runs. A
 /// subrequest is never delayed here: it goes straight to `read_as`.
 fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
-    let site = r.ready()?.site();
+    let ready = r.ready()?;
+    let site = ready.site();
     let mut request = translate(r);
     // The API asks for confirmation before an operator bans their own address.
     if let Some(address) = r.peer_address() {
         request.note_operator(address);
     }
+    let configured = endpoint
+        .token
+        .as_ref()
+        .or(site.settings.admin_token.as_ref());
     let access = Access {
-        exposure: Exposure::Network,
-        token: endpoint
-            .token
-            .as_ref()
-            .or(site.settings.admin_token.as_ref()),
-        setting: "gabion_admin_token_file",
+        token: configured.or(ready.generated_token.token.get()),
+        setting: SETTING,
     };
-    // The reader decides whether keys appear whole, with credentials masked, or only as ids.
-    let reader = Reader::of(&access, &request, endpoint.is_own_host(r));
-    let response: Response = match access.refusal(&request) {
-        Some(refusal) => refusal,
+    let response: Response = match access.admit(&request) {
+        Err(response) => response,
         // Writes go to the worker that runs gossip, and this worker polls for the answer.
-        None if request.is_write() && r.is_main() => {
+        Ok(_) if request.is_write() && r.is_main() => {
             match site.write(&request, &r.state_or_default()?.admin_write) {
                 Poll::Ready(response) => response,
                 Poll::Pending => return Some(r.delay(POLL_MS)),
@@ -142,7 +133,7 @@ fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
         }
         // A slow page may scan the counters or wait for the peers' answers (a survey), so a thread
         // prepares it.
-        None if is_slow(&request) && r.is_main() => {
+        Ok(reader) if is_slow(&request) && r.is_main() => {
             let asked = request.clone();
             let read = move || site.read_surveyed(&asked, reader);
             match background::poll(&r.state_or_default()?.admin_read, read) {
@@ -150,7 +141,7 @@ fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
                 Poll::Pending => return Some(r.delay(POLL_MS)),
             }
         }
-        None => site.read_as(&request, reader),
+        Ok(reader) => site.read_as(&request, reader),
     };
     for (name, value) in headers(&request, &response) {
         r.add_header(name, value.as_bytes()).ok()?;

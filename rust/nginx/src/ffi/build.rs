@@ -354,6 +354,7 @@ impl Draft {
         let charges_late = plan.charges_status || catalog.reserves() || catalog.table.any_queues();
         Ready {
             retention,
+            generated_token: super::admin::GeneratedToken::of(&self),
             is_reload: previous.is_some(),
             has_delays: catalog.table.any_delays(),
             has_half_close: self.neighbours.has_half_close,

@@ -115,6 +115,8 @@ pub(super) struct Ready {
     pub(super) slots: OnceLock<SlotZone>,
     /// The rules that reloads have removed, whose counts are still kept.
     pub(super) retention: Retention,
+    /// The token of the `gabion_admin` locations that have no token file.
+    pub(super) generated_token: super::admin::GeneratedToken,
     /// Whether it replaces a running configuration.
     pub(super) is_reload: bool,
     /// Whether any rule has `delay`.
@@ -225,6 +227,8 @@ pub(super) struct Draft {
     pub(super) inputs: Option<Inputs>,
     /// Whether any level has `gabion_after_access`.
     pub(super) defers_limits: bool,
+    /// Whether a `gabion_admin` lacks `token_file=`.
+    pub(super) has_admin_without_token: bool,
     /// The warnings that have been logged.
     pub(super) warnings: BTreeSet<String>,
 }
@@ -246,6 +250,7 @@ impl Default for Draft {
             outline: None,
             inputs: None,
             defers_limits: false,
+            has_admin_without_token: false,
             warnings: BTreeSet::new(),
         }
     }

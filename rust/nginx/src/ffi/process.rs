@@ -65,6 +65,9 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
             let path = path.trim_end_matches('\0').into();
             ready.settings.old_pid_file.get_or_init(|| path);
         }
+        if let Some(ready) = ready {
+            ready.generated_token.load();
+        }
         lookups::prepare(old, ready);
         reloads::activated(ready.and_then(|ready| ready.shared.get()));
         migration::migrate(old, ready);

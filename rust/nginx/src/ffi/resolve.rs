@@ -53,9 +53,6 @@ pub(super) fn merge(
     // do not inherit the handler that reads it.
     loc.report = loc.report.or(above.report);
     loc.admin = loc.admin.take().or_else(|| above.admin.clone());
-    if let Some(endpoint) = &mut loc.admin {
-        endpoint.learn_server_names(cf);
-    }
     loc.body = loc.body.take().or_else(|| above.body.clone());
     loc.limit_req.inherit(&above.limit_req);
     loc.after_access.inherit(&above.after_access);

@@ -7,9 +7,8 @@ use serde_json::Value;
 
 use crate::http::{Connection, Response};
 use crate::peer::Gabiond;
-use crate::server::{Folder, Nginx, check_in, program, udp_port, wait_for};
+use crate::server::{Folder, Nginx, check_in, program, token, udp_port, wait_for};
 
-const TOKEN: &str = "0123456789abcdef";
 const POLICY: &str = "limits:\n- {name: picked, domain: app, match: request, rate: 1r/w, \
                       descriptors: [{key: user}]}\n";
 
@@ -39,7 +38,7 @@ fn start(more: &str) -> Nginx {
 
 fn start_workers(workers: &'static str, more: &str) -> Nginx {
     let folder = Folder::new();
-    folder.write("token", TOKEN);
+    folder.write("token", token::secret());
     folder.write("policy.yaml", POLICY);
     Nginx::start_in(folder, workers, &config(more))
 }
@@ -54,7 +53,7 @@ fn send(port: u16, line: &str, token: &str) -> Response {
 }
 
 fn post(port: u16, path: &str) -> Value {
-    let response = send(port, &format!("POST {path}"), TOKEN);
+    let response = send(port, &format!("POST {path}"), token::secret());
     assert_eq!(response.status, 200, "{path}: {}", response.body);
     serde_json::from_str(&response.body).unwrap()
 }
@@ -88,7 +87,7 @@ fn a_limited_key_is_found_explained_and_reset() {
             ("/ip", "limit_req", "ip", "key=127.0.0.1"),
         ] {
             wait_for("a rejection", || nginx.get(path).status != 200);
-            let keys = nginx.get("/admin/keys").body;
+            let keys = nginx.admin("/admin/keys").body;
             assert!(keys.contains(&Value::from(key).to_string()), "{keys}");
             let explain = || cli(&nginx, &format!("explain {domain} {key}"));
             assert!(explain().contains("answer: OVER_LIMIT"), "{}", explain());
@@ -119,7 +118,7 @@ fn a_command_that_a_reload_interrupts_goes_to_the_next_leader() {
     assert_eq!(nginx.statuses("/?w=a", 2), [200, 429]);
     let mut reset = Connection::open(nginx.port).unwrap();
     let line = "POST /admin/reset?limiter=window&entry=w=a HTTP/1.1";
-    let request = format!("{line}\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}\r\n\r\n");
+    let request = format!("{line}\r\nHost: localhost\r\n{}\r\n", token::header_line());
     reset.send_raw(&request).unwrap();
     // The leader takes commands in order, so it has the reset after this.
     post(nginx.port, "/admin/flags/f?value=on");
@@ -165,6 +164,7 @@ fn a_key_reset_in_either_adapter_unblocks_it_in_both() {
 
 #[test]
 fn routes_access_and_bad_input() {
+    let secret = token::secret();
     let nginx = start("");
     for (line, token, status, text) in [
         ("GET /admin/", "", 200, "GET  /keys"),
@@ -175,19 +175,22 @@ fn routes_access_and_bad_input() {
         ("GET /admin/other", "", 200, "x\n"),
         ("GET /admin/nothing", "", 404, "no such page"),
         ("GET /admin/keys?top=x", "", 400, "not a number"),
-        ("GET /admin/reset?limiter=ip", TOKEN, 405, "POST"),
+        ("GET /admin/reset?limiter=ip", secret, 405, "POST"),
         ("GET /closed/keys", "", 403, "Forbidden"),
         ("POST /admin/reset?limiter=ip", "x", 401, "wrong"),
-        ("POST /open/reset?limiter=ip", TOKEN, 401, "token_file"),
-        ("POST /admin/reset?limiter=windo", TOKEN, 404, "window?"),
-        ("POST /admin/flags/f?value=x", TOKEN, 400, "25%"),
+        ("POST /open/reset?limiter=ip", "", 401, "state directory"),
+        ("POST /admin/reset?limiter=windo", secret, 404, "window?"),
+        ("POST /admin/flags/f?value=x", secret, 400, "25%"),
     ] {
         let response = send(nginx.port, line, token);
         let is_right = response.status == status && response.body.contains(text);
         assert!(is_right, "{line}: {response:?}");
     }
-    nginx.reload(&config("gabion_admin_token_file token;"));
-    post(nginx.port, "/open/reset?limiter=ip");
+    let shared = "0123456789abcdef";
+    nginx.folder.write("shared", shared);
+    nginx.reload(&config("gabion_admin_token_file shared;"));
+    let reset = |token| send(nginx.port, "POST /open/reset?limiter=ip", token).status;
+    assert_eq!([shared, secret].map(reset), [200, 401]);
     for (argument, error) in [
         ("on", "expected token_file=PATH"),
         ("token_file=missing", "cannot be read"),
@@ -209,7 +212,7 @@ fn an_unlimited_rule_is_explained_as_exempting_only_while_its_flag_is_on() {
     for (flag, is_limited) in [("on", false), ("off", true)] {
         let folder = Folder::new();
         let policy = format!("flags: {{g: {{default: {flag}}}}}\n{POLICY}{vip}");
-        folder.write("token", TOKEN);
+        folder.write("token", token::secret());
         folder.write("policy.yaml", &policy);
         let nginx = Nginx::start_in(folder, "1", &config("gabion_limit_rule vip b:$arg_b;"));
         let explained = cli(&nginx, "explain edge b=v");

@@ -1,13 +1,12 @@
 //! `ban=` in every kind of nginx rule, alone and beside gabiond, and the list of denied keys.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
+use gabion_testkit::token;
 use serde_json::Value;
 
 use crate::http::{Connection, get_with};
 use crate::peer::Gabiond;
 use crate::server::{Folder, Nginx, refused, udp_port, wait_for};
-
-const TOKEN: &str = "0123456789abcdef";
 
 fn config(more: &str) -> String {
     format!(
@@ -29,12 +28,13 @@ fn config(more: &str) -> String {
 
 fn start(workers: &'static str, config: &str) -> Nginx {
     let folder = Folder::new();
-    folder.write("token", TOKEN);
+    folder.write("token", token::secret());
     Nginx::start_in(folder, workers, config)
 }
 
 fn keys(port: u16, page: &str) -> Vec<String> {
-    let page: Value = serde_json::from_str(&get_with(port, page, "").body).unwrap();
+    let page = get_with(port, page, &token::header_line());
+    let page: Value = serde_json::from_str(&page.body).unwrap();
     let rules = page["rules"].as_array().unwrap().iter();
     let keys = rules.flat_map(|rule| rule["keys"].as_array().unwrap());
     let text = |key: &Value| format!("{} {}", key["key"].as_str().unwrap(), key["dry_run"]);
@@ -49,7 +49,7 @@ fn is_banned(nginx: &Nginx, path: &str) -> bool {
 
 fn reset(port: u16, path: &str) {
     let mut connection = Connection::open(port).unwrap();
-    let headers = format!("Host: localhost\r\nAuthorization: Bearer {TOKEN}\r\n");
+    let headers = token::header_line();
     let response = connection
         .request(&format!("POST {path}"), &headers)
         .unwrap();
@@ -158,7 +158,7 @@ fn the_ban_of_an_address_finds_its_mapped_form_and_is_refused_under_a_longer_key
     };
     let ban = |zone: &str| {
         let line = format!("POST /admin/ban?limiter={zone}&entry=192.0.2.1&for=1h");
-        let headers = format!("Host: localhost\r\nAuthorization: Bearer {TOKEN}\r\n");
+        let headers = token::header_line();
         let mut connection = Connection::open(nginx.port).unwrap();
         connection.request(&line, &headers).unwrap().status
     };

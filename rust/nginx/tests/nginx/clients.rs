@@ -83,7 +83,7 @@ fn every_kind_of_limit_follows_a_network_also_after_a_reload() {
         assert_eq!(passed(&nginx, "/free", "X-Ip: 203.0.113.1"), 4);
         assert!(
             nginx
-                .get("/admin/bans")
+                .get_with("/admin/bans", &format!("Gabion-Token: {TOKEN}\r\n"))
                 .body
                 .contains(r#""reason":"scraper""#)
         );

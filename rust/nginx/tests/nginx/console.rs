@@ -11,7 +11,7 @@ const ADMIN: &str = "location /ops/gabion/ { gabion_admin; }";
 
 /// The texts of the busiest keys, if every peer has answered.
 fn busiest(port: u16, prefix: &str) -> Option<Vec<Value>> {
-    let page = get_with(port, &format!("{prefix}/ui/state"), "").body;
+    let page = get_with(port, &format!("{prefix}/ui/state"), &token::header_line()).body;
     let state = &serde_json::from_str::<Value>(&page).unwrap()[0];
     let keys = state["keys"]["busiest"].as_array()?.iter();
     let is_whole = state["members"]["count"] == 2 && state["members"]["no_answer"] == json!([]);
@@ -46,13 +46,14 @@ fn nginx_and_gabiond_list_each_other_s_clients_but_no_local_rule() {
     let all = ["user=at-nginx", "user=at-gabiond", "private=at-nginx"];
     lists(peer.admin, "", &all[..2]);
     lists(nginx.port, "/ops/gabion", &all);
-    let own = get_with(nginx.port, "/ops/gabion/keys?scope=member", "").body;
+    let own = nginx.admin("/ops/gabion/keys?scope=member").body;
     assert!(own.contains(all[0]) && !own.contains(all[1]), "{own}");
     // More clients than a worker has threads for them, half of which leave.
     let clients = (0..12).map(|_| {
         let mut client = Connection::open(nginx.port).unwrap();
-        let request = "GET /ops/gabion/keys HTTP/1.1\r\nHost: x\r\n\r\n";
-        client.send_raw(request).unwrap();
+        client
+            .send(&["/ops/gabion/keys"], &token::header_line())
+            .unwrap();
         client
     });
     for mut client in Vec::from_iter(clients.step_by(2)) {
@@ -72,13 +73,13 @@ fn the_page_is_served_below_a_prefix_and_cannot_be_framed() {
         assert!(policy.starts_with("default-src 'none'"), "{policy}");
         assert!(policy.contains("frame-ancestors 'none'"), "{policy}");
     }
-    let state = nginx.get("/ops/gabion/ui/state").body;
+    let state = nginx.admin("/ops/gabion/ui/state").body;
     state.assert_contains("there are no rules");
     assert_eq!(nginx.get("/ops/gabion/ui/other").status, 404);
 }
 
 fn history(port: u16, path: &str) -> Value {
-    serde_json::from_str(&get_with(port, path, "").body).unwrap()
+    serde_json::from_str(&get_with(port, path, &token::header_line()).body).unwrap()
 }
 
 // spec: his-1, his-4, srv-5
@@ -148,9 +149,9 @@ fn delays_waits_and_the_networks_of_binary_addresses_are_shown() {
     assert_eq!(nginx.statuses("/c", 64), [200; 64]);
     let page = history(nginx.port, "/ops/gabion/ui/state");
     assert_eq!(page[0]["networks"]["busiest"][0]["network"], "127.0.0.0/24");
-    let foreign = nginx.get_with("/ops/gabion/keys", "Host: other.example\r\n");
-    foreign.body.assert_contains("\"is_hidden\":true");
-    assert!(!foreign.body.contains("127.0.0"), "{}", foreign.body);
+    let anonymous = nginx.get("/ops/gabion/keys");
+    anonymous.body.assert_contains("\"is_hidden\":true");
+    assert!(!anonymous.body.contains("127.0.0"), "{}", anonymous.body);
     let rules = page[1].to_string();
     assert!(
         rules.contains("\"delayed\":[") && rules.contains("\"waited\":["),
@@ -174,7 +175,7 @@ fn a_key_that_is_lost_with_a_zone_is_missed_unless_it_was_optional() {
     nginx.statuses("/a?a=1&b=1", 1);
     nginx.reload(&config("gabion_limit_rule more $host rate=1r/s;"));
     nginx.statuses("/a", 200);
-    let state = || nginx.get("/ops/gabion/ui/state").body;
+    let state = || nginx.admin("/ops/gabion/ui/state").body;
     wait_for("the warning", || {
         state().contains("rule always has stopped")
     });

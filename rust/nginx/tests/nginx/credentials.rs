@@ -19,7 +19,7 @@ fn denying(key: &str, more: &str) -> Nginx {
     let http = format!(
         "gabion_limit_zone zone=z:1m; gabion_rules_file policy.yaml; gabion_bind user $arg_user;
         gabion_admin_token_file token; {more}
-        server {{ listen 127.0.0.1:PORT; server_name shop.example *.ops.example www.*;
+        server {{ listen 127.0.0.1:PORT;
           location / {{ gabion_domain app; empty_gif; }}
           location /open/ {{ gabion_admin; }}
           location /guarded/ {{ gabion_admin; auth_basic console; auth_basic_user_file users; }} }}"
@@ -46,10 +46,7 @@ fn a_credential_is_masked_in_the_error_log_and_without_the_token() {
     }
     for page in ["/open/keys", "/open/denied", "/open/ui/state"] {
         let open = nginx.get(page).body;
-        assert!(
-            open.contains("user=***#") && !open.contains(SECRET),
-            "{open}"
-        );
+        assert!(open.contains("id=#") && !open.contains(SECRET), "{open}");
         let trusted = nginx.get_with(page, &format!("Gabion-Token: {TOKEN}\r\n"));
         trusted.body.assert_contains(SECRET);
     }
@@ -57,11 +54,11 @@ fn a_credential_is_masked_in_the_error_log_and_without_the_token() {
 
 // spec: ban-15
 #[test]
-fn the_setting_shows_a_credential() {
+fn the_setting_shows_a_credential_in_the_log_only() {
     let nginx = denying(SECRET, "gabion_observe_values shown;");
     nginx.log_line(&format!("key=\"user={SECRET}\""));
     nginx.log_line(&format!("request: \"GET /?user={SECRET} "));
-    nginx.get("/open/denied").body.assert_contains(SECRET);
+    assert!(!nginx.get("/open/denied").body.contains(SECRET));
 }
 
 // spec: ban-15
@@ -79,43 +76,41 @@ fn a_zone_s_key_is_judged_by_its_variable() {
     for target in ["/?api_key=short1", "/?user=ann"] {
         assert_eq!(nginx.statuses(target, 2), [200, 429]);
     }
-    let open = nginx.get("/open/denied").body;
-    assert!(
-        open.contains("key=ann") && !open.contains("short1"),
-        "{open}"
-    );
-    let (_, id) = open.split_once("key=***#").unwrap();
-    for page in ["explain?domain=limit_req&descriptor=", "ui/search?key="] {
-        let open = nginx
-            .get(&format!("/open/{page}key=***%23{}", &id[..24]))
-            .body;
-        assert!(
-            open.contains("key=***#") && !open.contains("short1"),
-            "{open}"
-        );
-    }
     let trusted = nginx.get_with("/open/denied", &format!("Gabion-Token: {TOKEN}\r\n"));
     trusted.body.assert_contains("key=short1");
     nginx.log_line("key=\"key=***#");
 }
 
+// spec: ban-15
+#[test]
+fn the_line_of_a_subrequest_has_no_credential() {
+    let http = "gabion_limit_req_zone $server_port zone=auth:1m rate=1r/m;
+        server { listen 127.0.0.1:PORT;
+          location /query { auth_request /check; empty_gif; }
+          location /include { ssi on; default_type text/html;
+            return 200 '<!--# include virtual=\"/check/$http_x_key\" -->'; }
+          location /check { internal; gabion_limit_req zone=auth; gabion_limit_req_status 403;
+            empty_gif; } }";
+    let nginx = Nginx::start("1", http);
+    let headers = format!("Referer: https://shop.example/?key={SECRET}\r\nX-Key: {SECRET}\r\n");
+    let target = format!("/query?api_key={SECRET}");
+    for status in [200, 403] {
+        assert_eq!(nginx.get_with(&target, &headers).status, status);
+    }
+    nginx.log_line("request: \"GET /query?api_key=***");
+    nginx.get_with("/include", &headers);
+    nginx.log_line("request: \"GET /include HTTP/1.1\", subrequest: \"/check/***");
+    assert!(!nginx.log().contains(SECRET), "{}", nginx.log());
+}
+
 // spec: ban-16
 #[test]
-fn a_foreign_host_name_gets_no_key_text() {
+fn only_the_token_shows_a_client_s_name() {
     let nginx = denying("customer-17", "");
     for (headers, is_shown) in [
-        ("Host: other.example", false),
-        ("Host: www.other.example", false),
-        ("Host: xops.example", false),
-        ("Host: other.example\r\nGabion-Token: wrong", false),
-        (
-            "Host: other.example\r\nGabion-Token: 0123456789abcdef",
-            true,
-        ),
-        ("Host: other.example\r\nSec-Gabion-Own-Host: 1", true),
-        ("Host: Shop.example:8443", true),
-        ("Host: a.ops.example", true),
-        ("Host: 192.0.2.1", true),
+        ("Host: localhost", false),
+        ("Host: 127.0.0.1\r\nGabion-Token: wrong", false),
+        ("Host: a.example\r\nGabion-Token: 0123456789abcdef", true),
     ] {
         for page in [
             "/open/keys",

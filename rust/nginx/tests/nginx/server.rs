@@ -12,6 +12,7 @@ use gabion_testkit::Scratch;
 use gabion_testkit::nginx::{self, TEMP_PATHS};
 use gabion_testkit::process::{Process, build_dir, signal};
 pub(crate) use gabion_testkit::procfs::children;
+pub(crate) use gabion_testkit::token;
 pub(crate) use gabion_testkit::wait::{PATIENCE, wait_for};
 use gabion_testkit::wait::{avoid_midnight, block_on, poll, until};
 
@@ -198,6 +199,11 @@ impl Nginx {
 
     pub(crate) fn get_with(&self, path: &str, extra: &str) -> Response {
         get_with(self.port, path, extra)
+    }
+
+    /// A page of the admin API, for a reader with the token.
+    pub(crate) fn admin(&self, path: &str) -> Response {
+        get_with(self.port, path, &token::header_line())
     }
 
     /// Checks a response against `STATUS | Name: value | ...`. A missing header is `-`.

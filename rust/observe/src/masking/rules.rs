@@ -67,15 +67,22 @@ impl Fragment {
     }
 }
 
-fn clauses(rule: &Rule) -> impl Iterator<Item = Fragment> + '_ {
+fn clauses(rule: &Rule, hidden: &[&[u8]]) -> Vec<Fragment> {
     let alternatives = rule.only_if.iter().chain(&rule.except_if);
-    alternatives
-        .flat_map(|alternative| &alternative.clauses)
-        .map(Fragment::of_clause)
+    let mut all = Vec::new();
+    for clause in alternatives.flat_map(|alternative| &alternative.clauses) {
+        let mut fragment = Fragment::of_clause(clause);
+        if hidden.contains(&&clause.key[..]) {
+            fragment.masked = format!("{}={MASK}", String::from_utf8_lossy(&clause.key));
+        }
+        all.push(fragment);
+    }
+    all
 }
 
-/// The pieces of a rule's description that hold values, in their order there.
-fn fragments(rule: &Rule) -> Vec<Fragment> {
+/// The pieces of a rule's description that hold values, in their order there. The values of the
+/// `hidden` attributes are masked in conditions and tiers, whatever they look like.
+fn fragments(rule: &Rule, hidden: &[&[u8]]) -> Vec<Fragment> {
     let mut all = Vec::new();
     // The limiter still has the credential that was masked in the rule's name, so it is left out.
     if masked_limiter(rule) != rule.limiter {
@@ -88,13 +95,17 @@ fn fragments(rule: &Rule) -> Vec<Fragment> {
         let name = format!("{}=", String::from_utf8_lossy(&part.key));
         all.push(Fragment::of_value(&name, &part.key, &part.value.text(), ""));
     }
-    all.extend(clauses(rule));
+    all.extend(clauses(rule, hidden));
     if let Some(tiers) = &rule.tiers {
         // This fragment masks nothing. It only moves the search to the start of the tiers.
         let start = format!(" tiers({}:", String::from_utf8_lossy(tiers.by()));
         all.push(Fragment::of_value(&start, b"", b"", ""));
         for tier in tiers.all() {
-            all.push(Fragment::of_value(" ", tiers.by(), &tier.value, "="));
+            let mut fragment = Fragment::of_value(" ", tiers.by(), &tier.value, "=");
+            if hidden.contains(&tiers.by()) {
+                fragment.masked = format!(" {MASK}=");
+            }
+            all.push(fragment);
         }
     }
     all
@@ -102,6 +113,22 @@ fn fragments(rule: &Rule) -> Vec<Fragment> {
 
 /// A rule's description, with the credentials among its values masked.
 pub fn masked_rule(rule: &Rule, extensions: &Extensions) -> String {
+    description(rule, extensions, &[])
+}
+
+/// As [`masked_rule`], and without the clients that its conditions and tiers name.
+pub fn anonymous_rule(rule: &Rule, extensions: &Extensions) -> String {
+    description(rule, extensions, &client_attributes(rule))
+}
+
+/// The attributes for which a rule has a counter for each value. Their values name its clients.
+fn client_attributes(rule: &Rule) -> Vec<&[u8]> {
+    let parts = rule.descriptors.iter();
+    let open = parts.filter(|part| !matches!(part.value, ValuePattern::Exact(_)));
+    open.map(|part| &part.key[..]).collect()
+}
+
+fn description(rule: &Rule, extensions: &Extensions, hidden: &[&[u8]]) -> String {
     let description = extensions.describe(rule);
     // The search skips the rule's name and domain, since a name may look like any fragment.
     let head = format!("{} domain={}", rule.name, rule.domain);
@@ -109,7 +136,7 @@ pub fn masked_rule(rule: &Rule, extensions: &Extensions) -> String {
         .split_at_checked(head.len())
         .unwrap_or(("", &description));
     let mut masked = head.to_owned();
-    for fragment in fragments(rule) {
+    for fragment in fragments(rule, hidden) {
         if let Some((before, after)) = rest.split_once(&fragment.whole) {
             masked += before;
             masked += &fragment.masked;
@@ -119,7 +146,8 @@ pub fn masked_rule(rule: &Rule, extensions: &Extensions) -> String {
     masked + rest
 }
 
-/// Masks what a reason for skipping a rule quotes of its conditions and its key.
+/// Masks what a reason for skipping a rule quotes of its conditions and its key, as
+/// [`anonymous_rule`] does.
 pub fn masked_clauses(why: &str, rule: &Rule) -> String {
     let required = rule.descriptors.iter().map(|part| {
         let before = format!(
@@ -128,7 +156,8 @@ pub fn masked_clauses(why: &str, rule: &Rule) -> String {
         );
         Fragment::of_value(&before, &part.key, &part.value.text(), "\"")
     });
-    let mut all = Vec::from_iter(clauses(rule).chain(required));
+    let mut all = clauses(rule, &client_attributes(rule));
+    all.extend(required);
     all.retain(|fragment| fragment.masked != fragment.whole);
     // One clause can be the start of another, so the longer clause is replaced first.
     all.sort_by_key(|fragment| std::cmp::Reverse(fragment.whole.len()));

@@ -9,7 +9,7 @@ pub enum Disclosure {
     /// Credentials are masked, except for a reader with the admin token.
     #[default]
     Masked,
-    /// Nothing is masked.
+    /// Logs and metrics mask nothing.
     Shown,
     /// Every value is hashed before it is stored.
     Hashed,

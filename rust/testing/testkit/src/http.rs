@@ -9,6 +9,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
 use super::LocalError;
+use crate::token;
 use crate::wait::PATIENCE;
 
 /// A response.
@@ -42,9 +43,9 @@ pub async fn get(
     send(address, request, "").await
 }
 
-/// GETs JSON, and fails on any status but 200.
+/// GETs JSON with the admin token, and fails on any status but 200.
 pub async fn get_json(address: SocketAddr, path: &str) -> Result<serde_json::Value, LocalError> {
-    let reply = get(address, path, &[]).await?;
+    let reply = get(address, path, &[("authorization", token::bearer())]).await?;
     let from = format!("http://{address}{path}");
     if reply.status != 200 {
         return Err(LocalError::answer(
@@ -55,9 +56,10 @@ pub async fn get_json(address: SocketAddr, path: &str) -> Result<serde_json::Val
     serde_json::from_str(&reply.body).map_err(|e| LocalError::answer(&from, e))
 }
 
-/// POSTs `body` to `path`.
+/// POSTs `body` to `path`, with the admin token.
 pub async fn post(address: SocketAddr, path: &str, body: &str) -> Result<Reply, LocalError> {
-    send(address, hyper::Request::post(path), body).await
+    let request = hyper::Request::post(path).header("authorization", token::bearer());
+    send(address, request, body).await
 }
 
 async fn send(address: SocketAddr, request: Builder, body: &str) -> Result<Reply, LocalError> {

@@ -18,6 +18,7 @@ pub mod port;
 pub mod process;
 pub mod procfs;
 pub mod raw;
+pub mod token;
 pub mod upstream;
 pub mod wait;
 

@@ -72,14 +72,21 @@ pub struct Process {
 
 impl Process {
     /// Starts `command` with its output in `dir/NAME.log`. `fix` is the advice for a missing
-    /// program.
+    /// program. Unless the command names a state directory, that is `dir`, with the
+    /// [test token](crate::token) in it.
     pub fn start(
         name: &str,
         mut command: Command,
         dir: &Path,
         fix: &'static str,
     ) -> Result<Process, LocalError> {
-        command.env("STATE_DIRECTORY", dir); // or copies of lookups would outlast the test
+        if !command
+            .get_envs()
+            .any(|(name, _)| name == "STATE_DIRECTORY")
+        {
+            command.env("STATE_DIRECTORY", dir); // or what it stores would outlast the test
+            crate::token::plant(dir).map_err(LocalError::file(dir))?;
+        }
         let log = dir.join(format!("{name}.log"));
         let out = File::create(&log).map_err(LocalError::file(&log))?;
         let err = out.try_clone().map_err(LocalError::file(&log))?;

@@ -1,4 +1,4 @@
-// Carries out a change after a confirmation. The token stays in its field, and is never stored.
+// Carries out a change after a confirmation.
 
 import { asFailure, hasToken, setToken, write } from './api.js';
 import { byId, make, sentence, setText, typed } from './dom.js';
@@ -14,6 +14,7 @@ const MESSAGE_MS = 10_000;
 const dialog = typed('confirm', HTMLDialogElement);
 const revealDialog = typed('reveal', HTMLDialogElement);
 const proceedButton = typed('proceed', HTMLButtonElement);
+const tokenLabel = byId('token-label');
 const tokenInput = typed('token', HTMLInputElement);
 const reasonInput = typed('reason', HTMLInputElement);
 const valueInput = typed('value', HTMLInputElement);
@@ -22,6 +23,8 @@ const valueInput = typed('value', HTMLInputElement);
 let pending;
 let isSending = false;
 let messageTimer = 0;
+/** Whether the member accepted the page's token at the last refresh. */
+let isTokenAccepted = false;
 
 /** Has a `change` event after each action, and when the token is entered. */
 export const changes = new EventTarget();
@@ -39,6 +42,7 @@ function confirmAction(action) {
   reasonInput.value = '';
   byId('value-label').hidden = action.value === undefined;
   valueInput.value = action.value ?? '';
+  tokenLabel.hidden = isTokenAccepted;
   dialog.showModal();
 }
 
@@ -73,9 +77,9 @@ function showRefusal(action, { status, message, code }) {
     setText(proceedButton, `${action.verb} anyway`);
   } else if (code === 'wrong_token') {
     text =
-      'Nothing was changed: the token is missing or wrong. It is the first line of this ' +
-      "member's admin token file.";
-    byId('token-label').hidden = false;
+      'Nothing was changed: the token is missing or wrong. Enter the first line of this ' +
+      "member's admin token file, or open the link that the command gabiond console prints.";
+    tokenLabel.hidden = false;
     tokenInput.focus();
     tokenInput.select();
   }
@@ -88,10 +92,10 @@ async function send(action) {
   if (action.term) parameters.for = typed('term', HTMLSelectElement).value;
   if (action.term) parameters.reason = reasonInput.value.trim() || null;
   if (action.value !== undefined) parameters.value = valueInput.value.trim();
-  setToken(tokenInput.value.trim());
+  if (!tokenLabel.hidden) setToken(tokenInput.value.trim());
   try {
     const message = await write(action.route, parameters);
-    byId('token-label').hidden = true;
+    isTokenAccepted = true;
     dialog.close();
     setText(byId('done'), sentence(message));
     clearTimeout(messageTimer);
@@ -103,19 +107,19 @@ async function send(action) {
 }
 
 /**
- * Offers to enter the token while the page has something masked.
- * @param {boolean} hasMasks
- * @param {boolean} isForeignHost
+ * Offers to enter the token until the member accepts one.
+ * @param {boolean} isAccepted
  */
-export function offerReveal(hasMasks, isForeignHost) {
-  byId('unmask').hidden = !hasMasks;
-  if (!hasMasks) return revealDialog.close();
-  const reason = isForeignHost
-    ? 'Under this host name, keys are listed by id'
-    : 'Keys that look like credentials are masked';
+export function offerReveal(isAccepted) {
+  isTokenAccepted = isAccepted;
+  byId('unmask').hidden = isAccepted;
+  if (isAccepted) return revealDialog.close();
   const refusal = hasToken() ? 'That token is wrong, or this member has none. ' : '';
-  const other = isForeignHost ? ' You can also open this page by an IP address.' : '';
-  setText(byId('reveal-reason'), `${refusal}${reason} without the right token.${other}`);
+  setText(
+    byId('reveal-reason'),
+    `${refusal}Keys are listed by id without the right token. The command gabiond console ` +
+      'prints a link that has it.',
+  );
 }
 
 byId('unmask').addEventListener('click', () => revealDialog.showModal());

@@ -21,7 +21,7 @@
  * @typedef {{requests: number, members: Coverage, samples_here: boolean, is_hidden: boolean,
  *   busiest: {network: string, requests: number, requests_error: number}[]}} Networks
  * @typedef {{name: string, value: string, default: string, set: string | null}} Flag
- * @typedef {{version: string, uptime_ms: number, is_foreign_host: boolean,
+ * @typedef {{version: string, uptime_ms: number, has_token: boolean,
  *   run: string, address: string | null, node: string | null, events: Record<string, number>,
  *   networks: Networks, held_networks: Record<string, Held>, clients: ClientRow[],
  *   clients_total: number,
@@ -50,17 +50,30 @@ const READ_TIMEOUT_MS = 5_000;
 /** A reset can wait for a member that is catching up. */
 const WRITE_TIMEOUT_MS = 35_000;
 
-/** The admin token, once it has been entered. It is never stored. */
+/** The admin token, from the page's link or as it was entered. */
 let adminToken = '';
 
-/** @param {string} token */
+/**
+ * The token is kept in the tab's history entry, so that it outlasts a reload. Other pages of the
+ * same origin cannot read it there, as they could in `sessionStorage`.
+ * @param {string} token
+ */
 export function setToken(token) {
   adminToken = token;
+  history.replaceState({ token }, '');
 }
 
-/** Whether a token has been entered. */
+/** Whether a token has been given. */
 export function hasToken() {
   return adminToken !== '';
+}
+
+/** Takes the token from a link such as `ui/#token=...`, and removes it from the address. */
+export function adoptToken() {
+  const linked = new URLSearchParams(location.hash.slice(1)).get('token');
+  if (linked !== null) history.replaceState(null, '', location.href.split('#')[0] + '#/');
+  const kept = /** @type {{token?: string} | null} */ (history.state)?.token;
+  setToken(linked ?? (adminToken || kept) ?? '');
 }
 
 /** Whether a header can carry the token. */

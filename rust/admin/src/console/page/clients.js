@@ -24,7 +24,7 @@ export function originOf({ since_unix_s, reason }) {
  * @returns {Action | undefined}
  */
 export function clientAction({ client, held }) {
-  // Under a foreign host name, only the token shows which network it is.
+  // Only the token shows which network it is.
   if (client.startsWith('id=')) return undefined;
   if (held) {
     const isBan = held.state === 'banned';
@@ -139,7 +139,7 @@ export function networksOf({ networks, held_networks }, most = Infinity) {
     };
   });
   const whenEmpty = networks.is_hidden
-    ? 'Under this host name, networks are shown only with the token.'
+    ? 'Networks are shown only with the token.'
     : 'No recent request had a client address.';
   return [rows, whenEmpty];
 }

@@ -148,7 +148,7 @@ export function showKey({ page, parts: [name = ''] }, report, problem) {
     showTitle('Client', name.includes('/') ? 'Network' : 'Client address', [name]);
   } else if (own && isOneKey) {
     const plan = setBadge(make('span', ''), rows.find((row) => row.plan)?.plan ?? '');
-    const note = own.is_masked ? `Logs show this key as ${own.key}` : '';
+    const note = own.is_masked ? 'Without the token, this key is shown by its id' : '';
     showTitle('Key', note, [nameOfRow(own), plan]);
   } else {
     showTitle(own ? 'Matching keys' : 'Key', '');

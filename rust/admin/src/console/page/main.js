@@ -1,7 +1,7 @@
 // Refreshes the page while it is visible, and hides the figures whenever they are not current.
 
 import { changes } from './actions.js';
-import { asFailure, readState, ruleId } from './api.js';
+import { adoptToken, asFailure, readState, ruleId } from './api.js';
 import { byId, setText, timeOfDay } from './dom.js';
 import { showHealth, showVerdict } from './health.js';
 import { readDetails, selectionOf, showPage } from './pages.js';
@@ -115,9 +115,11 @@ document.addEventListener('visibilitychange', () => {
   showVerdict('', `Loading… The figures below are from ${answeredAt}.`);
 });
 addEventListener('hashchange', () => {
+  adoptToken();
   document.body.classList.add('loading');
   refreshAll();
 });
 changes.addEventListener('change', refreshAll);
+adoptToken();
 showRoute(currentRoute());
 void refresh();

@@ -6,7 +6,6 @@ import { counted, sentence } from './dom.js';
 import { showFlags } from './flags.js';
 import { showPast } from './history.js';
 import { readKey, showKey } from './key.js';
-import { looksMasked } from './keyname.js';
 import { showKeysOfRule, showKeysPage, showTopKeys } from './keys.js';
 import { showMembers } from './members.js';
 import { showTitle } from './route.js';
@@ -51,7 +50,7 @@ export async function readDetails(route, state) {
       case 'missing':
         return {};
       case 'key':
-        return { report: await readKey(textOfId(name, state.is_foreign_host)) };
+        return { report: await readKey(textOfId(name, state.has_token)) };
       case 'client':
         return { report: await readKey(name) };
       case 'activity':
@@ -67,19 +66,6 @@ export async function readDetails(route, state) {
 }
 
 /**
- * @param {State} state
- * @param {Details} details
- */
-function hasMasks(state, { report, past }) {
-  return (
-    state.networks.is_hidden ||
-    state.clients.some((row) => row.client.startsWith('id=')) ||
-    [...rowsOf(state), ...(report?.found.keys ?? [])].some((row) => row.is_masked) ||
-    (past?.keys ?? []).some((spell) => looksMasked(spell.key))
-  );
-}
-
-/**
  * @param {Route} route
  * @param {State} state
  * @param {import('./api.js').Rule[]} rules
@@ -91,7 +77,7 @@ export function showPage(route, state, rules, details) {
   const members = counted(state.members.count, 'member');
   const whose = state.members.count > 1 ? `Across ${members}` : 'This member has no peers';
   const rule = rules.find(({ id }) => id === ruleId(first, second));
-  offerReveal(hasMasks(state, details), state.is_foreign_host);
+  offerReveal(state.has_token);
   showTraffic(traffic, problem && sentence(`the totals could not be read: ${problem}`));
   if (route.page === 'overview') {
     showTitle('Overview', whose);

@@ -25,13 +25,13 @@ export function noteListed(rows) {
 /**
  * The text by which the member finds the key with this id under every rule.
  * @param {string} id
- * @param {boolean} isForeignHost
+ * @param {boolean} isTrusted Whether the member accepts the token.
  */
-export function textOfId(id, isForeignHost) {
+export function textOfId(id, isTrusted) {
   // Only the lists have the text of a key that was sampled at a peer.
   const text = keyTexts.get(id) ?? listedRows.find((row) => row.id === id)?.entry;
   if (text) keyTexts.set(id, text);
-  return text ?? `${isForeignHost ? 'id=' : '***'}#${id}`;
+  return text ?? `${isTrusted ? '***' : 'id='}#${id}`;
 }
 
 /** @param {string} key */

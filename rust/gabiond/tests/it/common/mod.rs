@@ -19,7 +19,7 @@ use gabion_testkit::member::{Ports, launch, peers_up};
 use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::raw::Connection;
 pub use gabion_testkit::wait::{PATIENCE, block_on, until, wait_for};
-pub use gabion_testkit::{AssertText, Scratch};
+pub use gabion_testkit::{AssertText, Scratch, token};
 pub use serde_json::{Value, json};
 use tonic::transport::Channel;
 
@@ -66,11 +66,15 @@ pub fn clock_shift() -> (String, String) {
 
 /// Runs the binary to completion.
 pub fn run(arguments: &[&str]) -> Output {
-    gabiond()
-        .args(arguments)
-        .stdin(Stdio::null())
-        .output()
-        .unwrap()
+    output_of(gabiond().args(arguments))
+}
+
+/// Runs a command to completion, as the user who has started the members.
+pub fn output_of(command: &mut Command) -> Output {
+    let state = Scratch::new();
+    token::plant(&state.0).unwrap();
+    command.env("STATE_DIRECTORY", &state.0);
+    command.stdin(Stdio::null()).output().unwrap()
 }
 
 /// The output of a command that must succeed.
@@ -135,6 +139,8 @@ pub struct Member {
 
 /// Configuration lines that let the kernel choose the ports.
 pub const PORTS: &str = "envoy_bind: 127.0.0.1:0\nadmin_bind: 127.0.0.1:0\n";
+/// The header line that keeps [`http`] from sending the admin token.
+pub const NO_TOKEN: &str = "Authorization: none\r\n";
 /// Enables gossip on a port that the kernel chooses.
 pub const GOSSIP: &str = "gossip: {bind: '127.0.0.1:0', cluster_id: test}\n";
 
@@ -206,6 +212,14 @@ impl Member {
     /// `GET path` on the admin port: status and body.
     pub fn get(&self, path: &str) -> (u16, String) {
         http_get(self.admin, path)
+    }
+
+    /// The body of a page that must be open to a reader without the token.
+    #[track_caller]
+    pub fn without_token(&self, path: &str) -> String {
+        let (status, _, body) = self.send("GET", path, NO_TOKEN);
+        assert_eq!(status, 200, "{path}: {body}");
+        body
     }
 
     /// A request with header lines on the admin port: status, head and body.
@@ -318,7 +332,8 @@ pub fn http_get(addr: SocketAddr, path: &str) -> (u16, String) {
     (status, body)
 }
 
-/// One request, with header lines that end in CR LF: status, head and body.
+/// One request, with header lines that end in CR LF: status, head and body. It has the generated
+/// admin token, unless those lines have another authorization.
 pub fn http(addr: SocketAddr, method: &str, path: &str, headers: &str) -> (u16, String, String) {
     let line = format!("{method} {path}");
     let host = if headers.contains("Host:") {
@@ -326,7 +341,12 @@ pub fn http(addr: SocketAddr, method: &str, path: &str, headers: &str) -> (u16, 
     } else {
         format!("Host: {addr}\r\n")
     };
-    let headers = format!("{host}{headers}Connection: close\r\n");
+    let token = if headers.contains("Authorization:") {
+        String::new()
+    } else {
+        token::header_line()
+    };
+    let headers = format!("{host}{token}{headers}Connection: close\r\n");
     let mut connection = Connection::to(addr).unwrap();
     let response = connection.request(&line, &headers).expect(&line);
     let head = response

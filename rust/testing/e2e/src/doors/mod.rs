@@ -207,9 +207,13 @@ impl Doors {
         self.proxy.admin
     }
 
-    /// One request to gabiond's admin address.
+    /// One request to gabiond's admin address, with the token.
     pub fn admin(&self, line: &str) -> Result<Answer, AnyError> {
-        wire::ask(self.admin, line, &[])
+        wire::ask(
+            self.admin,
+            line,
+            &[("authorization", gabion_testkit::token::bearer())],
+        )
     }
 
     /// JSON of gabiond's admin address.
@@ -230,6 +234,8 @@ impl Doors {
         let mut command = without_settings(&self.programs.gabiond);
         command.args(arguments).current_dir(self.dir.path());
         command.env("GABION_MEMBER", self.admin.to_string());
+        gabion_testkit::token::plant(self.dir.path())?;
+        command.env("STATE_DIRECTORY", self.dir.path());
         Ok(command.stdin(Stdio::null()).output()?)
     }
 

@@ -8,6 +8,14 @@ import { connect, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 
+export const TOKEN = '0123456789abcdef';
+
+/** The environment of a member that finds `TOKEN` as its generated token in this folder. */
+export function stateIn(folder) {
+  writeFileSync(join(folder, 'admin-token'), TOKEN, { mode: 0o600 });
+  return { ...process.env, STATE_DIRECTORY: folder };
+}
+
 /** A UDP port that the kernel has chosen. */
 export async function udpPort() {
   const socket = createSocket('udp4').bind(0, '127.0.0.1');
@@ -40,13 +48,12 @@ export function gossip(own, peers) {
 }
 
 /** Starts nginx with two workers. `X-Real-IP` names the client, and `limit` applies to `/`. */
-export async function startNginx(t, http, limit, token) {
+export async function startNginx(t, http, limit) {
   const { GABION_MODULE, NGINX_BINARY = 'nginx' } = process.env;
   const folder = mkdtempSync(join(tmpdir(), 'gabion-console-nginx-'));
   chmodSync(folder, 0o755);
   const port = await tcpPort(t);
   const paths = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi'];
-  writeFileSync(join(folder, 'token'), token, { mode: 0o600 });
   writeFileSync(
     join(folder, 'nginx.conf'),
     `load_module ${GABION_MODULE}; daemon off; pid pid; worker_processes 2; events {}
@@ -56,12 +63,12 @@ export async function startNginx(t, http, limit, token) {
       server {
         listen 127.0.0.1:${port};
         location / { ${limit}; empty_gif; }
-        location /admin/ { gabion_admin token_file=${folder}/token; }
+        location /admin/ { gabion_admin; }
       }
     }`,
   );
   const words = ['-p', folder, '-c', 'nginx.conf', '-e', 'log'];
-  const child = spawn(NGINX_BINARY, words, { stdio: 'inherit' });
+  const child = spawn(NGINX_BINARY, words, { stdio: 'inherit', env: stateIn(folder) });
   t.after(async () => {
     if (child.kill()) await once(child, 'exit');
     rmSync(folder, { recursive: true });
@@ -100,11 +107,13 @@ export async function startEnvoy(t, config) {
   };
   const bootstrap = JSON.stringify({ static_resources: { listeners: [listener] } });
   const words = ['--concurrency', '2', '--disable-hot-restart', '--log-level', 'error'];
-  const env = { ...process.env, ENVOY_DYNAMIC_MODULES_SEARCH_PATH: dirname(GABION_MODULE) };
+  const folder = mkdtempSync(join(tmpdir(), 'gabion-console-envoy-'));
+  const env = { ...stateIn(folder), ENVOY_DYNAMIC_MODULES_SEARCH_PATH: dirname(GABION_MODULE) };
   const options = { stdio: 'inherit', env };
   const child = spawn(ENVOY_BINARY, ['--config-yaml', bootstrap, ...words], options);
   t.after(async () => {
     if (child.kill()) await once(child, 'exit');
+    rmSync(folder, { recursive: true });
   });
   // Any request to the listener could be counted, so only its port is tried.
   const isUp = async () => {

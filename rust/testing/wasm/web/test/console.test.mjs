@@ -3,7 +3,7 @@
 // With SCREENSHOTS, it also saves pictures in that folder.
 
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
+import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync, mkdirSync, mkdtempSync, readFileSync } from 'node:fs';
 import { renameSync, rmSync, writeFileSync } from 'node:fs';
@@ -13,13 +13,12 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { gossip, startEnvoy, startNginx, udpPort } from './console-cluster.mjs';
+import { TOKEN, gossip, startEnvoy, startNginx, stateIn, udpPort } from './console-cluster.mjs';
 import { launch } from './lib.mjs';
 
 const AXE = readFileSync(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 const MARKUP = '</code><script>document.title=1</script><img src=x onerror="alert(1)">&amp;';
 const SCRAPER = '203.0.113.66';
-const TOKEN = '0123456789abcdef';
 const DEADLINE_MS = 120_000;
 const RULES = `observe: {sample: 1}
 flags: {trial: {default: on}}
@@ -58,7 +57,8 @@ async function startDemo() {
   });
   const nginx = `http://${said.match(/nginx +([\d.:]+) /)[1]}`;
   const envoy = `http://${said.match(/module +\S+ +admin (\S+)/)[1]}/ui/`;
-  return { nginx, consoles: [said.match(/Console: (\S+)/)[1], envoy, `${nginx}/admin/ui/`] };
+  const [, gabiond, token] = said.match(/Console: (\S+)#token=(\S+)/);
+  return { nginx, token, consoles: [gabiond, envoy, `${nginx}/admin/ui/`] };
 }
 
 /** Starts a gabiond by itself. `hit` charges a user, and returns the last status. */
@@ -66,9 +66,8 @@ async function startMember(config) {
   const own = mkdtempSync(join(folder, 'member-'));
   const [file, ports] = ['gabiond.yaml', 'ports.json'].map((name) => join(own, name));
   const binds = ['envoy', 'admin', 'json'].map((name) => `${name}_bind: 127.0.0.1:0\n`);
-  writeFileSync(join(own, 'token'), TOKEN, { mode: 0o600 });
   writeFileSync(file, binds.join('') + config);
-  const options = { cwd: own, stdio: 'ignore' };
+  const options = { cwd: own, stdio: 'ignore', env: stateIn(own) };
   const child = spawn(process.env.GABIOND, [file, '--ports-file', ports], options);
   children.push(child);
   await until('gabiond', () => existsSync(ports));
@@ -80,7 +79,7 @@ async function startMember(config) {
     for (let n = 0; n < times; n++) status = (await fetch(`http://${json}/json`, call)).status;
     return status;
   };
-  return { child, admin, hit, address: `http://${admin}/ui/` };
+  return { child, env: options.env, admin, hit, address: `http://${admin}/ui/` };
 }
 
 async function serve(handler) {
@@ -90,8 +89,11 @@ async function serve(handler) {
   return `http://127.0.0.1:${server.address().port}`;
 }
 
-/** Errors, and requests to other origins, are kept in `page.problems`. */
-async function open(t, address, options = {}) {
+/**
+ * Opens a page by a link with the token, unless that is null. Errors, and requests to other
+ * origins, are kept in `page.problems`.
+ */
+async function open(t, address, { token = TOKEN, ...options } = {}) {
   const page = await browser.newPage({ viewport: { width: 1440, height: 900 }, ...options });
   t.after(() => page.close());
   page.setDefaultTimeout(DEADLINE_MS);
@@ -101,7 +103,8 @@ async function open(t, address, options = {}) {
   page.on('request', (sent) => {
     if (new URL(sent.url()).origin !== new URL(address).origin) page.problems.push(sent.url());
   });
-  await page.goto(address);
+  if (token !== null) await page.goto(`${address.split('#')[0]}#token=${token}`);
+  if (token === null || address.includes('#')) await page.goto(address);
   return page;
 }
 
@@ -167,7 +170,7 @@ after(async () => {
 
 test('every kind of member lists a client that only nginx serves', async (t) => {
   for (const address of demo.consoles) {
-    const page = await open(t, `${address}#/keys/busiest`);
+    const page = await open(t, `${address}#/keys/busiest`, { token: demo.token });
     await shown(page, '#busy-keys tr', `client=${SCRAPER}`);
     await shown(page, '#subtitle', 'Across 4 members');
     await page.getByRole('link', { name: 'Banned and exempt' }).click();
@@ -180,7 +183,7 @@ test('every kind of member lists a client that only nginx serves', async (t) => 
 });
 
 test('the first screen says whether it works, how much is denied, and who is', async (t) => {
-  const page = await open(t, demo.consoles[0]);
+  const page = await open(t, demo.consoles[0], { token: demo.token });
   await shown(page, '#verdict', /^Yes: /);
   await shown(page, '#denied tr', 'account=');
   await page.locator('#chart .series.denied').first().waitFor();
@@ -203,7 +206,8 @@ for (const [colorScheme, width] of [
   ['dark', 360],
 ]) {
   test(`every page is accessible and fits, ${colorScheme} at ${width} px`, async (t) => {
-    const page = await open(t, demo.consoles[2], { colorScheme, viewport: { width, height: 900 } });
+    const viewport = { width, height: 900 };
+    const page = await open(t, demo.consoles[2], { token: demo.token, colorScheme, viewport });
     for (const [path, selector, text] of [
       ['', '#top-rules tr', 'shop'],
       ['rules', '#flags tr', 'search_trial'],
@@ -225,9 +229,10 @@ for (const [colorScheme, width] of [
     assert.deepEqual(page.problems, []);
     await shown(page, '#busy-keys tr', 'search (dry run)');
     assert.equal(await page.getByRole('button', { name: /^Ban .* under search/ }).count(), 0);
-    await buttonOf(page, '#busy-keys', `Ban client=${SCRAPER}`).click();
+    await page.goto(`${demo.consoles[2]}#token=wrong`);
+    await buttonOf(page, '#busiest', 'Ban id=#').first().click();
     await page.click('#proceed');
-    await shown(page, '#confirm-error', 'needs a token; set gabion_admin_token_file');
+    await shown(page, '#confirm-error', 'the token is missing or wrong');
     await assertAccessible(page);
     await picture(page, `dialog-${colorScheme}`, {});
   });
@@ -238,7 +243,7 @@ test('two clicks at gabiond ban that client, and nginx refuses it', async (t) =>
     const response = await fetch(`${demo.nginx}/shop`, { headers: { 'x-client': SCRAPER } });
     return response.status;
   };
-  const page = await open(t, demo.consoles[0]);
+  const page = await open(t, demo.consoles[0], { token: demo.token });
   assert.equal(await status(), 200);
   await buttonOf(page, '#busiest', `Ban client=${SCRAPER}`).click();
   await page.click('#proceed');
@@ -248,8 +253,32 @@ test('two clicks at gabiond ban that client, and nginx refuses it', async (t) =>
   assert.deepEqual(page.problems, []);
 });
 
-test('a key stays text, and its commands work by keyboard, with the right token', async (t) => {
-  const member = await startMember(`admin_token_file: token\n${RULES}`);
+test('the link of gabiond console shows names, and its token leaves the address', async (t) => {
+  const member = await startMember(RULES);
+  await member.hit('ann', 11);
+  const words = ['console', '--member', member.admin];
+  const link = execFileSync(process.env.GABIOND, words, { env: member.env }).toString().trim();
+  const page = await open(t, member.address, { token: null });
+  await shown(page, '#denied tr', /id= [0-9a-f]{8}/);
+  await page.goto('about:blank');
+  const urls = [];
+  page.on('request', (sent) => urls.push(sent.url(), sent.headers().referer));
+  await page.goto(link);
+  assert.equal(page.url(), `${member.address}#/`);
+  await shown(page, '#denied tr', 'user=ann');
+  await visit(page, 'keys');
+  await shown(page, '#keys tr', 'user=ann');
+  await page.reload();
+  await shown(page, '#keys tr', 'user=ann');
+  await page.goBack();
+  assert.equal(page.url(), `${member.address}#/`);
+  assert.ok(!urls.join().includes(TOKEN), urls.join());
+  assert.equal(await page.evaluate(() => localStorage.length + sessionStorage.length), 0);
+  assert.deepEqual(page.problems, []);
+});
+
+test('a key stays text, and its commands work by keyboard', async (t) => {
+  const member = await startMember(RULES);
   await member.hit(MARKUP, 11);
   const page = await open(t, member.address);
   await page.locator('#denied a', { hasText: MARKUP }).press('Enter');
@@ -266,11 +295,7 @@ test('a key stays text, and its commands work by keyboard, with the right token'
   await start('Exempt');
   await page.keyboard.press('Tab');
   await page.keyboard.type(MARKUP);
-  await page.keyboard.press('Tab');
-  await page.keyboard.type('wrong\n');
-  await shown(page, '#confirm-error', 'Nothing was changed: the token is missing or wrong');
-  assert.equal(await member.hit(MARKUP), 429);
-  await page.keyboard.type(`${TOKEN}\n`);
+  await page.keyboard.press('Enter');
   await shown(page, '#found li', 'exempt for 60 min');
   await shown(page, '#found li', `reason: ${MARKUP}`);
   assert.equal(await member.hit(MARKUP), 200);
@@ -293,10 +318,7 @@ test('a key stays text, and its commands work by keyboard, with the right token'
   await assertAccessible(page);
   assert.equal(await page.locator('body script, img').count(), 0);
   assert.equal(await page.title(), 'Key · Gabion');
-  assert.deepEqual(
-    page.problems.filter((line) => !line.includes('403')),
-    [],
-  );
+  assert.deepEqual(page.problems, []);
 });
 
 test('the slider counts the keys that another limit would reach', async (t) => {
@@ -315,7 +337,7 @@ test('the slider counts the keys that another limit would reach', async (t) => {
 });
 
 test('it works below the prefix of a proxy, and sets a flag', async (t) => {
-  const member = await startMember(`admin_token_file: token\n${RULES}`);
+  const member = await startMember(RULES);
   const proxy = await serve((from, to) => {
     const url = `http://${member.admin}${from.url.replace('/ops/limits', '')}`;
     const headers = { ...from.headers, host: member.admin };
@@ -326,16 +348,15 @@ test('it works below the prefix of a proxy, and sets a flag', async (t) => {
   const page = await open(t, `${proxy}/ops/limits/ui`);
   await page.locator('#tabs').getByRole('link', { name: 'Rules' }).click();
   await buttonOf(page, '#flags', 'Set trial').click();
-  await page.fill('#token', TOKEN);
   await page.click('#proceed');
   await shown(page, '#flags tr', /off.*Set manually/);
   assert.equal(await member.hit('ann'), 200);
   assert.deepEqual(page.problems, []);
 });
 
-test('behind a password, it bans a masked key and shows it with the token', async (t) => {
+test('behind a password, it bans a key by its id and shows it with the token', async (t) => {
   const secret = 'example_live_9f8e7d6c5b4a39281706';
-  const member = await startMember(`admin_token_file: token\n${RULES}`);
+  const member = await startMember(RULES);
   const proxy = await serve((from, to) => {
     if (from.headers.authorization !== `Basic ${btoa('oncall:password')}`) {
       to.writeHead(401, { 'www-authenticate': 'Basic realm="console"' }).end();
@@ -347,8 +368,8 @@ test('behind a password, it bans a masked key and shows it with the token', asyn
   });
   assert.equal(await member.hit(secret), 200);
   const httpCredentials = { username: 'oncall', password: 'password' };
-  const page = await open(t, `${proxy}/ui/`, { httpCredentials });
-  await shown(page, '#busiest tr', /user=••• [0-9a-f]{8}/);
+  const page = await open(t, `${proxy}/ui/`, { token: null, httpCredentials });
+  await shown(page, '#busiest tr', /id= [0-9a-f]{8}/);
   await assertAccessible(page);
   await buttonOf(page, '#busiest', 'Ban').click();
   await page.fill('#token', TOKEN);
@@ -356,8 +377,9 @@ test('behind a password, it bans a masked key and shows it with the token', asyn
   await shown(page, '#busiest tr', secret);
   assert.equal(await member.hit(secret), 429);
 
-  await page.reload();
-  await shown(page, '#denied tr', 'user=•••');
+  await page.goto('about:blank');
+  await page.goto(`${proxy}/ui/`);
+  await shown(page, '#denied tr', 'id=');
   await page.click('#unmask');
   await assertAccessible(page);
   await page.fill('#reveal-token', 'wrong');
@@ -422,7 +444,7 @@ limits:
   await member.hit(secret, 8, 'api_key');
   const page = await open(t, member.address);
   // Both rules have denied the key.
-  await shown(page, '#denied tr', /^api_key=••• [0-9a-f]{8}pro(?=.*calls)(?=.*peaks)/);
+  await shown(page, '#denied tr', /^api_key=example_\w+pro(?=.*calls)(?=.*peaks)/);
   assert.equal(await page.locator('#denied tbody tr').count(), 1);
   assert.equal(await page.locator('#denied button:visible').count(), 1);
   assert.equal(await page.locator('#busiest tbody tr').count(), 0);
@@ -433,7 +455,7 @@ limits:
     await shown(page, '#found li', new RegExp(`${rule}.*5 of 5 used.*at its limit`));
     await shown(page, '#history tr', new RegExp(`${rule}.*Denied 3 times`));
   }
-  assert.ok(!(await page.content()).includes(secret));
+  assert.ok(!page.url().includes(secret));
   await page.locator('#found').getByRole('link', { name: 'calls/v1' }).click();
   await page.locator('#ranges').getByRole('link', { name: '1 hour' }).click();
   assert.equal(new URL(page.url()).hash, '#/rule/d/calls%2Fv1?range=1h');
@@ -443,7 +465,7 @@ limits:
   await page.goBack();
   await shown(page, '#chart-unit', 'Requests per 5 seconds');
   await page.goBack();
-  await shown(page, '#title', 'api_key=•••');
+  await shown(page, '#title', `api_key=${secret}`);
   await page.goBack();
   await shown(page, '#title', 'Overview');
   await visit(page, 'rule/d/calls%2Fv1');
@@ -462,11 +484,11 @@ test('another site can neither frame it nor write', async (t) => {
     response.writeHead(200, { 'content-type': 'text/html' });
     response.end(`<iframe src="${member.address}"></iframe><form method="post" action="${ban}">`);
   });
-  const page = await open(t, site);
+  const page = await open(t, site, { token: null });
   await until('the refusal', () => page.problems.some((line) => line.includes('frame-ancestors')));
   await page.evaluate((url) => fetch(url, { method: 'POST', mode: 'no-cors' }).catch(String), ban);
   await page.$eval('form', (form) => form.submit());
-  await shown(page, 'body', 'a web page of another origin may not change anything');
+  await shown(page, 'body', 'the token is missing or wrong');
   assert.equal(await member.hit('ann'), 200);
 });
 
@@ -502,7 +524,6 @@ async function startMixed(t) {
     gabion_peers 127.0.0.1:${ports[1]} 127.0.0.1:${ports[2]};
     gabion_limit_rule per_ip remote_address:$binary_remote_addr rate=100r/h domain=d;`,
     'gabion_limit per_ip',
-    TOKEN,
   );
   await until('nginx', nginx.isUp);
   const doors = [
@@ -527,7 +548,6 @@ test('the chart has the known traffic of nginx, Envoy and gabiond', async (t) =>
     gabion_peers 127.0.0.1:${ports[0]} 127.0.0.1:${ports[1]};
     gabion_limit_rule user user:$http_x_user rate=1r/d burst=10 domain=d;`,
     'gabion_limit user',
-    TOKEN,
   );
   await until('nginx', nginx.isUp);
   await until('Envoy', envoy.isUp);
@@ -608,7 +628,6 @@ for (const [network, clientOf, isAtNginx] of [
     await picture(page, 'networks');
     await buttonOf(page, '#networks', `Ban ${network}`).click();
     await page.fill('#reason', MARKUP);
-    if (isAtNginx) await page.fill('#token', TOKEN);
     await page.click('#proceed');
     await shown(page, '#networks tr', new RegExp(`${network}.*banned for.*since`));
     await visit(page, 'keys/banned');
@@ -678,7 +697,6 @@ test('a header that stops arriving is missed, and delays are shown', async (t) =
     t,
     'gabion_limit_req_zone $http_x_user zone=per_user:4m rate=10r/s;',
     'gabion_limit_req zone=per_user burst=20',
-    TOKEN,
   );
   await until('nginx', nginx.isUp);
   const page = await open(t, nginx.address);

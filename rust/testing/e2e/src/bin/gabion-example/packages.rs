@@ -51,7 +51,11 @@ fn flag_off(doors: &Doors) -> Result<(), AnyError> {
 
 fn flag_on(doors: &Doors) -> Result<(), AnyError> {
     heading("Flag on, for both proxies at once; the dedicated limit is in dry run");
-    println!("$ curl -X POST '{}/flags/{FLAG}?value=on'", doors.admin);
+    let header = r#"-H "Authorization: Bearer $TOKEN""#;
+    println!(
+        "$ curl -X POST {header} '{}/flags/{FLAG}?value=on'",
+        doors.admin
+    );
     let answer = doors.admin(&format!("POST /flags/{FLAG}?value=on"))?;
     println!("{}", answer.body.trim_end());
     for (name, proxy) in proxies(doors) {

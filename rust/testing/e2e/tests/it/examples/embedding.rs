@@ -40,6 +40,10 @@ fn an_axum_service_shares_a_limit_with_nginx() {
     let _example = Process::start("axum", command, dir.path(), "run tools/examples").unwrap();
     until("the example", || wire::ask(axum, "GET /metrics", &[]).ok());
 
+    // The library takes the generated token from its state directory.
+    let token = block_on(gabion_testkit::http::get_json(axum, "/admin/token")).unwrap();
+    assert_eq!(token["accepted"], true);
+
     let adapters = [(axum, "/admin"), (nginx.listener, NGINX_ADMIN)].map(|(at, path)| Adapter {
         listener: at,
         admin: at,

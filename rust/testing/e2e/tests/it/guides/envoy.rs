@@ -88,7 +88,8 @@ fn an_address_is_banned_at_its_twentieth_denial() {
     let gabiond = Gabiond::start(&BAN.text());
     let proxy = by_address(&backend, &gabiond);
     assert_bans(proxy.envoy.listener, 50, 20, || {
-        let bans = ask(gabiond.port("admin"), "GET /bans", &[]);
+        let token = [("authorization", gabion_testkit::token::bearer())];
+        let bans = ask(gabiond.port("admin"), "GET /bans", &token);
         bans.body.contains("127.0.0.1")
     });
 }

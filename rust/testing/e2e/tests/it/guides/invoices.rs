@@ -87,6 +87,9 @@ impl Shop {
             "GABION_MEMBER",
             self.ports.get("admin").unwrap().to_string(),
         );
+        let state = Scratch::new();
+        gabion_testkit::token::plant(&state.0).unwrap();
+        command.env("STATE_DIRECTORY", &state.0);
         command.env("PATH", path).output().unwrap()
     }
 

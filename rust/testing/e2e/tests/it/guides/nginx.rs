@@ -7,7 +7,7 @@ use gabion_envoy_e2e::doors::{Answer, wire};
 use gabion_testkit::port::reserve;
 use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{PATIENCE, wait_for};
-use gabion_testkit::{Scratch, source_root};
+use gabion_testkit::{Scratch, source_root, token};
 
 use super::nginx_site::Nginx;
 use super::page::{Block, blocks, per_day};
@@ -50,7 +50,6 @@ blocks! {
 }
 
 const ZONE: &str = "gabion_limit_zone zone=gabion:1m;\n";
-const TOKEN: &str = "0123456789abcdef";
 const ALICE: Headers = &[("x-api-key", "alice")];
 const ALICE_QUERY: &str = "domain=nginx&descriptor=api_key=alice";
 
@@ -250,10 +249,11 @@ fn a_local_rule_limits_each_connection() {
 fn an_address_is_banned_at_its_twentieth_denial() {
     let backend = Backend::start();
     let dir = Scratch::new();
-    dir.file("admin.token", TOKEN);
+    dir.file("admin.token", token::secret());
     let nginx = Nginx::start_in(dir, &slowly(BAN), backend.0.address());
     assert_bans(nginx.address, 51, 20, || {
-        let bans = ask(nginx.address, "GET /gabion/bans", &[]);
+        let token = [("authorization", token::bearer())];
+        let bans = ask(nginx.address, "GET /gabion/bans", &token);
         bans.body.contains("127.0.0.1")
     });
 }
@@ -296,10 +296,7 @@ fn the_suggested_rule_only_counts_until_it_is_enforced() {
 #[test]
 fn the_console_is_served_and_its_token_bans_a_client() {
     let backend = Backend::start();
-    let dir = Scratch::new();
-    dir.file("admin.token", TOKEN);
-    let text = replaced(CONSOLE.text(), &[("/etc/gabion/", "")]);
-    let nginx = Nginx::start_in(dir, &text, backend.0.address());
+    let nginx = Nginx::start(&CONSOLE.text(), backend.0.address());
     assert_limits_each_address(nginx.address, "GET /", 1_000);
 
     let page = ask(nginx.address, "GET /gabion/ui/", &[]);
@@ -310,8 +307,7 @@ fn the_console_is_served_and_its_token_bans_a_client() {
 
     let ban = "POST /gabion/ban?rule=per_ip&entry=127.0.0.2&for=1h";
     assert_eq!(ask(nginx.address, ban, &[]).status, 401);
-    let bearer = format!("Bearer {TOKEN}");
-    let answer = ask(nginx.address, ban, &[("authorization", &bearer)]);
+    let answer = ask(nginx.address, ban, &[("authorization", token::bearer())]);
     assert_eq!(answer.status, 200, "{}", answer.body);
     wait_for("the ban", || from_other("GET /").unwrap().status == 429);
 }

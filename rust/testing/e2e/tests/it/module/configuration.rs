@@ -108,6 +108,30 @@ fn a_rules_file_is_reloaded_when_it_changes_and_writes_need_the_token() {
 }
 
 #[test]
+fn without_a_token_file_changes_and_names_need_the_generated_token() {
+    let backend = Backend::start();
+    let proxy = backend.plain(
+        "admin_bind: 127.0.0.1:0\nbind: {user: {header: x-user}}
+limits: [{name: a, domain: d, match: request, descriptors: [{key: user}], rate: 1r/d, burst: 1}]",
+    );
+    let statuses = [(); 2].map(|()| proxy.get("/", &[("x-user", "ann")]).status);
+    assert_eq!(statuses, [200, 429]);
+    let without_token = [("accept", "*/*")];
+    assert_eq!(
+        proxy.json("/denied")["rules"][0]["keys"][0]["key"],
+        "user=ann"
+    );
+    assert!(
+        !proxy
+            .admin("GET /denied", &without_token)
+            .body
+            .contains("user=ann")
+    );
+    let reset = |headers| proxy.admin("POST /reset?limiter=a", headers).status;
+    assert_eq!([reset(&without_token[..]), reset(&[])], [401, 200]);
+}
+
+#[test]
 fn a_filter_without_a_domain_follows_the_only_one_of_its_rules_file() {
     let backend = Backend::start();
     let dir = Scratch::new();

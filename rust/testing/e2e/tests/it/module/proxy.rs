@@ -95,8 +95,11 @@ impl Proxy {
     }
 
     /// A request to Gabion's admin API.
+    /// Without `headers`, the request has the generated token.
     pub(crate) fn admin(&self, line: &str, headers: &[(&str, &str)]) -> Answer {
         let bound = self.envoy.process.log_line("admin_bound");
+        let token = [("authorization", gabion_testkit::token::bearer())];
+        let headers = if headers.is_empty() { &token } else { headers };
         wire::ask(
             bound.rsplit("addr=").next().unwrap().parse().unwrap(),
             line,

@@ -107,7 +107,9 @@ impl Layer {
             user.map(|user| ("user", user.as_bytes().to_vec()))
         });
         let app = Router::new().fallback(move |request| forward(request, upstream));
-        let app = app.layer(layer).nest_service("/admin", limiter.admin());
+        let app = app
+            .layer(layer)
+            .nest_service("/admin", limiter.admin().with_token(None));
         let runtime = Runtime::new().unwrap();
         let listener = runtime
             .block_on(tokio::net::TcpListener::bind(ANY_PORT))

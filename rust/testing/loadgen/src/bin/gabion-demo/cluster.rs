@@ -146,9 +146,10 @@ impl Cluster {
             "Still running:\n{}Try:\n  curl -i http://{nginx}/api/\n  \
              curl -i http://{envoy}/api/\n  curl http://{nginx}/gabion\n  \
              curl http://{admin}/snapshot\n\n\
-             Console: http://{admin}/ui/\n  \
+             Console: http://{admin}/ui/#token={}\n  \
              Simulated clients are shopping. Find the scraper under \"Who?\", and ban it.\n",
             self.processes(),
+            gabion_testkit::token::secret(),
         )
     }
 
